@@ -66,7 +66,7 @@ impl Cluster for Raft {
         address: ServerAddress,
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ClusterError> {
-        Self::add_voter(self, id, address, expected).await.map_err(|error| explained(self, error))
+        Self::add_voter(self, id, address, expected).await.map_err(|error| with_last_failure(self, error))
     }
 
     async fn demote_voter(&self, id: ServerId, expected: Option<LogIndex>) -> Result<LogIndex, ClusterError> {
@@ -86,7 +86,7 @@ impl Cluster for Raft {
         changes: Vec<ConfigurationChange>,
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ClusterError> {
-        Self::change_membership(self, changes, expected).await.map_err(|error| explained(self, error))
+        Self::change_membership(self, changes, expected).await.map_err(|error| with_last_failure(self, error))
     }
 
     async fn transfer_leadership(&self, to: ServerId) -> Result<(), ClusterError> {
@@ -102,7 +102,7 @@ impl Cluster for WeakRaft {
     }
 
     async fn view(&self) -> Result<ClusterView, ClusterError> {
-        running(self)?.view().await
+        upgrade(self)?.view().await
     }
 
     async fn latencies(&self) -> BTreeMap<ServerId, Latency> {
@@ -113,11 +113,11 @@ impl Cluster for WeakRaft {
     }
 
     async fn caught_up(&self) -> Result<(), ClusterError> {
-        running(self)?.caught_up().await
+        upgrade(self)?.caught_up().await
     }
 
     async fn write_noop(&self) -> Result<(), ClusterError> {
-        running(self)?.write_noop().await
+        upgrade(self)?.write_noop().await
     }
 
     async fn add_nonvoter(
@@ -126,7 +126,7 @@ impl Cluster for WeakRaft {
         address: ServerAddress,
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ClusterError> {
-        Cluster::add_nonvoter(&running(self)?, id, address, expected).await
+        Cluster::add_nonvoter(&upgrade(self)?, id, address, expected).await
     }
 
     async fn add_voter(
@@ -135,11 +135,11 @@ impl Cluster for WeakRaft {
         address: ServerAddress,
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ClusterError> {
-        Cluster::add_voter(&running(self)?, id, address, expected).await
+        Cluster::add_voter(&upgrade(self)?, id, address, expected).await
     }
 
     async fn demote_voter(&self, id: ServerId, expected: Option<LogIndex>) -> Result<LogIndex, ClusterError> {
-        Cluster::demote_voter(&running(self)?, id, expected).await
+        Cluster::demote_voter(&upgrade(self)?, id, expected).await
     }
 
     async fn remove_server(
@@ -147,7 +147,7 @@ impl Cluster for WeakRaft {
         id: ServerId,
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ClusterError> {
-        Cluster::remove_server(&running(self)?, id, expected).await
+        Cluster::remove_server(&upgrade(self)?, id, expected).await
     }
 
     async fn change_members(
@@ -155,16 +155,16 @@ impl Cluster for WeakRaft {
         changes: Vec<ConfigurationChange>,
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ClusterError> {
-        running(self)?.change_members(changes, expected).await
+        upgrade(self)?.change_members(changes, expected).await
     }
 
     async fn transfer_leadership(&self, to: ServerId) -> Result<(), ClusterError> {
-        Cluster::transfer_leadership(&running(self)?, to).await
+        Cluster::transfer_leadership(&upgrade(self)?, to).await
     }
 }
 
 /// Converts the error. If a promotion target has not caught up, adds its last replication failure.
-fn explained(raft: &Raft, error: ChangeError) -> ClusterError {
+fn with_last_failure(raft: &Raft, error: ChangeError) -> ClusterError {
     if let ChangeError::NotCaughtUp { server, .. } = &error
         && let Some(why) =
             raft.current_metrics().peers.get(server).and_then(|peer| peer.last_failure.as_ref())
@@ -174,7 +174,7 @@ fn explained(raft: &Raft, error: ChangeError) -> ClusterError {
     error.into()
 }
 
-fn running(raft: &WeakRaft) -> Result<Raft, ClusterError> {
+fn upgrade(raft: &WeakRaft) -> Result<Raft, ClusterError> {
     raft.upgrade().ok_or_else(|| ClusterError::Unavailable { reason: "the server has stopped".to_owned() })
 }
 
@@ -184,11 +184,11 @@ fn view(id: &ServerId, metrics: &Metrics, now: Time) -> ClusterView {
     let mut stats: BTreeMap<ServerId, ServerStats> = metrics
         .peers
         .iter()
-        .map(|(peer, seen)| {
+        .map(|(peer, progress)| {
             let stats = ServerStats {
-                last_contact: seen.last_contact.map(|at| now.since(at)),
-                last_term: seen.match_id.term,
-                last_index: seen.match_id.index,
+                last_contact: progress.last_contact.map(|at| now.since(at)),
+                last_term: progress.match_id.term,
+                last_index: progress.match_id.index,
             };
             (peer.clone(), stats)
         })
@@ -215,7 +215,7 @@ fn view(id: &ServerId, metrics: &Metrics, now: Time) -> ClusterView {
         installing: metrics
             .peers
             .iter()
-            .filter(|(_, seen)| seen.snapshotting)
+            .filter(|(_, progress)| progress.snapshotting)
             .map(|(peer, _)| peer.clone())
             .collect(),
     }
@@ -281,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_may_have_changed_something_exactly_where_the_engine_says_so() {
+    fn error_conversion_preserves_may_be_applied() {
         let leader = Some(Peer { id: "n2".into(), address: "n2:1".into() });
         let index = LogIndex(7);
         for error in [

@@ -51,8 +51,8 @@ pub fn plan_add(
     id: &ServerId,
     address: &ServerAddress,
 ) -> Result<AddPlan, AddRefusal> {
-    let present = configuration.server(id);
-    if present.is_some_and(|server| server.address == *address) {
+    let existing = configuration.server(id);
+    if existing.is_some_and(|server| server.address == *address) {
         return Ok(AddPlan::Unchanged);
     }
     let same_address = || configuration.servers().iter().filter(|s| s.address == *address && s.id != *id);
@@ -67,15 +67,15 @@ pub fn plan_add(
     }
     Ok(AddPlan::Change {
         removals: voters.into_iter().chain(others).map(|server| server.id.clone()).collect(),
-        as_voter: present.is_some_and(|server| server.suffrage == Suffrage::Voter),
-        member: present.is_some(),
+        as_voter: existing.is_some_and(|server| server.suffrage == Suffrage::Voter),
+        member: existing.is_some(),
     })
 }
 
 /// Checks, in order, the removals that [`plan_add`] requires: after each, the healthy voters must form a quorum,
 /// and no voter may be removed below `min_quorum`.
 ///
-/// If the addition is automatic (`unasked`), a member that still responds to the leader is not evicted either: the
+/// If the addition `is_automatic`, a member that still responds to the leader is not evicted either: the
 /// response proves that it owns the address.
 ///
 /// # Errors
@@ -84,7 +84,7 @@ pub fn may_evict(
     inputs: &Inputs,
     state: &State,
     evicted: &[ServerId],
-    unasked: bool,
+    is_automatic: bool,
 ) -> Result<(), (ServerId, Reason)> {
     let config = inputs.config.clone().unwrap_or_default();
     let mut safety = Safety::new(inputs, &config, state);
@@ -92,7 +92,7 @@ pub fn may_evict(
         let refused = |reason| (id.clone(), reason);
         let Some(server) = state.server(id) else { continue };
         let last_contact = silent_for(inputs, server);
-        if unasked && last_contact <= config.contact_limit(server.latency()) {
+        if is_automatic && last_contact <= config.contact_limit(server.latency()) {
             return Err(refused(Reason::StillAnswers { last_contact }));
         }
         safety.eviction(server).map_err(refused)?;

@@ -26,7 +26,7 @@ impl Conditions {
         self.alarms = alarms;
         self.slow.retain(|id| view.configuration.server(id).is_some());
         let index = view.configuration_index;
-        let same = self.joint.filter(|(seen, _)| *seen == index);
+        let same = self.joint.filter(|(joint_index, _)| *joint_index == index);
         self.joint = view.configuration.is_joint().then(|| same.unwrap_or((index, now)));
         if self.joint_for(now) >= Config::STALL_TIMEOUT_MIN {
             let text = format!(

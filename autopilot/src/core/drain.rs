@@ -22,8 +22,8 @@ pub(super) fn drains(inputs: &Inputs, state: &State, safety: &Safety<'_>) -> Vec
             candidates.push(transfer_leadership(inputs, state, safety, reason, |_| true));
             continue;
         }
-        let judged = safety.demotion(server).map(|()| (Step::Demote { id: id.clone() }, reason));
-        candidates.push(Candidate { server: id.clone(), action: Action::Demote, judged });
+        let result = safety.demotion(server).map(|()| (Step::Demote { id: id.clone() }, reason));
+        candidates.push(Candidate { server: id.clone(), action: Action::Demote, result });
     }
     candidates
 }
@@ -39,7 +39,7 @@ pub(super) fn transfer_leadership(
     let action = Action::Transfer;
     match (best_successor(inputs, state, safety, suitable), &state.leader) {
         (Some(id), _) => {
-            Candidate { server: id.clone(), action, judged: Ok((Step::Transfer { id }, reason)) }
+            Candidate { server: id.clone(), action, result: Ok((Step::Transfer { id }, reason)) }
         }
         (None, leader) => {
             let server = leader.clone().unwrap_or_else(|| inputs.view.id.clone());
@@ -47,7 +47,7 @@ pub(super) fn transfer_leadership(
                 true => Reason::NoSuccessor,
                 false => Reason::Unsupported { what: String::from("transfer leadership") },
             };
-            Candidate { server, action, judged: Err(reason) }
+            Candidate { server, action, result: Err(reason) }
         }
     }
 }
@@ -66,7 +66,8 @@ fn best_successor(
     safety: &Safety<'_>,
     suitable: impl Fn(&ServerState) -> bool,
 ) -> Option<ServerId> {
-    let free = |server: &ServerState| !inputs.hand.is_blocked(&server.id, inputs.now);
-    let fit = |server: &&ServerState| safety.transfer(server).is_ok() && free(server) && suitable(server);
-    state.servers.values().filter(fit).min_by(|a, b| preference(a, b)).map(|server| server.id.clone())
+    let is_unblocked = |server: &ServerState| !inputs.hand.is_blocked(&server.id, inputs.now);
+    let is_eligible =
+        |server: &&ServerState| safety.transfer(server).is_ok() && is_unblocked(server) && suitable(server);
+    state.servers.values().filter(is_eligible).min_by(|a, b| preference(a, b)).map(|server| server.id.clone())
 }

@@ -34,6 +34,6 @@ pub(super) fn transfer(inputs: &Inputs, state: &State) -> Option<Candidate> {
         return refused(Reason::NoSuccessor);
     };
     let reason = Reason::LeaderUnhealthy { leader: leader.clone(), why: cause.to_string() };
-    let judged = Ok((Step::Transfer { id: target.id.clone() }, reason));
-    Some(Candidate { server: target.id.clone(), action: Action::Transfer, judged })
+    let result = Ok((Step::Transfer { id: target.id.clone() }, reason));
+    Some(Candidate { server: target.id.clone(), action: Action::Transfer, result })
 }

@@ -9,18 +9,19 @@ use crate::model::{EventKind, History, Plan, Reason, Refusal, ServerState, State
 
 /// Compares this round with the previous one, and records in `memory` which events were reported.
 pub(super) fn events(inputs: &Inputs, state: &State, plan: &Plan, memory: &mut History) -> Vec<RoundEvent> {
-    let mut before = Walk::new(&inputs.memory.servers);
-    let turned = |server: &&ServerState| {
-        before.find(&server.id).is_some_and(|before| before.healthy != server.health.healthy)
+    let mut previous = Walk::new(&inputs.memory.servers);
+    let health_changed = |server: &&ServerState| {
+        previous.find(&server.id).is_some_and(|previous| previous.healthy != server.health.healthy)
     };
-    let mut events: Vec<RoundEvent> = state.servers.values().filter(turned).map(health_change).collect();
+    let mut events: Vec<RoundEvent> =
+        state.servers.values().filter(health_changed).map(health_change).collect();
     let suspended = |memory: &History| suspension::reason(memory.suspended, inputs.now);
     if let (None, Some(reason)) = (suspended(&inputs.memory), suspended(memory)) {
         let server = state.leader.clone().unwrap_or_else(|| inputs.view.id.clone());
         events.push(RoundEvent { what: EventKind::Suspended, server, reason });
     }
-    let done = |id: &&ServerId| drain::is_drained(state, id) && !state.is_empty();
-    let drained: Vec<ServerId> = inputs.hand.drained.keys().filter(done).cloned().collect();
+    let is_done = |id: &&ServerId| drain::is_drained(state, id) && !state.is_empty();
+    let drained: Vec<ServerId> = inputs.hand.drained.keys().filter(is_done).cloned().collect();
     memory.drained = match *inputs.memory.drained == drained {
         true => inputs.memory.drained.clone(),
         false => drained.into(),

@@ -83,9 +83,9 @@ pub fn explain(state: &State, plan: &Plan, server: &ServerId) -> Option<Explanat
     let mut facts = health(state, server);
     facts.extend(joining(state, server));
     facts.push(vote(state, server));
-    let about = || plan.decisions.iter().filter(|decision| decision.server == server.id);
-    facts.push(removal(plan, about().find(|decision| decision.action == Action::Remove)));
-    facts.extend(about().filter_map(|decision| considered(state, plan, decision)));
+    let decisions = || plan.decisions.iter().filter(|decision| decision.server == server.id);
+    facts.push(removal(plan, decisions().find(|decision| decision.action == Action::Remove)));
+    facts.extend(decisions().filter_map(|decision| other_change(state, plan, decision)));
     Some(Explanation { server: server.id.clone(), name: server.name.clone(), facts })
 }
 
@@ -98,9 +98,9 @@ fn health(state: &State, server: &ServerState) -> Vec<Fact> {
     let reasons = server.health.reasons.iter();
     reasons
         .map(|reason| {
-            let text = match (reason, silence(server)) {
-                (HealthReason::NotAlive { status: NodeStatus::Failed }, Some(silence)) => {
-                    format!("Failed: no response for {}.", short(silence))
+            let text = match (reason, time_since_contact(server)) {
+                (HealthReason::NotAlive { status: NodeStatus::Failed }, Some(time_since_contact)) => {
+                    format!("Failed: no response for {}.", short(time_since_contact))
                 }
                 (HealthReason::NotAlive { .. }, _) if !server.known => {
                     format!("Unhealthy for {since}: {}.", Reason::Stale)
@@ -113,7 +113,7 @@ fn health(state: &State, server: &ServerState) -> Vec<Fact> {
 }
 
 /// Returns the time since the leader's last contact with the server, if it exceeds the threshold.
-fn silence(server: &ServerState) -> Option<Duration> {
+fn time_since_contact(server: &ServerState) -> Option<Duration> {
     server.health.reasons.iter().find_map(|reason| match reason {
         HealthReason::LastContact { last_contact, .. } => Some(*last_contact),
         _ => None,
@@ -136,7 +136,9 @@ fn vote(state: &State, server: &ServerState) -> Fact {
         Some(blocked) => {
             let text = match (&blocked.reason, server.details.get(NO_VOTE)) {
                 (Reason::NotWanted { .. } | Reason::NeverVotes { .. }, Some(why)) => sentence(why),
-                (reason, _) => format!("Non-voter: {reason}{}.", when(reason, blocked.earliest, state.at)),
+                (reason, _) => {
+                    format!("Non-voter: {reason}{}.", earliest_suffix(reason, blocked.earliest, state.at))
+                }
             };
             fact(blocked.reason.clone(), text, blocked.earliest)
         }
@@ -159,7 +161,7 @@ fn removal(plan: &Plan, decision: Option<&Decision>) -> Fact {
 }
 
 /// Explains a proposed demotion, swap or leadership transfer. [`vote`] covers promotions.
-fn considered(state: &State, plan: &Plan, decision: &Decision) -> Option<Fact> {
+fn other_change(state: &State, plan: &Plan, decision: &Decision) -> Option<Fact> {
     let (topic, what) = match decision.action {
         Action::Demote => (Topic::Vote, "Demotion"),
         Action::Swap => (Topic::Vote, "Promotion"),
@@ -207,7 +209,7 @@ fn earliest(plan: &Plan, reason: &Reason) -> Option<Time> {
 }
 
 /// Formats the earliest time of a promotion, unless the reason already states it.
-fn when(reason: &Reason, earliest: Option<Time>, now: Time) -> String {
+fn earliest_suffix(reason: &Reason, earliest: Option<Time>, now: Time) -> String {
     let wait = earliest.map(|at| at.since(now)).filter(|wait| Some(*wait) != reason.left());
     wait.map_or_else(String::new, |wait| format!("; promotion in {} at the earliest", short(wait)))
 }

@@ -11,29 +11,29 @@ use raft_types::Time;
 use crate::model::{HealthPolicy, ServerHistory};
 
 /// The penalty for one transition to unhealthy.
-const ONE: u32 = 1_000;
+const PENALTY: u32 = 1_000;
 
 /// The cap on the count, just above the highest limit, which prevents overflow.
-const COUNT_MAX: u32 = 1_001 * ONE;
+const COUNT_MAX: u32 = 1_001 * PENALTY;
 
 /// Returns the count after `elapsed` of decay.
 fn decayed(count: u32, elapsed: Duration, half_life: Duration) -> u32 {
     let (elapsed, half_life) = (elapsed.as_nanos(), half_life.as_nanos().max(1));
     let Ok(halvings) = u32::try_from(elapsed / half_life) else { return 0 };
     let count = count.checked_shr(halvings).unwrap_or(0);
-    let lost = u128::from(count) * (elapsed % half_life) / (2 * half_life);
-    count - u32::try_from(lost).unwrap_or(count)
+    let decay = u128::from(count) * (elapsed % half_life) / (2 * half_life);
+    count - u32::try_from(decay).unwrap_or(count)
 }
 
-/// Returns how long the count takes to decay to `goal`.
-fn time_until(mut count: u32, goal: u32, half_life: Duration) -> Duration {
+/// Returns how long the count takes to decay to `target`.
+fn time_until(mut count: u32, target: u32, half_life: Duration) -> Duration {
     let mut time = Duration::ZERO;
-    while count > goal && count > 0 {
-        if count / 2 > goal {
+    while count > target && count > 0 {
+        if count / 2 > target {
             (count, time) = (count / 2, time.saturating_add(half_life));
             continue;
         }
-        let part = half_life.as_nanos() * 2 * u128::from(count - goal) / u128::from(count);
+        let part = half_life.as_nanos() * 2 * u128::from(count - target) / u128::from(count);
         let part = u64::try_from(part + 1).map_or(half_life, Duration::from_nanos);
         return time.saturating_add(part.min(half_life));
     }
@@ -41,33 +41,33 @@ fn time_until(mut count: u32, goal: u32, half_life: Duration) -> Duration {
 }
 
 /// Applies decay, and adds the penalty if the server became unhealthy.
-pub(super) fn update(seen: &mut ServerHistory, policy: &HealthPolicy, now: Time, turned_bad: bool) {
-    if seen.flaps == 0 && !turned_bad {
+pub(super) fn update(history: &mut ServerHistory, policy: &HealthPolicy, now: Time, became_unhealthy: bool) {
+    if history.flaps == 0 && !became_unhealthy {
         return;
     }
     let half_life = policy.flap_half_life;
-    let count = decayed(seen.flaps, now.since(seen.flaps_at), half_life);
-    let count = if turned_bad { count.saturating_add(ONE).min(COUNT_MAX) } else { count };
-    let limit = policy.flap_limit.saturating_mul(ONE);
+    let count = decayed(history.flaps, now.since(history.flaps_at), half_life);
+    let count = if became_unhealthy { count.saturating_add(PENALTY).min(COUNT_MAX) } else { count };
+    let limit = policy.flap_limit.saturating_mul(PENALTY);
     // Round to the nearest penalty, because the count decays a little between transitions.
-    let reached = limit > 0 && count + ONE / 2 >= limit;
+    let reached = limit > 0 && count + PENALTY / 2 >= limit;
     // Store the count only after a penalty or at zero, so that rounding errors do not accumulate.
-    if turned_bad || count == 0 {
-        (seen.flaps, seen.flaps_at) = (count, now);
+    if became_unhealthy || count == 0 {
+        (history.flaps, history.flaps_at) = (count, now);
     }
-    seen.flapping = reached || (seen.flapping && limit > 0 && count > limit / 2);
+    history.flapping = reached || (history.flapping && limit > 0 && count > limit / 2);
 }
 
 /// Stores the count as decayed at `now`, for a reader with a different clock.
-pub(super) fn settle(seen: &mut ServerHistory, policy: &HealthPolicy, now: Time) {
-    seen.flaps = decayed(seen.flaps, now.since(seen.flaps_at), policy.flap_half_life);
-    seen.flaps_at = now;
+pub(super) fn apply_decay(history: &mut ServerHistory, policy: &HealthPolicy, now: Time) {
+    history.flaps = decayed(history.flaps, now.since(history.flaps_at), policy.flap_half_life);
+    history.flaps_at = now;
 }
 
 /// Until when the server counts as flapping, if it does.
-pub(super) fn until(seen: &ServerHistory, policy: &HealthPolicy) -> Option<Time> {
-    let goal = policy.flap_limit.saturating_mul(ONE) / 2;
-    seen.flapping.then(|| seen.flaps_at + time_until(seen.flaps, goal, policy.flap_half_life))
+pub(super) fn until(history: &ServerHistory, policy: &HealthPolicy) -> Option<Time> {
+    let target = policy.flap_limit.saturating_mul(PENALTY) / 2;
+    history.flapping.then(|| history.flaps_at + time_until(history.flaps, target, policy.flap_half_life))
 }
 
 #[cfg(test)]
@@ -77,7 +77,7 @@ mod tests {
     const MINUTE: Duration = Duration::from_secs(60);
 
     #[test]
-    fn the_count_halves_with_every_half_life_and_never_grows_meanwhile() {
+    fn count_decays_monotonically_by_half_lives() {
         assert_eq!(decayed(3_000, Duration::ZERO, MINUTE), 3_000);
         assert_eq!(decayed(3_000, MINUTE / 2, MINUTE), 2_250);
         assert_eq!(decayed(3_000, MINUTE, MINUTE), 1_500);
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_told_is_when_the_count_is_down() {
+    fn time_until_predicts_decay_to_target() {
         for count in [1_501, 2_000, 3_000, 10_000, 1_000_000] {
             let time = time_until(count, 1_500, MINUTE);
             assert!(decayed(count, time, MINUTE) <= 1_500, "{count}");
@@ -104,22 +104,22 @@ mod tests {
     }
 
     #[test]
-    fn three_turns_in_a_row_make_it_flap_until_half_of_the_limit_is_left() {
+    fn three_transitions_flap_until_count_halves() {
         let policy = HealthPolicy::default();
-        let mut seen = ServerHistory::default();
+        let mut history = ServerHistory::default();
         let mut now = Time::ZERO;
-        for turn in 1..=3 {
-            update(&mut seen, &policy, now, true);
-            // Decay between the turns is not enough to stay below the limit of three.
-            assert_eq!(seen.flapping, turn == 3, "{seen:?}");
+        for transition in 1..=3 {
+            update(&mut history, &policy, now, true);
+            // Decay between the transitions is not enough to stay below the limit of three.
+            assert_eq!(history.flapping, transition == 3, "{history:?}");
             now = now + Duration::from_nanos(1);
         }
-        let until = until(&seen, &policy).unwrap();
+        let until = until(&history, &policy).unwrap();
         assert!(until > now + policy.flap_half_life / 2);
-        update(&mut seen, &policy, until - Duration::from_secs(1), false);
-        assert!(seen.flapping);
-        update(&mut seen, &policy, until, false);
-        assert!(!seen.flapping);
-        assert_eq!(super::until(&seen, &policy), None);
+        update(&mut history, &policy, until - Duration::from_secs(1), false);
+        assert!(history.flapping);
+        update(&mut history, &policy, until, false);
+        assert!(!history.flapping);
+        assert_eq!(super::until(&history, &policy), None);
     }
 }

@@ -81,14 +81,14 @@ impl Preview {
                 stats.last_index = LogIndex(last.0.saturating_sub(lag));
             }
         }
-        inputs.memory.servers.values_mut().for_each(|seen| seen.samples = 0);
+        inputs.memory.servers.values_mut().for_each(|history| history.samples = 0);
         let exceeds = |it: &HealthReason| {
             matches!(it, HealthReason::LastContact { .. } | HealthReason::TrailingLogs { .. })
         };
         for (id, server) in Round::run(inputs, &StablePromoter).state.servers {
             let fails = server.health.reasons.iter().chain(&server.health.doubts).any(exceeds);
-            if let Some(seen) = inputs.memory.servers.get_mut(&id).filter(|_| fails) {
-                seen.samples = u32::MAX;
+            if let Some(history) = inputs.memory.servers.get_mut(&id).filter(|_| fails) {
+                history.samples = u32::MAX;
             }
         }
     }
@@ -141,7 +141,7 @@ impl DryRunPlan {
                         break;
                     }
                 }
-                (None, Some(wake)) => pass_time(&mut simulated, wake),
+                (None, Some(wake)) => advance_clock(&mut simulated, wake),
                 (None, None) => {
                     proposal.complete = true;
                     break;
@@ -151,7 +151,7 @@ impl DryRunPlan {
             simulated.memory = std::mem::take(&mut round.memory);
             // A jump of the simulated clock must not trigger a suspension.
             simulated.memory.last_state_at = Some(simulated.now);
-            simulated.memory.servers.values_mut().filter(|seen| seen.healthy).for_each(progress::reset);
+            simulated.memory.servers.values_mut().filter(|history| history.healthy).for_each(progress::reset);
             if let (true, Some(last)) = (stepped, proposal.steps.last()) {
                 record_step(&mut simulated, &last.planned);
             }
@@ -171,14 +171,14 @@ impl DryRunPlan {
 }
 
 /// Advances the simulated clock. Unresponsive servers stay unresponsive, and the others keep responding.
-fn pass_time(simulated: &mut Inputs, wake: Time) {
+fn advance_clock(simulated: &mut Inputs, wake: Time) {
     let config = simulated.config.clone().unwrap_or_default();
-    let passed = wake.since(simulated.now);
+    let elapsed = wake.since(simulated.now);
     simulated.now = wake;
     let limit = |id: &ServerId| config.contact_limit(measurements::of(&simulated.known, id).latency);
     for (id, stats) in simulated.view.stats.iter_mut().chain(simulated.fetched.iter_mut().flatten()) {
         if let Some(contact) = stats.last_contact.as_mut().filter(|contact| **contact > limit(id)) {
-            *contact = contact.saturating_add(passed);
+            *contact = contact.saturating_add(elapsed);
         }
     }
 }
@@ -199,7 +199,7 @@ fn perform(simulated: &mut Inputs, step: &Step, through_transfers: bool) -> bool
 }
 
 fn record_step(simulated: &mut Inputs, planned: &PlannedStep) {
-    let how = Performed {
+    let details = Performed {
         at: simulated.now,
         term: simulated.term,
         by: &Actor::AUTOPILOT,
@@ -207,7 +207,7 @@ fn record_step(simulated: &mut Inputs, planned: &PlannedStep) {
         index: None,
         incarnation: None,
     };
-    simulated.memory.performed(&planned.step, &how);
+    simulated.memory.performed(&planned.step, &details);
 }
 
 impl fmt::Display for DryRunPlan {

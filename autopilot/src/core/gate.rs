@@ -49,7 +49,7 @@ impl Purpose {
     pub fn check(
         &self,
         state: &State,
-        hand: &Overrides,
+        overrides: &Overrides,
         probe: Option<&Probe>,
         now: Time,
     ) -> Result<(), Reason> {
@@ -57,14 +57,14 @@ impl Purpose {
             return Err(Reason::NotLeader);
         }
         if let (Some(id), Some(probe)) = (self.presumed_gone(state), probe) {
-            let responds = matches!(self, Self::Move(_)) && probe.is_written() && probe.contact(id).is_some();
+            let responds = matches!(self, Self::Move(_)) && probe.has_noop() && probe.contact(id).is_some();
             if probe.replicates(id) || responds {
                 return Err(Reason::StillAnswers { last_contact: probe.contact(id).unwrap_or_default() });
             }
         }
         match self {
-            Self::Step(step) => probe.map_or(Ok(()), |probe| probe.confirm_step(state, hand, step)),
-            Self::Removal(id) => quorum_without(id, state, hand, probe, now),
+            Self::Step(step) => probe.map_or(Ok(()), |probe| probe.confirm_step(state, overrides, step)),
+            Self::Removal(id) => quorum_without(id, state, overrides, probe, now),
             Self::Periodic | Self::Stop(_) | Self::Move(_) => Ok(()),
         }
     }
@@ -84,7 +84,7 @@ impl Purpose {
 fn quorum_without(
     id: &ServerId,
     state: &State,
-    hand: &Overrides,
+    overrides: &Overrides,
     probe: Option<&Probe>,
     now: Time,
 ) -> Result<(), Reason> {
@@ -92,20 +92,21 @@ fn quorum_without(
     let Some(server) = state.server(id).filter(|it| it.is_voter() && state.voters.len() > 1) else {
         return Ok(());
     };
-    let works = |voter: &ServerState| match probe {
-        Some(probe) if probe.is_written() => probe.has_persisted(&voter.id),
-        _ => seems_up(voter) && probe.is_none_or(|probe| probe.has_persisted(&voter.id)),
+    let is_working = |voter: &ServerState| match probe {
+        Some(probe) if probe.has_noop() => probe.has_persisted(&voter.id),
+        _ => appears_alive(voter) && probe.is_none_or(|probe| probe.has_persisted(&voter.id)),
     };
     // A voter that is about to stop is no reason to keep a dead one.
-    let stays = |voter: &ServerState| !seems_up(server) || hand.leaves_within(&voter.id, now).is_none();
+    let remains =
+        |voter: &ServerState| !appears_alive(server) || overrides.hold_remaining(&voter.id, now).is_none();
     let others = state.voters.iter().filter(|other| *other != id).filter_map(|other| state.server(other));
     let (healthy, quorum) =
-        (others.filter(|it| works(it) && stays(it)).count(), (state.voters.len() - 1) / 2 + 1);
+        (others.filter(|it| is_working(it) && remains(it)).count(), (state.voters.len() - 1) / 2 + 1);
     if healthy < quorum { Err(Reason::QuorumAfter { healthy, quorum }) } else { Ok(()) }
 }
 
 /// Returns whether the server responds, and the application does not report it as failed.
-fn seems_up(server: &ServerState) -> bool {
+fn appears_alive(server: &ServerState) -> bool {
     let mut problems = server.health.reasons.iter().chain(&server.health.doubts);
     server.node_status != NodeStatus::Failed
         && !problems.any(|problem| problem.is_silence() || problem.is_stall())

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hash_is_that_of_the_published_function() {
+    fn hash_matches_fnv1a_test_vector() {
         assert_eq!(fnv(b"foobar"), 0x8594_4171_f739_67e8);
         assert_ne!(stable_hash(&1_u32), stable_hash(&2_u32));
     }

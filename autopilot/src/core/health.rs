@@ -34,7 +34,7 @@ pub(super) struct Thresholds<'a> {
     /// The stricter limits that an unhealthy server must meet to recover.
     recovery: Limits,
     /// Samples closer together than this count as one.
-    apart: Duration,
+    sample_gap: Duration,
     /// Selects the stored samples that count.
     mask: u32,
 }
@@ -74,7 +74,7 @@ impl<'a> Thresholds<'a> {
             limits: Limits::of(config, 100),
             recovery: Limits::of(config, policy.recovery_percent),
             // A measurement may be three update intervals old, so this is half an interval.
-            apart: inputs.stats_age_max / 6,
+            sample_gap: inputs.stats_age_max / 6,
             mask: u32::MAX >> (32 - policy.samples.clamp(1, 32)),
         }
     }
@@ -111,10 +111,10 @@ pub(super) fn combined(
 pub(super) fn sample(
     inputs: &Inputs,
     config: &Config,
-    is_me: bool,
+    is_self: bool,
     stats: Option<ServerStats>,
     measured: &Measured,
-    before: Option<&ServerHistory>,
+    previous: Option<&ServerHistory>,
 ) -> Sample {
     let view = &inputs.view;
     let own = ServerStats {
@@ -122,9 +122,11 @@ pub(super) fn sample(
         last_term: view.last.term,
         last_index: view.last.index,
     };
-    let (stats, at) = match (view.is_leader && is_me).then_some(own).or(stats) {
+    let (stats, at) = match (view.is_leader && is_self).then_some(own).or(stats) {
         Some(stats) => (stats, Some(inputs.now)),
-        None => before.map_or((ServerStats::default(), None), |before| (before.stats, before.stats_at)),
+        None => {
+            previous.map_or((ServerStats::default(), None), |previous| (previous.stats, previous.stats_at))
+        }
     };
     let allowance = Limits {
         last_contact: config.contact_allowance(measured.latency),
@@ -133,32 +135,32 @@ pub(super) fn sample(
     Sample { stats, at, allowance }
 }
 
-/// Evaluates one server into `health` and updates its history, `seen`. `before` is whether it had any history.
+/// Evaluates one server into `health` and updates its `history`. `has_history` is false for a new server.
 /// `fault` is a stall or an unreachable leader, and takes effect immediately.
-pub(super) fn judge(
-    by: &Thresholds<'_>,
+pub(super) fn evaluate(
+    thresholds: &Thresholds<'_>,
     status: NodeStatus,
     sample: &Sample,
     fault: Option<HealthReason>,
-    seen: &mut ServerHistory,
-    before: bool,
+    history: &mut ServerHistory,
+    has_history: bool,
     health: &mut ServerHealth,
 ) {
-    let (now, policy) = (by.inputs.now, by.policy);
-    let was_healthy = before.then_some(seen.healthy);
+    let (now, policy) = (thresholds.inputs.now, thresholds.policy);
+    let was_healthy = has_history.then_some(history.healthy);
     let ServerHealth { reasons, doubts, .. } = health;
     reasons.clear();
     doubts.clear();
-    reported_reasons(by, status, sample, reasons);
+    reported_reasons(thresholds, status, sample, reasons);
     let unmeasured =
         |it: &HealthReason| matches!(it, HealthReason::NoStats { .. } | HealthReason::OnFollower);
     let verdict = if reasons.iter().any(unmeasured) {
         None
     } else {
-        let limits = if was_healthy == Some(false) { by.recovery } else { by.limits };
-        measured(by.leader, limits.widened_by(sample.allowance), &sample.stats, doubts);
-        note_sample(by, seen, !doubts.is_empty());
-        sampled_verdict(seen, policy, was_healthy, doubts.is_empty())
+        let limits = if was_healthy == Some(false) { thresholds.recovery } else { thresholds.limits };
+        check_stats(thresholds.leader, limits.widened_by(sample.allowance), &sample.stats, doubts);
+        record_sample(thresholds, history, !doubts.is_empty());
+        sampled_verdict(history, policy, was_healthy, doubts.is_empty())
     };
     // If the server is unhealthy for any reason, its doubts become reasons too.
     if verdict.is_some() || fault.is_some() || !reasons.is_empty() {
@@ -171,19 +173,19 @@ pub(super) fn judge(
     }
     let healthy = reasons.is_empty();
     if was_healthy != Some(healthy) {
-        (seen.since, seen.credit) = (now, Duration::ZERO);
+        (history.since, history.credit) = (now, Duration::ZERO);
     }
     if !healthy && matches!(status, NodeStatus::Alive | NodeStatus::Unknown) {
-        seen.credit = now.since(seen.since);
+        history.credit = now.since(history.since);
     }
     // Neither the loss of the leader nor a failing application is a flap of the server.
-    let is_blameless = matches!(reasons.first(), Some(HealthReason::NoLeader))
+    let is_external = matches!(reasons.first(), Some(HealthReason::NoLeader))
         || reasons.iter().all(HealthReason::is_unknown);
-    let turned_bad = was_healthy == Some(true) && !healthy && !is_blameless;
-    flaps::update(seen, policy, now, turned_bad);
-    seen.healthy = healthy;
-    seen.proven |= healthy;
-    (health.healthy, health.stable_since) = (healthy, seen.since);
+    let became_unhealthy = was_healthy == Some(true) && !healthy && !is_external;
+    flaps::update(history, policy, now, became_unhealthy);
+    history.healthy = healthy;
+    history.proven |= healthy;
+    (health.healthy, health.stable_since) = (healthy, history.since);
 }
 
 /// Returns the reason if this is the leader and most followers cannot connect to it.
@@ -196,18 +198,18 @@ pub(super) fn unreachable(inputs: &Inputs, id: &ServerId, status: NodeStatus) ->
 
 /// Adds the reasons that take effect immediately: no leader, the application's status, or no recent measurement.
 fn reported_reasons(
-    by: &Thresholds<'_>,
+    thresholds: &Thresholds<'_>,
     status: NodeStatus,
     sample: &Sample,
     reasons: &mut Vec<HealthReason>,
 ) {
-    let view = &by.inputs.view;
-    let on_follower = by.leader.is_none() && !view.is_leader && view.leader.is_some();
-    if by.leader.is_none() {
+    let view = &thresholds.inputs.view;
+    let on_follower = thresholds.leader.is_none() && !view.is_leader && view.leader.is_some();
+    if thresholds.leader.is_none() {
         reasons.push(if on_follower { HealthReason::OnFollower } else { HealthReason::NoLeader });
     }
     if status != NodeStatus::Alive {
-        let is_unlisted = status == NodeStatus::Unknown && by.inputs.known.error.is_some();
+        let is_unlisted = status == NodeStatus::Unknown && thresholds.inputs.known.error.is_some();
         reasons.push(if is_unlisted {
             HealthReason::ApplicationFailing
         } else {
@@ -217,8 +219,8 @@ fn reported_reasons(
     if on_follower {
         return;
     }
-    let limit = by.inputs.stats_age_max;
-    match sample.at.map(|at| by.inputs.now.since(at)) {
+    let limit = thresholds.inputs.stats_age_max;
+    match sample.at.map(|at| thresholds.inputs.now.since(at)) {
         None => reasons.push(HealthReason::NoStats { age: None, limit }),
         Some(age) if age > limit => {
             reasons.push(HealthReason::NoStats { age: Some(age), limit });
@@ -228,7 +230,12 @@ fn reported_reasons(
 }
 
 /// Adds the checks that this measurement fails.
-fn measured(leader: Option<EntryId>, limits: Limits, stats: &ServerStats, reasons: &mut Vec<HealthReason>) {
+fn check_stats(
+    leader: Option<EntryId>,
+    limits: Limits,
+    stats: &ServerStats,
+    reasons: &mut Vec<HealthReason>,
+) {
     let limit = limits.last_contact;
     match stats.last_contact {
         None => reasons.push(HealthReason::NoContact),
@@ -249,32 +256,32 @@ fn measured(leader: Option<EntryId>, limits: Limits, stats: &ServerStats, reason
 }
 
 /// Records whether this sample failed. Of samples in quick succession, only the newest counts.
-fn note_sample(by: &Thresholds<'_>, seen: &mut ServerHistory, bad: bool) {
-    let now = by.inputs.now;
-    let quick = seen.sampled_at.is_some_and(|at| now.since(at) < by.apart);
-    if quick {
-        seen.samples &= !1;
+fn record_sample(thresholds: &Thresholds<'_>, history: &mut ServerHistory, bad: bool) {
+    let now = thresholds.inputs.now;
+    let too_soon = history.sampled_at.is_some_and(|at| now.since(at) < thresholds.sample_gap);
+    if too_soon {
+        history.samples &= !1;
     } else {
-        seen.samples <<= 1;
-        seen.sampled_at = Some(now);
+        history.samples <<= 1;
+        history.sampled_at = Some(now);
     }
-    seen.samples = (seen.samples | u32::from(bad)) & by.mask;
+    history.samples = (history.samples | u32::from(bad)) & thresholds.mask;
 }
 
 /// Returns `Some` if the recent samples make the server unhealthy, with a reason if the newest sample passed.
 fn sampled_verdict(
-    seen: &ServerHistory,
+    history: &ServerHistory,
     policy: &HealthPolicy,
     was_healthy: Option<bool>,
     good: bool,
 ) -> Option<Option<HealthReason>> {
-    let bad = seen.samples.count_ones();
-    let enough = bad >= policy.bad_samples;
+    let bad = history.samples.count_ones();
+    let over_threshold = bad >= policy.bad_samples;
     match was_healthy {
         // Without history, the first sample decides.
         None => (!good).then_some(None),
-        Some(true) if !enough => None,
-        Some(false) if good && !enough => None,
+        Some(true) if !over_threshold => None,
+        Some(false) if good && !over_threshold => None,
         Some(_) if good => {
             Some(Some(HealthReason::RecentMisses { bad, of: policy.samples, limit: policy.bad_samples }))
         }
@@ -285,23 +292,23 @@ fn sampled_verdict(
 /// Returns until when the server counts as joining. This applies to a non-voter that has never been healthy, while
 /// it receives entries, or receives a snapshot and responds.
 pub(super) fn joining_until(
-    by: &Thresholds<'_>,
+    thresholds: &Thresholds<'_>,
     id: &ServerId,
-    votes: bool,
-    before: Option<LogIndex>,
-    seen: &mut ServerHistory,
+    is_voter: bool,
+    previous_index: Option<LogIndex>,
+    history: &mut ServerHistory,
 ) -> Option<Time> {
-    let Thresholds { inputs, policy, .. } = by;
-    if votes || seen.proven || policy.joining.is_zero() {
+    let Thresholds { inputs, policy, .. } = thresholds;
+    if is_voter || history.proven || policy.joining.is_zero() {
         return None;
     }
-    let arrived = before.is_none_or(|before| seen.stats.last_index > before);
+    let advanced = previous_index.is_none_or(|previous_index| history.stats.last_index > previous_index);
     // The leader keeps resending snapshots, even to a dead server.
-    let answers = seen.stats.last_contact.is_some_and(|contact| contact <= policy.joining);
-    if arrived || (answers && inputs.view.installing.contains(id)) {
-        seen.progress_at = Some(inputs.now);
+    let responds = history.stats.last_contact.is_some_and(|contact| contact <= policy.joining);
+    if advanced || (responds && inputs.view.installing.contains(id)) {
+        history.progress_at = Some(inputs.now);
     }
-    seen.progress_at.map(|at| at + policy.joining).filter(|until| *until > inputs.now)
+    history.progress_at.map(|at| at + policy.joining).filter(|until| *until > inputs.now)
 }
 
 /// Returns when the server becomes stable.
@@ -310,19 +317,19 @@ pub(super) fn joining_until(
 /// stabilization time of the run, so that a failover alone changes nothing. A non-voter must be observed for the
 /// full time, by this leader or by one whose ledger it imported.
 pub(super) fn stable_at(
-    seen: &ServerHistory,
+    history: &ServerHistory,
     policy: &HealthPolicy,
-    votes: bool,
+    is_voter: bool,
     first_state_at: Time,
     required: Duration,
 ) -> Time {
-    if !seen.healthy {
+    if !history.healthy {
         return Time::NEVER;
     }
-    let steady = if votes && seen.since.since(first_state_at) <= required {
-        seen.since
+    let undamped = if is_voter && history.since.since(first_state_at) <= required {
+        history.since
     } else {
-        seen.since + required.saturating_sub(seen.credit)
+        history.since + required.saturating_sub(history.credit)
     };
-    flaps::until(seen, policy).map_or(steady, |until| until.max(steady))
+    flaps::until(history, policy).map_or(undamped, |until| until.max(undamped))
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::inputs::Inputs;
-use super::measurements::LASTING;
+use super::measurements::OUTLIER_GRACE;
 use super::plan::Candidate;
 use super::policy::Policy;
 use super::safety::Safety;
@@ -26,20 +26,20 @@ pub(super) struct Impaired<'a, 'p> {
 impl Impaired<'_, '_> {
     /// Returns the candidate steps. `proposed` are the promoter's own, which take precedence.
     pub(super) fn candidates(&mut self, proposed: &[Candidate]) -> Vec<Candidate> {
-        let PromoterInput { now, config, state, hand } = *self.input;
+        let PromoterInput { now, config, state, hand: overrides } = *self.input;
         if config.has_reference_health() {
             return Vec::new();
         }
-        let is_free = |voter: &&ServerState| {
-            let ordered =
-                hand.drained.contains_key(&voter.id) || hand.maintenance(Some(&voter.id), now).is_some();
-            !ordered
-                && hand.leaves_within(&voter.id, now).is_none()
+        let is_unaffected = |voter: &&ServerState| {
+            let has_override = overrides.drained.contains_key(&voter.id)
+                || overrides.maintenance(Some(&voter.id), now).is_some();
+            !has_override
+                && overrides.hold_remaining(&voter.id, now).is_none()
                 && proposed.iter().all(|it| it.server != voter.id)
         };
-        let impaired = |it: &&ServerState| self.is_hung(it) || is_lasting_outlier(it);
+        let impaired = |it: &&ServerState| self.is_hung(it) || is_persistent_outlier(it);
         let voters =
-            state.servers.values().filter(|server| server.is_voter()).filter(impaired).filter(is_free);
+            state.servers.values().filter(|server| server.is_voter()).filter(impaired).filter(is_unaffected);
         let (hung, outliers): (Vec<_>, Vec<_>) = voters.partition(|voter| !voter.health.healthy);
 
         let mut candidates = Vec::new();
@@ -79,11 +79,13 @@ impl Impaired<'_, '_> {
             return Vec::new();
         }
         let demote = |voter: &&ServerState| {
-            let allowed =
-                self.safety.demotion(voter).and_then(|()| removal::vote_lost(self.inputs, self.input, voter));
-            let judged =
+            let allowed = self
+                .safety
+                .demotion(voter)
+                .and_then(|()| removal::check_vote_loss(self.inputs, self.input, voter));
+            let result =
                 allowed.map(|()| (Step::Demote { id: voter.id.clone() }, Reason::Hung { before, after }));
-            Candidate { server: voter.id.clone(), action: Action::Demote, judged }
+            Candidate { server: voter.id.clone(), action: Action::Demote, result }
         };
         hung.iter().map(demote).collect()
     }
@@ -99,20 +101,20 @@ impl Impaired<'_, '_> {
             |it: &ServerState| voter.measured().unreachable.unwrap_or(0) == 0 && is_faster(it, voter);
         let standby =
             what_if::replacement(self.input, self.policy, voter, |it| failure.is_some() || faster(it))?;
-        let why = failure.map_or_else(|| slowness(voter, standby), ToString::to_string);
+        let why = failure.map_or_else(|| slowness_text(voter, standby), ToString::to_string);
         let (id, address, out) = (standby.id.clone(), standby.address.clone(), voter.id.clone());
         let reason = Reason::Replaces { server: out.clone(), why };
         let step = Step::Swap { id: id.clone(), address, out, class: None };
         Some(Candidate {
             server: id,
             action: Action::Swap,
-            judged: self.safety.swap(standby, voter).map(|()| (step, reason)),
+            result: self.safety.swap(standby, voter).map(|()| (step, reason)),
         })
     }
 
     /// Moves leadership to the fastest voter that is better than the leader.
     fn transfer(&mut self, leader: &ServerState) -> Candidate {
-        let PromoterInput { now, state, hand, .. } = *self.input;
+        let PromoterInput { now, state, hand: overrides, .. } = *self.input;
         let unreachable = leader.measured().unreachable.filter(|count| *count > 0);
         let better = |it: &ServerState| match unreachable {
             Some(_) => !it.is_outlier() && it.measured().unreachable == Some(0),
@@ -121,7 +123,7 @@ impl Impaired<'_, '_> {
         let eligible = |it: &&ServerState| {
             self.safety.transfer(it).is_ok()
                 && it.is_stable(now)
-                && !hand.is_blocked(&it.id, now)
+                && !overrides.is_blocked(&it.id, now)
                 && better(it)
         };
         let mut targets: Vec<_> = state.servers.values().filter(eligible).collect();
@@ -140,16 +142,16 @@ impl Impaired<'_, '_> {
         };
         let why = match unreachable {
             Some(count) => format!("it cannot reach {count} of the members that {} reaches", target.id),
-            None => slowness(leader, target),
+            None => slowness_text(leader, target),
         };
         let (step, reason) =
             (Step::Transfer { id: target.id.clone() }, Reason::Outlier { leader: leader.id.clone(), why });
-        Candidate { server: target.id.clone(), action: Action::Transfer, judged: Ok((step, reason)) }
+        Candidate { server: target.id.clone(), action: Action::Transfer, result: Ok((step, reason)) }
     }
 }
 
-fn is_lasting_outlier(server: &ServerState) -> bool {
-    server.health.healthy && server.measured().outlier_for >= Some(LASTING)
+fn is_persistent_outlier(server: &ServerState) -> bool {
+    server.health.healthy && server.measured().outlier_for >= Some(OUTLIER_GRACE)
 }
 
 /// Returns whether `server` is no outlier and at least twice as fast as `other`, so that the move will not be reversed.
@@ -158,7 +160,7 @@ fn is_faster(server: &ServerState, other: &ServerState) -> bool {
     !server.is_outlier() && times.is_some_and(|(own, other)| own.saturating_mul(2) < other)
 }
 
-fn slowness(slow: &ServerState, fast: &ServerState) -> String {
+fn slowness_text(slow: &ServerState, fast: &ServerState) -> String {
     let time = |server: &ServerState| short(server.measured().commit_time.unwrap_or_default());
     format!("a sync and a round trip to a quorum take {}, and {} on {}", time(slow), time(fast), fast.id)
 }

@@ -111,7 +111,7 @@ impl FromIterator<KnownServer> for KnownServers {
 
 /// A step that failed and is not repeated before a certain time.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "the names of the other fields say all")]
+#[allow(missing_docs, reason = "the remaining fields are self-explanatory")]
 pub struct CoolDown {
     pub step: Step,
     /// When it may be retried.
@@ -121,11 +121,11 @@ pub struct CoolDown {
 
 impl CoolDown {
     /// The error of a removal that the gate refused because the server replicates. It lasts while the server responds.
-    pub(super) const STILL_ANSWERS: &str = "still-answers";
+    pub(super) const STILL_RESPONDS: &str = "still-answers";
 
     /// Returns the server that was found alive, if that is the cause.
     pub(super) fn found_alive(&self) -> Option<&ServerId> {
-        self.step.demoted_or_removed().filter(|_| self.error == Self::STILL_ANSWERS)
+        self.step.demoted_or_removed().filter(|_| self.error == Self::STILL_RESPONDS)
     }
 }
 
@@ -154,7 +154,7 @@ impl Round {
 
 /// An event detected by a round.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "the names of the other fields say all")]
+#[allow(missing_docs, reason = "the remaining fields are self-explanatory")]
 pub struct RoundEvent {
     pub what: EventKind,
     /// The affected server.

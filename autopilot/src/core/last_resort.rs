@@ -22,15 +22,16 @@ pub(super) fn lift_damping(
     if flapping().next().is_none() {
         return;
     }
-    let needed: Vec<ServerId> = if lacks_a_vote(state) && !has_promotion(inputs, config, state, policy) {
+    let needed: Vec<ServerId> = if needs_another_voter(state) && !has_promotion(inputs, config, state, policy)
+    {
         flapping().map(|server| server.id.clone()).collect()
     } else {
         needed_for_spread(state, policy)
     };
     let mut damped = Vec::new();
     for id in needed {
-        if let (Some(server), Some(seen)) = (state.servers.get_mut(&id), memory.servers.get(&id)) {
-            let stable_at = seen.since + config.server_stabilization_time.saturating_sub(seen.credit);
+        if let (Some(server), Some(history)) = (state.servers.get_mut(&id), memory.servers.get(&id)) {
+            let stable_at = history.since + config.server_stabilization_time.saturating_sub(history.credit);
             let before = std::mem::replace(&mut server.stable_at, stable_at);
             damped.extend((stable_at <= inputs.now).then_some((id, before)));
         }
@@ -53,14 +54,14 @@ fn standbys(state: &State) -> impl Iterator<Item = &ServerState> {
 
 /// Returns whether a voter is unhealthy or missing, or their number is even: another vote then raises the failure
 /// tolerance, and its loss leaves the cluster no worse off.
-fn lacks_a_vote(state: &State) -> bool {
+fn needs_another_voter(state: &State) -> bool {
     let voters = state.voters.len();
     state.healthy_voters_count() < voters.max(state.stable_size.unwrap_or(0)) || voters.is_multiple_of(2)
 }
 
 fn has_promotion(inputs: &Inputs, config: &Config, state: &State, policy: &mut Policy<'_>) -> bool {
     let changes = policy.changes(&PromoterInput { now: inputs.now, config, state, hand: &inputs.hand });
-    let mut proposed = changes.promotions.iter().filter_map(|wish| state.server(&wish.server));
+    let mut proposed = changes.promotions.iter().filter_map(|change| state.server(&change.server));
     proposed.any(|server| server.is_promotable(inputs.now))
 }
 
@@ -72,10 +73,12 @@ fn needed_for_spread(state: &State, policy: &mut Policy<'_>) -> Vec<ServerId> {
             *votes.entry(domain).or_default() += 1;
         }
     }
-    let most = votes.values().copied().max().unwrap_or(0);
-    let placed = standbys(state).filter_map(|server| Some((policy.failure_domain(server)?, server)));
-    let short = placed.filter(|(domain, _)| votes.get(domain).unwrap_or(&0) + 2 <= most);
-    let (flapping, steady): (Vec<_>, Vec<_>) = short.partition(|(_, server)| server.flapping_until.is_some());
-    let alone = flapping.into_iter().filter(|(domain, _)| steady.iter().all(|(other, _)| other != domain));
-    alone.map(|(_, server)| server.id.clone()).collect()
+    let votes_max = votes.values().copied().max().unwrap_or(0);
+    let with_domain = standbys(state).filter_map(|server| Some((policy.failure_domain(server)?, server)));
+    let underrepresented = with_domain.filter(|(domain, _)| votes.get(domain).unwrap_or(&0) + 2 <= votes_max);
+    let (flapping, steady): (Vec<_>, Vec<_>) =
+        underrepresented.partition(|(_, server)| server.flapping_until.is_some());
+    let irreplaceable =
+        flapping.into_iter().filter(|(domain, _)| steady.iter().all(|(other, _)| other != domain));
+    irreplaceable.map(|(_, server)| server.id.clone()).collect()
 }

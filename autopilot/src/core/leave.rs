@@ -8,7 +8,7 @@ use crate::model::{NodeStatus, Reason, ServerState, State, preference};
 
 /// The next action for a server that wants to leave.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names of the other fields say all")]
+#[allow(missing_docs, reason = "the remaining fields are self-explanatory")]
 pub enum Leave {
     /// None: it is not a member.
     Gone,
@@ -34,24 +34,24 @@ pub enum Leave {
 /// `min_quorum` does not apply: it guards against failures, and leaving is intentional.
 #[must_use]
 pub fn leave(inputs: &Inputs, state: &State, server: &ServerId) -> Leave {
-    let Some(leaver) = state.server(server) else { return Leave::Gone };
+    let Some(leaving) = state.server(server) else { return Leave::Gone };
     let config = inputs.config.clone().unwrap_or_default();
     let safety = Safety::new(inputs, &config, state);
     let others = || state.servers.values().filter(|other| other.id != *server);
-    let fit = |other: &&ServerState| may_vote(inputs, other) && safety.replacement(other).is_ok();
-    let standby = others().filter(fit).min_by(|a, b| preference(a, b));
+    let is_eligible = |other: &&ServerState| may_vote(inputs, other) && safety.replacement(other).is_ok();
+    let standby = others().filter(is_eligible).min_by(|a, b| preference(a, b));
     let replace =
         standby.map(|standby| Leave::Replace { id: standby.id.clone(), address: standby.address.clone() });
-    let Err(reason) = safety.parting(leaver) else {
-        let staying = state.voters.len().saturating_sub(1);
-        let missed = leaver.is_healthy_voter() && (staying < 3 || staying.is_multiple_of(2));
-        return replace.filter(|_| missed).unwrap_or(Leave::Free);
+    let Err(reason) = safety.departure(leaving) else {
+        let remaining = state.voters.len().saturating_sub(1);
+        let needs_replacement = leaving.is_healthy_voter() && (remaining < 3 || remaining.is_multiple_of(2));
+        return replace.filter(|_| needs_replacement).unwrap_or(Leave::Free);
     };
-    let newcomer = has_pending_join(inputs, state);
-    if !newcomer && leaver.is_voter() && !others().any(|other| other.is_voter() || is_available(other)) {
+    let join_pending = has_pending_join(inputs, state);
+    if !join_pending && leaving.is_voter() && !others().any(|other| other.is_voter() || is_available(other)) {
         return Leave::Last;
     }
-    let soon = newcomer || others().any(|other| recovers(inputs, other));
+    let soon = join_pending || others().any(|other| recovers(inputs, other));
     replace.unwrap_or(Leave::Needed { reason, soon })
 }
 
@@ -61,29 +61,29 @@ const fn is_available(server: &ServerState) -> bool {
 
 /// Returns whether a live server is about to become a member.
 fn has_pending_join(inputs: &Inputs, state: &State) -> bool {
-    let stones = &inputs.memory.tombstones;
+    let tombstones = &inputs.memory.tombstones;
     inputs.known.servers.values().any(|known| {
         known.node_status == NodeStatus::Alive
             && state.server(&known.id).is_none()
-            && !stones.get(&known.id).is_some_and(|stone| stone.applies_to(known.incarnation))
+            && !tombstones.get(&known.id).is_some_and(|tombstone| tombstone.applies_to(known.incarnation))
     })
 }
 
 /// Returns whether only its health or stabilization time keeps a non-voter from being promoted.
 fn may_vote(inputs: &Inputs, server: &ServerState) -> bool {
-    let never = server.blocked_by.as_ref().is_some_and(|blocked| {
+    let is_barred = server.blocked_by.as_ref().is_some_and(|blocked| {
         let reason = &blocked.reason;
         matches!(reason, Reason::NeverVotes { .. } | Reason::NotWanted { .. } | Reason::PromoterFault { .. })
             || matches!(reason, Reason::IsStaging)
     });
-    !server.is_voter() && !never && !inputs.hand.is_blocked(&server.id, inputs.now)
+    !server.is_voter() && !is_barred && !inputs.hand.is_blocked(&server.id, inputs.now)
 }
 
 /// Returns whether the server may soon count towards the quorum, or soon be gone.
 fn recovers(inputs: &Inputs, server: &ServerState) -> bool {
-    let goes = inputs.hand.leaves_within(&server.id, inputs.now).is_some();
+    let is_leaving = inputs.hand.hold_remaining(&server.id, inputs.now).is_some();
     let may_count = if server.is_voter() { !server.is_undoubted_voter() } else { may_vote(inputs, server) };
-    is_available(server) && (goes || may_count)
+    is_available(server) && (is_leaving || may_count)
 }
 
 #[cfg(test)]
@@ -97,7 +97,7 @@ mod tests {
     use crate::promoter::StablePromoter;
     use crate::testing::Situation;
 
-    fn judged(situation: &Situation, server: &str) -> Leave {
+    fn check(situation: &Situation, server: &str) -> Leave {
         leave(&situation.inputs, &situation.state(&StablePromoter), &server.into())
     }
 
@@ -110,71 +110,71 @@ mod tests {
     }
 
     #[test]
-    fn a_server_leaves_once_those_who_stay_are_a_quorum() {
+    fn server_may_leave_if_quorum_remains() {
         let three = Situation::new("n1").voter("n2").voter("n3");
-        assert_eq!(judged(&three, "n2"), Leave::Free);
-        assert_eq!(judged(&three, "n1"), Leave::Free, "another one leads then");
-        assert_eq!(judged(&three, "n9"), Leave::Gone);
-        assert_eq!(judged(&Situation::new("n1").voter("n2"), "n2"), Leave::Free, "one is a cluster");
+        assert_eq!(check(&three, "n2"), Leave::Free);
+        assert_eq!(check(&three, "n1"), Leave::Free, "the leader may leave after a transfer");
+        assert_eq!(check(&three, "n9"), Leave::Gone);
+        assert_eq!(check(&Situation::new("n1").voter("n2"), "n2"), Leave::Free, "a single voter is a quorum");
         let one_dead = three.failed("n3");
-        assert_eq!(judged(&one_dead, "n2"), needed(1, 2, false));
-        assert_eq!(judged(&one_dead, "n1"), needed(1, 2, false));
-        assert_eq!(judged(&one_dead, "n3"), Leave::Free, "nobody misses the dead");
-        let answers_no_more = one_dead.status("n3", NodeStatus::Alive);
-        assert_eq!(judged(&answers_no_more, "n2"), needed(1, 2, true), "it may answer again");
+        assert_eq!(check(&one_dead, "n2"), needed(1, 2, false));
+        assert_eq!(check(&one_dead, "n1"), needed(1, 2, false));
+        assert_eq!(check(&one_dead, "n3"), Leave::Free, "a dead voter is not needed");
+        let unresponsive = one_dead.status("n3", NodeStatus::Alive);
+        assert_eq!(check(&unresponsive, "n2"), needed(1, 2, true), "n3 may respond again");
     }
 
     #[test]
-    fn a_server_whose_vote_is_missed_is_replaced_first_without_a_probation() {
+    fn needed_voter_is_replaced_without_probation() {
         let seconds = Duration::from_secs;
         let joined = Situation::new("n1").nonvoter("n2").healthy_for("n2", seconds(1));
-        assert_eq!(judged(&joined, "n1"), replace("n2"));
-        assert_eq!(judged(&joined, "n2"), Leave::Free);
+        assert_eq!(check(&joined, "n1"), replace("n2"));
+        assert_eq!(check(&joined, "n2"), Leave::Free);
         let one_dead = joined.clone().voter("n3").voter("n4").failed("n4");
-        assert_eq!(judged(&one_dead, "n3"), replace("n2"));
-        assert_eq!(judged(&joined.clone().cordoned("n2"), "n1"), needed(0, 1, false));
+        assert_eq!(check(&one_dead, "n3"), replace("n2"));
+        assert_eq!(check(&joined.clone().cordoned("n2"), "n1"), needed(0, 1, false));
         let behind = joined.with(|inputs| {
             let id = ServerId::from("n2");
-            inputs.view.stats.get_mut(&id).expect("measured").last_index = LogIndex(1);
-            let seen = inputs.memory.servers.get_mut(&id).expect("seen");
-            (seen.healthy, seen.proven) = (false, false);
+            inputs.view.stats.get_mut(&id).expect("n2 has statistics").last_index = LogIndex(1);
+            let history = inputs.memory.servers.get_mut(&id).expect("n2 has a history");
+            (history.healthy, history.proven) = (false, false);
         });
-        assert_eq!(judged(&behind, "n1"), needed(0, 1, true), "it catches up");
+        assert_eq!(check(&behind, "n1"), needed(0, 1, true), "n2 is catching up");
     }
 
     #[test]
-    fn a_standby_in_probation_takes_over_before_the_failure_tolerance_falls() {
+    fn standby_in_probation_preserves_failure_tolerance() {
         let standby =
             |situation: Situation| situation.nonvoter("n9").healthy_for("n9", Duration::from_secs(1));
         let three = || Situation::new("n1").voter("n2").voter("n3");
-        assert_eq!(judged(&standby(three()), "n2"), replace("n9"));
-        assert_eq!(judged(&standby(three()).cordoned("n9"), "n2"), Leave::Free);
+        assert_eq!(check(&standby(three()), "n2"), replace("n9"));
+        assert_eq!(check(&standby(three()).cordoned("n9"), "n2"), Leave::Free);
         assert_eq!(
-            judged(&standby(three().voter("n4")), "n2"),
+            check(&standby(three().voter("n4")), "n2"),
             Leave::Free,
-            "three tolerate as much as four"
+            "three voters tolerate as many failures as four"
         );
-        assert_eq!(judged(&standby(three().voter("n4").voter("n5")), "n2"), replace("n9"));
-        assert_eq!(judged(&standby(Situation::new("n1").voter("n2")), "n2"), replace("n9"));
+        assert_eq!(check(&standby(three().voter("n4").voter("n5")), "n2"), replace("n9"));
+        assert_eq!(check(&standby(Situation::new("n1").voter("n2")), "n2"), replace("n9"));
     }
 
     #[test]
-    fn the_last_server_leaves_when_nobody_else_is_there() {
+    fn sole_available_server_is_reported_as_last() {
         let one = Situation::new("n1");
-        assert_eq!(judged(&one, "n1"), Leave::Last);
-        assert_eq!(judged(&one.clone().nonvoter("n2").failed("n2"), "n1"), Leave::Last);
-        let joins = one.with(|inputs| {
+        assert_eq!(check(&one, "n1"), Leave::Last);
+        assert_eq!(check(&one.clone().nonvoter("n2").failed("n2"), "n1"), Leave::Last);
+        let joining = one.with(|inputs| {
             inputs.known.servers.insert("n2".into(), KnownServer::alive("n2", "n2.test:8300"));
         });
-        assert_eq!(judged(&joins, "n1"), needed(0, 1, true));
+        assert_eq!(check(&joining, "n1"), needed(0, 1, true));
     }
 
     #[test]
-    fn of_two_who_leave_the_second_waits_for_the_first() {
+    fn second_leave_waits_for_first() {
         let both = Situation::new("n1").voter("n2").with(|inputs| {
             inputs.hand.leaving.insert("n2".into(), inputs.now + Overrides::LEAVING);
         });
-        assert_eq!(judged(&both, "n1"), needed(0, 1, true));
-        assert_eq!(judged(&both, "n2"), Leave::Free);
+        assert_eq!(check(&both, "n1"), needed(0, 1, true));
+        assert_eq!(check(&both, "n2"), Leave::Free);
     }
 }

@@ -20,7 +20,7 @@ use raft_types::{ServerId, Time};
 const ORIGIN: Time = Time::from_nanos(u64::MAX / 4);
 
 /// The prefix of every ledger in this format.
-const HEAD: &str = "autopilot ledger 1 ";
+const HEADER: &str = "autopilot ledger 1 ";
 
 /// The state that a new leader imports from a ledger.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,25 +50,31 @@ impl Takeover {
 impl Ledger {
     /// Creates a ledger from the leader's current state.
     #[must_use]
-    pub fn export(state: &State, memory: &History, hand: &Overrides, config: &Config, now: Time) -> Self {
+    pub fn export(
+        state: &State,
+        memory: &History,
+        overrides: &Overrides,
+        config: &Config,
+        now: Time,
+    ) -> Self {
         let mut memory = memory.clone();
-        for seen in memory.servers.values_mut() {
-            flaps::update(seen, &config.health, now, false);
-            flaps::settle(seen, &config.health, now);
+        for history in memory.servers.values_mut() {
+            flaps::update(history, &config.health, now, false);
+            flaps::apply_decay(history, &config.health, now);
         }
-        forget_limits(&mut memory, config, now);
+        expire_limits(&mut memory, config, now);
         memory.refused.retain(|refusal| refusal.server.as_str().is_empty());
         memory.drained = CopyOnWrite::default();
-        let mut hand = hand.clone();
-        hand.leaving.retain(|_, until| now < *until);
+        let mut overrides = overrides.clone();
+        overrides.leaving.retain(|_, until| now < *until);
         shift_memory(&mut memory, now, ORIGIN);
-        shift_hand(&mut hand, now, ORIGIN);
+        shift_overrides(&mut overrides, now, ORIGIN);
         Self {
             term: state.term,
             configuration_index: state.configuration_index,
             voters: state.voters.clone(),
             memory: StoredHistory { history: memory, audit: Vec::new() },
-            hand,
+            hand: overrides,
             local: Local { exported_at: now, ..Local::default() },
         }
     }
@@ -95,7 +101,7 @@ impl Ledger {
     /// are expensive, it then need not be stored.
     #[must_use]
     pub fn adds_only_health_to(&self, earlier: &Self) -> bool {
-        let lasting = |it: &Self| {
+        let summary = |it: &Self| {
             (
                 it.term,
                 it.configuration_index,
@@ -105,14 +111,14 @@ impl Ledger {
         };
         // The times in a ledger are relative to its export.
         let mut overrides = self.hand.clone();
-        shift_hand(&mut overrides, earlier.local.exported_at, self.local.exported_at);
+        shift_overrides(&mut overrides, earlier.local.exported_at, self.local.exported_at);
         let mut history = self.memory.history.clone();
         shift_memory(&mut history, earlier.local.exported_at, self.local.exported_at);
-        let audited =
+        let last_audit_entry =
             |it: &Self| it.memory.audit.last().map(|entry| (entry.term, entry.sequence, entry.text.clone()));
-        lasting(self) == lasting(earlier)
+        summary(self) == summary(earlier)
             && history.encoded_memory() == earlier.memory.history.encoded_memory()
-            && audited(self) == audited(earlier)
+            && last_audit_entry(self) == last_audit_entry(earlier)
             && overrides == earlier.hand
             && self.memory.history.changes.len() <= earlier.memory.history.changes.len()
     }
@@ -124,7 +130,7 @@ impl Ledger {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let body = serde_json::to_vec(self).expect("a ledger always serializes to JSON");
-        let mut bytes = format!("{HEAD}{:016x}\n", fnv(&body)).into_bytes();
+        let mut bytes = format!("{HEADER}{:016x}\n", fnv(&body)).into_bytes();
         bytes.extend(body);
         bytes
     }
@@ -135,13 +141,13 @@ impl Ledger {
     /// [`LedgerError::Unreadable`] for an unsupported format, [`LedgerError::Corrupt`] for damaged data.
     pub fn decode(bytes: &[u8]) -> Result<Self, LedgerError> {
         let unreadable = |why: String| LedgerError::Unreadable { why };
-        let Some(rest) = bytes.strip_prefix(HEAD.as_bytes()) else {
+        let Some(rest) = bytes.strip_prefix(HEADER.as_bytes()) else {
             return Err(unreadable(String::from("unknown header or format version")));
         };
-        let short = LedgerError::Corrupt { what: "truncated header" };
-        let end = rest.iter().position(|byte| *byte == b'\n').ok_or(short)?;
-        let (check, body) = (&rest[..end], &rest[end + 1..]);
-        if format!("{:016x}", fnv(body)).as_bytes() != check {
+        let truncated = LedgerError::Corrupt { what: "truncated header" };
+        let end = rest.iter().position(|byte| *byte == b'\n').ok_or(truncated)?;
+        let (checksum, body) = (&rest[..end], &rest[end + 1..]);
+        if format!("{:016x}", fnv(body)).as_bytes() != checksum {
             return Err(LedgerError::Corrupt { what: "checksum mismatch" });
         }
         serde_json::from_slice(body).map_err(|error| unreadable(error.to_string()))
@@ -163,7 +169,7 @@ impl Ledger {
         self.import_between(inputs, age, age)
     }
 
-    /// Like [`Ledger::import`], for an age between `at_least` and `age`. The upper bound decides whether the ledger
+    /// Like [`Ledger::import`], for an age between `age_min` and `age`. The upper bound decides whether the ledger
     /// is too old. Overrides and limits age by the lower bound, so that none expires early.
     ///
     /// # Errors
@@ -171,15 +177,15 @@ impl Ledger {
     pub fn import_between(
         &self,
         inputs: &Inputs,
-        at_least: Duration,
+        age_min: Duration,
         age: Duration,
     ) -> Result<Takeover, LedgerError> {
         self.check_identity(inputs)?;
         let now = inputs.now;
-        let mut hand = self.hand.clone();
-        let present = ORIGIN + at_least.min(age);
-        shift_hand(&mut hand, present, now);
-        hand.expire(now);
+        let mut overrides = self.hand.clone();
+        let present = ORIGIN + age_min.min(age);
+        shift_overrides(&mut overrides, present, now);
+        overrides.expire(now);
         let refused = self.check_history(inputs, age).err();
         let memory = match &refused {
             None => self.history(now),
@@ -190,21 +196,21 @@ impl Ledger {
             Some(_) => merge_history(inputs, memory),
         };
         // An earlier leader already reported the drains of servers that are no longer members.
-        let gone = |id: &&ServerId| inputs.view.configuration.server(id).is_none();
-        memory.drained = hand.drained.keys().filter(gone).cloned().collect::<Vec<_>>().into();
-        Ok(Takeover { memory, hand, refused })
+        let is_removed = |id: &&ServerId| inputs.view.configuration.server(id).is_none();
+        memory.drained = overrides.drained.keys().filter(is_removed).cloned().collect::<Vec<_>>().into();
+        Ok(Takeover { memory, hand: overrides, refused })
     }
 
     fn history(&self, now: Time) -> History {
         let mut memory = self.memory.history.clone();
-        for seen in memory.servers.values_mut() {
+        for history in memory.servers.values_mut() {
             // This leader must measure for itself how long a server has been dead.
-            seen.credit = match seen.healthy {
-                true => seen.credit.saturating_add(ORIGIN.since(seen.since)),
+            history.credit = match history.healthy {
+                true => history.credit.saturating_add(ORIGIN.since(history.since)),
                 false => Duration::ZERO,
             };
-            (seen.since, seen.stats_at, seen.sampled_at) = (ORIGIN, None, None);
-            progress::reset(seen);
+            (history.since, history.stats_at, history.sampled_at) = (ORIGIN, None, None);
+            progress::reset(history);
         }
         // The previous leader's suspension does not apply to this one.
         (memory.first_state_at, memory.last_state_at, memory.suspended) = (None, None, None);
@@ -226,7 +232,7 @@ impl Ledger {
         };
         memory.set_encoded_memory(self.memory.history.encoded_memory());
         // Do this before shifting: a clock that has just started cannot represent earlier times.
-        forget_limits(&mut memory, &inputs.config.clone().unwrap_or_default(), present);
+        expire_limits(&mut memory, &inputs.config.clone().unwrap_or_default(), present);
         shift_memory(&mut memory, present, inputs.now);
         memory
     }
@@ -267,25 +273,30 @@ impl Ledger {
 
     fn check_bounds(&self) -> Result<(), LedgerError> {
         let corrupt = |what| Err(LedgerError::Corrupt { what });
-        let (memory, hand) = (&self.memory.history, &self.hand);
+        let (memory, overrides) = (&self.memory.history, &self.hand);
         if memory.servers.len() > Self::SERVERS_MAX || memory.tombstones.len() > History::TOMBSTONES_MAX {
             return corrupt("too many servers");
         }
-        let orders = [hand.cordoned.len(), hand.drained.len(), hand.windows.len(), hand.leaving.len()];
-        if orders.iter().any(|count| *count > Overrides::OVERRIDES_MAX) {
+        let counts = [
+            overrides.cordoned.len(),
+            overrides.drained.len(),
+            overrides.windows.len(),
+            overrides.leaving.len(),
+        ];
+        if counts.iter().any(|count| *count > Overrides::OVERRIDES_MAX) {
             return corrupt("too many overrides");
         }
         if memory.changes.len().max(memory.removals.len()) > CHANGES_REMEMBERED_MAX {
             return corrupt("too many changes");
         }
-        let past = memory.servers.values().map(|seen| seen.since).chain(memory.changes.iter().copied());
+        let past = memory.servers.values().map(|history| history.since).chain(memory.changes.iter().copied());
         let mut past = past.chain(memory.removals.iter().copied());
         if past.any(|at| at > ORIGIN) {
             return corrupt("a recorded event is later than the ledger itself");
         }
-        let ends = hand.windows.iter().map(|window| window.until);
-        let ends = ends.chain(hand.leaving.values().copied());
-        let mut ends = ends.chain(hand.paused.iter().map(|pause| pause.until));
+        let ends = overrides.windows.iter().map(|window| window.until);
+        let ends = ends.chain(overrides.leaving.values().copied());
+        let mut ends = ends.chain(overrides.paused.iter().map(|pause| pause.until));
         if ends.any(|until| until.since(ORIGIN) > Overrides::SPAN_MAX * 2) {
             return corrupt("an override exceeds the maximum duration");
         }
@@ -294,38 +305,38 @@ impl Ledger {
 }
 
 /// Forgets the steps that no limit counts any more.
-fn forget_limits(memory: &mut History, config: &Config, now: Time) {
-    let within = |times: &mut Vec<Time>, window| times.retain(|at| now.since(*at) < window);
-    within(&mut memory.removals, config.removal.window);
-    within(&mut memory.changes, config.changes.window);
+fn expire_limits(memory: &mut History, config: &Config, now: Time) {
+    let retain_within = |times: &mut Vec<Time>, window| times.retain(|at| now.since(*at) < window);
+    retain_within(&mut memory.removals, config.removal.window);
+    retain_within(&mut memory.changes, config.changes.window);
     memory.voter_removed_at = memory.voter_removed_at.filter(|at| now.since(*at) < config.removal.cool_down);
 }
 
 /// Merges into the run's memory the parts of the ledger that cannot be observed.
-fn merge_history(inputs: &Inputs, left: History) -> History {
+fn merge_history(inputs: &Inputs, imported: History) -> History {
     let mut memory = inputs.memory.clone();
-    memory.set_encoded_memory(left.encoded_memory());
-    for (id, seen) in left.servers {
+    memory.set_encoded_memory(imported.encoded_memory());
+    for (id, history) in imported.servers {
         let Some(own) = memory.servers.get_mut(&id) else { continue };
-        own.proven |= seen.proven;
-        if seen.flaps > own.flaps {
-            (own.flaps, own.flaps_at, own.flapping) = (seen.flaps, seen.flaps_at, seen.flapping);
+        own.proven |= history.proven;
+        if history.flaps > own.flaps {
+            (own.flaps, own.flaps_at, own.flapping) = (history.flaps, history.flaps_at, history.flapping);
         }
     }
-    let together = |own: &mut Vec<Time>, left: Vec<Time>| {
-        own.extend(left);
+    let merge_times = |own: &mut Vec<Time>, imported: Vec<Time>| {
+        own.extend(imported);
         own.sort_unstable();
         own.drain(..own.len().saturating_sub(CHANGES_REMEMBERED_MAX));
     };
-    together(&mut memory.changes, left.changes);
-    together(&mut memory.removals, left.removals);
-    memory.voter_removed_at = memory.voter_removed_at.max(left.voter_removed_at);
-    memory.stable_size = memory.stable_size.max(left.stable_size);
-    for (id, stone) in &left.tombstones {
+    merge_times(&mut memory.changes, imported.changes);
+    merge_times(&mut memory.removals, imported.removals);
+    memory.voter_removed_at = memory.voter_removed_at.max(imported.voter_removed_at);
+    memory.stable_size = memory.stable_size.max(imported.stable_size);
+    for (id, tombstone) in &imported.tombstones {
         // Skip servers that have rejoined since.
-        let room = memory.tombstones.len() < History::TOMBSTONES_MAX;
-        if room && inputs.view.configuration.server(id).is_none() {
-            memory.tombstones.entry(id.clone()).or_insert_with(|| stone.clone());
+        let has_capacity = memory.tombstones.len() < History::TOMBSTONES_MAX;
+        if has_capacity && inputs.view.configuration.server(id).is_none() {
+            memory.tombstones.entry(id.clone()).or_insert_with(|| tombstone.clone());
         }
     }
     memory
@@ -337,17 +348,17 @@ fn shift(at: &mut Time, from: Time, to: Time) {
 }
 
 fn shift_memory(memory: &mut History, from: Time, to: Time) {
-    let each = |at: &mut Time| shift(at, from, to);
-    memory.servers.values_mut().for_each(|seen| shift_server(seen, from, to));
-    memory.first_state_at.iter_mut().for_each(each);
-    memory.last_state_at.iter_mut().for_each(each);
-    memory.changes.iter_mut().for_each(each);
-    memory.removals.iter_mut().for_each(each);
-    memory.voter_removed_at.iter_mut().for_each(each);
+    let shift_time = |at: &mut Time| shift(at, from, to);
+    memory.servers.values_mut().for_each(|history| shift_server(history, from, to));
+    memory.first_state_at.iter_mut().for_each(shift_time);
+    memory.last_state_at.iter_mut().for_each(shift_time);
+    memory.changes.iter_mut().for_each(shift_time);
+    memory.removals.iter_mut().for_each(shift_time);
+    memory.voter_removed_at.iter_mut().for_each(shift_time);
     memory.suspended.iter_mut().for_each(|suspension| shift(&mut suspension.until, from, to));
-    memory.tombstones.values_mut().for_each(|stone| shift(&mut stone.at, from, to));
+    memory.tombstones.values_mut().for_each(|tombstone| shift(&mut tombstone.at, from, to));
     let mut remembered = PromoterMemory::decode(memory.encoded_memory(), from);
-    remembered.times_mut().for_each(each);
+    remembered.times_mut().for_each(shift_time);
     memory.set_encoded_memory(remembered.encode().as_deref());
 }
 
@@ -355,35 +366,35 @@ impl Inputs {
     /// Moves the inputs to another clock, on which the present is `now`.
     pub(crate) fn change_clock(&mut self, now: Time) {
         shift_memory(&mut self.memory, self.now, now);
-        shift_hand(&mut self.hand, self.now, now);
+        shift_overrides(&mut self.hand, self.now, now);
         self.now = now;
     }
 }
 
-fn shift_server(seen: &mut ServerHistory, from: Time, to: Time) {
-    let each = |at: &mut Time| shift(at, from, to);
-    each(&mut seen.since);
-    each(&mut seen.flaps_at);
-    seen.stats_at.iter_mut().for_each(each);
-    seen.sampled_at.iter_mut().for_each(each);
-    seen.progress_at.iter_mut().for_each(each);
+fn shift_server(history: &mut ServerHistory, from: Time, to: Time) {
+    let shift_time = |at: &mut Time| shift(at, from, to);
+    shift_time(&mut history.since);
+    shift_time(&mut history.flaps_at);
+    history.stats_at.iter_mut().for_each(shift_time);
+    history.sampled_at.iter_mut().for_each(shift_time);
+    history.progress_at.iter_mut().for_each(shift_time);
 }
 
-fn shift_hand(hand: &mut Overrides, from: Time, to: Time) {
-    let each = |at: &mut Time| shift(at, from, to);
-    let orders = |orders: &mut BTreeMap<ServerId, Override>| {
-        orders.values_mut().for_each(|order| shift(&mut order.at, from, to));
+fn shift_overrides(overrides: &mut Overrides, from: Time, to: Time) {
+    let shift_time = |at: &mut Time| shift(at, from, to);
+    let shift_map = |entries: &mut BTreeMap<ServerId, Override>| {
+        entries.values_mut().for_each(|entry| shift(&mut entry.at, from, to));
     };
-    orders(&mut hand.cordoned);
-    orders(&mut hand.drained);
-    hand.leaving.values_mut().for_each(each);
-    if let Some(pause) = &mut hand.paused {
-        each(&mut pause.until);
-        each(&mut pause.order.at);
+    shift_map(&mut overrides.cordoned);
+    shift_map(&mut overrides.drained);
+    overrides.leaving.values_mut().for_each(shift_time);
+    if let Some(pause) = &mut overrides.paused {
+        shift_time(&mut pause.until);
+        shift_time(&mut pause.order.at);
     }
-    for window in hand.windows.iter_mut() {
-        each(&mut window.from);
-        each(&mut window.until);
-        each(&mut window.order.at);
+    for window in overrides.windows.iter_mut() {
+        shift_time(&mut window.from);
+        shift_time(&mut window.until);
+        shift_time(&mut window.order.at);
     }
 }

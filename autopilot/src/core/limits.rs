@@ -23,21 +23,21 @@ pub(super) fn min_quorum(config: &Config, voters: usize) -> Result<(), Reason> {
 
 /// Returns the stable size after this round.
 pub(super) fn stable_size(inputs: &Inputs, state: &State) -> Option<usize> {
-    let before = inputs.memory.stable_size;
+    let previous = inputs.memory.stable_size;
     if !inputs.view.is_leader {
-        return before;
+        return previous;
     }
     let voters = state.voters.len();
     // An uncommitted removal may be autopilot's own, which has not been recorded yet.
-    let fewer = match state.configuration_committed {
+    let reduction = match state.configuration_committed {
         true => inputs.memory.voters.saturating_sub(voters),
         false => 0,
     };
-    let wanted = before.map(|size| size.saturating_sub(fewer).max(size.min(voters)));
+    let reduced = previous.map(|size| size.saturating_sub(reduction).max(size.min(voters)));
     let mut all = state.servers.values().filter(|server| server.is_voter());
     match voters > 0 && all.all(|voter| voter.is_stable(inputs.now)) {
-        true => Some(wanted.unwrap_or_default().max(voters)),
-        false => wanted,
+        true => Some(reduced.unwrap_or_default().max(voters)),
+        false => reduced,
     }
 }
 
@@ -54,16 +54,16 @@ const fn size(stable_size: Option<usize>, voters: usize) -> usize {
 pub(super) fn may_shrink(config: &Config, state: &State) -> Result<(), Reason> {
     let voters = state.voters.len();
     let size = size(state.stable_size, voters);
-    let left = voters.saturating_sub(1);
-    if left >= size {
+    let remaining = voters.saturating_sub(1);
+    if remaining >= size {
         return Ok(());
     }
     if config.removal.only_when_replaced {
-        return Err(Reason::NotReplaced { voters: left, size });
+        return Err(Reason::NotReplaced { voters: remaining, size });
     }
     // A configured minimum overrides the observed size.
     if config.removal.floor_from_size && config.min_quorum == 0 {
-        return Err(Reason::Floor { voters: left, size });
+        return Err(Reason::Floor { voters: remaining, size });
     }
     Ok(())
 }
@@ -98,7 +98,7 @@ pub(super) fn is_repair(state: &State, step: &Step) -> bool {
 }
 
 /// How long until fewer than `max` of these times lie within the last `window`; `None` if that is so now.
-fn wait(times: &[Time], max: usize, window: Duration, now: Time) -> Option<Duration> {
+fn wait_time(times: &[Time], max: usize, window: Duration, now: Time) -> Option<Duration> {
     if max == 0 {
         return None;
     }
@@ -111,12 +111,12 @@ fn wait(times: &[Time], max: usize, window: Duration, now: Time) -> Option<Durat
 /// Returns the reason if the rate limit blocks all steps.
 pub(super) fn rate(inputs: &Inputs, config: &Config) -> Option<Reason> {
     let policy = &config.changes;
-    let left = wait(&inputs.memory.changes, policy.max, policy.window, inputs.now)?;
+    let left = wait_time(&inputs.memory.changes, policy.max, policy.window, inputs.now)?;
     Some(Reason::RateLimit { left, max: policy.max, window: policy.window })
 }
 
 /// Checks the budget and cool-down for removing a server or demoting it as unhealthy.
-pub(super) fn removal_pace(
+pub(super) fn check_removal_rate(
     inputs: &Inputs,
     config: &Config,
     state: &State,
@@ -125,15 +125,15 @@ pub(super) fn removal_pace(
     if is_replaced(state, server) {
         return Ok(());
     }
-    let votes = server.is_voter();
+    let is_voter = server.is_voter();
     let (policy, memory, now) = (&config.removal, &inputs.memory, inputs.now);
-    if let Some(left) = wait(&memory.removals, policy.budget, policy.window, now)
+    if let Some(left) = wait_time(&memory.removals, policy.budget, policy.window, now)
         && !is_surplus(state, server)
     {
         return Err(Reason::RemovalBudget { left, max: policy.budget, window: policy.window });
     }
     let left = memory.voter_removed_at.map_or(Duration::ZERO, |at| (at + policy.cool_down).since(now));
-    if votes && !left.is_zero() {
+    if is_voter && !left.is_zero() {
         return Err(Reason::RemovalCoolDown { left, required: policy.cool_down });
     }
     Ok(())
@@ -144,15 +144,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_may_follow_when_the_oldest_of_the_last_has_left_the_window() {
+    fn wait_ends_when_oldest_entry_leaves_window() {
         let at = |seconds: u64| Time::from_millis(seconds * 1_000);
         let times = [at(0), at(10), at(20)];
         let window = Duration::from_secs(60);
-        assert_eq!(wait(&times, 0, window, at(20)), None);
-        assert_eq!(wait(&times, 4, window, at(20)), None);
-        assert_eq!(wait(&times, 3, window, at(20)), Some(Duration::from_secs(40)));
-        assert_eq!(wait(&times, 3, window, at(60)), None);
-        assert_eq!(wait(&times, 1, window, at(60)), Some(Duration::from_secs(20)));
-        assert_eq!(wait(&[], 1, window, at(60)), None);
+        assert_eq!(wait_time(&times, 0, window, at(20)), None);
+        assert_eq!(wait_time(&times, 4, window, at(20)), None);
+        assert_eq!(wait_time(&times, 3, window, at(20)), Some(Duration::from_secs(40)));
+        assert_eq!(wait_time(&times, 3, window, at(60)), None);
+        assert_eq!(wait_time(&times, 1, window, at(60)), Some(Duration::from_secs(20)));
+        assert_eq!(wait_time(&[], 1, window, at(60)), None);
     }
 }

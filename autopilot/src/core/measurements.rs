@@ -17,13 +17,13 @@ use crate::model::{ClusterView, Config, History, Latency, Links, Measured};
 const OUTLIER_FACTOR: u32 = 4;
 const OUTLIER_MARGIN: Duration = Duration::from_millis(50);
 /// How long a server must be an outlier before anything moves. It spans three periodic probes of an idle cluster.
-pub(super) const LASTING: Duration = Duration::from_secs(25);
+pub(super) const OUTLIER_GRACE: Duration = Duration::from_secs(25);
 /// How long a new leader observes itself and its predecessor, which includes a periodic probe.
-const HANDOVER: Duration = Duration::from_secs(15);
+const PREDECESSOR_CHECK: Duration = Duration::from_secs(15);
 /// How long a leader stays if the slowness came to it with leadership.
-const FUTILE_FOR: Duration = Duration::from_secs(3_600);
+const TRANSFER_BACKOFF: Duration = Duration::from_secs(3_600);
 /// In a ledger, marks the server that gave up leadership as an outlier.
-const ABDICATED: &str = "autopilot.abdicated";
+const STEPPED_DOWN_KEY: &str = "autopilot.abdicated";
 /// The write rate is measured over at least this long.
 const RATE_SPAN: Duration = Duration::from_secs(1);
 
@@ -45,18 +45,18 @@ pub(super) struct Measurements {
 
 impl Measurements {
     pub(super) fn probed(&mut self, probe: &Probe) {
-        self.probed.extend(probe.durations().map(|(id, took)| (id.clone(), took)));
+        self.probed.extend(probe.durations().map(|(id, duration)| (id.clone(), duration)));
     }
 
     /// Marks the leader in the memory from which the next ledger is made. The next round clears the mark.
-    pub(super) fn abdicate(memory: &mut History, leader: &ServerId) {
-        if let Some(seen) = memory.servers.get_mut(leader) {
-            Arc::make_mut(&mut seen.meta).insert(ABDICATED.to_owned(), String::new());
+    pub(super) fn mark_stepped_down(memory: &mut History, leader: &ServerId) {
+        if let Some(history) = memory.servers.get_mut(leader) {
+            Arc::make_mut(&mut history.meta).insert(STEPPED_DOWN_KEY.to_owned(), String::new());
         }
     }
 
     pub(super) fn imported(&mut self, memory: &History, now: Time) {
-        let marked = memory.servers.iter().find(|(_, seen)| seen.meta.contains_key(ABDICATED));
+        let marked = memory.servers.iter().find(|(_, history)| history.meta.contains_key(STEPPED_DOWN_KEY));
         self.predecessor = marked.map(|(id, _)| (id.clone(), now));
     }
 
@@ -70,10 +70,10 @@ impl Measurements {
             let since = *self.outlier_since.entry(id.clone()).or_insert(now);
             all.entry(id).or_default().outlier_for = Some(now.since(since));
         }
-        let lasted = |id: &ServerId| self.outlier_since.get(id).map(|since| now.since(*since));
+        let outlier_duration = |id: &ServerId| self.outlier_since.get(id).map(|since| now.since(*since));
         self.predecessor.take_if(|(id, at)| {
-            let is_fast = now.since(*at) >= HANDOVER && lasted(&view.id).is_none();
-            is_fast || lasted(id) >= Some(HANDOVER) || now.since(*at) > FUTILE_FOR
+            let is_fast = now.since(*at) >= PREDECESSOR_CHECK && outlier_duration(&view.id).is_none();
+            is_fast || outlier_duration(id) >= Some(PREDECESSOR_CHECK) || now.since(*at) > TRANSFER_BACKOFF
         });
         if let (Some(_), Some(own)) = (&self.predecessor, all.get_mut(&view.id)) {
             own.outlier_for = None;
@@ -96,26 +96,27 @@ impl Measurements {
             return BTreeMap::new();
         }
         let rate = self.write_rate(now, view.last.index);
-        let own_distance =
-            to_quorum(view, &view.id, |id| self.latency(id).round_trip.filter(|_| responds(view, id)));
+        let own_distance = quorum_round_trip(view, &view.id, |id| {
+            self.latency(id).round_trip.filter(|_| responds(view, id))
+        });
         let measure = |id: &ServerId| {
             let latency = self.latency(id);
             let (sync, round_trip) =
                 (latency.sync_time.unwrap_or_default(), latency.round_trip.unwrap_or_default());
             let distance = match self.links.get(id) {
                 _ if *id == view.id => own_distance,
-                Some(row) => to_quorum(view, id, |other| *row.get(other)?),
+                Some(row) => quorum_round_trip(view, id, |other| *row.get(other)?),
                 // The way through the leader is an upper bound.
                 None => Some(round_trip + own_distance.unwrap_or_default()),
             };
             // An entry may wait for the request before it.
-            let under_way =
+            let in_flight_time =
                 (round_trip.min(Config::ROUND_TRIP_MAX) + sync.min(Config::STALL_TIMEOUT_MIN / 2)) * 2;
             let commit_time = latency.sync_time.filter(|_| responds(view, id));
             Measured {
                 latency,
                 commit_time: commit_time.map(|sync| sync + distance.unwrap_or(round_trip)),
-                in_flight: u64::try_from(rate * under_way.as_millis() / 1_000).unwrap_or(u64::MAX),
+                in_flight: u64::try_from(rate * in_flight_time.as_millis() / 1_000).unwrap_or(u64::MAX),
                 unreachable: self.unreachable(view, id),
                 outlier_for: None,
             }
@@ -156,15 +157,16 @@ fn outliers(view: &ClusterView, all: &BTreeMap<ServerId, Measured>) -> Vec<Serve
     let voters = view.configuration.voters();
     let mut times: Vec<Duration> = voters.filter_map(|voter| all.get(&voter.id)?.commit_time).collect();
     times.sort_unstable();
-    let usual = times.get(view.configuration.quorum().saturating_sub(1));
-    let limit = usual
-        .map_or(Duration::MAX, |usual| usual.saturating_mul(OUTLIER_FACTOR).saturating_add(OUTLIER_MARGIN));
+    let typical = times.get(view.configuration.quorum().saturating_sub(1));
+    let limit = typical.map_or(Duration::MAX, |typical| {
+        typical.saturating_mul(OUTLIER_FACTOR).saturating_add(OUTLIER_MARGIN)
+    });
     let is_outlier = |it: &Measured| it.commit_time > Some(limit) || it.unreachable > Some(0);
     all.iter().filter(|(_, it)| is_outlier(it)).map(|(id, _)| id.clone()).collect()
 }
 
 /// Returns the round trip in which `from` reaches enough other voters for a quorum.
-fn to_quorum(
+fn quorum_round_trip(
     view: &ClusterView,
     from: &ServerId,
     round_trip: impl Fn(&ServerId) -> Option<Duration>,

@@ -70,7 +70,7 @@ pub use crate::deprecated::core::*;
 pub use crate::model::{CopyOnWrite, History, InputsHash, Performed, Refusal, ServerHistory, Suspension};
 
 use self::impaired::Impaired;
-use self::plan::Considered;
+use self::plan::Candidates;
 use self::policy::Policy;
 use self::safety::Safety;
 use crate::model::{Config, State};
@@ -86,19 +86,19 @@ impl Round {
         Self::run_with(inputs, promoter, &mut RoundBuffers::default())
     }
 
-    /// Like [`Round::run`], but reuses the allocations in `spare`.
+    /// Like [`Round::run`], but reuses the allocations in `buffers`.
     #[must_use]
-    pub fn run_with(inputs: &Inputs, promoter: &dyn Promoter, spare: &mut RoundBuffers) -> Self {
+    pub fn run_with(inputs: &Inputs, promoter: &dyn Promoter, buffers: &mut RoundBuffers) -> Self {
         let mut policy = Policy::of(inputs, promoter);
         let config = inputs.config.clone().unwrap_or_default();
-        let (mut state, mut memory) = observe(inputs, &config, &mut policy, spare);
-        memory.suspended = suspension::judge(inputs, &config, &state);
+        let (mut state, mut memory) = observe(inputs, &config, &mut policy, buffers);
+        memory.suspended = suspension::evaluate(inputs, &config, &state);
         let suspended = suspension::reason(memory.suspended, inputs.now);
         let safety = Safety::new(inputs, &config, &state);
         let plan = {
             let input = PromoterInput { now: inputs.now, config: &config, state: &state, hand: &inputs.hand };
-            let considered = consider(inputs, &input, &safety, &mut policy);
-            plan::plan(inputs, &config, &state, considered, suspended.as_ref(), &policy)
+            let candidates = consider(inputs, &input, &safety, &mut policy);
+            plan::plan(inputs, &config, &state, candidates, suspended.as_ref(), &policy)
         };
         let vote_at = plan::blocked(inputs, &mut state.servers, &safety, &plan, &mut policy);
         let waits = plan.decisions.iter().filter_map(|decision| Some(inputs.now + decision.reason.left()?));
@@ -120,9 +120,9 @@ fn observe(
     inputs: &Inputs,
     config: &Config,
     policy: &mut Policy<'_>,
-    spare: &mut RoundBuffers,
+    buffers: &mut RoundBuffers,
 ) -> (State, History) {
-    let (mut state, servers) = state::state(inputs, config, policy, spare);
+    let (mut state, servers) = state::state(inputs, config, policy, buffers);
     let history = state::memory(inputs, &state, servers);
     // Until the ledger is loaded, the promoter's memory is unknown.
     if inputs.orders_unread.is_none() {
@@ -141,15 +141,15 @@ fn consider(
     input: &PromoterInput<'_>,
     safety: &Safety<'_>,
     policy: &mut Policy<'_>,
-) -> Considered {
+) -> Candidates {
     let state = input.state;
-    let wanted = proposed_changes::candidates(inputs, input, safety, policy);
+    let proposed = proposed_changes::candidates(inputs, input, safety, policy);
     let removals = removal::removals(inputs, input, safety, policy);
-    let swap = swap::swap(inputs, input.config, state, safety, &wanted, &removals);
-    let mut wishes: Vec<_> = evacuate::transfer(inputs, state).into_iter().chain(swap).collect();
-    wishes.extend(drain::drains(inputs, state, safety));
-    let impaired = Impaired { inputs, input, safety, policy }.candidates(&wanted);
-    wishes.extend(wanted);
-    wishes.extend(impaired);
-    Considered { wishes, removals: removals.into_iter().map(|removal| removal.candidate).collect() }
+    let swap = swap::swap(inputs, input.config, state, safety, &proposed, &removals);
+    let mut changes: Vec<_> = evacuate::transfer(inputs, state).into_iter().chain(swap).collect();
+    changes.extend(drain::drains(inputs, state, safety));
+    let impaired = Impaired { inputs, input, safety, policy }.candidates(&proposed);
+    changes.extend(proposed);
+    changes.extend(impaired);
+    Candidates { changes, removals: removals.into_iter().map(|removal| removal.candidate).collect() }
 }

@@ -19,19 +19,19 @@ pub(super) struct Candidate {
     pub(super) server: ServerId,
     pub(super) action: Action,
     /// The step and why it should be taken, or why it must not be.
-    pub(super) judged: Result<(Step, Reason), Reason>,
+    pub(super) result: Result<(Step, Reason), Reason>,
 }
 
 impl Candidate {
     pub(super) fn refused(server: &ServerId, action: Action, reason: Reason) -> Self {
-        Self { server: server.clone(), action, judged: Err(reason) }
+        Self { server: server.clone(), action, result: Err(reason) }
     }
 }
 
 /// The candidate steps, in order of priority.
-pub(super) struct Considered {
+pub(super) struct Candidates {
     /// Leadership transfer off a faulty leader, voter replacements, drains and the promoter's proposals.
-    pub(super) wishes: Vec<Candidate>,
+    pub(super) changes: Vec<Candidate>,
     /// Dead members.
     pub(super) removals: Vec<Candidate>,
 }
@@ -41,7 +41,7 @@ pub(super) fn plan(
     inputs: &Inputs,
     config: &Config,
     state: &State,
-    considered: Considered,
+    candidates: Candidates,
     suspended: Option<&Reason>,
     policy: &Policy<'_>,
 ) -> Plan {
@@ -58,16 +58,16 @@ pub(super) fn plan(
         plan.decisions.push(Decision { server, action, verdict: Verdict::Refused, reason });
     }
     let gate = gate(inputs);
-    let unasked = gate.clone().or_else(|| unasked_gate(inputs));
+    let automatic = gate.clone().or_else(|| automatic_gate(inputs));
     let rate = limits::rate(inputs, config);
     let not_due = (inputs.mode != Mode::Reconcile).then_some(Reason::NextRound);
     let mut retry = None;
-    for candidate in considered.wishes.into_iter().chain(considered.removals) {
+    for candidate in candidates.changes.into_iter().chain(candidates.removals) {
         let repair =
-            candidate.judged.as_ref().ok().filter(|(step, _)| limits::is_repair(state, step)).cloned();
+            candidate.result.as_ref().ok().filter(|(step, _)| limits::is_repair(state, step)).cloned();
         let gate = match (inputs.mode, candidate.action) {
             (Mode::Prune, Action::Remove) => gate.as_ref(),
-            _ => unasked.as_ref().or(rate.as_ref().filter(|_| repair.is_none())).or(not_due.as_ref()),
+            _ => automatic.as_ref().or(rate.as_ref().filter(|_| repair.is_none())).or(not_due.as_ref()),
         };
         let at = plan.decisions.len();
         consider(inputs, &mut plan, candidate, gate, suspended);
@@ -85,12 +85,12 @@ pub(super) fn plan(
 }
 
 /// Returns the reason if automatic changes are blocked.
-fn unasked_gate(inputs: &Inputs) -> Option<Reason> {
+fn automatic_gate(inputs: &Inputs) -> Option<Reason> {
     if !inputs.reconciliation_enabled {
         return Some(Reason::ReconciliationDisabled);
     }
-    let (hand, now) = (&inputs.hand, inputs.now);
-    hand.pause(now).or_else(|| hand.maintenance(None, now))
+    let (overrides, now) = (&inputs.hand, inputs.now);
+    overrides.pause(now).or_else(|| overrides.maintenance(None, now))
 }
 
 /// Returns the reason if all changes are blocked, including requested ones.
@@ -121,20 +121,23 @@ fn consider(
     gate: Option<&Reason>,
     suspended: Option<&Reason>,
 ) {
-    let Candidate { server, action, judged } = candidate;
-    let (verdict, reason) = match judged {
+    let Candidate { server, action, result } = candidate;
+    let (verdict, reason) = match result {
         // The blocking condition is temporary.
         Err(reason) if reason.left().is_some() => (Verdict::Deferred, reason),
         Err(reason) => (Verdict::Refused, reason),
         Ok((step, reason)) => {
             let gate = gate.or(suspended.filter(|_| step.demoted_or_removed().is_some()));
-            let cooling = inputs.cool_downs.iter().find(|cool| cool.step == step && cool.until > inputs.now);
-            match (gate, &plan.step, cooling) {
+            let active_cool_down = inputs
+                .cool_downs
+                .iter()
+                .find(|cool_down| cool_down.step == step && cool_down.until > inputs.now);
+            match (gate, &plan.step, active_cool_down) {
                 (Some(gate), _, _) => (Verdict::Deferred, gate.clone()),
                 (None, Some(first), _) => {
                     (Verdict::Deferred, Reason::OneStepAtATime { first: first.step.id().clone() })
                 }
-                (None, None, Some(cool)) => (Verdict::Deferred, cooling_down(inputs, cool)),
+                (None, None, Some(cool_down)) => (Verdict::Deferred, cool_down_reason(inputs, cool_down)),
                 (None, None, None) => {
                     plan.step = Some(PlannedStep { step, reason: reason.clone() });
                     (Verdict::Chosen, reason)
@@ -145,8 +148,8 @@ fn consider(
     plan.decisions.push(Decision { server, action, verdict, reason });
 }
 
-fn cooling_down(inputs: &Inputs, cool: &CoolDown) -> Reason {
-    Reason::CoolDown { left: cool.until.since(inputs.now), error: cool.error.clone() }
+fn cool_down_reason(inputs: &Inputs, cool_down: &CoolDown) -> Reason {
+    Reason::CoolDown { left: cool_down.until.since(inputs.now), error: cool_down.error.clone() }
 }
 
 /// Sets `blocked_by` for every server, and returns the earliest time at which one of the waits ends.
@@ -159,10 +162,10 @@ pub(super) fn blocked(
 ) -> Option<Time> {
     let promotions = plan.decisions.iter().filter(|decision| decision.action == Action::Promote);
     // The first decision about a server counts; later ones only report a duplicate proposal.
-    let decided: BTreeMap<&ServerId, &Decision> = promotions.rev().map(|d| (&d.server, d)).collect();
+    let by_server: BTreeMap<&ServerId, &Decision> = promotions.rev().map(|d| (&d.server, d)).collect();
     let mut first = None;
     for server in servers.values_mut() {
-        server.blocked_by = blocked_by(inputs, safety, decided.get(&server.id).copied(), policy, server);
+        server.blocked_by = blocked_by(inputs, safety, by_server.get(&server.id).copied(), policy, server);
         let earliest = server.blocked_by.as_ref().and_then(|blocked| blocked.earliest);
         first = first.into_iter().chain(earliest.filter(|at| *at > inputs.now)).min();
     }
@@ -172,7 +175,7 @@ pub(super) fn blocked(
 fn blocked_by(
     inputs: &Inputs,
     safety: &Safety<'_>,
-    decided: Option<&Decision>,
+    decision: Option<&Decision>,
     policy: &mut Policy<'_>,
     server: &ServerState,
 ) -> Option<BlockedBy> {
@@ -183,8 +186,8 @@ fn blocked_by(
     if server.raft_state == RaftState::Staging {
         return without_time(Reason::IsStaging);
     }
-    if let Some(absence) = policy.absence() {
-        return without_time(absence);
+    if let Some(unresponsive_fault) = policy.unresponsive_fault() {
+        return without_time(unresponsive_fault);
     }
     if !policy.may_vote(server) {
         let (promoter, node_type) = (policy.name().clone(), server.node_type.clone());
@@ -197,7 +200,7 @@ fn blocked_by(
         let reason = safety.probation(server);
         return Some(BlockedBy { reason, earliest: Some(server.stable_at) });
     }
-    let reason = match decided.map(|decided| (&decided.verdict, &decided.reason)) {
+    let reason = match decision.map(|decision| (&decision.verdict, &decision.reason)) {
         None => (inputs.hand.blocked_by(&server.id, inputs.now))
             .unwrap_or_else(|| Reason::NotWanted { promoter: policy.name().clone() }),
         Some((Verdict::Chosen, _)) => Reason::NextRound,

@@ -25,12 +25,12 @@ impl<'a> Policy<'a> {
             return Self { promoter: None, name: Arc::from(name.as_str()), fault: Some(fault.clone()) };
         }
         let mut policy = Self { promoter: Some(promoter), name: Arc::from("unnamed"), fault: None };
-        policy.name = policy.ask(|promoter| Arc::from(promoter.name())).unwrap_or_default();
+        policy.name = policy.call(|promoter| Arc::from(promoter.name())).unwrap_or_default();
         policy
     }
 
     /// Returns the fault if the promoter is unresponsive.
-    pub(super) fn absence(&self) -> Option<Reason> {
+    pub(super) fn unresponsive_fault(&self) -> Option<Reason> {
         self.fault().filter(|_| self.promoter.is_none())
     }
 
@@ -40,22 +40,22 @@ impl<'a> Policy<'a> {
 
     /// Returns the fault if the promoter panicked or is unresponsive.
     pub(super) fn fault(&self) -> Option<Reason> {
-        self.fault.as_ref().map(|fault| self.wrong(fault.clone()))
+        self.fault.as_ref().map(|fault| self.fault_reason(fault.clone()))
     }
 
     /// Returns a [`Reason::PromoterFault`] for this promoter.
-    pub(super) fn wrong(&self, fault: impl Into<String>) -> Reason {
+    pub(super) fn fault_reason(&self, fault: impl Into<String>) -> Reason {
         Reason::PromoterFault { promoter: self.name.clone(), fault: fault.into() }
     }
 
     pub(super) fn changes(&mut self, input: &PromoterInput<'_>) -> Changes {
-        self.ask(|promoter| promoter.changes(input)).unwrap_or_default()
+        self.call(|promoter| promoter.changes(input)).unwrap_or_default()
     }
 
     /// Returns the promoter's new memory in encoded form, or `None` if the previous one stays.
     pub(super) fn remember(&mut self, input: &PromoterInput<'_>) -> Option<Option<String>> {
         let mut memory = input.memory();
-        self.ask(|promoter| promoter.remember(input, &mut memory))?;
+        self.call(|promoter| promoter.remember(input, &mut memory))?;
         let encoded = memory.encode();
         let (bytes, limit) = (encoded.as_ref().map_or(0, String::len), PromoterMemory::BYTES_MAX);
         if bytes > limit {
@@ -67,18 +67,20 @@ impl<'a> Policy<'a> {
 
     /// Returns false if the promoter fails.
     pub(super) fn may_vote(&mut self, server: &ServerState) -> bool {
-        self.ask(|promoter| promoter.may_vote(server)).unwrap_or(false)
+        self.call(|promoter| promoter.may_vote(server)).unwrap_or(false)
     }
 
     /// Describes all servers in one call. If that panics, describes each separately, so that a panic for one server
     /// does not affect the others.
     pub(super) fn describe(&mut self, state: &State, servers: &mut [Description]) {
-        if self.ask(|promoter| promoter.describe(state, servers)).is_some() {
+        if self.call(|promoter| promoter.describe(state, servers)).is_some() {
             return;
         }
-        for (server, said) in state.servers.values().zip(servers) {
-            said.node_type = self.ask(|promoter| promoter.node_type(server, state)).unwrap_or_default();
-            said.details = self.ask(|promoter| promoter.server_details(server, state)).unwrap_or_default();
+        for (server, description) in state.servers.values().zip(servers) {
+            description.node_type =
+                self.call(|promoter| promoter.node_type(server, state)).unwrap_or_default();
+            description.details =
+                self.call(|promoter| promoter.server_details(server, state)).unwrap_or_default();
         }
     }
 
@@ -89,7 +91,7 @@ impl<'a> Policy<'a> {
         input: &PromoterInput<'_>,
         dead: &DeadServers,
     ) -> Option<BTreeMap<ServerId, String>> {
-        self.ask(|promoter| promoter.keep_failed(input, dead))
+        self.call(|promoter| promoter.keep_failed(input, dead))
     }
 
     /// Returns the promoter's veto against taking this voter's vote. A promoter that fails might have vetoed.
@@ -98,33 +100,33 @@ impl<'a> Policy<'a> {
         input: &PromoterInput<'_>,
         voter: &ServerState,
     ) -> Result<(), Reason> {
-        match self.ask(|promoter| promoter.keep_voter(input, voter)) {
+        match self.call(|promoter| promoter.keep_voter(input, voter)) {
             Some(None) => Ok(()),
             Some(Some(text)) => Err(Reason::KeptByPolicy { promoter: self.name.clone(), text }),
-            None => Err(self.wrong("keep_voter returned no result")),
+            None => Err(self.fault_reason("keep_voter returned no result")),
         }
     }
 
     pub(super) fn optimistic_failure_tolerance(&mut self, state: &State) -> Option<usize> {
-        self.ask(|promoter| promoter.optimistic_failure_tolerance(state)).flatten()
+        self.call(|promoter| promoter.optimistic_failure_tolerance(state)).flatten()
     }
 
     pub(super) fn failure_domain<'s>(&mut self, server: &'s ServerState) -> Option<&'s str>
     where
         'a: 's,
     {
-        self.ask(|promoter| promoter.failure_domain(server)).flatten()
+        self.call(|promoter| promoter.failure_domain(server)).flatten()
     }
 
     pub(super) fn state_details(&mut self, state: &State) -> BTreeMap<String, String> {
-        self.ask(|promoter| promoter.state_details(state)).unwrap_or_default()
+        self.call(|promoter| promoter.state_details(state)).unwrap_or_default()
     }
 
-    fn ask<T>(&mut self, question: impl FnOnce(&'a dyn Promoter) -> T) -> Option<T> {
+    fn call<T>(&mut self, method: impl FnOnce(&'a dyn Promoter) -> T) -> Option<T> {
         let promoter = self.promoter?;
         // A promoter is pure, so a panic leaves no inconsistent state.
-        match catch_unwind(AssertUnwindSafe(|| question(promoter))) {
-            Ok(answer) => Some(answer),
+        match catch_unwind(AssertUnwindSafe(|| method(promoter))) {
+            Ok(result) => Some(result),
             Err(panic) => {
                 let text = panic
                     .downcast_ref::<&str>()

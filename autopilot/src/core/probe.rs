@@ -30,7 +30,7 @@ pub struct Probe {
     /// The servers that still lacked it after [`Probe::SLOW`].
     late: BTreeSet<ServerId>,
     /// Each server's durable index when the probe began, and its latest statistics.
-    seen: BTreeMap<ServerId, (LogIndex, ServerStats)>,
+    observed: BTreeMap<ServerId, (LogIndex, ServerStats)>,
     /// The servers that were receiving a snapshot at the last view.
     installing: BTreeSet<ServerId>,
     configuration_index: LogIndex,
@@ -53,7 +53,7 @@ impl Probe {
             appended_at: None,
             persisted: BTreeMap::new(),
             late: BTreeSet::new(),
-            seen: view.stats.iter().map(|(id, stats)| (id.clone(), (stats.last_index, *stats))).collect(),
+            observed: view.stats.iter().map(|(id, stats)| (id.clone(), (stats.last_index, *stats))).collect(),
             installing: BTreeSet::new(),
             configuration_index: view.configuration_index,
             joint: view.configuration.is_joint(),
@@ -71,7 +71,7 @@ impl Probe {
         (self.configuration_index, self.joint) = (view.configuration_index, view.configuration.is_joint());
         self.deposed |= !view.is_leader || view.term != self.term;
         for (id, stats) in &view.stats {
-            self.seen.entry(id.clone()).or_insert((stats.last_index, *stats)).1 = *stats;
+            self.observed.entry(id.clone()).or_insert((stats.last_index, *stats)).1 = *stats;
         }
         self.installing.clone_from(&view.installing);
         if self.deposed || view.last.index < self.target {
@@ -102,7 +102,7 @@ impl Probe {
     }
 
     /// Returns whether the engine writes no-ops. Otherwise a dead server may hold the whole log too.
-    pub(super) fn is_written(&self) -> bool {
+    pub(super) fn has_noop(&self) -> bool {
         self.target > self.last
     }
 
@@ -117,19 +117,19 @@ impl Probe {
 
     /// Returns the time since the server's last response, if it is in contact.
     pub(super) fn contact(&self, id: &ServerId) -> Option<Duration> {
-        self.seen.get(id).filter(|(_, stats)| Self::is_in_contact(stats))?.1.last_contact
+        self.observed.get(id).filter(|(_, stats)| Self::is_in_contact(stats))?.1.last_contact
     }
 
     /// Returns whether the server has received entries or part of a snapshot during the probe.
     pub(super) fn replicates(&self, id: &ServerId) -> bool {
-        let advanced = self.seen.get(id).is_some_and(|(first, stats)| stats.last_index > *first);
+        let advanced = self.observed.get(id).is_some_and(|(first, stats)| stats.last_index > *first);
         let installs = self.installing.contains(id) && self.contact(id).is_some();
-        self.is_written() && (self.has_persisted(id) || advanced || installs)
+        self.has_noop() && (self.has_persisted(id) || advanced || installs)
     }
 
     /// Returns at most how long each server needed to persist the no-op.
     pub(super) fn durations(&self) -> impl Iterator<Item = (&ServerId, Duration)> {
-        let appended_at = self.appended_at.filter(|_| self.is_written());
+        let appended_at = self.appended_at.filter(|_| self.has_noop());
         self.persisted.iter().filter_map(move |(id, at)| Some((id, at.since(appended_at?))))
     }
 
@@ -155,7 +155,7 @@ impl Probe {
     ///
     /// # Errors
     /// The reason why the step must not be taken now.
-    pub fn confirm_step(&self, state: &State, hand: &Overrides, step: &Step) -> Result<(), Reason> {
+    pub fn confirm_step(&self, state: &State, overrides: &Overrides, step: &Step) -> Result<(), Reason> {
         if !Self::is_required(step) {
             return Ok(());
         }
@@ -163,16 +163,17 @@ impl Probe {
         if self.deposed || !transfer {
             self.still_applies(state)?;
         }
-        let (loser, gainer) =
+        let (outgoing, incoming) =
             (step.demoted_or_removed(), Some(step.id()).filter(|id| Some(*id) != step.demoted_or_removed()));
-        if let Some(id) = gainer.filter(|id| !self.has_persisted(id)) {
+        if let Some(id) = incoming.filter(|id| !self.has_persisted(id)) {
             return Err(Reason::Unproven { servers: vec![id.clone()] });
         }
         if matches!(step, Step::Swap { .. }) {
             self.quorum_of(state.voters.iter(), |_| true)?;
         }
-        let after = state.voters.iter().filter(|id| Some(*id) != loser).chain(gainer.filter(|_| !transfer));
-        self.quorum_of(after, |id| loser.is_none() || hand.leaves_within(id, self.began).is_none())
+        let after =
+            state.voters.iter().filter(|id| Some(*id) != outgoing).chain(incoming.filter(|_| !transfer));
+        self.quorum_of(after, |id| outgoing.is_none() || overrides.hold_remaining(id, self.began).is_none())
     }
 
     /// Like [`safe_to_stop`], but counts only voters that have persisted the entry. Also refuses if commits
@@ -181,28 +182,28 @@ impl Probe {
     pub fn safe_to_stop(
         &self,
         state: &State,
-        hand: &Overrides,
+        overrides: &Overrides,
         server: &ServerId,
         now: Time,
     ) -> StopResponse {
-        let mut answer = safe_to_stop(state, hand, server, now);
-        let Some(member) = state.server(server).filter(|_| answer.safe) else { return answer };
-        let stays = |id: &ServerId| id != server && hand.leaves_within(id, now).is_none();
-        let remaining = state.servers.values().filter(|it| it.is_undoubted_voter() && stays(&it.id));
-        let (proved, unproven): (Vec<_>, Vec<_>) =
+        let mut response = safe_to_stop(state, overrides, server, now);
+        let Some(member) = state.server(server).filter(|_| response.safe) else { return response };
+        let remains = |id: &ServerId| id != server && overrides.hold_remaining(id, now).is_none();
+        let remaining = state.servers.values().filter(|it| it.is_undoubted_voter() && remains(&it.id));
+        let (confirmed, unproven): (Vec<_>, Vec<_>) =
             remaining.map(|it| it.id.clone()).partition(|id| self.has_persisted(id));
-        let slow: Vec<_> = proved.iter().filter(|id| self.late.contains(*id)).cloned().collect();
+        let slow: Vec<_> = confirmed.iter().filter(|id| self.late.contains(*id)).cloned().collect();
         let fast = |id: &&ServerId| self.has_persisted(id) && !self.late.contains(*id);
-        let fast_now = state.voters.iter().filter(fast).count() >= state.quorum;
-        answer.reasons.extend(self.still_applies(state).err());
-        if member.is_voter() && proved.len() < state.quorum {
-            answer.reasons.push(Reason::Unproven { servers: unproven });
-        } else if member.is_voter() && fast_now && proved.len() - slow.len() < state.quorum {
-            answer.reasons.push(Reason::SlowDisk { servers: slow, limit: Self::SLOW });
+        let has_fast_quorum = state.voters.iter().filter(fast).count() >= state.quorum;
+        response.reasons.extend(self.still_applies(state).err());
+        if member.is_voter() && confirmed.len() < state.quorum {
+            response.reasons.push(Reason::Unproven { servers: unproven });
+        } else if member.is_voter() && has_fast_quorum && confirmed.len() - slow.len() < state.quorum {
+            response.reasons.push(Reason::SlowDisk { servers: slow, limit: Self::SLOW });
         }
-        answer.failure_tolerance = proved.len().saturating_sub(state.quorum);
-        answer.safe = answer.reasons.is_empty();
-        answer
+        response.failure_tolerance = confirmed.len().saturating_sub(state.quorum);
+        response.safe = response.reasons.is_empty();
+        response
     }
 
     /// Returns since when the server is known to lack the entry.
@@ -212,9 +213,9 @@ impl Probe {
 
     /// Returns whether the server is slow, or `None` if the observations do not show it.
     pub(super) fn is_slow(&self, id: &ServerId) -> Option<bool> {
-        let prompt = self.persisted.get(id)?.since(self.began) <= Self::SLOW;
+        let in_time = self.persisted.get(id)?.since(self.began) <= Self::SLOW;
         let late = self.late.contains(id);
-        (prompt || late).then_some(late)
+        (in_time || late).then_some(late)
     }
 
     /// Checks that leader and configuration are still those of `state`.
@@ -234,10 +235,11 @@ impl Probe {
     fn quorum_of<'a>(
         &self,
         voters: impl Iterator<Item = &'a ServerId>,
-        counts: impl Fn(&ServerId) -> bool,
+        is_counted: impl Fn(&ServerId) -> bool,
     ) -> Result<(), Reason> {
-        let (proved, others): (Vec<_>, Vec<_>) = voters.partition(|id| self.has_persisted(id) && counts(id));
-        if proved.len() > others.len() {
+        let (confirmed, others): (Vec<_>, Vec<_>) =
+            voters.partition(|id| self.has_persisted(id) && is_counted(id));
+        if confirmed.len() > others.len() {
             return Ok(());
         }
         let servers = others.into_iter().filter(|id| !self.has_persisted(id)).cloned().collect();

@@ -48,25 +48,25 @@ impl Probing {
 
     /// Returns whether the question is answered, waiting longer is pointless, or the timeout has expired.
     #[must_use]
-    pub fn is_over(&self, state: &State, hand: &Overrides, now: Time) -> bool {
+    pub fn is_over(&self, state: &State, overrides: &Overrides, now: Time) -> bool {
         let probe = &self.probe;
         let waited = now.since(probe.began()).max(self.paused);
-        let answered = match &self.purpose {
+        let is_decided = match &self.purpose {
             Purpose::Periodic => false,
             Purpose::Step(_) | Purpose::Removal(_) | Purpose::Move(_) => {
-                let verdict = self.purpose.check(state, hand, Some(probe), now);
+                let verdict = self.purpose.check(state, overrides, Some(probe), now);
                 !matches!(verdict, Err(Reason::Unproven { .. } | Reason::QuorumAfter { .. }))
             }
             // The result includes the remaining tolerance, so voters beyond the quorum get time to respond too.
             Purpose::Stop(server) => {
                 state.voters.iter().all(|id| probe.has_persisted(id))
-                    || (waited > Probe::SLOW && probe.safe_to_stop(state, hand, server, now).safe)
+                    || (waited > Probe::SLOW && probe.safe_to_stop(state, overrides, server, now).safe)
             }
         };
         // A server that was in contact a moment ago either replicates or falls silent.
         let undecided = self.purpose.presumed_gone(state).is_some_and(|id| {
-            probe.is_written() && !probe.is_deposed() && probe.contact(id).is_some() && !probe.replicates(id)
+            probe.has_noop() && !probe.is_deposed() && probe.contact(id).is_some() && !probe.replicates(id)
         });
-        (!undecided && (answered || probe.is_complete(state))) || waited >= self.timeout
+        (!undecided && (is_decided || probe.is_complete(state))) || waited >= self.timeout
     }
 }

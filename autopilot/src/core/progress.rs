@@ -43,31 +43,31 @@ impl Progress {
         &self,
         config: &Config,
         measured_at: Option<Time>,
-        seen: &mut ServerHistory,
+        history: &mut ServerHistory,
     ) -> Option<HealthReason> {
         let (limit, at) = (config.stall_timeout()?, measured_at?);
         if self.behind == 0 {
             return None;
         }
-        if self.installing || self.durable != seen.stats.last_index {
-            seen.progress_at = Some(at);
+        if self.installing || self.durable != history.stats.last_index {
+            history.progress_at = Some(at);
         }
-        let stalled_for = at.since(*seen.progress_at.get_or_insert(at));
+        let stalled_for = at.since(*history.progress_at.get_or_insert(at));
         (stalled_for >= limit).then_some(HealthReason::Stalled { behind: self.behind, stalled_for, limit })
     }
 
     /// Stops the timer of a server that has caught up. A joining server keeps it, because the same timestamp
     /// protects it from removal.
-    pub(super) fn finish(&self, joining: bool, seen: &mut ServerHistory) {
+    pub(super) fn finish(&self, joining: bool, history: &mut ServerHistory) {
         if self.behind == 0 && !joining {
-            seen.progress_at = None;
+            history.progress_at = None;
         }
     }
 }
 
 /// Discards the timer after a period in which the server was not observed.
-pub(super) fn reset(seen: &mut ServerHistory) {
-    if seen.proven {
-        seen.progress_at = None;
+pub(super) fn reset(history: &mut ServerHistory) {
+    if history.proven {
+        history.progress_at = None;
     }
 }

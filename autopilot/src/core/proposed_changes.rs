@@ -25,7 +25,7 @@ pub(super) fn candidates(
 ) -> Vec<Candidate> {
     let changes = policy.changes(input);
     let Changes { promotions, demotions, leader } = &changes;
-    let promotions = judge(input.state, policy, Action::Promote, promotions, |policy, server| {
+    let promotions = check_changes(input.state, policy, Action::Promote, promotions, |policy, server| {
         if !policy.may_vote(server) {
             let (promoter, node_type) = (policy.name().clone(), server.node_type.clone());
             return Err(Reason::NeverVotes { promoter, node_type });
@@ -35,17 +35,17 @@ pub(super) fn candidates(
         Ok(Step::Promote { id: server.id.clone(), address: server.address.clone() })
     });
     let promotions: Vec<_> =
-        promotions.into_iter().map(|candidate| explained(inputs, input, candidate)).collect();
-    let mut demotions = judge(input.state, policy, Action::Demote, demotions, |_, server| {
+        promotions.into_iter().map(|candidate| with_return_reason(inputs, input, candidate)).collect();
+    let mut demotions = check_changes(input.state, policy, Action::Demote, demotions, |_, server| {
         match inputs.hand.maintenance(Some(&server.id), inputs.now) {
             Some(reason) => return Err(reason),
             None => safety.demotion(server)?,
         }
-        removal::vote_lost(inputs, input, server)?;
+        removal::check_vote_loss(inputs, input, server)?;
         Ok(Step::Demote { id: server.id.clone() })
     });
     hold_paired_demotions(inputs, input, &promotions, &mut demotions);
-    let transfer = judge(input.state, policy, Action::Transfer, leader.as_slice(), |_, server| {
+    let transfer = check_changes(input.state, policy, Action::Transfer, leader.as_slice(), |_, server| {
         check_overrides(inputs, server)?;
         safety.transfer(server)?;
         // A preferred leader that keeps failing would otherwise get leadership back every time.
@@ -54,32 +54,33 @@ pub(super) fn candidates(
         }
         Ok(Step::Transfer { id: server.id.clone() })
     });
-    let abdication = leader.is_none().then(|| abdicate(inputs, input, safety, policy, &changes)).flatten();
-    if abdication.as_ref().is_some_and(|transfer| transfer.judged.is_ok()) {
-        demotions.retain(|demotion| !matches!(demotion.judged, Err(Reason::IsLeader)));
+    let step_down =
+        leader.is_none().then(|| transfer_before_demotion(inputs, input, safety, policy, &changes)).flatten();
+    if step_down.as_ref().is_some_and(|transfer| transfer.result.is_ok()) {
+        demotions.retain(|demotion| !matches!(demotion.result, Err(Reason::IsLeader)));
     }
     let mut ordered = Vec::new();
     if !input.config.removal.swap && input.state.voters.len() % 2 == 1 {
         let unhealthy = |id: &ServerId| input.state.server(id).is_some_and(|server| !server.health.healthy);
         // Order by intent; the safety checks apply to each candidate separately.
-        let sensible = |candidate: &Candidate| {
+        let is_demotable = |candidate: &Candidate| {
             !matches!(
-                candidate.judged,
+                candidate.result,
                 Err(Reason::IsLeader | Reason::NotVoter | Reason::IsStaging | Reason::PromoterFault { .. })
             )
         };
-        if let Some(at) = demotions.iter().position(|c| sensible(c) && unhealthy(&c.server)) {
+        if let Some(at) = demotions.iter().position(|c| is_demotable(c) && unhealthy(&c.server)) {
             ordered.push(demotions.remove(at));
         }
     }
     ordered.extend(promotions);
     ordered.extend(demotions);
-    ordered.extend(transfer.into_iter().chain(abdication));
+    ordered.extend(transfer.into_iter().chain(step_down));
     ordered
 }
 
 /// Turns a proposal to demote the leader into a transfer to a voter that the promoter keeps. The next leader demotes it.
-fn abdicate(
+fn transfer_before_demotion(
     inputs: &Inputs,
     input: &PromoterInput<'_>,
     safety: &Safety<'_>,
@@ -88,13 +89,13 @@ fn abdicate(
 ) -> Option<Candidate> {
     let leader = input.state.leader.as_ref().filter(|_| inputs.capabilities.demotion)?;
     let demotion = changes.demotions.iter().find(|demotion| demotion.server == *leader)?;
-    let stays = |it: &&ServerState| {
+    let remains = |it: &&ServerState| {
         !it.is_ruled_out() && changes.demotions.iter().all(|demotion| demotion.server != it.id)
     };
     // Under a promoter that demotes every leader, leadership would move for ever.
     let successors: BTreeSet<&ServerId> = input
         .voters()
-        .filter(stays)
+        .filter(remains)
         .map(|it| &it.id)
         .filter(|id| what_if::accepts_leader(input, policy, id))
         .collect();
@@ -111,27 +112,29 @@ fn hold_paired_demotions(
     demotions: &mut [Candidate],
 ) {
     let state = input.state;
-    let cooling =
-        |step: &Step| inputs.cool_downs.iter().any(|cool| cool.step == *step && cool.until > inputs.now);
+    let is_cooling_down = |step: &Step| {
+        inputs.cool_downs.iter().any(|cool_down| cool_down.step == *step && cool_down.until > inputs.now)
+    };
     let mut proposed = BTreeSet::new();
     let blocked = promotions.iter().filter(|promotion| {
         let is_new = proposed.insert(&promotion.server) && !state.voters.contains(&promotion.server);
-        is_new && promotion.judged.as_ref().map_or(true, |(step, _)| cooling(step))
+        is_new && promotion.result.as_ref().map_or(true, |(step, _)| is_cooling_down(step))
     });
     // Demoting an unhealthy voter need not wait if it lowers the quorum. Without swaps it comes first anyway.
-    let helps = !input.config.removal.swap || state.voters.len().is_multiple_of(2);
+    let lowers_quorum = !input.config.removal.swap || state.voters.len().is_multiple_of(2);
     let shrinks = |it: &&mut Candidate| {
-        it.judged.is_ok() && state.server(&it.server).is_some_and(|voter| voter.health.healthy || !helps)
+        it.result.is_ok()
+            && state.server(&it.server).is_some_and(|voter| voter.health.healthy || !lowers_quorum)
     };
     for (demotion, promotion) in demotions.iter_mut().rev().filter(shrinks).zip(blocked) {
-        demotion.judged = Err(Reason::AwaitsPromotion { server: promotion.server.clone() });
+        demotion.result = Err(Reason::AwaitsPromotion { server: promotion.server.clone() });
     }
 }
 
 /// Replaces the reason for the promotion of a returning server, to explain why it is early.
-fn explained(inputs: &Inputs, input: &PromoterInput<'_>, mut candidate: Candidate) -> Candidate {
+fn with_return_reason(inputs: &Inputs, input: &PromoterInput<'_>, mut candidate: Candidate) -> Candidate {
     let server = input.state.server(&candidate.server);
-    if let (Ok((_, why)), Some(server)) = (&mut candidate.judged, server)
+    if let (Ok((_, why)), Some(server)) = (&mut candidate.result, server)
         && let Some(reason) = returning::reason(inputs, input.config, input.state, server)
     {
         *why = reason;
@@ -144,30 +147,30 @@ fn check_overrides(inputs: &Inputs, server: &ServerState) -> Result<(), Reason> 
     inputs.hand.blocked_by(&server.id, inputs.now).map_or(Ok(()), Err)
 }
 
-fn judge(
+fn check_changes(
     state: &State,
     policy: &mut Policy<'_>,
     action: Action,
-    wishes: &[ProposedChange],
+    changes: &[ProposedChange],
     mut rule: impl FnMut(&mut Policy<'_>, &ServerState) -> Result<Step, Reason>,
 ) -> Vec<Candidate> {
-    let mut seen = BTreeSet::new();
+    let mut proposed = BTreeSet::new();
     let mut candidates = Vec::new();
-    for wish in wishes {
-        let id = &wish.server;
-        if !seen.insert(id) {
-            let fault = policy.wrong("it proposed the same change twice");
+    for change in changes {
+        let id = &change.server;
+        if !proposed.insert(id) {
+            let fault = policy.fault_reason("it proposed the same change twice");
             candidates.push(Candidate::refused(id, action, fault));
             continue;
         }
         let Some(server) = state.server(id) else {
-            let fault = policy.wrong("it proposed a change for a server that is not a member");
+            let fault = policy.fault_reason("it proposed a change for a server that is not a member");
             candidates.push(Candidate::refused(id, action, fault));
             continue;
         };
-        let why = Reason::Policy { promoter: policy.name().clone(), text: wish.reason.clone() };
-        let judged = rule(policy, server).map(|step| (step, why));
-        candidates.push(Candidate { server: id.clone(), action, judged });
+        let why = Reason::Policy { promoter: policy.name().clone(), text: change.reason.clone() };
+        let result = rule(policy, server).map(|step| (step, why));
+        candidates.push(Candidate { server: id.clone(), action, result });
     }
     candidates
 }

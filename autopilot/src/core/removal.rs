@@ -45,24 +45,27 @@ pub(super) fn removals(
 ) -> Vec<Removal> {
     let state = input.state;
     let dead = dead(state);
-    let general = General {
-        doubt: application_doubt(inputs, state),
-        switched_off: inputs.mode != Mode::Prune && !input.config.cleanup_dead_servers,
+    let context = RemovalContext {
+        distrust: application_distrust(inputs, state),
+        cleanup_disabled: inputs.mode != Mode::Prune && !input.config.cleanup_dead_servers,
         keep: policy.keep_failed(input, &dead),
     };
     let mut removals = Vec::new();
     for (class, ids) in &dead {
         for server in ids.iter().filter_map(|id| state.server(id)) {
-            removals.push(judge(inputs, input, safety, policy, &general, server, *class));
+            removals.push(evaluate(inputs, input, safety, policy, &context, server, *class));
         }
     }
     for server in state.servers.values().filter(|s| s.node_status == NodeStatus::Unknown) {
-        let failure = general.doubt.clone().filter(|_| inputs.known.error.is_some());
+        let failure = context.distrust.clone().filter(|_| inputs.known.error.is_some());
         removals.push(refused(&server.id, failure.unwrap_or(Reason::StatusUnknown)));
     }
     let is_dead = |id: &ServerId| dead.values().any(|ids| ids.contains(id));
-    for id in general.keep.iter().flat_map(|keep| keep.keys()).filter(|id| !is_dead(id)) {
-        removals.push(refused(id, policy.wrong("keep_failed returned a server that is not a dead member")));
+    for id in context.keep.iter().flat_map(|keep| keep.keys()).filter(|id| !is_dead(id)) {
+        removals.push(refused(
+            id,
+            policy.fault_reason("keep_failed returned a server that is not a dead member"),
+        ));
     }
     removals
 }
@@ -72,52 +75,53 @@ fn refused(server: &ServerId, reason: Reason) -> Removal {
 }
 
 /// The conditions shared by all removals of a round.
-struct General {
-    doubt: Option<Reason>,
-    switched_off: bool,
+struct RemovalContext {
+    distrust: Option<Reason>,
+    cleanup_disabled: bool,
     /// `None` if the promoter failed.
     keep: Option<BTreeMap<ServerId, String>>,
 }
 
-fn judge(
+fn evaluate(
     inputs: &Inputs,
     input: &PromoterInput<'_>,
     safety: &Safety<'_>,
     policy: &mut Policy<'_>,
-    general: &General,
+    context: &RemovalContext,
     server: &ServerState,
     class: DeadClass,
 ) -> Removal {
-    let asked = inputs.mode == Mode::Prune;
+    let is_requested = inputs.mode == Mode::Prune;
     // A requested removal or a graceful leave needs no grace period. The gate checks that the server is gone.
-    let trusted = asked || left_on_purpose(server);
-    let may_go = may_go(inputs, general, server, policy).and_then(|()| not_found_alive(inputs, server));
-    let numbers = safety.removal(server).and_then(|()| match trusted || !server.is_voter() {
+    let skips_grace = is_requested || left_gracefully(server);
+    let may_remove =
+        may_remove(inputs, context, server, policy).and_then(|()| not_found_alive(inputs, server));
+    let count_check = safety.removal(server).and_then(|()| match skips_grace || !server.is_voter() {
         true => Ok(()),
         false => limits::may_shrink(input.config, input.state),
     });
-    let surely_dead = match trusted {
+    let confirmed_dead = match skips_grace {
         true => Ok(()),
         false => joining(inputs, server)
             .and_then(|()| corroborated(inputs, input.config, server))
             .and_then(|()| grace(inputs, input, server, policy)),
     };
-    let in_time = surely_dead.clone().and_then(|()| match asked {
+    let timing_check = confirmed_dead.clone().and_then(|()| match is_requested {
         true => Ok(()),
-        false => limits::removal_pace(inputs, input.config, input.state, server),
+        false => limits::check_removal_rate(inputs, input.config, input.state, server),
     });
     let cause = if server.known { Reason::Failed { status: server.node_status } } else { Reason::Stale };
     let replaceable =
-        (server.is_voter() && may_go.is_ok() && surely_dead.is_ok()).then(|| (class, cause.clone()));
+        (server.is_voter() && may_remove.is_ok() && confirmed_dead.is_ok()).then(|| (class, cause.clone()));
     let step = Step::Remove { id: server.id.clone(), class };
-    let judged = may_go.and(numbers).and(in_time).map(|()| (step, cause));
-    let candidate = Candidate { server: server.id.clone(), action: Action::Remove, judged };
+    let result = may_remove.and(count_check).and(timing_check).map(|()| (step, cause));
+    let candidate = Candidate { server: server.id.clone(), action: Action::Remove, result };
     Removal { candidate, replaceable }
 }
 
 /// Checks a demotion that the promoter requests. Demoting an unhealthy voter that has no replacement shrinks the
 /// cluster like a removal, so the limits of removals apply.
-pub(super) fn vote_lost(
+pub(super) fn check_vote_loss(
     inputs: &Inputs,
     input: &PromoterInput<'_>,
     server: &ServerState,
@@ -125,40 +129,40 @@ pub(super) fn vote_lost(
     if server.health.healthy {
         return Ok(());
     }
-    witnessed(inputs, input.config, server)?;
-    limits::removal_pace(inputs, input.config, input.state, server)
+    check_witnesses(inputs, input.config, server)?;
+    limits::check_removal_rate(inputs, input.config, input.state, server)
 }
 
 /// Checks that enough witnesses confirm the failure. They are only asked about a server that the application
 /// does not report as alive: they would contradict if it were merely behind.
-pub(super) fn witnessed(inputs: &Inputs, config: &Config, server: &ServerState) -> Result<(), Reason> {
-    match server.node_status == NodeStatus::Alive || left_on_purpose(server) {
+pub(super) fn check_witnesses(inputs: &Inputs, config: &Config, server: &ServerState) -> Result<(), Reason> {
+    match server.node_status == NodeStatus::Alive || left_gracefully(server) {
         true => Ok(()),
         false => corroborated(inputs, config, server),
     }
 }
 
-fn left_on_purpose(server: &ServerState) -> bool {
+fn left_gracefully(server: &ServerState) -> bool {
     server.known && server.node_status == NodeStatus::Left
 }
 
-fn may_go(
+fn may_remove(
     inputs: &Inputs,
-    general: &General,
+    context: &RemovalContext,
     server: &ServerState,
     policy: &Policy<'_>,
 ) -> Result<(), Reason> {
     if server.is_leader() {
         return Err(Reason::IsLeader);
     }
-    if let Some(reason) = &general.doubt {
+    if let Some(reason) = &context.distrust {
         return Err(reason.clone());
     }
-    if general.switched_off {
+    if context.cleanup_disabled {
         return Err(Reason::CleanupDisabled);
     }
-    let Some(keep) = &general.keep else {
-        return Err(policy.wrong("keep_failed returned no result"));
+    let Some(keep) = &context.keep else {
+        return Err(policy.fault_reason("keep_failed returned no result"));
     };
     if let Some(text) = keep.get(&server.id) {
         return Err(Reason::KeptByPolicy { promoter: policy.name().clone(), text: text.clone() });
@@ -169,7 +173,7 @@ fn may_go(
 
 /// Checks that no probe has shown the server to replicate.
 fn not_found_alive(inputs: &Inputs, server: &ServerState) -> Result<(), Reason> {
-    match inputs.cool_downs.iter().any(|cool| cool.found_alive() == Some(&server.id)) {
+    match inputs.cool_downs.iter().any(|cool_down| cool_down.found_alive() == Some(&server.id)) {
         true => Err(Reason::StillAnswers { last_contact: silent_for(inputs, server) }),
         false => Ok(()),
     }
@@ -210,8 +214,8 @@ fn grace(
     if silent_for <= input.config.contact_limit(server.latency()) {
         return Err(Reason::StillAnswers { last_contact: silent_for });
     }
-    let before = inputs.memory.servers.get(&server.id).filter(|seen| !seen.healthy);
-    let down_for = inputs.now.since(before.map_or(server.health.stable_since, ServerHistory::dead_since));
+    let previous = inputs.memory.servers.get(&server.id).filter(|history| !history.healthy);
+    let down_for = inputs.now.since(previous.map_or(server.health.stable_since, ServerHistory::dead_since));
     match required.saturating_sub(down_for.min(silent_for)) {
         Duration::ZERO => Ok(()),
         left => Err(Reason::Grace { left, required }),
@@ -230,7 +234,7 @@ pub(super) fn silent_for(inputs: &Inputs, server: &ServerState) -> Duration {
 
 /// Returns why the application's server list is too unreliable for removals, if it is: the call failed, or the list
 /// is empty or lacks the leader.
-fn application_doubt(inputs: &Inputs, state: &State) -> Option<Reason> {
+fn application_distrust(inputs: &Inputs, state: &State) -> Option<Reason> {
     if let Some(error) = &inputs.known.error {
         return Some(Reason::ApplicationError { error: error.clone() });
     }

@@ -21,7 +21,7 @@ pub(super) struct Repair {
     /// When the last update began.
     checked_at: Time,
     /// When the last early reconciliation began. Each failure gets one, so a failing swap is not retried faster.
-    hurried_at: Option<Time>,
+    expedited_at: Option<Time>,
 }
 
 /// The results of the latest round.
@@ -29,13 +29,13 @@ pub(super) struct Repair {
 pub(super) struct Latest<'a> {
     pub(super) state: &'a State,
     pub(super) plan: &'a Plan,
-    pub(super) hand: &'a Overrides,
+    pub(super) overrides: &'a Overrides,
     pub(super) memory: &'a History,
 }
 
 impl Repair {
     pub(super) const fn new(started: Time, update: Duration) -> Self {
-        Self { started, update, checked_at: started, hurried_at: None }
+        Self { started, update, checked_at: started, expedited_at: None }
     }
 
     /// Returns when to run an extra update: to confirm that a silent voter is down, or to replace it.
@@ -46,9 +46,9 @@ impl Repair {
         }
         let servers = || state.servers.values();
         // A flapping standby becomes stable once a voter is down.
-        let stands_by =
+        let is_standby =
             |it: &ServerState| it.is_stable(state.at) || (it.health.healthy && it.flapping_until.is_some());
-        let has_standby = servers().any(|server| !server.is_voter() && stands_by(server));
+        let has_standby = servers().any(|server| !server.is_voter() && is_standby(server));
         let voters = servers().filter(|server| has_standby && server.is_voter());
         voters.filter_map(|voter| self.confirm_at(latest, voter)).filter(|at| *at > self.checked_at).min()
     }
@@ -58,15 +58,16 @@ impl Repair {
         let due = self.is_due(latest);
         self.checked_at = now;
         if due {
-            self.hurried_at = Some(now);
+            self.expedited_at = Some(now);
         }
         due
     }
 
     /// Returns whether a voter whose stop was approved may still be restarting. Reconciliation then waits, so that
     /// the restart moves no vote.
-    pub(super) fn awaits_restart(Latest { state, hand, .. }: Latest<'_>, limit: Duration) -> bool {
-        let approved = |it: &&ServerState| it.is_voter() && hand.leaves_within(&it.id, state.at).is_some();
+    pub(super) fn awaits_restart(Latest { state, overrides, .. }: Latest<'_>, limit: Duration) -> bool {
+        let approved =
+            |it: &&ServerState| it.is_voter() && overrides.hold_remaining(&it.id, state.at).is_some();
         state.servers.values().filter(approved).any(|voter| match voter.health.healthy {
             true => !voter.health.doubts.is_empty(),
             false => state.at.since(voter.health.stable_since) < limit,
@@ -74,17 +75,18 @@ impl Repair {
     }
 
     /// Returns whether a swap only awaits the next reconciliation, and every unhealthy voter is down unannounced.
-    fn is_due(&self, Latest { state, plan, hand, memory }: Latest<'_>) -> bool {
+    fn is_due(&self, Latest { state, plan, overrides, memory }: Latest<'_>) -> bool {
         let mut decisions = plan.decisions.iter();
-        let awaits = decisions.any(|it| it.action == Action::Swap && it.reason == Reason::NextRound);
+        let swap_pending = decisions.any(|it| it.action == Action::Swap && it.reason == Reason::NextRound);
         let failed = || state.servers.values().filter(|server| server.is_voter() && !server.health.healthy);
         let is_down = |voter: &ServerState| {
-            self.silence(voter, state.at) >= self.limit() && hand.leaves_within(&voter.id, state.at).is_none()
+            self.silence(voter, state.at) >= self.limit()
+                && overrides.hold_remaining(&voter.id, state.at).is_none()
         };
-        awaits
+        swap_pending
             && memory.suspended.is_none()
             && failed().all(is_down)
-            && failed().any(|voter| self.hurried_at.is_none_or(|at| voter.health.stable_since > at))
+            && failed().any(|voter| self.expedited_at.is_none_or(|at| voter.health.stable_since > at))
     }
 
     /// Returns the earliest time at which another measurement can show that a silent voter is down.
@@ -97,9 +99,9 @@ impl Repair {
             return (silent && down_at > state.at).then_some(down_at);
         }
         // Samples count separately only if they are half an update interval apart.
-        let apart = self.update / 2;
-        let next_sample = memory.servers.get(&voter.id)?.sampled_at? + apart;
-        (silent && silence < self.limit() + apart).then_some(down_at.max(next_sample))
+        let sample_gap = self.update / 2;
+        let next_sample = memory.servers.get(&voter.id)?.sampled_at? + sample_gap;
+        (silent && silence < self.limit() + sample_gap).then_some(down_at.max(next_sample))
     }
 
     fn silence(&self, server: &ServerState, now: Time) -> Duration {

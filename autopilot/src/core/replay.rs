@@ -56,7 +56,7 @@ impl ReplayedRound {
     }
 }
 
-/// Replays the records in order. `under` maps each recorded configuration to the one to use: `Config::clone` for
+/// Replays the records in order. `map_config` maps each recorded configuration to the one to use: `Config::clone` for
 /// the same, `|_| config.clone()` for another. Use [`Replay`] for rounds that were decided by different promoters.
 ///
 /// Each round sees the cluster as recorded, even after the replay chose a different step, because the effect of
@@ -66,11 +66,11 @@ impl ReplayedRound {
 #[must_use]
 pub fn replay<R: Borrow<Record>>(
     records: impl IntoIterator<Item = R>,
-    under: impl Fn(&Config) -> Config,
+    map_config: impl Fn(&Config) -> Config,
     promoter: &dyn Promoter,
 ) -> Vec<ReplayedRound> {
     let mut replay = Replay::default();
-    records.into_iter().map(|record| replay.decide(record.borrow(), &under, promoter)).collect()
+    records.into_iter().map(|record| replay.decide(record.borrow(), &map_config, promoter)).collect()
 }
 
 /// Replays rounds one at a time, each with its own configuration and promoter. See [`replay`] for the semantics.
@@ -80,19 +80,19 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Replays the next record, with its configuration mapped by `under`.
+    /// Replays the next record, with its configuration mapped by `map_config`.
     #[must_use]
     pub fn decide(
         &mut self,
         record: &Record,
-        under: impl FnOnce(&Config) -> Config,
+        map_config: impl FnOnce(&Config) -> Config,
         promoter: &dyn Promoter,
     ) -> ReplayedRound {
         let mut inputs = record.inputs.clone();
         if let Some(history) = self.history.take().filter(|history| history.continues_in(&inputs.memory)) {
-            inputs.memory = history.within(&inputs.memory);
+            inputs.memory = history.merge_with(&inputs.memory);
         }
-        inputs.config = inputs.config.as_ref().map(under);
+        inputs.config = inputs.config.as_ref().map(map_config);
         let mut round = Round::run(&inputs, promoter);
         self.history = Some(Previous {
             recorded: Round::run(&record.inputs, promoter).memory,
@@ -101,8 +101,8 @@ impl Replay {
         });
         let (then, replayed) = (record.step.clone(), round.plan.step.take());
         let ids: Vec<_> = then.iter().chain(&replayed).map(|planned| planned.step.id().clone()).collect();
-        let about = round.plan.decisions.into_iter().filter(|decision| ids.contains(&decision.server));
-        let decisions = about.collect();
+        let relevant = round.plan.decisions.into_iter().filter(|decision| ids.contains(&decision.server));
+        let decisions = relevant.collect();
         let server = then.as_ref().and_then(|planned| round.state.servers.get(planned.step.id()));
         let blocked_by = server.and_then(|server| server.blocked_by.clone());
         ReplayedRound { at: inputs.now, mode: inputs.mode, then, replayed, decisions, blocked_by }
@@ -123,19 +123,19 @@ struct Previous {
 impl Previous {
     /// Returns whether the next record continues from this one: the same run, with no ledger imported in between.
     fn continues_in(&self, next: &History) -> bool {
-        let about_health = |memory: &History| (memory.first_state_at, memory.stable_size);
+        let health_summary = |memory: &History| (memory.first_state_at, memory.stable_size);
         // A probe moves the stall timer between two rounds.
         let servers = |memory: &History| {
             let mut servers = memory.servers.clone();
-            servers.values_mut().for_each(|seen| seen.progress_at = None);
+            servers.values_mut().for_each(|history| history.progress_at = None);
             servers
         };
-        about_health(&self.recorded) == about_health(next) && servers(&self.recorded) == servers(next)
+        health_summary(&self.recorded) == health_summary(next) && servers(&self.recorded) == servers(next)
     }
 
     /// Combines the replay's health history with the steps actually taken before the next record. If the replay
     /// matched the recording, returns the next record's memory unchanged.
-    fn within(mut self, next: &History) -> History {
+    fn merge_with(mut self, next: &History) -> History {
         if self.own == self.recorded {
             return next.clone();
         }

@@ -19,36 +19,47 @@ use crate::model::{
 };
 
 /// How long after a returning server rejoins, or becomes healthy, reconciliation runs early for it.
-const AWAITED: Duration = Duration::from_secs(5);
+const EARLY_RECONCILE_WINDOW: Duration = Duration::from_secs(5);
 
 /// Returns the returning servers, healthy or not.
-fn back<'a>(memory: &'a History, config: &Config, state: &'a State) -> impl Iterator<Item = &'a ServerState> {
-    let flaps_count = config.health.flap_limit > 0;
-    let removed = memory.tombstones.values().filter(move |stone| flaps_count && stone.is_for_unresponsive());
-    let waits =
+fn returned<'a>(
+    memory: &'a History,
+    config: &Config,
+    state: &'a State,
+) -> impl Iterator<Item = &'a ServerState> {
+    let damping_enabled = config.health.flap_limit > 0;
+    let removed = memory
+        .tombstones
+        .values()
+        .filter(move |tombstone| damping_enabled && tombstone.is_for_unresponsive());
+    let is_waiting =
         |server: &&ServerState| server.raft_state == RaftState::Nonvoter && server.flapping_until.is_none();
-    removed.filter_map(|stone| state.server(&stone.id)).filter(waits)
+    removed.filter_map(|tombstone| state.server(&tombstone.id)).filter(is_waiting)
 }
 
 /// Returns the returning servers that could be promoted now.
-fn fit<'a>(inputs: &'a Inputs, config: &Config, state: &'a State) -> impl Iterator<Item = &'a ServerState> {
-    back(&inputs.memory, config, state)
+fn promotable<'a>(
+    inputs: &'a Inputs,
+    config: &Config,
+    state: &'a State,
+) -> impl Iterator<Item = &'a ServerState> {
+    returned(&inputs.memory, config, state)
         .filter(|server| server.health.healthy && !inputs.hand.is_blocked(&server.id, inputs.now))
 }
 
 /// Returns whether promoting all returning servers raises the failure tolerance.
-const fn raises_tolerance(voters: usize, back: usize) -> bool {
-    back > 0 && (voters.is_multiple_of(2) || back > 1)
+const fn raises_tolerance(voters: usize, returned: usize) -> bool {
+    returned > 0 && (voters.is_multiple_of(2) || returned > 1)
 }
 
 /// Marks returning servers as stable if promoting them raises the failure tolerance.
-pub(super) fn trust(inputs: &Inputs, config: &Config, policy: &mut Policy<'_>, state: &mut State) {
-    let fit = fit(inputs, config, state).filter(|server| policy.may_vote(server));
-    let fit: Vec<ServerId> = fit.map(|server| server.id.clone()).collect();
-    if !raises_tolerance(state.voters.len(), fit.len()) {
+pub(super) fn mark_stable(inputs: &Inputs, config: &Config, policy: &mut Policy<'_>, state: &mut State) {
+    let promotable = promotable(inputs, config, state).filter(|server| policy.may_vote(server));
+    let promotable: Vec<ServerId> = promotable.map(|server| server.id.clone()).collect();
+    if !raises_tolerance(state.voters.len(), promotable.len()) {
         return;
     }
-    for id in &fit {
+    for id in &promotable {
         if let Some(server) = state.servers.get_mut(id) {
             server.stable_at = server.stable_at.min(server.health.stable_since);
         }
@@ -62,46 +73,46 @@ pub(super) fn reason(
     state: &State,
     server: &ServerState,
 ) -> Option<Reason> {
-    let fit: Vec<&ServerId> = fit(inputs, config, state).map(|server| &server.id).collect();
-    let proven = server.health.is_stable(config.server_stabilization_time, inputs.now);
-    if proven || !fit.contains(&&server.id) {
+    let promotable: Vec<&ServerId> = promotable(inputs, config, state).map(|server| &server.id).collect();
+    let is_stable = server.health.is_stable(config.server_stabilization_time, inputs.now);
+    if is_stable || !promotable.contains(&&server.id) {
         return None;
     }
-    let votes = if state.voters.len().is_multiple_of(2) { 1 } else { fit.len().min(2) };
-    let (voters, healthy) = (state.voters.len() + votes, state.healthy_voters_count() + votes);
+    let promotions = if state.voters.len().is_multiple_of(2) { 1 } else { promotable.len().min(2) };
+    let (voters, healthy) = (state.voters.len() + promotions, state.healthy_voters_count() + promotions);
     let after = healthy.saturating_sub(voters / 2 + 1);
     Some(Reason::Returned { before: state.failure_tolerance, after })
 }
 
 /// Returns whether a needed server has just returned, so that the next reconciliation should run early.
 pub(super) fn is_awaited(memory: &History, config: &Config, state: &State, now: Time) -> bool {
-    let lately = |server: &&ServerState| now.since(server.health.stable_since) < AWAITED;
-    let back: Vec<&ServerState> = back(memory, config, state).collect();
-    raises_tolerance(state.voters.len(), back.len()) && back.iter().any(lately)
+    let is_recent = |server: &&ServerState| now.since(server.health.stable_since) < EARLY_RECONCILE_WINDOW;
+    let returned: Vec<&ServerState> = returned(memory, config, state).collect();
+    raises_tolerance(state.voters.len(), returned.len()) && returned.iter().any(is_recent)
 }
 
 /// Returns the tombstones, without those of returning servers that are voters again.
 pub(super) fn tombstones(before: &History, state: &State) -> CopyOnWrite<BTreeMap<ServerId, Tombstone>> {
-    let mut stones = before.tombstones.clone();
-    let votes = |stone: &Tombstone| {
-        stone.is_for_unresponsive() && state.server(&stone.id).is_some_and(ServerState::is_voter)
+    let mut tombstones = before.tombstones.clone();
+    let is_voter_again = |tombstone: &Tombstone| {
+        tombstone.is_for_unresponsive() && state.server(&tombstone.id).is_some_and(ServerState::is_voter)
     };
-    if stones.values().any(votes) {
-        stones.retain(|_, stone| !votes(stone));
+    if tombstones.values().any(is_voter_again) {
+        tombstones.retain(|_, tombstone| !is_voter_again(tombstone));
     }
-    stones
+    tombstones
 }
 
 /// Keeps the flap counts of servers that were removed as unresponsive.
 pub(super) fn remember(inputs: &Inputs, state: &State, servers: &mut BTreeMap<ServerId, ServerHistory>) {
     let before = &inputs.memory;
-    let away = before.tombstones.values().filter(|stone| stone.is_for_unresponsive());
-    for id in away.map(|stone| &stone.id).filter(|id| state.server(id).is_none()) {
+    let removed = before.tombstones.values().filter(|tombstone| tombstone.is_for_unresponsive());
+    for id in removed.map(|tombstone| &tombstone.id).filter(|id| state.server(id).is_none()) {
         if let Some(ServerHistory { flaps, flaps_at, flapping, .. }) = before.servers.get(id) {
             let (flaps, flaps_at, flapping) = (*flaps, *flaps_at, *flapping);
-            let seen =
+            let history =
                 ServerHistory { since: inputs.now, flaps, flaps_at, flapping, ..ServerHistory::default() };
-            servers.insert(id.clone(), seen);
+            servers.insert(id.clone(), history);
         }
     }
 }

@@ -35,15 +35,15 @@ pub(super) fn by_id(servers: &[Server]) -> Vec<&Server> {
     order.into_iter().map(|(_, Reverse(at))| &servers[at]).collect()
 }
 
-/// Returns a map with a value for each member. Reuses `spare`, with its stale values, if it has the same keys.
+/// Returns a map with a value for each member. Reuses `buffer`, with its stale values, if it has the same keys.
 pub(super) fn refill<T>(
-    spare: &mut BTreeMap<ServerId, T>,
+    buffer: &mut BTreeMap<ServerId, T>,
     members: &[&Server],
     blank: impl Fn(&Server) -> T,
 ) -> BTreeMap<ServerId, T> {
-    let spare = std::mem::take(spare);
-    if spare.len() == members.len() && spare.keys().zip(members).all(|(id, member)| *id == member.id) {
-        return spare;
+    let buffer = std::mem::take(buffer);
+    if buffer.len() == members.len() && buffer.keys().zip(members).all(|(id, member)| *id == member.id) {
+        return buffer;
     }
     members.iter().map(|member| (member.id.clone(), blank(member))).collect()
 }
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_entry_of_a_member_counts() {
+    fn last_duplicate_of_a_member_wins() {
         let servers = [("n2", "old"), ("n1", "only"), ("n2", "new")].map(|(id, at)| Server::voter(id, at));
         assert_eq!(by_id(&servers), [&servers[1], &servers[2]]);
     }

@@ -179,11 +179,11 @@ impl Run {
         &self,
         state: &State,
         plan: &Plan,
-        hand: &Overrides,
+        overrides: &Overrides,
         now: Time,
     ) -> Option<(Duration, Trigger)> {
         let repair = self
-            .extra_update(state, plan, hand)
+            .extra_update(state, plan, overrides)
             .map(|at| (at.since(now).max(EXTRA_PAUSE_MIN), Trigger::Repair));
         let returned = self.awaits_vote(state, now).then_some((RETURN_PAUSE, Trigger::Return));
         repair.into_iter().chain(returned).min_by_key(|(pause, _)| *pause)
@@ -221,17 +221,17 @@ impl Run {
     /// Returns when to run an update ahead of schedule, to confirm that a voter is down or to replace it. `state`
     /// and `plan` are those of the latest round. The time may have passed.
     #[must_use]
-    pub fn extra_update(&self, state: &State, plan: &Plan, hand: &Overrides) -> Option<Time> {
+    pub fn extra_update(&self, state: &State, plan: &Plan, overrides: &Overrides) -> Option<Time> {
         let repair = self.repair.as_ref().filter(|_| self.swaps)?;
-        repair.next_update(Latest { state, plan, hand, memory: &self.memory })
+        repair.next_update(Latest { state, plan, overrides, memory: &self.memory })
     }
 
     /// Call this at the start of each update, before [`Run::check_leader`]. It makes the update a reconcile if a
     /// standby can replace a voter that is down. It postpones a reconcile while an approved voter restarts, until
     /// that voter has been unhealthy for one and a half reconcile intervals.
-    pub fn check_repair(&mut self, state: &State, plan: &Plan, hand: &Overrides, now: Time) {
+    pub fn check_repair(&mut self, state: &State, plan: &Plan, overrides: &Overrides, now: Time) {
         let Some(repair) = &mut self.repair else { return };
-        let latest = Latest { state, plan, hand, memory: &self.memory };
+        let latest = Latest { state, plan, overrides, memory: &self.memory };
         if repair.begin_update(latest, now) {
             self.reconcile_soon(now);
         } else if self.swaps && Repair::awaits_restart(latest, self.reconcile + self.reconcile / 2) {
@@ -270,15 +270,15 @@ impl Run {
     /// Records a finished probe: the time for which it waited for a server counts towards that server's stall.
     pub fn probed(&mut self, probe: &Probe) {
         self.measurements.probed(probe);
-        for (id, seen) in self.memory.servers.iter_mut().filter(|(_, seen)| seen.healthy) {
-            seen.progress_at = seen.progress_at.or(probe.lacking_since(id));
+        for (id, history) in self.memory.servers.iter_mut().filter(|(_, history)| history.healthy) {
+            history.progress_at = history.progress_at.or(probe.lacking_since(id));
         }
     }
 
     /// Ends the `safe_to_stop` holds of servers that have restarted and are healthy, and returns those servers.
     /// Call it after each round and after placing a hold.
-    pub fn end_holds(&mut self, hand: &mut Overrides, state: &State) -> Vec<ServerId> {
-        self.holds.end(hand, state, &self.known)
+    pub fn end_holds(&mut self, overrides: &mut Overrides, state: &State) -> Vec<ServerId> {
+        self.holds.end(overrides, state, &self.known)
     }
 
     /// Records the application's responses. `config` is `None` if the call failed or the result was invalid; the
@@ -319,13 +319,13 @@ impl Run {
         if self.cool_downs.len() >= COOL_DOWNS_MAX {
             self.cool_downs.remove(0);
         }
-        let error = CoolDown::STILL_ANSWERS.to_owned();
+        let error = CoolDown::STILL_RESPONDS.to_owned();
         self.cool_downs.push(CoolDown { step: step.clone(), until: Time::NEVER, error });
     }
 
     /// Forgets which servers were found alive, so that each is checked again.
     pub fn recheck_dead_servers(&mut self) {
-        self.cool_downs.retain(|cool| cool.found_alive().is_none());
+        self.cool_downs.retain(|cool_down| cool_down.found_alive().is_none());
     }
 
     /// Returns the latest configuration from the application, if any.
@@ -343,20 +343,21 @@ impl Run {
     /// Builds the inputs of a round. This moves [`Run::memory`] into them; the caller must store the round's memory
     /// back.
     ///
-    /// `asked_at` is when the round's first request was sent, not when the last response arrived, so that timers
+    /// `requested_at` is when the round's first request was sent, not when the last response arrived, so that timers
     /// never count unobserved time.
-    pub fn inputs(&mut self, asked_at: Time, mode: Mode, gathered: Gathered) -> Inputs {
-        self.bridge_no_gap(asked_at);
-        let Gathered { view, capabilities, fetched, witnesses, hand, reconciliation_enabled } = gathered;
+    pub fn inputs(&mut self, requested_at: Time, mode: Mode, gathered: Gathered) -> Inputs {
+        self.reset_timers_after_gap(requested_at);
+        let Gathered { view, capabilities, fetched, witnesses, hand: overrides, reconciliation_enabled } =
+            gathered;
         self.swaps = capabilities.atomic && self.config.as_ref().is_some_and(|config| config.removal.swap);
         self.may_write =
             view.is_leader && view.term == self.term && reconciliation_enabled && self.config.is_some();
         let mut known = self.known.clone();
-        self.measurements.annotate(asked_at, &view, &mut known);
+        self.measurements.annotate(requested_at, &view, &mut known);
         let responds = |id: &ServerId| view.stats.get(id).is_some_and(Probe::is_in_contact);
-        self.cool_downs.retain(|cool| cool.found_alive().is_none_or(responds));
+        self.cool_downs.retain(|cool_down| cool_down.found_alive().is_none_or(responds));
         Inputs {
-            now: asked_at,
+            now: requested_at,
             term: self.term,
             config: self.config.clone(),
             capabilities,
@@ -365,10 +366,10 @@ impl Run {
             fetched,
             stats_age_max: self.age_max(),
             mode,
-            next_reconcile: Some(self.next_reconcile.max(asked_at)),
+            next_reconcile: Some(self.next_reconcile.max(requested_at)),
             reconciliation_enabled,
             cool_downs: self.cool_downs.clone(),
-            hand,
+            hand: overrides,
             orders_unread: None,
             witnesses,
             silent_promoter: None,
@@ -384,11 +385,11 @@ impl Run {
 
     /// Restarts all health timers after a pause (a suspended machine or stopped process) longer than the maximum
     /// measurement age, because no server is then known to have been continuously healthy or dead.
-    fn bridge_no_gap(&mut self, now: Time) {
+    fn reset_timers_after_gap(&mut self, now: Time) {
         if self.memory.last_state_at.is_some_and(|at| now.since(at) > self.age_max()) {
             self.memory.first_state_at = None;
             self.memory.servers.values_mut().for_each(|s| (s.since, s.credit) = (now, Duration::ZERO));
-            self.memory.servers.values_mut().filter(|seen| seen.healthy).for_each(progress::reset);
+            self.memory.servers.values_mut().filter(|history| history.healthy).for_each(progress::reset);
         }
     }
 
@@ -399,22 +400,22 @@ impl Run {
     }
 
     /// Records an applied step.
-    pub fn performed(&mut self, step: &Step, how: &Performed<'_>) {
+    pub fn performed(&mut self, step: &Step, details: &Performed<'_>) {
         match step {
-            Step::Demote { id } if self.memory.servers.get(id).is_some_and(|seen| !seen.healthy) => {
+            Step::Demote { id } if self.memory.servers.get(id).is_some_and(|history| !history.healthy) => {
                 self.refund(id);
-                self.charged.insert(id.clone(), how.at);
+                self.charged.insert(id.clone(), details.at);
             }
             Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. } => self.refund(id),
             _ => {}
         }
-        self.memory.performed(step, how);
+        self.memory.performed(step, details);
     }
 
     /// Records a requested removal, and whether the server was a voter.
-    pub fn removed(&mut self, id: &ServerId, voted: bool, how: &Performed<'_>) {
+    pub fn removed(&mut self, id: &ServerId, was_voter: bool, details: &Performed<'_>) {
         self.refund(id);
-        self.memory.removed(id, voted, how);
+        self.memory.removed(id, was_voter, details);
     }
 
     /// Takes back the earlier charge of a server that is about to be charged again.
@@ -436,8 +437,8 @@ impl Run {
             // The same replacement is made in two steps instead.
             self.reconcile_soon(now);
         }
-        if waits(error) {
-            self.cool_downs.retain(|cool| cool.until > now && cool.step != *step);
+        if starts_cool_down(error) {
+            self.cool_downs.retain(|cool_down| cool_down.until > now && cool_down.step != *step);
             if self.cool_downs.len() >= COOL_DOWNS_MAX {
                 self.cool_downs.remove(0);
             }
@@ -450,12 +451,12 @@ impl Run {
 
 /// Returns the expected configuration index for a change, if the engine supports compare-and-set.
 #[must_use]
-pub fn expected(decided_on: LogIndex, capabilities: Capabilities) -> Option<LogIndex> {
-    capabilities.compare_and_set.then_some(decided_on)
+pub fn expected(base_index: LogIndex, capabilities: Capabilities) -> Option<LogIndex> {
+    capabilities.compare_and_set.then_some(base_index)
 }
 
 /// Returns whether this error starts a cool-down.
-const fn waits(error: &ClusterError) -> bool {
+const fn starts_cool_down(error: &ClusterError) -> bool {
     !matches!(
         error,
         ClusterError::NotLeader { .. }
@@ -471,7 +472,7 @@ const fn waits(error: &ClusterError) -> bool {
 /// a doubt.
 #[must_use]
 pub fn all_responded(state: &State) -> bool {
-    let answered = |server: &ServerState| {
+    let has_responded = |server: &ServerState| {
         let mut missing = server.health.reasons.iter().chain(&server.health.doubts);
         !missing.any(|reason| match reason {
             HealthReason::NoContact | HealthReason::NoStats { age: None, .. } => true,
@@ -480,7 +481,7 @@ pub fn all_responded(state: &State) -> bool {
         })
     };
     let mut alive = state.servers.values().filter(|server| server.node_status == NodeStatus::Alive);
-    state.leader.is_none() || alive.all(answered)
+    state.leader.is_none() || alive.all(has_responded)
 }
 
 #[cfg(test)]
@@ -508,7 +509,7 @@ mod tests {
         }
     }
 
-    fn look(run: &mut Run, situation: &Situation, now: Time) -> Round {
+    fn run_round(run: &mut Run, situation: &Situation, now: Time) -> Round {
         let known = situation.inputs.known.servers.values().cloned().collect();
         run.record_responses(now, Some(Some(Config::default())), Ok(known));
         let round = Round::run(&run.inputs(now, Mode::Reconcile, gathered(situation)), &StablePromoter);
@@ -517,46 +518,46 @@ mod tests {
     }
 
     #[test]
-    fn time_in_which_nobody_looked_counts_for_nobody() {
-        let joiner = Situation::new("a").nonvoter("b");
-        let begin = Time::from_millis(5);
-        let mut run = run_at(begin);
+    fn unobserved_time_does_not_count_towards_probation() {
+        let situation = Situation::new("a").nonvoter("b");
+        let start = Time::from_millis(5);
+        let mut run = run_at(start);
         for second in [0, 2, 4] {
-            assert_eq!(look(&mut run, &joiner, begin + SECOND * second).plan.step, None);
+            assert_eq!(run_round(&mut run, &situation, start + SECOND * second).plan.step, None);
         }
         // The process was paused for a minute, and is still the leader.
-        assert_eq!(look(&mut run, &joiner, begin + SECOND * 64).plan.step, None);
-        assert_eq!(look(&mut run, &joiner, begin + SECOND * 66).plan.step, None);
+        assert_eq!(run_round(&mut run, &situation, start + SECOND * 64).plan.step, None);
+        assert_eq!(run_round(&mut run, &situation, start + SECOND * 66).plan.step, None);
         for second in [68, 70, 72] {
-            look(&mut run, &joiner, begin + SECOND * second);
+            run_round(&mut run, &situation, start + SECOND * second);
         }
-        let round = look(&mut run, &joiner, begin + SECOND * 74);
+        let round = run_round(&mut run, &situation, start + SECOND * 74);
         assert!(matches!(round.plan.step.unwrap().step, Step::Promote { .. }));
     }
 
     #[test]
-    fn time_that_a_change_takes_is_no_pause_and_what_goes_beyond_is() {
-        let (joiner, begin) = (Situation::new("a").nonvoter("b"), Time::from_millis(5));
+    fn busy_time_does_not_count_as_pause() {
+        let (situation, start) = (Situation::new("a").nonvoter("b"), Time::from_millis(5));
         for (busy, promotes) in [(8, true), (1, false)] {
-            let mut run = run_at(begin);
-            look(&mut run, &joiner, begin);
-            look(&mut run, &joiner, begin + SECOND * 5);
+            let mut run = run_at(start);
+            run_round(&mut run, &situation, start);
+            run_round(&mut run, &situation, start + SECOND * 5);
             run.was_busy(SECOND * busy);
-            let round = look(&mut run, &joiner, begin + SECOND * 14);
+            let round = run_round(&mut run, &situation, start + SECOND * 14);
             assert_eq!(round.plan.step.is_some(), promotes, "{busy}: {:?}", round.plan);
         }
     }
 
     /// Two promotions that always fail do not starve a third.
     #[test]
-    fn steps_that_always_fail_leave_others_their_turn() {
+    fn failing_steps_do_not_starve_others() {
         let situation = Situation::new("a").nonvoter("b").nonvoter("c").nonvoter("d");
         let mut now = Time::ZERO + SECOND * 7_200;
         let mut run = run_at(now);
         run.memory = situation.inputs.memory.clone();
-        let error = ClusterError::Unavailable { reason: String::from("it does not answer") };
+        let error = ClusterError::Unavailable { reason: String::from("no response") };
         for _ in 0..6 {
-            let step = look(&mut run, &situation, now).plan.step.unwrap().step;
+            let step = run_round(&mut run, &situation, now).plan.step.unwrap().step;
             if step.id().as_str() == "d" {
                 return;
             }
@@ -567,34 +568,34 @@ mod tests {
                 run.memory = situation.inputs.memory.clone();
             }
         }
-        panic!("it was never the turn of d: {:?}", run.cool_downs);
+        panic!("d was never chosen: {:?}", run.cool_downs);
     }
 
     #[test]
-    fn so_many_steps_wait_and_each_ends_by_itself() {
+    fn cool_downs_are_bounded_and_expire_independently() {
         let mut run = run_at(Time::ZERO);
-        let error = ClusterError::Unavailable { reason: String::from("it does not answer") };
+        let error = ClusterError::Unavailable { reason: String::from("no response") };
         let step = |number: usize| Step::Demote { id: format!("n{number}").as_str().into() };
         (0..COOL_DOWNS_MAX + 6).for_each(|number| run.failed(Time::ZERO, &step(number), &error));
         assert_eq!(run.cool_downs.len(), COOL_DOWNS_MAX);
         let wait = |run: &Run, number| {
             run.cool_downs
                 .iter()
-                .find(|cool| cool.step == step(number))
-                .map(|cool| cool.until.since(Time::ZERO))
+                .find(|cool_down| cool_down.step == step(number))
+                .map(|cool_down| cool_down.until.since(Time::ZERO))
         };
         assert_eq!((wait(&run, 5), wait(&run, 6)), (None, Some(SECOND * 80)));
         let why = Reason::Requested;
         let (at, term, by) = (Time::ZERO, Term(3), &Actor::AUTOPILOT);
         run.performed(&step(1_000), &Performed { at, term, by, why: &why, index: None, incarnation: None });
-        assert_eq!(wait(&run, 6), Some(SECOND * 80), "another step went well");
+        assert_eq!(wait(&run, 6), Some(SECOND * 80), "another step's success must not end the cool-down");
         run.failed(Time::ZERO + SECOND * 10_000, &step(6), &error);
         assert_eq!(wait(&run, 6), Some(SECOND * 10_020));
         assert_eq!(run.cool_downs.len(), 1);
     }
 
     #[test]
-    fn a_decision_grows_old_with_what_it_rests_on() {
+    fn plan_is_outdated_after_one_update_interval() {
         let run = run_at(Time::ZERO);
         let plan = Plan { at: Time::ZERO + SECOND, ..Plan::default() };
         assert!(!run.is_outdated(&plan, Time::ZERO + SECOND * 3));
@@ -602,12 +603,12 @@ mod tests {
     }
 
     #[test]
-    fn an_application_that_fails_is_remembered_for_three_rounds() {
+    fn known_servers_survive_errors_for_three_rounds() {
         let mut run = run_at(Time::ZERO);
         run.record_responses(Time::ZERO, None, Ok(vec![KnownServer::alive("a", "a:1")]));
-        run.record_responses(Time::ZERO + SECOND * 6, None, Err(String::from("away")));
-        assert_eq!((run.known().servers.len(), run.known().error.as_deref()), (1, Some("away")));
-        run.record_responses(Time::ZERO + SECOND * 7, None, Err(String::from("away")));
+        run.record_responses(Time::ZERO + SECOND * 6, None, Err(String::from("unavailable")));
+        assert_eq!((run.known().servers.len(), run.known().error.as_deref()), (1, Some("unavailable")));
+        run.record_responses(Time::ZERO + SECOND * 7, None, Err(String::from("unavailable")));
         assert_eq!(run.known().servers.len(), 0);
     }
 }

@@ -9,10 +9,10 @@ use crate::model::{Overrides, Reason, State, StopResponse};
 /// configuration. After an approval the caller must add the server to [`Overrides::leaving`], which is then known to
 /// have capacity.
 #[must_use]
-pub fn safe_to_stop(state: &State, hand: &Overrides, server: &ServerId, now: Time) -> StopResponse {
-    let leaving = |id: &ServerId| hand.leaves_within(id, now).is_some();
-    let gone = |id: &ServerId| id == server || leaving(id);
-    let healthy = state.servers.values().filter(|s| s.is_undoubted_voter() && !gone(&s.id)).count();
+pub fn safe_to_stop(state: &State, overrides: &Overrides, server: &ServerId, now: Time) -> StopResponse {
+    let leaving = |id: &ServerId| overrides.hold_remaining(id, now).is_some();
+    let is_stopping = |id: &ServerId| id == server || leaving(id);
+    let healthy = state.servers.values().filter(|s| s.is_undoubted_voter() && !is_stopping(&s.id)).count();
     let mut reasons = Vec::new();
     let member = state.server(server);
     if state.is_empty() {
@@ -24,19 +24,19 @@ pub fn safe_to_stop(state: &State, hand: &Overrides, server: &ServerId, now: Tim
         if !state.configuration_committed {
             reasons.push(Reason::ChangeInProgress { index: state.configuration_index });
         }
-        if member.is_voter() && hand.drained.contains_key(server) {
+        if member.is_voter() && overrides.drained.contains_key(server) {
             reasons.push(Reason::Draining);
         }
         // Stopping a non-voter is harmless, even if the cluster has no quorum.
         if member.is_voter() && healthy < state.quorum {
             reasons.push(Reason::QuorumAfter { healthy, quorum: state.quorum });
             for other in state.voters.iter().filter(|id| *id != server) {
-                let hold = hand.leaves_within(other, now);
+                let hold = overrides.hold_remaining(other, now);
                 reasons.extend(hold.map(|left| Reason::StopHold { server: other.clone(), left }));
             }
         }
     }
-    let others = hand.leaving.keys().filter(|id| *id != server && leaving(id)).count();
+    let others = overrides.leaving.keys().filter(|id| *id != server && leaving(id)).count();
     if others >= Overrides::OVERRIDES_MAX {
         reasons.push(Reason::TooManyLeaving { leaving: others });
     }

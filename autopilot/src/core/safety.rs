@@ -27,19 +27,20 @@ pub(super) struct Safety<'a> {
     now: Time,
     config: &'a Config,
     capabilities: Capabilities,
-    hand: &'a Overrides,
+    overrides: &'a Overrides,
     voters: usize,
     healthy_voters: usize,
     /// The healthy voters that are neither in doubt nor approved to stop.
-    lasting_voters: usize,
+    reliable_voters: usize,
 }
 
 impl<'a> Safety<'a> {
     pub(super) fn new(inputs: &'a Inputs, config: &'a Config, state: &State) -> Self {
-        let (now, capabilities, hand) = (inputs.now, inputs.capabilities, &inputs.hand);
+        let (now, capabilities, overrides) = (inputs.now, inputs.capabilities, &inputs.hand);
         let (voters, healthy_voters) = (state.voters.len(), state.healthy_voters_count());
-        let lasting_voters = state.servers.values().filter(|server| lasts(hand, server, now)).count();
-        Self { now, config, capabilities, hand, voters, healthy_voters, lasting_voters }
+        let reliable_voters =
+            state.servers.values().filter(|server| is_reliable(overrides, server, now)).count();
+        Self { now, config, capabilities, overrides, voters, healthy_voters, reliable_voters }
     }
 
     /// Checks whether the member may be promoted.
@@ -65,11 +66,11 @@ impl<'a> Safety<'a> {
 
     /// Checks whether the cluster keeps its quorum after this server leaves. The server stays up until it is
     /// removed, even if it was approved to stop.
-    pub(super) fn parting(&self, server: &ServerState) -> Result<(), Reason> {
+    pub(super) fn departure(&self, server: &ServerState) -> Result<(), Reason> {
         if !server.is_voter() {
             return self.quorum_before();
         }
-        let others = self.lasting_voters.saturating_sub(usize::from(self.lasts(server)));
+        let others = self.reliable_voters.saturating_sub(usize::from(self.is_reliable(server)));
         quorum_after(self.voters.saturating_sub(1), others)
     }
 
@@ -87,30 +88,30 @@ impl<'a> Safety<'a> {
         if !self.capabilities.demotion {
             return Err(Reason::Unsupported { what: String::from("demote voters") });
         }
-        self.vote_lost(server)
+        self.check_vote_loss(server)
     }
 
     /// Checks whether the dead member, which is not the leader, may be removed.
     pub(super) fn removal(&self, server: &ServerState) -> Result<(), Reason> {
-        if server.is_voter() { self.vote_lost(server) } else { self.quorum_before() }
+        if server.is_voter() { self.check_vote_loss(server) } else { self.quorum_before() }
     }
 
-    /// Checks whether `newcomer` may replace the voter `loser` in a single step.
+    /// Checks whether `incoming` may replace the voter `outgoing` in a single step.
     ///
     /// While the change is under way both configurations must agree, so the healthy voters must be a quorum
     /// of each.
-    pub(super) fn swap(&self, newcomer: &ServerState, loser: &ServerState) -> Result<(), Reason> {
-        self.promotion(newcomer)?;
-        if loser.is_leader() {
+    pub(super) fn swap(&self, incoming: &ServerState, outgoing: &ServerState) -> Result<(), Reason> {
+        self.promotion(incoming)?;
+        if outgoing.is_leader() {
             return Err(Reason::IsLeader);
         }
-        if !loser.is_voter() {
+        if !outgoing.is_voter() {
             return Err(Reason::NotVoter);
         }
         if !self.capabilities.atomic || !self.capabilities.demotion {
             return Err(Reason::Unsupported { what: String::from("change two members in one step") });
         }
-        quorum_after(self.voters, self.lasting_voters + 1 - usize::from(self.lasts(loser)))
+        quorum_after(self.voters, self.reliable_voters + 1 - usize::from(self.is_reliable(outgoing)))
     }
 
     /// Checks whether leadership may be transferred to the server.
@@ -146,23 +147,23 @@ impl<'a> Safety<'a> {
         if !server.is_voter() {
             return self.quorum_before();
         }
-        self.vote_lost(server)?;
+        self.check_vote_loss(server)?;
         self.voters = self.voters.saturating_sub(1);
         self.healthy_voters = self.healthy_voters.saturating_sub(usize::from(server.health.healthy));
-        self.lasting_voters = self.lasting_voters.saturating_sub(usize::from(self.lasts(server)));
+        self.reliable_voters = self.reliable_voters.saturating_sub(usize::from(self.is_reliable(server)));
         Ok(())
     }
 
-    fn lasts(&self, server: &ServerState) -> bool {
-        lasts(self.hand, server, self.now)
+    fn is_reliable(&self, server: &ServerState) -> bool {
+        is_reliable(self.overrides, server, self.now)
     }
 
-    fn vote_lost(&self, server: &ServerState) -> Result<(), Reason> {
-        self.quorum(self.lasting_voters)?;
-        let left = self.voters.saturating_sub(1);
-        let gone = usize::from(self.lasts(server));
-        quorum_after(left, self.lasting_voters.saturating_sub(gone))?;
-        limits::min_quorum(self.config, left)
+    fn check_vote_loss(&self, server: &ServerState) -> Result<(), Reason> {
+        self.quorum(self.reliable_voters)?;
+        let remaining = self.voters.saturating_sub(1);
+        let lost = usize::from(self.is_reliable(server));
+        quorum_after(remaining, self.reliable_voters.saturating_sub(lost))?;
+        limits::min_quorum(self.config, remaining)
     }
 
     fn quorum_before(&self) -> Result<(), Reason> {
@@ -177,8 +178,8 @@ impl<'a> Safety<'a> {
 }
 
 /// Returns whether this is a healthy voter that is neither in doubt nor approved to stop.
-fn lasts(hand: &Overrides, server: &ServerState, now: Time) -> bool {
-    server.is_undoubted_voter() && hand.leaves_within(&server.id, now).is_none()
+fn is_reliable(overrides: &Overrides, server: &ServerState, now: Time) -> bool {
+    server.is_undoubted_voter() && overrides.hold_remaining(&server.id, now).is_none()
 }
 
 fn check_health(server: &ServerState) -> Result<(), Reason> {

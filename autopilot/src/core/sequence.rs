@@ -58,7 +58,7 @@ pub struct Published<'a> {
     now: Time,
     state: &'a State,
     plan: &'a Plan,
-    hand: &'a Overrides,
+    overrides: &'a Overrides,
     conditions: &'a Conditions,
 }
 
@@ -69,10 +69,10 @@ impl<'a> Published<'a> {
         now: Time,
         state: &'a State,
         plan: &'a Plan,
-        hand: &'a Overrides,
+        overrides: &'a Overrides,
         conditions: &'a Conditions,
     ) -> Self {
-        Self { now, state, plan, hand, conditions }
+        Self { now, state, plan, overrides, conditions }
     }
 }
 
@@ -110,11 +110,11 @@ enum Stage {
 impl Sequence {
     /// Begins an update, which also reconciles if that is due.
     pub fn update(run: &mut Run, trigger: Trigger, latest: Published<'_>) -> Self {
-        let Published { now, state, plan, hand, .. } = latest;
+        let Published { now, state, plan, overrides, .. } = latest;
         let mode = if trigger == Trigger::Return {
             Mode::Reconcile
         } else {
-            run.check_repair(state, plan, hand, now);
+            run.check_repair(state, plan, overrides, now);
             run.check_leader(state);
             run.mode(now)
         };
@@ -212,9 +212,9 @@ impl Sequence {
         latest: Published<'_>,
         outcome: &Outcome,
     ) -> Transition {
-        let Published { now, state, plan, hand, .. } = latest;
+        let Published { now, state, plan, overrides, .. } = latest;
         if let Outcome::Probed(probe) = outcome
-            && let Err(reason) = Purpose::Step(planned.step.clone()).check(state, hand, Some(probe), now)
+            && let Err(reason) = Purpose::Step(planned.step.clone()).check(state, overrides, Some(probe), now)
         {
             if matches!(reason, Reason::StillAnswers { .. }) {
                 run.found_alive(&planned.step);
@@ -229,7 +229,7 @@ impl Sequence {
             // A slow disk held the probe up, so a new round must choose the same step.
             return (Stage::Compare(planned, plan.configuration_index), Some(Operation::Round(self.mode)));
         }
-        cleared(planned, run)
+        proceed(planned, run)
     }
 
     fn compare(
@@ -241,11 +241,11 @@ impl Sequence {
         outcome: &Outcome,
     ) -> Transition {
         let (index, step) = (latest.plan.configuration_index, latest.plan.step.as_ref());
-        let same = index == confirmed_on && step.is_some_and(|again| again.step == planned.step);
+        let same = index == confirmed_on && step.is_some_and(|replanned| replanned.step == planned.step);
         let overtaken = (!same).then_some(Reason::Overtaken { index });
         match failure(outcome).or(overtaken).or_else(|| check_plan(run, latest).err()) {
             Some(reason) => self.defer(planned, reason, false),
-            None => cleared(planned, run),
+            None => proceed(planned, run),
         }
     }
 
@@ -259,9 +259,9 @@ impl Sequence {
 type Transition = (Stage, Option<Operation>);
 
 /// Continues with a step that has passed every check.
-fn cleared(planned: PlannedStep, run: &mut Run) -> Transition {
+fn proceed(planned: PlannedStep, run: &mut Run) -> Transition {
     if let Reason::Outlier { leader, .. } = &planned.reason {
-        Measurements::abdicate(&mut run.memory, leader);
+        Measurements::mark_stepped_down(&mut run.memory, leader);
     }
     // The next leader must know that this server failed, or a policy may move leadership straight back.
     let store = matches!(planned.reason, Reason::LeaderUnhealthy { .. } | Reason::Outlier { .. });

@@ -18,8 +18,8 @@ pub(super) fn findings(state: &State, plan: &Plan) -> Vec<Finding> {
         blocked.filter(|(_, reason)| !matches!(reason, Reason::NeverVotes { .. }))
     };
     // A promoter may limit the number of voters on purpose, so its standbys only count for filling gaps.
-    let wanted = standbys().filter(|(_, reason)| !matches!(reason, Reason::NotWanted { .. })).count();
-    let usable = (healthy + standbys().count()).min((healthy + wanted).max(voters | 1));
+    let selected = standbys().filter(|(_, reason)| !matches!(reason, Reason::NotWanted { .. })).count();
+    let usable = (healthy + standbys().count()).min((healthy + selected).max(voters | 1));
     let possible = usable.saturating_sub(1) / 2;
     if possible <= state.failure_tolerance || state.leader.is_none() {
         return Vec::new();
@@ -27,8 +27,10 @@ pub(super) fn findings(state: &State, plan: &Plan) -> Vec<Finding> {
     let unhealthy = state.servers.values().filter(|server| server.is_voter() && !server.health.healthy);
     let mut causes: Vec<_> = standbys().map(|(server, reason)| (server, Some(reason))).collect();
     causes.extend(unhealthy.map(|server| (server, obstacle(plan, server))));
-    let moving = |reason: &Reason| matches!(reason, Reason::NextRound | Reason::ChangeInProgress { .. });
-    let imminent = plan.step.is_some() || plan.decisions.iter().any(|decision| moving(&decision.reason));
+    let is_in_progress =
+        |reason: &Reason| matches!(reason, Reason::NextRound | Reason::ChangeInProgress { .. });
+    let imminent =
+        plan.step.is_some() || plan.decisions.iter().any(|decision| is_in_progress(&decision.reason));
     if imminent || causes.iter().any(|(_, reason)| reason.is_some_and(ends_soon)) {
         return Vec::new();
     }
@@ -44,8 +46,8 @@ pub(super) fn findings(state: &State, plan: &Plan) -> Vec<Finding> {
 
 /// Returns why the unhealthy voter is neither demoted nor removed, if either was considered.
 fn obstacle<'a>(plan: &'a Plan, server: &ServerState) -> Option<&'a Reason> {
-    let mut about = plan.decisions.iter().filter(|decision| decision.server == server.id);
-    about.find(|it| matches!(it.action, Action::Demote | Action::Remove)).map(|decision| &decision.reason)
+    let mut decisions = plan.decisions.iter().filter(|decision| decision.server == server.id);
+    decisions.find(|it| matches!(it.action, Action::Demote | Action::Remove)).map(|decision| &decision.reason)
 }
 
 fn ends_soon(reason: &Reason) -> bool {

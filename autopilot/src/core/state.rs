@@ -23,7 +23,7 @@ pub(super) fn state(
     inputs: &Inputs,
     config: &Config,
     policy: &mut Policy<'_>,
-    spare: &mut RoundBuffers,
+    buffers: &mut RoundBuffers,
 ) -> (State, BTreeMap<ServerId, ServerHistory>) {
     let view = &inputs.view;
     let members = reuse::by_id(view.configuration.servers());
@@ -35,14 +35,14 @@ pub(super) fn state(
         known: Walk::new(&inputs.known.servers),
         engine: Walk::new(&view.stats),
         fetched: inputs.fetched.as_ref().map(Walk::new),
-        before: Walk::new(&inputs.memory.servers),
+        previous: Walk::new(&inputs.memory.servers),
     };
-    let mut servers = reuse::refill(&mut spare.state.servers, &members, reuse::blank);
-    let mut remembered = reuse::refill(&mut spare.memory.servers, &members, |_| ServerHistory::default());
-    for ((member, server), seen) in members.iter().zip(servers.values_mut()).zip(remembered.values_mut()) {
-        evaluate_member(member, &mut sources, server, seen);
+    let mut servers = reuse::refill(&mut buffers.state.servers, &members, reuse::blank);
+    let mut histories = reuse::refill(&mut buffers.memory.servers, &members, |_| ServerHistory::default());
+    for ((member, server), history) in members.iter().zip(servers.values_mut()).zip(histories.values_mut()) {
+        evaluate_member(member, &mut sources, server, history);
     }
-    let mut said = reset_details(inputs, &mut servers);
+    let mut descriptions = reset_details(inputs, &mut servers);
     let mut state = State {
         at: inputs.now,
         first_state_at: sources.first_state_at,
@@ -61,14 +61,14 @@ pub(super) fn state(
     state.stable_size = inputs.memory.stable_size;
     state.set_encoded_memory(inputs.memory.encoded_memory());
     let eligible = mark_blocked(inputs, &mut state, policy);
-    returning::trust(inputs, config, policy, &mut state);
-    describe(inputs, &mut state, policy, &mut said);
-    let wanted = state.details.get(State::VOTERS_WANTED).and_then(|text| text.parse::<usize>().ok());
+    returning::mark_stable(inputs, config, policy, &mut state);
+    describe(inputs, &mut state, policy, &mut descriptions);
+    let target = state.details.get(State::VOTERS_WANTED).and_then(|text| text.parse::<usize>().ok());
     // A large cluster keeps an odd size while it is one server short: six would look like two sets of three.
     let eligible = if eligible > 5 { eligible | 1 } else { eligible };
     let possible = eligible.max(observed.unwrap_or_default());
-    state.stable_size = wanted.map(|wanted| wanted.min(possible)).or(observed);
-    (state, remembered)
+    state.stable_size = target.map(|target| target.min(possible)).or(observed);
+    (state, histories)
 }
 
 /// Leaves only this round's measurements in the details, and returns the promoter's earlier details for reuse.
@@ -110,7 +110,7 @@ struct Sources<'a> {
     known: Walk<'a, KnownServer>,
     engine: Walk<'a, ServerStats>,
     fetched: Option<Walk<'a, ServerStats>>,
-    before: Walk<'a, ServerHistory>,
+    previous: Walk<'a, ServerHistory>,
 }
 
 /// Updates one member's state and history.
@@ -118,7 +118,7 @@ fn evaluate_member(
     member: &Server,
     sources: &mut Sources<'_>,
     server: &mut ServerState,
-    seen: &mut ServerHistory,
+    history: &mut ServerHistory,
 ) {
     let id = &member.id;
     let (known, engine) = (sources.known.find(id), sources.engine.find(id));
@@ -127,17 +127,17 @@ fn evaluate_member(
         None => engine.copied(),
     };
     let measured = known.map(|known| Measured::read(&known.meta)).unwrap_or_default();
-    let before = sources.before.find(id);
+    let previous = sources.previous.find(id);
     let Sources { inputs, config, first_state_at, thresholds, .. } = sources;
     let (view, policy) = (&inputs.view, &config.health);
-    match before {
-        Some(before) => reuse::copy(seen, before),
-        None => *seen = ServerHistory::default(),
+    match previous {
+        Some(previous) => reuse::copy(history, previous),
+        None => *history = ServerHistory::default(),
     }
     // A member counts as left if the application omits it, but not if the application failed to respond.
     let omitted = if inputs.known.error.is_some() { NodeStatus::Unknown } else { NodeStatus::Left };
     let node_status = known.map_or(omitted, |server| server.node_status);
-    let sample = health::sample(inputs, config, view.id == *id, stats, &measured, before);
+    let sample = health::sample(inputs, config, view.id == *id, stats, &measured, previous);
     let progress = Progress::measure(
         inputs,
         config.contact_limit(measured.latency),
@@ -146,42 +146,48 @@ fn evaluate_member(
         &sample.stats,
     );
     let fault =
-        progress.stall(config, sample.at, seen).or_else(|| health::unreachable(inputs, id, node_status));
-    health::judge(thresholds, node_status, &sample, fault, seen, before.is_some(), &mut server.health);
-    (seen.stats, seen.stats_at) = (ServerStats { last_index: progress.durable, ..sample.stats }, sample.at);
+        progress.stall(config, sample.at, history).or_else(|| health::unreachable(inputs, id, node_status));
+    let has_history = previous.is_some();
+    health::evaluate(thresholds, node_status, &sample, fault, history, has_history, &mut server.health);
+    history.stats = ServerStats { last_index: progress.durable, ..sample.stats };
+    history.stats_at = sample.at;
     if let Some(known) = known {
-        // If the application forgets a member, keep its name for operators and its metadata for the promoter.
-        share(&mut seen.name, &known.name);
-        share(&mut seen.version, &known.version);
-        let own = known.meta.iter().filter(|(key, _)| !Measured::is_key(key));
-        if measured == Measured::default() {
-            share(&mut seen.meta, &known.meta);
-        } else if !own.clone().eq(seen.meta.iter()) {
-            seen.meta = Arc::new(own.map(|(key, value)| (key.clone(), value.clone())).collect());
-        }
+        remember_identity(known, &measured, history);
     }
-    share(&mut server.name, &seen.name);
-    share(&mut server.version, &seen.version);
-    share(&mut server.meta, &seen.meta);
+    share(&mut server.name, &history.name);
+    share(&mut server.version, &history.version);
+    share(&mut server.meta, &history.meta);
     if server.address != member.address {
         server.address = member.address.clone();
     }
-    let votes = member.suffrage == Suffrage::Voter;
-    server.raft_state = match (view.leader.as_ref() == Some(id), votes) {
+    let is_voter = member.suffrage == Suffrage::Voter;
+    server.raft_state = match (view.leader.as_ref() == Some(id), is_voter) {
         (true, _) => RaftState::Leader,
         (false, true) => RaftState::Voter,
         (false, false) => RaftState::Nonvoter,
     };
-    let arrived_before = before.map(|before| before.stats.last_index);
-    server.joining_until = health::joining_until(thresholds, id, votes, arrived_before, seen);
-    progress.finish(!votes && !seen.proven, seen);
+    let previous_index = previous.map(|previous| previous.stats.last_index);
+    server.joining_until = health::joining_until(thresholds, id, is_voter, previous_index, history);
+    progress.finish(!is_voter && !history.proven, history);
     (server.known, server.node_status, server.suffrage) = (known.is_some(), node_status, member.suffrage);
     (server.stats, server.stats_at) = (sample.stats, sample.at);
     let required = config.server_stabilization_time;
-    server.stable_at = health::stable_at(seen, policy, votes, *first_state_at, required);
-    (server.flapping_until, server.flaps) = (flaps::until(seen, policy), seen.flaps);
+    server.stable_at = health::stable_at(history, policy, is_voter, *first_state_at, required);
+    (server.flapping_until, server.flaps) = (flaps::until(history, policy), history.flaps);
     // The promoter and the plan fill these in later.
     (server.node_type, server.blocked_by) = (NodeType::VOTER, None);
+}
+
+/// Keeps a member's name for operators and its metadata for the promoter, in case the application forgets it.
+fn remember_identity(known: &KnownServer, measured: &Measured, history: &mut ServerHistory) {
+    share(&mut history.name, &known.name);
+    share(&mut history.version, &known.version);
+    let own = known.meta.iter().filter(|(key, _)| !Measured::is_key(key));
+    if *measured == Measured::default() {
+        share(&mut history.meta, &known.meta);
+    } else if !own.clone().eq(history.meta.iter()) {
+        history.meta = Arc::new(own.map(|(key, value)| (key.clone(), value.clone())).collect());
+    }
 }
 
 pub(super) fn summarise(state: &mut State) {
@@ -205,12 +211,12 @@ pub(super) fn summarise(state: &mut State) {
 }
 
 /// Adds the promoter's descriptions. It sees the state without them, so the order of servers does not matter.
-fn describe(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>, said: &mut [Description]) {
-    policy.describe(state, said);
-    for (server, said) in state.servers.values_mut().zip(said) {
-        let measurements = std::mem::replace(&mut server.details, take(&mut said.details));
+fn describe(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>, descriptions: &mut [Description]) {
+    policy.describe(state, descriptions);
+    for (server, description) in state.servers.values_mut().zip(descriptions) {
+        let measurements = std::mem::replace(&mut server.details, take(&mut description.details));
         server.details.extend(measurements);
-        server.node_type = take(&mut said.node_type);
+        server.node_type = take(&mut description.node_type);
     }
     let min_quorum = inputs.config.as_ref().map(|config| config.min_quorum).filter(|min| *min > 0);
     state.details.extend(min_quorum.map(|min| (State::MIN_QUORUM.to_owned(), min.to_string())));
@@ -220,7 +226,7 @@ fn describe(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>, said: &
     }
     state.details = details;
     state.set_encoded_memory(inputs.memory.encoded_memory());
-    let (standbys, by_domain) = tolerance::judge(inputs, state, policy);
+    let (standbys, by_domain) = tolerance::compute(inputs, state, policy);
     state.domain_tolerance = by_domain;
     state.optimistic_failure_tolerance = policy.optimistic_failure_tolerance(state).unwrap_or_else(|| {
         // Without a quorum no server can be promoted.
@@ -235,20 +241,20 @@ pub(super) fn memory(
     state: &State,
     mut servers: BTreeMap<ServerId, ServerHistory>,
 ) -> History {
-    let before = &inputs.memory;
+    let previous = &inputs.memory;
     returning::remember(inputs, state, &mut servers);
-    let settled = state.configuration_committed;
+    let committed = state.configuration_committed;
     History {
         first_state_at: Some(state.first_state_at),
         last_state_at: Some(inputs.now),
         servers,
-        voters: if settled { state.voters.len() } else { before.voters },
+        voters: if committed { state.voters.len() } else { previous.voters },
         stable_size: state.stable_size,
         suspended: None,
-        changes: before.changes.clone(),
-        removals: before.removals.clone(),
-        voter_removed_at: before.voter_removed_at,
-        tombstones: returning::tombstones(before, state),
+        changes: previous.changes.clone(),
+        removals: previous.removals.clone(),
+        voter_removed_at: previous.voter_removed_at,
+        tombstones: returning::tombstones(previous, state),
         refused: Vec::new(),
         drained: CopyOnWrite::default(),
     }

@@ -25,10 +25,15 @@ struct Hold {
 
 impl Holds {
     /// Removes the holds that are over, and returns their servers.
-    pub(super) fn end(&mut self, hand: &mut Overrides, state: &State, known: &KnownServers) -> Vec<ServerId> {
-        self.0.retain(|id, hold| hand.leaving.get(id) == Some(&hold.until));
+    pub(super) fn end(
+        &mut self,
+        overrides: &mut Overrides,
+        state: &State,
+        known: &KnownServers,
+    ) -> Vec<ServerId> {
+        self.0.retain(|id, hold| overrides.leaving.get(id) == Some(&hold.until));
         let mut ended = Vec::new();
-        for (id, &until) in hand.leaving.iter() {
+        for (id, &until) in overrides.leaving.iter() {
             let Some(health) = state.server(id).map(|server| &server.health) else { continue };
             let incarnation = known.servers.get(id).and_then(|server| server.incarnation);
             let Some(hold) = self.0.get_mut(id) else {
@@ -36,8 +41,8 @@ impl Holds {
                 continue;
             };
             hold.incarnation = hold.incarnation.or(incarnation);
-            let silent = |reason: &HealthReason| matches!(reason, HealthReason::LastContact { .. });
-            hold.was_down |= health.reasons.iter().any(silent);
+            let is_lost_contact = |reason: &HealthReason| matches!(reason, HealthReason::LastContact { .. });
+            hold.was_down |= health.reasons.iter().any(is_lost_contact);
             // Lost contact may be a network fault, so it only counts if the application reports no incarnations.
             let restarted =
                 if incarnation.is_some() { incarnation > hold.incarnation } else { hold.was_down };
@@ -45,7 +50,7 @@ impl Holds {
                 ended.push(id.clone());
             }
         }
-        ended.retain(|id| hand.stays(id));
+        ended.retain(|id| overrides.release_hold(id));
         ended
     }
 }

@@ -9,25 +9,25 @@ use super::inputs::Inputs;
 use crate::model::{Config, HealthReason, Reason, ServerState, State, Suspension, SuspensionCause};
 
 /// The suspension that holds from this round on, if any.
-pub(super) fn judge(inputs: &Inputs, config: &Config, state: &State) -> Option<Suspension> {
-    let span = config.health.suspension;
-    if span.is_zero() {
+pub(super) fn evaluate(inputs: &Inputs, config: &Config, state: &State) -> Option<Suspension> {
+    let duration = config.health.suspension;
+    if duration.is_zero() {
         return None;
     }
-    let before = inputs.memory.suspended.filter(|suspension| suspension.until > inputs.now);
-    let cause = if stood_still(inputs) {
+    let previous = inputs.memory.suspended.filter(|suspension| suspension.until > inputs.now);
+    let cause = if has_time_gap(inputs) {
         SuspensionCause::TimeGap
-    } else if inputs.view.is_leader && cut_off(inputs, config, state) {
+    } else if inputs.view.is_leader && is_partitioned(inputs, config, state) {
         SuspensionCause::CutOff
     } else {
-        return before;
+        return previous;
     };
-    let new = Suspension { until: inputs.now + span, cause };
-    Some(before.filter(|before| before.until >= new.until).unwrap_or(new))
+    let new = Suspension { until: inputs.now + duration, cause };
+    Some(previous.filter(|previous| previous.until >= new.until).unwrap_or(new))
 }
 
 /// Returns whether the time since the last round exceeds the maximum measurement age, or the clock went backwards.
-fn stood_still(inputs: &Inputs) -> bool {
+fn has_time_gap(inputs: &Inputs) -> bool {
     inputs
         .memory
         .last_state_at
@@ -35,11 +35,12 @@ fn stood_still(inputs: &Inputs) -> bool {
 }
 
 /// Returns whether the leader lacks contact with a quorum, or recently lost contact with most other members.
-fn cut_off(inputs: &Inputs, config: &Config, state: &State) -> bool {
+fn is_partitioned(inputs: &Inputs, config: &Config, state: &State) -> bool {
     let servers = || state.servers.values();
-    let hearing = servers().filter(|server| server.is_voter() && in_contact(inputs, config, server)).count();
-    let silent = servers().filter(|server| fell_silent(inputs, config, server)).count();
-    hearing < state.quorum || silent * 2 > state.servers.len().saturating_sub(1)
+    let reachable =
+        servers().filter(|server| server.is_voter() && in_contact(inputs, config, server)).count();
+    let silent = servers().filter(|server| lost_contact_recently(inputs, config, server)).count();
+    reachable < state.quorum || silent * 2 > state.servers.len().saturating_sub(1)
 }
 
 /// Returns whether the leader has recent contact with the server.
@@ -49,7 +50,7 @@ fn in_contact(inputs: &Inputs, config: &Config, server: &ServerState) -> bool {
 }
 
 /// Returns whether this is another server that became unresponsive within the suspension period.
-fn fell_silent(inputs: &Inputs, config: &Config, server: &ServerState) -> bool {
+fn lost_contact_recently(inputs: &Inputs, config: &Config, server: &ServerState) -> bool {
     let health = &server.health;
     let recently = inputs.now.since(health.stable_since) < config.health.suspension;
     recently && health.reasons.iter().any(HealthReason::is_silence) && server.id != inputs.view.id

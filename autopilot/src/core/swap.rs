@@ -7,7 +7,7 @@ use raft_types::ServerId;
 
 use super::inputs::Inputs;
 use super::plan::Candidate;
-use super::removal::{Removal, witnessed};
+use super::removal::{Removal, check_witnesses};
 use super::safety::Safety;
 use crate::model::{Action, Config, DeadClass, Reason, ServerState, State, Step};
 
@@ -20,24 +20,25 @@ pub(super) fn swap(
     config: &Config,
     state: &State,
     safety: &Safety<'_>,
-    wishes: &[Candidate],
+    changes: &[Candidate],
     removals: &[Removal],
 ) -> Option<Candidate> {
     if !config.removal.swap || !inputs.capabilities.atomic {
         return None;
     }
-    let (id, address) = wishes.iter().find_map(|candidate| match &candidate.judged {
+    let (id, address) = changes.iter().find_map(|candidate| match &candidate.result {
         Ok((Step::Promote { id, address }, _)) => Some((id.clone(), address.clone())),
         _ => None,
     })?;
-    let newcomer = state.server(&id)?;
-    let losers = drained(inputs, state).chain(unfit(inputs, config, state, wishes)).chain(dead(removals));
-    let (out, loser) = losers
-        .filter_map(|loser| Some((state.server(loser.id)?, loser)))
-        .find(|(out, _)| safety.swap(newcomer, out).is_ok())?;
-    let reason = Reason::Replaces { server: out.id.clone(), why: loser.why };
-    let step = Step::Swap { id: id.clone(), address, out: out.id.clone(), class: loser.class };
-    Some(Candidate { server: id, action: Action::Swap, judged: Ok((step, reason)) })
+    let incoming = state.server(&id)?;
+    let outgoing_voters =
+        drained(inputs, state).chain(unhealthy(inputs, config, state, changes)).chain(dead(removals));
+    let (out, outgoing) = outgoing_voters
+        .filter_map(|outgoing| Some((state.server(outgoing.id)?, outgoing)))
+        .find(|(out, _)| safety.swap(incoming, out).is_ok())?;
+    let reason = Reason::Replaces { server: out.id.clone(), why: outgoing.why };
+    let step = Step::Swap { id: id.clone(), address, out: out.id.clone(), class: outgoing.class };
+    Some(Candidate { server: id, action: Action::Swap, result: Ok((step, reason)) })
 }
 
 /// The outgoing voter of a swap.
@@ -49,24 +50,27 @@ struct Outgoing<'a> {
 }
 
 fn drained<'a>(inputs: &'a Inputs, state: &'a State) -> impl Iterator<Item = Outgoing<'a>> {
-    let votes = |id: &&ServerId| state.server(id).is_some_and(ServerState::is_voter);
-    inputs.hand.drained.keys().filter(votes).filter_map(|id| {
+    let is_voter = |id: &&ServerId| state.server(id).is_some_and(ServerState::is_voter);
+    inputs.hand.drained.keys().filter(is_voter).filter_map(|id| {
         let why = inputs.hand.blocked_by(id, inputs.now)?.to_string();
         Some(Outgoing { id, why, class: None })
     })
 }
 
-fn unfit<'a>(
+fn unhealthy<'a>(
     inputs: &'a Inputs,
     config: &'a Config,
     state: &'a State,
-    wishes: &'a [Candidate],
+    changes: &'a [Candidate],
 ) -> impl Iterator<Item = Outgoing<'a>> {
-    let may_lose = |server: &ServerState| !server.health.healthy && witnessed(inputs, config, server).is_ok();
-    let unfit = move |id: &ServerId| state.server(id).is_some_and(may_lose);
-    wishes.iter().filter(move |wish| wish.action == Action::Demote && unfit(&wish.server)).filter_map(
-        |wish| {
-            let why = match &wish.judged {
+    let is_replaceable =
+        |server: &ServerState| !server.health.healthy && check_witnesses(inputs, config, server).is_ok();
+    let unhealthy = move |id: &ServerId| state.server(id).is_some_and(is_replaceable);
+    changes
+        .iter()
+        .filter(move |change| change.action == Action::Demote && unhealthy(&change.server))
+        .filter_map(|change| {
+            let why = match &change.result {
                 Ok((_, why)) => why.to_string(),
                 // The demotion was refused only because it would leave one voter fewer.
                 Err(
@@ -75,12 +79,11 @@ fn unfit<'a>(
                     | Reason::QuorumAfter { .. }
                     | Reason::RemovalBudget { .. }
                     | Reason::RemovalCoolDown { .. },
-                ) => state.server(&wish.server)?.health.reasons.first()?.to_string(),
+                ) => state.server(&change.server)?.health.reasons.first()?.to_string(),
                 Err(_) => return None,
             };
-            Some(Outgoing { id: &wish.server, why, class: None })
-        },
-    )
+            Some(Outgoing { id: &change.server, why, class: None })
+        })
 }
 
 /// Dead voters are removed rather than demoted: remaining members must show that they support such a change, and a

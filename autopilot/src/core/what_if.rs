@@ -17,7 +17,7 @@ pub(super) fn accepts_leader(input: &PromoterInput<'_>, policy: &mut Policy<'_>,
     }
     set_role(&mut state, target, RaftState::Leader);
     state.first_state_at = Time::ZERO;
-    let changes = ask(input, policy, state);
+    let changes = proposed_changes(input, policy, state);
     changes.leader.is_none() && changes.demotions.iter().all(|demotion| demotion.server != *target)
 }
 
@@ -39,15 +39,17 @@ pub(super) fn replacement<'a>(
         (server.health.healthy, server.stable_at) = (false, Time::NEVER);
         server.health.reasons.push(HealthReason::NoContact);
     }
-    let promotions = ask(input, policy, without).promotions;
-    let standby =
-        promotions.iter().filter_map(|wish| input.state.server(&wish.server)).find(|it| is_candidate(it))?;
+    let promotions = proposed_changes(input, policy, without).promotions;
+    let standby = promotions
+        .iter()
+        .filter_map(|change| input.state.server(&change.server))
+        .find(|it| is_candidate(it))?;
 
     let mut after = input.state.clone();
     set_role(&mut after, &voter.id, RaftState::Nonvoter);
     set_role(&mut after, &standby.id, RaftState::Voter);
-    let as_spread = domains(&after, policy) >= domains(input.state, policy);
-    (as_spread && ask(input, policy, after).is_empty()).then_some(standby)
+    let keeps_spread = domains(&after, policy) >= domains(input.state, policy);
+    (keeps_spread && proposed_changes(input, policy, after).is_empty()).then_some(standby)
 }
 
 fn domains(state: &State, policy: &mut Policy<'_>) -> usize {
@@ -62,7 +64,7 @@ fn set_role(state: &mut State, id: &ServerId, role: RaftState) {
     }
 }
 
-fn ask(input: &PromoterInput<'_>, policy: &mut Policy<'_>, mut state: State) -> Changes {
+fn proposed_changes(input: &PromoterInput<'_>, policy: &mut Policy<'_>, mut state: State) -> Changes {
     summarise(&mut state);
     policy.changes(&PromoterInput { state: &state, ..*input })
 }

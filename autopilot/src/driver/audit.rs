@@ -29,7 +29,7 @@ impl Autopilot {
         kind: impl Into<String>,
         text: impl Into<String>,
     ) -> Result<(), RequestError> {
-        self.send(Command::Note { kind: kind.into(), about: None, text: text.into() })
+        self.send(Command::Note { kind: kind.into(), subject: None, text: text.into() })
     }
 
     /// Like [`Autopilot::add_audit_note`], for something that happened to a server without a request, such as a repair.
@@ -44,7 +44,11 @@ impl Autopilot {
         code: impl Into<String>,
         text: impl Into<String>,
     ) -> Result<(), RequestError> {
-        self.send(Command::Note { kind: kind.into(), about: Some((server, code.into())), text: text.into() })
+        self.send(Command::Note {
+            kind: kind.into(),
+            subject: Some((server, code.into())),
+            text: text.into(),
+        })
     }
 }
 

@@ -38,7 +38,7 @@ pub struct Builder {
     /// Shared between runs, because a call that blocks its thread outlives the run that made it.
     slots: Arc<CallSlots>,
     /// The run that was started last.
-    last: Arc<Mutex<Option<Autopilot>>>,
+    last_run: Arc<Mutex<Option<Autopilot>>>,
 }
 
 impl fmt::Debug for Builder {
@@ -76,7 +76,7 @@ impl Builder {
             is_supervised: false,
             clock: Clock::system(),
             slots: Arc::default(),
-            last: Arc::default(),
+            last_run: Arc::default(),
         }
     }
 
@@ -156,12 +156,12 @@ impl Builder {
     /// # Panics
     /// Outside a tokio runtime with time enabled.
     pub async fn start(&self, term: Term) -> Autopilot {
-        let mut last = self.last.lock().await;
-        if let Some(before) = last.take() {
-            before.stop().await;
+        let mut last_run = self.last_run.lock().await;
+        if let Some(previous) = last_run.take() {
+            previous.stop().await;
         }
-        let (requests, received) = mpsc::channel(COMMANDS_MAX);
-        let (published, Subscriptions { state, plan, status, hand, findings }) = Published::new();
+        let (requests, request_rx) = mpsc::channel(COMMANDS_MAX);
+        let (published, Subscriptions { state, plan, status, overrides, findings }) = Published::new();
         let shared = Arc::new(Shared {
             term: AtomicU64::new(term.0),
             follows_terms: AtomicBool::new(!self.reconciliation),
@@ -174,7 +174,7 @@ impl Builder {
             state,
             plan,
             status,
-            hand,
+            overrides,
             findings,
             events: broadcast::Sender::new(Autopilot::EVENTS_MAX),
             inherited_audit: parking_lot::Mutex::default(),
@@ -188,9 +188,9 @@ impl Builder {
             slots: self.slots.clone(),
             faults: Faults::default(),
         };
-        let started = Autopilot { shared: shared.clone(), by: Actor::REQUESTER, forced: false };
-        *last = Some(started.clone());
-        Task::new(ports, shared, received, published).launch().await;
-        started
+        let autopilot = Autopilot { shared: shared.clone(), by: Actor::REQUESTER, forced: false };
+        *last_run = Some(autopilot.clone());
+        Task::new(ports, shared, request_rx, published).launch().await;
+        autopilot
     }
 }

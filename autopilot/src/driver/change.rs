@@ -20,8 +20,8 @@ pub(super) struct Basis {
 pub(super) enum Change {
     /// A step chosen by a round.
     Step(Step),
-    /// A requested removal. `voted` is true if the member was a voter.
-    Remove { id: ServerId, voted: bool },
+    /// A requested removal.
+    Remove { id: ServerId, was_voter: bool },
     /// A new member, or an address change.
     Add { id: ServerId, address: ServerAddress, as_voter: bool },
     /// A requested leadership transfer.
@@ -37,7 +37,7 @@ impl Change {
     }
 
     /// The server that this change removes or demotes.
-    pub(super) const fn loser(&self) -> Option<&ServerId> {
+    pub(super) const fn demoted_or_removed(&self) -> Option<&ServerId> {
         match self {
             Self::Step(step) => step.demoted_or_removed(),
             Self::Remove { id, .. } => Some(id),
@@ -46,17 +46,19 @@ impl Change {
     }
 
     /// Whether the view reflects this change.
-    pub(super) fn shows(&self, view: &ClusterView) -> bool {
+    pub(super) fn is_reflected_in(&self, view: &ClusterView) -> bool {
         let configuration = &view.configuration;
         match self {
-            Self::Step(Step::Promote { id, .. }) => votes(configuration, id),
+            Self::Step(Step::Promote { id, .. }) => is_voter(configuration, id),
             Self::Step(Step::Demote { id }) => {
-                configuration.server(id).is_some() && !votes(configuration, id)
+                configuration.server(id).is_some() && !is_voter(configuration, id)
             }
             Self::Step(Step::Remove { id, .. }) | Self::Remove { id, .. } => {
                 configuration.server(id).is_none()
             }
-            Self::Step(Step::Swap { id, out, .. }) => votes(configuration, id) && !votes(configuration, out),
+            Self::Step(Step::Swap { id, out, .. }) => {
+                is_voter(configuration, id) && !is_voter(configuration, out)
+            }
             Self::Add { id, address, .. } => {
                 configuration.server(id).is_some_and(|server| server.address == *address)
             }
@@ -65,26 +67,26 @@ impl Change {
     }
 
     /// Whether both changes have the same effect, so that a view cannot tell them apart.
-    pub(super) fn repeats(&self, other: &Self) -> bool {
-        match (self.removes(), other.removes()) {
+    pub(super) fn has_same_effect(&self, other: &Self) -> bool {
+        match (self.removed_server(), other.removed_server()) {
             (Some(one), Some(other)) => one == other,
             _ => self == other,
         }
     }
 
-    const fn removes(&self) -> Option<&ServerId> {
+    const fn removed_server(&self) -> Option<&ServerId> {
         match self {
             Self::Step(Step::Remove { id, .. }) | Self::Remove { id, .. } => Some(id),
             _ => None,
         }
     }
 
-    pub(super) const fn moves_leadership(&self) -> bool {
+    pub(super) const fn is_transfer(&self) -> bool {
         matches!(self, Self::Step(Step::Transfer { .. }) | Self::Transfer(_))
     }
 }
 
-fn votes(configuration: &Configuration, id: &ServerId) -> bool {
+fn is_voter(configuration: &Configuration, id: &ServerId) -> bool {
     configuration.voters().any(|voter| voter.id == *id)
 }
 
@@ -110,7 +112,7 @@ pub(super) struct ChangeRequest {
 
 impl ChangeRequest {
     /// Whether the outcome is final, because a configuration newer than its basis is committed.
-    pub(super) fn is_decided(&self, view: &ClusterView) -> bool {
+    pub(super) fn has_final_outcome(&self, view: &ClusterView) -> bool {
         view.configuration_committed && view.configuration_index > self.basis.index
     }
 }
@@ -118,7 +120,7 @@ impl ChangeRequest {
 /// The change in flight, and the caller to reply to even if this run stops first.
 #[derive(Debug)]
 pub(super) struct InFlight {
-    pub(super) asked: ChangeRequest,
+    pub(super) request: ChangeRequest,
     pub(super) reply: Option<Reply<ServerId, RequestError>>,
 }
 

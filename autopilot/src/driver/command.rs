@@ -20,21 +20,28 @@ pub(super) type Reply<T, E> = oneshot::Sender<Result<T, E>>;
 pub(super) struct Join {
     pub(super) id: ServerId,
     pub(super) address: ServerAddress,
-    /// `Ok` for an explicit request, which overrides an earlier removal. `Err` with the server's incarnation if
-    /// it joins by itself.
-    pub(super) wanted: Result<(), Option<u64>>,
+    pub(super) kind: JoinKind,
+}
+
+/// Who initiated a join.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum JoinKind {
+    /// An explicit request, which overrides an earlier removal.
+    Explicit,
+    /// The server joins by itself.
+    Automatic { incarnation: Option<u64> },
 }
 
 /// Settings to preview.
-pub(super) struct Candidate {
+pub(super) struct PreviewSettings {
     pub(super) config: Config,
     /// `None` keeps the current promoter.
     pub(super) promoter: Option<Arc<dyn Promoter>>,
 }
 
-impl std::fmt::Debug for Candidate {
+impl std::fmt::Debug for PreviewSettings {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Candidate").field("config", &self.config).finish_non_exhaustive()
+        f.debug_struct("PreviewSettings").field("config", &self.config).finish_non_exhaustive()
     }
 }
 
@@ -54,19 +61,19 @@ pub(super) enum Command {
     CheckRemoval { id: ServerId, reply: Reply<(), RemoveServerError> },
     Transfer { to: Option<ServerId>, reply: Reply<ServerId, RequestError> },
     RemoveDead { reply: Reply<PruneReport, PruneError> },
-    Override { instruction: OverrideRequest, reply: Reply<Arc<Overrides>, OverrideError> },
+    Override { request: OverrideRequest, reply: Reply<Arc<Overrides>, OverrideError> },
     SafeToStop { id: ServerId, reply: Reply<StopResponse, RequestError> },
     Leave { id: ServerId, reply: Reply<LeaveResponse, RequestError> },
-    Stay { id: ServerId, reply: Reply<(), RequestError> },
-    Orders { reply: Reply<Arc<Overrides>, RequestError> },
+    CancelLeave { id: ServerId, reply: Reply<(), RequestError> },
+    Overrides { reply: Reply<Arc<Overrides>, RequestError> },
     Tombstones { reply: Reply<Vec<Tombstone>, RequestError> },
     Audit { reply: Reply<Vec<Arc<Event>>, RequestError> },
-    Note { kind: String, about: Option<(ServerId, String)>, text: String },
+    Note { kind: String, subject: Option<(ServerId, String)>, text: String },
     Ledger { reply: Reply<Ledger, RequestError> },
     ComputeState { reply: Reply<Arc<State>, RequestError> },
     Plan { reply: Reply<DryRunPlan, RequestError> },
-    Preview { candidate: Box<Candidate>, reply: Reply<Preview, RequestError> },
-    Known { id: ServerId, reply: Reply<Option<KnownServer>, RequestError> },
+    Preview { settings: Box<PreviewSettings>, reply: Reply<Preview, RequestError> },
+    KnownServer { id: ServerId, reply: Reply<Option<KnownServer>, RequestError> },
     Apply { proposal: Box<DryRunPlan>, reply: Reply<ApplyReport, ApplyError> },
     Records { reply: Reply<Vec<RecordedRound>, RequestError> },
     VotersCount { reply: Reply<usize, RequestError> },

@@ -32,8 +32,8 @@ impl Task {
             Command::RemoveDead { reply } => {
                 let _ = reply.send(self.remove_dead(&by).await);
             }
-            Command::Override { instruction, reply } => {
-                let _ = reply.send(self.order(instruction, &by).await);
+            Command::Override { request, reply } => {
+                let _ = reply.send(self.apply_override(request, &by).await);
             }
             Command::SafeToStop { id, reply } => {
                 let _ = reply.send(self.safe_to_stop(id, &by).await);
@@ -41,22 +41,22 @@ impl Task {
             Command::Leave { id, reply } => {
                 let _ = reply.send(self.leave(id, &by).await);
             }
-            Command::Stay { id, reply } => {
-                let _ = reply.send(self.stay(&id).await);
+            Command::CancelLeave { id, reply } => {
+                let _ = reply.send(self.cancel_leave(&id).await);
             }
-            Command::Orders { reply } => {
-                let read = self.ledger_read().await;
-                let _ = reply.send(read.map(|()| Arc::new(self.hand.clone())));
+            Command::Overrides { reply } => {
+                let loaded = self.ensure_ledger_loaded().await;
+                let _ = reply.send(loaded.map(|()| Arc::new(self.overrides.clone())));
             }
             Command::Tombstones { reply } => drop(reply.send(self.tombstones().await)),
             Command::Audit { reply } => drop(reply.send(Ok(self.timeline.changes()))),
-            Command::Note { kind, about, text } => {
+            Command::Note { kind, subject, text } => {
                 let (server, code) =
-                    about.unwrap_or_else(|| (self.leader(), Reason::Requested.code().to_owned()));
+                    subject.unwrap_or_else(|| (self.leader(), Reason::Requested.code().to_owned()));
                 self.add_note(kind, &by, server, &code, text).await;
             }
             Command::Ledger { reply } => {
-                let ready = self.ready().await;
+                let ready = self.ensure_ready().await;
                 let _ = reply.send(ready.map(|()| self.export()));
             }
             Command::ComputeState { reply } => {
@@ -65,10 +65,10 @@ impl Task {
             Command::Plan { reply } => {
                 let _ = reply.send(self.propose().await);
             }
-            Command::Preview { candidate, reply } => {
-                let _ = reply.send(self.preview(*candidate).await);
+            Command::Preview { settings, reply } => {
+                let _ = reply.send(self.preview(*settings).await);
             }
-            Command::Known { id, reply } => {
+            Command::KnownServer { id, reply } => {
                 let _ = reply.send(Ok(self.known_server(&id)));
             }
             Command::Apply { proposal, reply } => {
@@ -85,14 +85,14 @@ impl Task {
     }
 
     async fn tombstones(&mut self) -> Result<Vec<Tombstone>, RequestError> {
-        self.ledger_read().await?;
+        self.ensure_ledger_loaded().await?;
         let state = self.shared.state.borrow().clone();
         Ok(self
             .run
             .memory
             .tombstones
             .values()
-            .filter(|stone| state.server(&stone.id).is_none())
+            .filter(|tombstone| state.server(&tombstone.id).is_none())
             .cloned()
             .collect())
     }

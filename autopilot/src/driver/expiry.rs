@@ -9,11 +9,11 @@ use crate::model::{EventKind, Reason, State, Tombstone};
 
 impl Task {
     /// Removes expired overrides, and emits an event if a pause has expired.
-    pub(super) fn expire_orders(&mut self) {
+    pub(super) fn expire_overrides(&mut self) {
         let now = self.now();
-        let pause = self.hand.paused.clone();
-        self.hand.expire(now);
-        if let (Some(pause), None) = (pause, &self.hand.paused) {
+        let pause = self.overrides.paused.clone();
+        self.overrides.expire(now);
+        if let (Some(pause), None) = (pause, &self.overrides.paused) {
             let left = pause.until.since(now);
             let reason = Reason::Paused { by: pause.order.by, why: pause.order.why, left };
             let server = self.leader();
@@ -23,16 +23,17 @@ impl Task {
     }
 
     /// Drops the overrides of removed servers whose tombstones were evicted by later removals. Otherwise, where
-    /// replacement servers get new ids, old overrides would exhaust the limit. `before` holds the tombstones
-    /// from before the last removal.
-    pub(super) fn forget_orders(&mut self, before: &BTreeMap<ServerId, Tombstone>) {
-        let (state, stones) = (self.shared.state.borrow().clone(), &self.run.memory.tombstones);
-        let forgotten = before.keys().filter(|id| !stones.contains_key(*id) && state.server(id).is_none());
-        for id in forgotten.cloned().collect::<Vec<_>>() {
-            let cordon = self.hand.cordoned.remove(&id).map(|_| EventKind::Uncordoned);
-            let drain = self.hand.drained.remove(&id).map(|_| EventKind::Undrained);
-            for what in cordon.into_iter().chain(drain) {
-                self.emit(self.event(what, id.clone(), Reason::NotMember));
+    /// replacement servers get new ids, old overrides would exhaust the limit. `old_tombstones` are those from
+    /// before the last removal.
+    pub(super) fn drop_orphaned_overrides(&mut self, old_tombstones: &BTreeMap<ServerId, Tombstone>) {
+        let (state, tombstones) = (self.shared.state.borrow().clone(), &self.run.memory.tombstones);
+        let orphaned =
+            old_tombstones.keys().filter(|id| !tombstones.contains_key(*id) && state.server(id).is_none());
+        for id in orphaned.cloned().collect::<Vec<_>>() {
+            let cordon = self.overrides.cordoned.remove(&id).map(|_| EventKind::Uncordoned);
+            let drain = self.overrides.drained.remove(&id).map(|_| EventKind::Undrained);
+            for kind in cordon.into_iter().chain(drain) {
+                self.emit(self.event(kind, id.clone(), Reason::NotMember));
             }
         }
         self.publish_overrides();
@@ -40,11 +41,11 @@ impl Task {
 
     /// Ends the holds of servers that have restarted and are healthy again.
     pub(super) fn end_holds(&mut self, state: &State) {
-        for server in self.run.end_holds(&mut self.hand, state) {
+        for server in self.run.end_holds(&mut self.overrides, state) {
             tracing::info!(%server, "the server is back and healthy; its safe-to-stop hold has ended");
             self.publish_overrides();
             // The next leader would not know of the restart. A reconcile stores the ledger.
-            self.unstored = true;
+            self.overrides_dirty = true;
             self.reconcile_soon();
         }
     }

@@ -9,7 +9,7 @@ use raft_types::{Clock, LogIndex, ServerAddress, ServerId, Term, Time};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::command::{Command, Join, Request};
+use super::command::{Command, Join, JoinKind, PreviewSettings, Request};
 use super::error::{AddServerError, ApplyError, PruneError, RemoveServerError, RequestError};
 use crate::core::{DryRunPlan, Explanation, Record, RecordedRound, explain};
 use crate::model::{
@@ -38,7 +38,7 @@ pub struct Autopilot {
 
 /// The start time of every run on its own clock. It is late enough that all times in an inherited ledger,
 /// however old, can lie before it.
-const BEGIN: Time = Time::from_millis(Overrides::SPAN_MAX.as_secs() * 1_000 * 10);
+const RUN_START: Time = Time::from_millis(Overrides::SPAN_MAX.as_secs() * 1_000 * 10);
 
 /// What the handles share with the task: channels and flags only.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ pub(super) struct Shared {
     /// Whether a supervisor starts a new run for each term instead.
     pub(super) is_supervised: bool,
     pub(super) clock: Clock,
-    /// The reading of `clock` that corresponds to [`BEGIN`].
+    /// The reading of `clock` that corresponds to [`RUN_START`].
     pub(super) epoch: Time,
     pub(super) cancel: CancellationToken,
     pub(super) reconciliation: AtomicBool,
@@ -57,7 +57,7 @@ pub(super) struct Shared {
     pub(super) state: watch::Receiver<Arc<State>>,
     pub(super) plan: watch::Receiver<Arc<Plan>>,
     pub(super) status: watch::Receiver<Status>,
-    pub(super) hand: watch::Receiver<Arc<Overrides>>,
+    pub(super) overrides: watch::Receiver<Arc<Overrides>>,
     pub(super) findings: watch::Receiver<Arc<[Finding]>>,
     pub(super) events: broadcast::Sender<Event>,
     pub(super) inherited_audit: Mutex<Arc<[AuditEntry]>>,
@@ -68,7 +68,7 @@ impl Shared {
         Term(self.term.load(Ordering::Relaxed))
     }
     pub(super) fn now(&self) -> Time {
-        BEGIN + self.clock.now().since(self.epoch)
+        RUN_START + self.clock.now().since(self.epoch)
     }
 }
 
@@ -187,7 +187,8 @@ impl Autopilot {
         address: impl Into<ServerAddress>,
     ) -> Result<AddServerOutcome, AddServerError> {
         let (id, address) = (id.into(), address.into());
-        self.call(|reply| Command::AddServer { join: Join { id, address, wanted: Ok(()) }, reply }).await
+        self.call(|reply| Command::AddServer { join: Join { id, address, kind: JoinKind::Explicit }, reply })
+            .await
     }
 
     /// Adds a server that joins by itself. Like [`Autopilot::add_server`], except that a removed server is
@@ -202,7 +203,7 @@ impl Autopilot {
         address: impl Into<ServerAddress>,
         incarnation: Option<u64>,
     ) -> Result<AddServerOutcome, AddServerError> {
-        let join = Join { id: id.into(), address: address.into(), wanted: Err(incarnation) };
+        let join = Join { id: id.into(), address: address.into(), kind: JoinKind::Automatic { incarnation } };
         self.call(|reply| Command::AddServer { join, reply }).await
     }
 
@@ -281,8 +282,8 @@ impl Autopilot {
         config: crate::Config,
         promoter: Option<Arc<dyn crate::Promoter>>,
     ) -> Result<crate::plan::Preview, RequestError> {
-        let candidate = Box::new(super::command::Candidate { config, promoter });
-        self.call(|reply| Command::Preview { candidate, reply }).await
+        let settings = Box::new(PreviewSettings { config, promoter });
+        self.call(|reply| Command::Preview { settings, reply }).await
     }
 
     /// Returns what the application last reported about a server.
@@ -294,7 +295,7 @@ impl Autopilot {
         id: impl Into<ServerId>,
     ) -> Result<Option<crate::KnownServer>, RequestError> {
         let id = id.into();
-        self.call(|reply| Command::Known { id, reply }).await
+        self.call(|reply| Command::KnownServer { id, reply }).await
     }
 
     /// Executes the steps of a proposal that are due now, even if reconciliation is disabled. Each step must
@@ -339,11 +340,11 @@ impl Autopilot {
     /// A change that was already submitted to the engine may still take effect.
     pub async fn stop(&self) {
         self.shared.cancel.cancel();
-        self.ended().await;
+        self.wait_for_exit().await;
     }
 
     /// Waits until the task has exited, for any reason.
-    pub(super) async fn ended(&self) {
+    pub(super) async fn wait_for_exit(&self) {
         let mut status = self.shared.status.clone();
         // An error also means that the task has exited.
         let _ = status.wait_for(|status| *status == Status::NotRunning).await;
@@ -358,9 +359,9 @@ impl Autopilot {
         &self,
         command: impl FnOnce(oneshot::Sender<Result<T, E>>) -> Command,
     ) -> Result<T, E> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.send(command(reply))?;
-        answer.await.map_err(|_| RequestError::Stopped)?
+        response.await.map_err(|_| RequestError::Stopped)?
     }
 
     pub(super) fn send(&self, command: Command) -> Result<(), RequestError> {

@@ -38,28 +38,28 @@ impl fmt::Display for CallError {
 #[derive(Debug, Default)]
 pub(super) struct CallSlot {
     /// Held by the call in progress.
-    turn: Arc<Mutex<()>>,
+    lock: Arc<Mutex<()>>,
 }
 
 impl CallSlot {
     /// Runs a call so that it can neither panic nor block the caller. Dropping the future cancels the call.
     pub(super) async fn call<T: Send + 'static>(
         &self,
-        deadline: Duration,
+        timeout: Duration,
         call: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, CallError> {
         // A call that was cancelled during a poll releases the slot soon, unless it blocks.
-        let held = tokio::time::timeout(deadline / 4, self.turn.clone().lock_owned()).await;
-        let held = held.map_err(|_| CallError::Blocked)?;
+        let guard = tokio::time::timeout(timeout / 4, self.lock.clone().lock_owned()).await;
+        let guard = guard.map_err(|_| CallError::Blocked)?;
         let call = async move {
-            let answer = call.await;
-            drop(held);
-            answer
+            let output = call.await;
+            drop(guard);
+            output
         };
-        match tokio::time::timeout(deadline, poll_isolated(call)).await {
-            Ok(Ok(answer)) => Ok(answer),
+        match tokio::time::timeout(timeout, poll_isolated(call)).await {
+            Ok(Ok(output)) => Ok(output),
             Ok(Err(error)) => Err(CallError::Panicked(error.to_string())),
-            Err(_) => Err(CallError::TimedOut(deadline)),
+            Err(_) => Err(CallError::TimedOut(timeout)),
         }
     }
 }
@@ -70,25 +70,25 @@ where
     F: Future<Output: Send> + Send + 'static,
 {
     let mut future = Box::pin(future);
-    let woken = Arc::new(Woken(Notify::new()));
+    let wakeup = Arc::new(NotifyWaker(Notify::new()));
     loop {
-        let waker = Waker::from(woken.clone());
-        let turn = spawn_blocking(move || {
+        let waker = Waker::from(wakeup.clone());
+        let task = spawn_blocking(move || {
             let poll = future.as_mut().poll(&mut Context::from_waker(&waker));
             (future, poll)
         });
-        match AbortOnDropHandle::new(turn).await? {
-            (_, Poll::Ready(answer)) => return Ok(answer),
-            (waiting, Poll::Pending) => future = waiting,
+        match AbortOnDropHandle::new(task).await? {
+            (_, Poll::Ready(output)) => return Ok(output),
+            (pending, Poll::Pending) => future = pending,
         }
-        woken.0.notified().await;
+        wakeup.0.notified().await;
     }
 }
 
 /// Retains a wakeup that arrives during a poll.
-struct Woken(Notify);
+struct NotifyWaker(Notify);
 
-impl Wake for Woken {
+impl Wake for NotifyWaker {
     fn wake(self: Arc<Self>) {
         self.0.notify_one();
     }
@@ -100,47 +100,47 @@ mod tests {
 
     use super::*;
 
-    const DEADLINE: Duration = Duration::from_millis(20);
+    const TIMEOUT: Duration = Duration::from_millis(20);
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_that_waits_is_woken_and_dropped_at_its_deadline() {
+    async fn pending_call_is_woken_or_dropped_on_timeout() {
         let slot = CallSlot::default();
-        let slow = slot.call(DEADLINE, async {
+        let slow = slot.call(TIMEOUT, async {
             for _ in 0..3 {
                 tokio::task::yield_now().await;
-                tokio::time::sleep(DEADLINE / 8).await;
+                tokio::time::sleep(TIMEOUT / 8).await;
             }
             7
         });
         assert_eq!(slow.await, Ok(7));
-        let never = slot.call(DEADLINE, std::future::pending::<()>());
-        assert_eq!(never.await, Err(CallError::TimedOut(DEADLINE)));
-        assert_eq!(slot.call(DEADLINE, async { 8 }).await, Ok(8), "it was dropped, so the next may begin");
+        let pending = slot.call(TIMEOUT, std::future::pending::<()>());
+        assert_eq!(pending.await, Err(CallError::TimedOut(TIMEOUT)));
+        assert_eq!(slot.call(TIMEOUT, async { 8 }).await, Ok(8), "a dropped call frees its slot");
     }
 
     #[tokio::test]
-    async fn a_call_that_blocks_is_left_and_the_next_one_waits_for_it() {
+    async fn blocking_call_times_out_and_blocks_its_slot() {
         // Long enough for a thread to start on a busy machine. A call that has not started is dropped and
         // blocks nothing.
-        let deadline = DEADLINE * 100;
+        let timeout = TIMEOUT * 100;
         let slot = CallSlot::default();
         let (release, released) = mpsc::channel::<()>();
-        let blocks = slot.call(deadline, async move { released.recv() });
-        assert_eq!(blocks.await, Err(CallError::TimedOut(deadline)));
-        assert_eq!(slot.call(deadline, async {}).await, Err(CallError::Blocked));
+        let blocking = slot.call(timeout, async move { released.recv() });
+        assert_eq!(blocking.await, Err(CallError::TimedOut(timeout)));
+        assert_eq!(slot.call(timeout, async {}).await, Err(CallError::Blocked));
         assert_eq!(
-            CallSlot::default().call(DEADLINE * 1_000, async { 9 }).await,
+            CallSlot::default().call(TIMEOUT * 1_000, async { 9 }).await,
             Ok(9),
-            "another kind goes on"
+            "other slots are unaffected"
         );
         release.send(()).unwrap();
-        assert_eq!(slot.call(DEADLINE * 1_000, async { 5 }).await, Ok(5));
+        assert_eq!(slot.call(TIMEOUT * 1_000, async { 5 }).await, Ok(5));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_panic_is_told() {
+    async fn panic_is_returned_as_error() {
         let slot = CallSlot::default();
-        let panics: Result<(), _> = slot.call(DEADLINE, async { panic!("on purpose") }).await;
-        assert!(matches!(panics, Err(CallError::Panicked(text)) if text.contains("on purpose")));
+        let result: Result<(), _> = slot.call(TIMEOUT, async { panic!("on purpose") }).await;
+        assert!(matches!(result, Err(CallError::Panicked(text)) if text.contains("on purpose")));
     }
 }

@@ -6,7 +6,7 @@ use super::change::{Change, ChangeRequest};
 use super::command::Command;
 use super::error::RequestError;
 use super::handle::Autopilot;
-use super::membership::Decided;
+use super::membership::Observation;
 use super::state::Task;
 use crate::core::{Leave, Purpose, leave};
 use crate::model::{Actor, ClusterError, LeaveResponse, Reason, Step};
@@ -33,47 +33,49 @@ impl Autopilot {
     /// See [`RequestError`]. A retry is safe. Dropping the future does not undo anything.
     pub async fn cancel_leave(&self, server: impl Into<ServerId>) -> Result<(), RequestError> {
         let id = server.into();
-        self.call(|reply| Command::Stay { id, reply }).await
+        self.call(|reply| Command::CancelLeave { id, reply }).await
     }
 }
 
 impl Task {
     pub(super) async fn leave(&mut self, id: ServerId, by: &Actor) -> Result<LeaveResponse, RequestError> {
         // The ledger may contain safe-to-stop holds for other servers.
-        self.ready().await?;
+        self.ensure_ready().await?;
         for _ in 0..STEPS_MAX {
-            let decided = self.decide().await?;
-            let next = leave(&decided.record.inputs, &decided.state, &id);
+            let observation = self.observe_as_leader().await?;
+            let next = leave(&observation.record.inputs, &observation.state, &id);
             let change = match next.clone() {
                 Leave::Replace { id, address } => Some(Step::Promote { id, address }),
                 // For the quorum, a voter that leaves is the same as one that is demoted.
-                Leave::Free if decided.state.voters.contains(&id) => Some(Step::Demote { id: id.clone() }),
+                Leave::Free if observation.state.voters.contains(&id) => {
+                    Some(Step::Demote { id: id.clone() })
+                }
                 _ => None,
             };
             if let Some(step) = change
-                && let Err(reason) = self.confirm(&decided.state, Purpose::Step(step)).await
+                && let Err(reason) = self.confirm(&observation.state, Purpose::Step(step)).await
             {
-                self.leading_view().await?;
+                self.leader_view().await?;
                 return Ok(LeaveResponse::Needed { reason, soon: true });
             }
             match next {
                 Leave::Gone => return Ok(LeaveResponse::Left),
                 Leave::Last => return Ok(LeaveResponse::Last),
                 Leave::Needed { reason, soon } => return Ok(LeaveResponse::Needed { reason, soon }),
-                Leave::Replace { id: heir, address } => {
-                    let step = Step::Promote { id: heir, address };
+                Leave::Replace { id: replacement, address } => {
+                    let step = Step::Promote { id: replacement, address };
                     let reason = Reason::Replaces { server: id.clone(), why: String::from("it is leaving") };
-                    let basis = decided.basis()?;
+                    let basis = observation.basis()?;
                     self.change(ChangeRequest { change: Change::Step(step), reason, by: by.clone(), basis })
                         .await?;
                 }
-                Leave::Free if decided.leads(&id) => {
+                Leave::Free if observation.leads(&id) => {
                     // The next leader must not give leadership back.
                     self.place_hold(id, by).await?;
                     return Ok(LeaveResponse::Leads);
                 }
                 Leave::Free => {
-                    self.remove_member(id, &decided, by).await?;
+                    self.remove_member(id, &observation, by).await?;
                     return Ok(LeaveResponse::Left);
                 }
             }
@@ -81,17 +83,17 @@ impl Task {
         Err(ClusterError::NotReady.into())
     }
 
-    pub(super) async fn stay(&mut self, id: &ServerId) -> Result<(), RequestError> {
-        self.ready().await?;
-        if self.hand.stays(id) {
+    pub(super) async fn cancel_leave(&mut self, id: &ServerId) -> Result<(), RequestError> {
+        self.ensure_ready().await?;
+        if self.overrides.release_hold(id) {
             self.publish_overrides();
-            self.unstored = true;
+            self.overrides_dirty = true;
         }
         self.store_overrides().await
     }
 }
 
-impl Decided {
+impl Observation {
     fn leads(&self, id: &ServerId) -> bool {
         self.record.inputs.view.leader.as_ref() == Some(id)
     }

@@ -17,7 +17,7 @@ impl Task {
         if self.caught_up || timeout.is_zero() {
             return Ok(());
         }
-        match self.leading_view().await {
+        match self.leader_view().await {
             Ok(_) => {}
             // A follower makes no decisions and loads no ledger.
             Err(ClusterError::NotLeader { .. }) => return Ok(()),
@@ -26,14 +26,15 @@ impl Task {
                 return Err(error);
             }
         }
-        let begun = self.now();
-        let answer = self.ports.caught_up(timeout).await;
-        self.was_busy(begun, timeout);
-        match answer {
+        let started_at = self.now();
+        let result = self.ports.caught_up(timeout).await;
+        self.was_busy(started_at, timeout);
+        match result {
             Ok(()) => self.caught_up = true,
             Err(error) => {
                 tracing::info!(%error, "entries from earlier terms are not applied yet");
-                self.unread = Some(format!("entries from earlier terms are not applied yet: {error}"));
+                self.unloaded_reason =
+                    Some(format!("entries from earlier terms are not applied yet: {error}"));
             }
         }
         Ok(())
@@ -47,22 +48,25 @@ impl Task {
             Ok(stored) => stored,
             Err(error) => {
                 tracing::warn!(error, "failed to load the ledger; retrying in the next round");
-                self.unread = Some(error);
+                self.unloaded_reason = Some(error);
                 return;
             }
         };
-        self.unread = None;
+        self.unloaded_reason = None;
         let Some(stored) = stored else { return };
-        let read = Ledger::decode(&stored.ledger);
-        let imported = read.and_then(|read| {
-            Ok((read.import_between(inputs, stored.age_min, stored.age)?, read.audit(inputs.now, stored.age)))
+        let decoded = Ledger::decode(&stored.ledger);
+        let imported = decoded.and_then(|ledger| {
+            Ok((
+                ledger.import_between(inputs, stored.age_min, stored.age)?,
+                ledger.audit(inputs.now, stored.age),
+            ))
         });
         let refused = match imported {
-            Ok((Takeover { memory, hand, refused }, audit)) => {
+            Ok((Takeover { memory, hand: overrides, refused }, audit)) => {
                 self.inherit_audit(audit);
-                (inputs.memory, inputs.hand) = (memory, hand.clone());
+                (inputs.memory, inputs.hand) = (memory, overrides.clone());
                 self.run.imported(inputs);
-                self.hand = hand;
+                self.overrides = overrides;
                 self.publish_overrides();
                 refused
             }
@@ -104,35 +108,35 @@ impl Task {
         let why = why.chars().take(Overrides::TEXT_BYTES_MAX / 4).collect();
         let pause = OverrideRequest::Pause { lasts: Overrides::SPAN_MAX, why };
         let reason = pause.reason(&Actor::AUTOPILOT);
-        if self.hand.apply(pause, &Actor::AUTOPILOT, self.now()).is_ok() {
+        if self.overrides.apply(pause, &Actor::AUTOPILOT, self.now()).is_ok() {
             let leader = inputs.view.leader.clone().unwrap_or_else(|| inputs.view.id.clone());
             self.emit(self.event(EventKind::Paused, leader, reason));
             self.publish_overrides();
         }
-        inputs.hand.clone_from(&self.hand);
+        inputs.hand.clone_from(&self.overrides);
     }
 
     /// Builds the ledger from the current state.
     pub(super) fn export(&self) -> Ledger {
         let state = self.shared.state.borrow().clone();
-        let ledger = Ledger::export(&state, &self.run.memory, &self.hand, &self.config, self.now());
+        let ledger = Ledger::export(&state, &self.run.memory, &self.overrides, &self.config, self.now());
         Ledger { term: self.shared.term(), ..ledger }.with_audit(self.timeline.trail())
     }
 
     /// Has the application store the ledger. Fails unless this server is the leader, has observed the cluster
     /// and has loaded the previous ledger, since it would otherwise overwrite valid data.
     async fn store_ledger(&mut self, timeout: Duration) -> Result<(), String> {
-        if self.unread.is_some() || self.shared.state.borrow().is_empty() {
+        if self.unloaded_reason.is_some() || self.shared.state.borrow().is_empty() {
             return Err(String::from("the cluster state is not known yet"));
         }
-        self.leading_view().await.map_err(|error| error.to_string())?;
-        let begun = self.now();
+        self.leader_view().await.map_err(|error| error.to_string())?;
+        let started_at = self.now();
         let stored = self.ports.store_ledger(Arc::new(self.export()), timeout).await;
-        self.was_busy(begun, timeout);
-        let is_kept = stored?;
-        self.unstored = false;
-        self.run.stored(begun);
-        if !is_kept && (!self.hand.is_empty() || self.run.memory.encoded_memory().is_some()) {
+        self.was_busy(started_at, timeout);
+        let is_stored = stored?;
+        self.overrides_dirty = false;
+        self.run.stored(started_at);
+        if !is_stored && (!self.overrides.is_empty() || self.run.memory.encoded_memory().is_some()) {
             let text = "operator overrides and the promoter's memory will not survive a change of leader; implement \
                         `store_ledger` and `load_ledger`";
             self.ports.faults.set("ledger", "ledger-not-stored", text.to_owned());
@@ -154,7 +158,7 @@ impl Task {
 
     /// Stores any unstored overrides, also after a failed attempt. An acknowledged override must survive failover.
     pub(super) async fn store_overrides(&mut self) -> Result<(), RequestError> {
-        if !self.unstored {
+        if !self.overrides_dirty {
             return Ok(());
         }
         let stored = self.store_ledger(self.ports.intervals.change).await;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use raft_types::{LogIndex, ServerAddress, ServerId};
 
 use super::change::{Basis, Change, ChangeRequest};
-use super::command::{Join, Reply};
+use super::command::{Join, JoinKind, Reply};
 use super::error::{AddServerError, PruneError, RemoveServerError, RequestError};
 use super::state::Task;
 use crate::core::{AddPlan, AddRefusal, Mode, Purpose, Record, may_evict, plan_add, successor};
@@ -18,7 +18,7 @@ use crate::model::{
 
 impl Task {
     /// Takes a fresh observation to decide a request on. Fails unless this server is the leader.
-    pub(super) async fn decide(&mut self) -> Result<Decided, ClusterError> {
+    pub(super) async fn observe_as_leader(&mut self) -> Result<Observation, ClusterError> {
         self.observe(Mode::Watch).await?;
         let Some(record) = self.records.newest().cloned() else {
             return Err(ClusterError::Unavailable {
@@ -30,7 +30,7 @@ impl Task {
             return Err(ClusterError::NotLeader { leader: view.leader.clone() });
         }
         let state = self.shared.state.borrow().clone();
-        Ok(Decided { record, state })
+        Ok(Observation { record, state })
     }
 
     pub(super) async fn add_server(
@@ -38,34 +38,35 @@ impl Task {
         join: Join,
         by: &Actor,
     ) -> Result<AddServerOutcome, AddServerError> {
-        let Join { id, address, wanted } = join;
-        if wanted.is_err() {
+        let Join { id, address, kind } = join;
+        let is_automatic = kind != JoinKind::Explicit;
+        if is_automatic {
             // It may have been removed under an earlier leader.
-            self.ready().await?;
+            self.ensure_ready().await?;
         }
-        let view = self.leading_view().await?;
-        let stone = self.run.memory.tombstones.get(&id);
-        if let (Err(incarnation), Some(stone)) = (wanted, stone)
+        let view = self.leader_view().await?;
+        let tombstone = self.run.memory.tombstones.get(&id);
+        if let (JoinKind::Automatic { incarnation }, Some(tombstone)) = (kind, tombstone)
             && view.configuration.server(&id).is_none()
-            && stone.applies_to(incarnation)
+            && tombstone.applies_to(incarnation)
         {
-            return Err(AddServerError::Removed { tombstone: Box::new(stone.clone()) });
+            return Err(AddServerError::Removed { tombstone: Box::new(tombstone.clone()) });
         }
         let plan = plan_add(&view.configuration, view.leader.as_ref(), &id, &address);
         if plan == Ok(AddPlan::Unchanged) {
             return Ok(AddServerOutcome::Unchanged);
         }
-        let decided = self.decide().await?;
-        let (removals, as_voter, member) = match planned(&decided, &id, &address)? {
+        let observation = self.observe_as_leader().await?;
+        let (removals, as_voter, member) = match plan_addition(&observation, &id, &address)? {
             AddPlan::Unchanged => return Ok(AddServerOutcome::Unchanged),
             AddPlan::Change { removals, as_voter, member } => (removals, as_voter, member),
         };
-        let mut basis = decided.basis()?;
-        self.confirm_add(&decided, &id, &removals, wanted.is_err()).await?;
+        let mut basis = observation.basis()?;
+        self.confirm_add(&observation, &id, &removals, is_automatic).await?;
         let mut removed = Vec::new();
         for other in removals {
-            let change = Change::Remove { id: other.clone(), voted: view.configuration.is_voter(&other) };
-            match self.request(change, basis, by).await {
+            let change = Change::Remove { id: other.clone(), was_voter: view.configuration.is_voter(&other) };
+            match self.request_change(change, basis, by).await {
                 Ok(index) => basis.index = index,
                 Err(error) => return Err(self.partly_done(removed, error).await),
             }
@@ -73,7 +74,7 @@ impl Task {
         }
         let readmitted = self.run.memory.tombstones.contains_key(&id);
         let change = Change::Add { id, address, as_voter };
-        let index = match self.request(change, basis, by).await {
+        let index = match self.request_change(change, basis, by).await {
             Ok(index) => index,
             Err(error) => return Err(self.partly_done(removed, error).await),
         };
@@ -91,21 +92,23 @@ impl Task {
     /// Checks the removals that an addition needs, and the change of a member's address.
     async fn confirm_add(
         &mut self,
-        decided: &Decided,
+        observation: &Observation,
         id: &ServerId,
         removals: &[ServerId],
-        unasked: bool,
+        is_automatic: bool,
     ) -> Result<(), AddServerError> {
-        let taken = |(server, reason)| AddServerError::AddressTaken { id: id.clone(), server, reason };
+        let address_taken =
+            |(server, reason)| AddServerError::AddressTaken { id: id.clone(), server, reason };
         if !self.forced {
-            may_evict(&decided.record.inputs, &decided.state, removals, unasked).map_err(taken)?;
+            may_evict(&observation.record.inputs, &observation.state, removals, is_automatic)
+                .map_err(address_taken)?;
         }
         for other in removals {
-            let confirmed = self.confirm(&decided.state, Purpose::Removal(other.clone())).await;
-            confirmed.map_err(|reason| taken((other.clone(), reason)))?;
+            let confirmed = self.confirm(&observation.state, Purpose::Removal(other.clone())).await;
+            confirmed.map_err(|reason| address_taken((other.clone(), reason)))?;
         }
-        let Some(member) = decided.state.server(id) else { return Ok(()) };
-        self.confirm(&decided.state, Purpose::Move(id.clone())).await.map_err(|reason| match reason {
+        let Some(member) = observation.state.server(id) else { return Ok(()) };
+        self.confirm(&observation.state, Purpose::Move(id.clone())).await.map_err(|reason| match reason {
             Reason::NotLeader => ClusterError::NotLeader { leader: None }.into(),
             reason => {
                 AddServerError::StillAtAddress { id: id.clone(), address: member.address.clone(), reason }
@@ -124,7 +127,12 @@ impl Task {
     }
 
     /// Executes one explicitly requested change.
-    async fn request(&mut self, change: Change, basis: Basis, by: &Actor) -> Result<LogIndex, ClusterError> {
+    async fn request_change(
+        &mut self,
+        change: Change,
+        basis: Basis,
+        by: &Actor,
+    ) -> Result<LogIndex, ClusterError> {
         let index =
             self.change(ChangeRequest { change, reason: Reason::Requested, by: by.clone(), basis }).await?;
         Ok(index.unwrap_or(basis.index))
@@ -135,24 +143,28 @@ impl Task {
         id: ServerId,
         by: &Actor,
     ) -> Result<LogIndex, RemoveServerError> {
-        let decided = self.decide().await?;
-        let configuration = &decided.record.inputs.view.configuration;
+        let observation = self.observe_as_leader().await?;
+        let configuration = &observation.record.inputs.view.configuration;
         if configuration.server(&id).is_none() {
-            return self.dismiss(id, &decided, by).await;
+            return self.confirm_earlier_removal(id, &observation, by).await;
         }
-        decided.basis()?;
-        self.confirm_removal(&decided, &id).await?;
-        Ok(self.remove_member(id, &decided, by).await?)
+        observation.basis()?;
+        self.confirm_removal(&observation, &id).await?;
+        Ok(self.remove_member(id, &observation, by).await?)
     }
 
     pub(super) async fn check_removal(&mut self, id: &ServerId) -> Result<(), RemoveServerError> {
-        let decided = self.decide().await?;
-        decided.state.server(id).ok_or_else(|| RemoveServerError::NotMember { id: id.clone() })?;
-        self.confirm_removal(&decided, id).await
+        let observation = self.observe_as_leader().await?;
+        observation.state.server(id).ok_or_else(|| RemoveServerError::NotMember { id: id.clone() })?;
+        self.confirm_removal(&observation, id).await
     }
 
-    async fn confirm_removal(&mut self, decided: &Decided, id: &ServerId) -> Result<(), RemoveServerError> {
-        match self.confirm(&decided.state, Purpose::Removal(id.clone())).await {
+    async fn confirm_removal(
+        &mut self,
+        observation: &Observation,
+        id: &ServerId,
+    ) -> Result<(), RemoveServerError> {
+        match self.confirm(&observation.state, Purpose::Removal(id.clone())).await {
             Ok(()) => Ok(()),
             Err(Reason::NotLeader) => Err(ClusterError::NotLeader { leader: None }.into()),
             Err(reason) => {
@@ -163,10 +175,10 @@ impl Task {
     }
 
     /// Records an explicit removal of a server that autopilot had already removed as dead.
-    async fn dismiss(
+    async fn confirm_earlier_removal(
         &mut self,
         id: ServerId,
-        decided: &Decided,
+        observation: &Observation,
         by: &Actor,
     ) -> Result<LogIndex, RemoveServerError> {
         if !self.run.memory.dismissed(&id, by) {
@@ -176,18 +188,18 @@ impl Task {
         self.emit(Event { actor: by.clone(), ..event });
         self.refresh().await;
         self.store_tombstones().await;
-        Ok(decided.record.inputs.view.configuration_index)
+        Ok(observation.record.inputs.view.configuration_index)
     }
 
     /// Removes a member on request.
     pub(super) async fn remove_member(
         &mut self,
         id: ServerId,
-        decided: &Decided,
+        observation: &Observation,
         by: &Actor,
     ) -> Result<LogIndex, ClusterError> {
-        let voted = decided.record.inputs.view.configuration.is_voter(&id);
-        let index = self.request(Change::Remove { id, voted }, decided.basis()?, by).await?;
+        let was_voter = observation.record.inputs.view.configuration.is_voter(&id);
+        let index = self.request_change(Change::Remove { id, was_voter }, observation.basis()?, by).await?;
         // A standby may have to fill the gap.
         self.reconcile_soon();
         self.refresh().await;
@@ -204,8 +216,8 @@ impl Task {
         match self.successor(to).await {
             Ok((to, basis)) => {
                 let change = Change::Transfer(to);
-                let asked = ChangeRequest { change, reason: Reason::Requested, by: by.clone(), basis };
-                self.change_leader(asked, reply).await;
+                let request = ChangeRequest { change, reason: Reason::Requested, by: by.clone(), basis };
+                self.change_leader(request, reply).await;
             }
             Err(error) => {
                 let _ = reply.send(Err(error.into()));
@@ -214,20 +226,20 @@ impl Task {
     }
 
     async fn successor(&mut self, to: Option<ServerId>) -> Result<(ServerId, Basis), ClusterError> {
-        let decided = self.decide().await?;
+        let observation = self.observe_as_leader().await?;
         let refused = |reason: Reason| ClusterError::Refused { reason: reason.to_string() };
-        if !decided.record.inputs.capabilities.transfer {
+        if !observation.record.inputs.capabilities.transfer {
             return Err(ClusterError::Unsupported { what: "transfer leadership" });
         }
-        let mut candidates = State::clone(&decided.state);
+        let mut candidates = State::clone(&observation.state);
         let to = loop {
-            let id = to.clone().or_else(|| successor(&decided.record.inputs, &candidates));
+            let id = to.clone().or_else(|| successor(&observation.record.inputs, &candidates));
             let id = id.ok_or_else(|| refused(Reason::NoSuccessor))?;
             // The engine reports an invalid target.
-            if !decided.state.voters.contains(&id) {
+            if !observation.state.voters.contains(&id) {
                 break id;
             }
-            match self.confirm(&decided.state, Purpose::Step(Step::Transfer { id: id.clone() })).await {
+            match self.confirm(&observation.state, Purpose::Step(Step::Transfer { id: id.clone() })).await {
                 Ok(()) => break id,
                 Err(Reason::Unproven { servers }) if to.is_none() && servers == [id.clone()] => {
                     candidates.voters.retain(|voter| *voter != id);
@@ -237,12 +249,12 @@ impl Task {
                 Err(reason) => return Err(refused(reason)),
             }
         };
-        if self.unstored {
+        if self.overrides_dirty {
             self.store_history().await;
         }
-        // A transfer is allowed during a membership change, so `Decided::basis` does not apply.
-        let index = decided.record.inputs.view.configuration_index;
-        Ok((to, Basis { index, inputs: decided.hash() }))
+        // A transfer is allowed during a membership change, so `Observation::basis` does not apply.
+        let index = observation.record.inputs.view.configuration_index;
+        Ok((to, Basis { index, inputs: observation.hash() }))
     }
 
     /// Removes one dead server per round, each on a fresh observation, until none is eligible.
@@ -259,7 +271,7 @@ impl Task {
         loop {
             let plan = self.plan_round(Mode::Prune).await?;
             let Some(planned) = plan.step.clone() else {
-                report.kept = kept(&plan);
+                report.kept = kept_servers(&plan);
                 return Ok(report);
             };
             let (id, class) = match planned.step.clone() {
@@ -268,7 +280,7 @@ impl Task {
                     (id, class)
                 }
                 _ => {
-                    report.kept = kept(&plan);
+                    report.kept = kept_servers(&plan);
                     return Ok(report);
                 }
             };
@@ -281,7 +293,7 @@ impl Task {
                 Err(Reason::StillAnswers { .. }) if alive.insert(id.clone()) => {}
                 Err(reason) => {
                     // Stop here: after a failure, no change is made without a new observation.
-                    report.kept = kept(&plan);
+                    report.kept = kept_servers(&plan);
                     report.kept.retain(|kept| kept.id != id);
                     report.kept.push(KeptServer { id, reason });
                     return Ok(report);
@@ -292,12 +304,12 @@ impl Task {
 }
 
 /// The observation that a request is decided on.
-pub(super) struct Decided {
+pub(super) struct Observation {
     pub(super) record: Arc<Record>,
     pub(super) state: Arc<State>,
 }
 
-impl Decided {
+impl Observation {
     /// Requires a committed configuration. Another leader could replace an uncommitted one at the same index,
     /// and the index would no longer identify it.
     pub(super) fn basis(&self) -> Result<Basis, ClusterError> {
@@ -315,8 +327,12 @@ impl Decided {
 }
 
 /// Returns the changes needed to add the server.
-fn planned(decided: &Decided, id: &ServerId, address: &ServerAddress) -> Result<AddPlan, AddServerError> {
-    let view = &decided.record.inputs.view;
+fn plan_addition(
+    observation: &Observation,
+    id: &ServerId,
+    address: &ServerAddress,
+) -> Result<AddPlan, AddServerError> {
+    let view = &observation.record.inputs.view;
     plan_add(&view.configuration, view.leader.as_ref(), id, address).map_err(|refusal| match refusal {
         AddRefusal::TooManyRemovals { would_remove, allowed } => {
             AddServerError::TooManyRemovals { id: id.clone(), would_remove, allowed }
@@ -325,7 +341,8 @@ fn planned(decided: &Decided, id: &ServerId, address: &ServerAddress) -> Result<
     })
 }
 
-fn kept(plan: &Plan) -> Vec<KeptServer> {
-    let stays = plan.decisions.iter().filter(|d| d.action == Action::Remove && d.verdict != Verdict::Chosen);
-    stays.map(|d| KeptServer { id: d.server.clone(), reason: d.reason.clone() }).collect()
+fn kept_servers(plan: &Plan) -> Vec<KeptServer> {
+    let not_removed =
+        plan.decisions.iter().filter(|d| d.action == Action::Remove && d.verdict != Verdict::Chosen);
+    not_removed.map(|d| KeptServer { id: d.server.clone(), reason: d.reason.clone() }).collect()
 }

@@ -30,11 +30,8 @@ impl Autopilot {
     ///
     /// # Errors
     /// See [`OverrideError`]. Dropping the future does not undo anything.
-    pub async fn apply_override(
-        &self,
-        instruction: OverrideRequest,
-    ) -> Result<Arc<Overrides>, OverrideError> {
-        self.call(|reply| Command::Override { instruction, reply }).await
+    pub async fn apply_override(&self, request: OverrideRequest) -> Result<Arc<Overrides>, OverrideError> {
+        self.call(|reply| Command::Override { request, reply }).await
     }
 
     /// Excludes a server from promotions and leadership transfers. It keeps its current role.
@@ -103,14 +100,14 @@ impl Autopilot {
     /// # Errors
     /// See [`RequestError`]; [`RequestError::LedgerUnread`] until the ledger is loaded. Cancel safe.
     pub async fn overrides(&self) -> Result<Arc<Overrides>, RequestError> {
-        self.call(|reply| Command::Orders { reply }).await
+        self.call(|reply| Command::Overrides { reply }).await
     }
 
     /// Returns the active operator overrides as of the last round, without blocking. Empty after a stop, and
     /// after a failover until the ledger is loaded: see [`Autopilot::overrides`].
     #[must_use]
     pub fn last_overrides(&self) -> Arc<Overrides> {
-        self.shared.hand.borrow().clone()
+        self.shared.overrides.borrow().clone()
     }
 
     /// Returns whether this server may be stopped now. The remaining voters must persist a test write, so the
@@ -159,28 +156,28 @@ impl Autopilot {
 }
 
 impl Task {
-    pub(super) async fn order(
+    pub(super) async fn apply_override(
         &mut self,
-        instruction: OverrideRequest,
+        request: OverrideRequest,
         by: &Actor,
     ) -> Result<Arc<Overrides>, OverrideError> {
-        self.ready().await?;
-        if let OverrideRequest::Drain { server, .. } = &instruction {
+        self.ensure_ready().await?;
+        if let OverrideRequest::Drain { server, .. } = &request {
             self.check_drain(server).map_err(RequestError::from)?;
         }
-        let (what, reason) = (instruction.event(), instruction.reason(by));
-        let about = instruction.server().cloned();
-        self.expire_orders();
-        if self.hand.apply(instruction, by, self.now())? {
-            let server = about.unwrap_or_else(|| self.leader());
-            self.emit(Event { actor: by.clone(), ..self.event(what, server, reason) });
+        let (kind, reason) = (request.event(), request.reason(by));
+        let subject = request.server().cloned();
+        self.expire_overrides();
+        if self.overrides.apply(request, by, self.now())? {
+            let server = subject.unwrap_or_else(|| self.leader());
+            self.emit(Event { actor: by.clone(), ..self.event(kind, server, reason) });
             // A drain or a lifted override may make a step possible.
             self.reconcile_soon();
             self.publish_overrides();
-            self.unstored = true;
+            self.overrides_dirty = true;
         }
         self.store_overrides().await?;
-        Ok(Arc::new(self.hand.clone()))
+        Ok(Arc::new(self.overrides.clone()))
     }
 
     /// Refuses a drain that the engine could never complete.
@@ -202,51 +199,51 @@ impl Task {
         server: ServerId,
         by: &Actor,
     ) -> Result<StopResponse, RequestError> {
-        self.ready().await?;
+        self.ensure_ready().await?;
         self.observe(Mode::Watch).await?;
-        self.expire_orders();
-        let answer = self.check_stop(&server).await?;
-        if answer.safe {
+        self.expire_overrides();
+        let response = self.check_stop(&server).await?;
+        if response.safe {
             self.place_hold(server, by).await?;
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Decides from the latest round, and confirms a positive result with a probe.
     async fn check_stop(&mut self, server: &ServerId) -> Result<StopResponse, RequestError> {
         let shared = self.shared.clone();
         let state = shared.state.borrow().clone();
-        let mut answer = safe_to_stop(&state, &self.hand, server, self.now());
-        let Some(member) = state.server(server) else { return Ok(answer) };
+        let mut response = safe_to_stop(&state, &self.overrides, server, self.now());
+        let Some(member) = state.server(server) else { return Ok(response) };
         // In a joint configuration, a non-voter may still be one of the outgoing voters.
         let joint = self.records.newest().is_some_and(|record| record.inputs.view.configuration.is_joint());
-        if answer.safe
+        if response.safe
             && (member.is_voter() || joint)
             && let Some(probe) = self.probe(Purpose::Stop(server.clone())).await
         {
             if self.now().since(state.at) > Probe::SLOW {
                 self.observe(Mode::Watch).await?;
             }
-            answer = probe.safe_to_stop(&shared.state.borrow(), &self.hand, server, self.now());
+            response = probe.safe_to_stop(&shared.state.borrow(), &self.overrides, server, self.now());
         }
         if let Some(alarm) = self.conditions.alarm() {
-            answer.reasons.push(alarm);
-            (answer.safe, answer.failure_tolerance) = (false, 0);
+            response.reasons.push(alarm);
+            (response.safe, response.failure_tolerance) = (false, 0);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Places a safe-to-stop hold, so that the server counts as down.
     pub(super) async fn place_hold(&mut self, server: ServerId, by: &Actor) -> Result<(), RequestError> {
         let until = self.now() + Overrides::LEAVING;
-        self.hand.leaving.insert(server.clone(), until);
+        self.overrides.leaving.insert(server.clone(), until);
         let state = self.shared.state.borrow().clone();
         self.end_holds(&state);
         let released = self.event(EventKind::Released, server, Reason::Requested);
         self.emit(Event { actor: by.clone(), ..released });
         self.publish_overrides();
         // The next leader must know of the hold, or it could let a second server stop.
-        self.unstored = true;
+        self.overrides_dirty = true;
         self.store_overrides().await
     }
 }

@@ -49,7 +49,7 @@ pub(super) struct CallSlots {
     store: CallSlot,
     state: CallSlot,
     events: CallSlot,
-    forget: CallSlot,
+    notify_removed: CallSlot,
     promoter: CallSlot,
 }
 
@@ -64,13 +64,13 @@ struct EngineReport {
 impl Ports {
     pub(super) async fn view(&self) -> Result<ClusterView, ClusterError> {
         let cluster = self.cluster.clone();
-        let answer = self.slots.view.call(self.intervals.query, async move { cluster.view().await });
-        answer.await.unwrap_or_else(|error| Err(ClusterError::Unavailable { reason: error.to_string() }))
+        let result = self.slots.view.call(self.intervals.query, async move { cluster.view().await });
+        result.await.unwrap_or_else(|error| Err(ClusterError::Unavailable { reason: error.to_string() }))
     }
 
-    async fn engine(&self) -> Result<EngineReport, ClusterError> {
+    async fn engine_report(&self) -> Result<EngineReport, ClusterError> {
         let cluster = self.cluster.clone();
-        let shown = async move {
+        let query = async move {
             let (view, alarms) = (cluster.view().await?, cluster.alarms().await?);
             Ok(EngineReport {
                 view,
@@ -79,8 +79,8 @@ impl Ports {
                 latencies: cluster.latencies().await,
             })
         };
-        let answer = self.slots.view.call(self.intervals.query, shown);
-        answer.await.unwrap_or_else(|error| Err(ClusterError::Unavailable { reason: error.to_string() }))
+        let result = self.slots.view.call(self.intervals.query, query);
+        result.await.unwrap_or_else(|error| Err(ClusterError::Unavailable { reason: error.to_string() }))
     }
 
     pub(super) fn write_noop(
@@ -89,8 +89,8 @@ impl Ports {
     ) -> impl Future<Output = Result<(), ClusterError>> + use<> {
         let (cluster, slots) = (self.cluster.clone(), self.slots.clone());
         async move {
-            let answer = slots.noop.call(timeout, async move { cluster.write_noop().await });
-            answer
+            let result = slots.noop.call(timeout, async move { cluster.write_noop().await });
+            result
                 .await
                 .unwrap_or_else(|error| Err(ClusterError::OutcomeUnknown { reason: error.to_string() }))
         }
@@ -98,8 +98,8 @@ impl Ports {
 
     pub(super) async fn noop_is_disruptive(&self) -> bool {
         let cluster = self.cluster.clone();
-        let answer = self.slots.view.call(self.intervals.query, async move { cluster.noop_is_disruptive() });
-        answer.await.unwrap_or(true)
+        let result = self.slots.view.call(self.intervals.query, async move { cluster.noop_is_disruptive() });
+        result.await.unwrap_or(true)
     }
 
     pub(super) async fn finish_joint_change(&self) -> Result<(), ClusterError> {
@@ -108,21 +108,21 @@ impl Ports {
 
     async fn leader_reachability(&self) -> Option<Witnesses> {
         let application = self.application.clone();
-        let asked = async move { application.leader_reachability().await };
-        let answer = self.slots.reachability.call(self.intervals.query, asked).await;
-        self.faults.record("leader_reachability", answer).ok().flatten()
+        let query = async move { application.leader_reachability().await };
+        let result = self.slots.reachability.call(self.intervals.query, query).await;
+        self.faults.record("leader_reachability", result).ok().flatten()
     }
 
     async fn links(&self) -> Links {
         let application = self.application.clone();
-        let answer = self.slots.links.call(self.intervals.query, async move { application.links().await });
-        self.faults.record("links", answer.await).unwrap_or_default()
+        let result = self.slots.links.call(self.intervals.query, async move { application.links().await });
+        self.faults.record("links", result.await).unwrap_or_default()
     }
 
     pub(super) async fn caught_up(&self, timeout: Duration) -> Result<(), ClusterError> {
         let cluster = self.cluster.clone();
-        let answer = self.slots.catch_up.call(timeout, async move { cluster.caught_up().await });
-        answer.await.unwrap_or_else(|error| Err(ClusterError::Unavailable { reason: error.to_string() }))
+        let result = self.slots.catch_up.call(timeout, async move { cluster.caught_up().await });
+        result.await.unwrap_or_else(|error| Err(ClusterError::Unavailable { reason: error.to_string() }))
     }
 
     /// Gathers the inputs from the engine and the application, and the engine's alarms. The task adds the
@@ -133,7 +133,7 @@ impl Ports {
         run: &mut Run,
     ) -> Result<(Gathered, Vec<Finding>), ClusterError> {
         let (engine, config, known, reachability, links) = tokio::join!(
-            self.engine(),
+            self.engine_report(),
             self.config(),
             self.known(),
             self.leader_reachability(),
@@ -142,59 +142,62 @@ impl Ports {
         let EngineReport { view, capabilities, alarms, latencies } = engine?;
         run.measured(latencies, links);
         run.record_responses(now, config, known);
-        let asked = run.config().is_some_and(|config| config.health.witnesses > 0);
+        let enabled = run.config().is_some_and(|config| config.health.witnesses > 0);
         let known = run.known();
-        let (fetched, mut witnesses) = tokio::join!(self.fetch(known), self.witnesses(asked, &view, known));
+        let (fetched, mut witnesses) = tokio::join!(self.fetch(known), self.witnesses(enabled, &view, known));
         witnesses.extend(reachability.filter(|_| view.is_leader).map(|counts| (view.id.clone(), counts)));
-        let (hand, reconciliation_enabled) = (Overrides::default(), false);
-        Ok((Gathered { view, capabilities, fetched, witnesses, hand, reconciliation_enabled }, alarms))
+        let (overrides, reconciliation_enabled) = (Overrides::default(), false);
+        Ok((
+            Gathered { view, capabilities, fetched, witnesses, hand: overrides, reconciliation_enabled },
+            alarms,
+        ))
     }
 
     /// Queries witnesses about the members that the application does not report as alive.
     async fn witnesses(
         &self,
-        asked: bool,
+        enabled: bool,
         view: &ClusterView,
         known: &KnownServers,
     ) -> BTreeMap<ServerId, Witnesses> {
         let alive = |id: &ServerId| {
             known.servers.get(id).is_some_and(|server| server.node_status == NodeStatus::Alive)
         };
-        let members = view.configuration.servers().iter().filter(|_| asked);
-        let silent: Vec<ServerId> = members.map(|m| m.id.clone()).filter(|id| !alive(id)).collect();
-        if silent.is_empty() {
+        let members = view.configuration.servers().iter().filter(|_| enabled);
+        let suspects: Vec<ServerId> = members.map(|m| m.id.clone()).filter(|id| !alive(id)).collect();
+        if suspects.is_empty() {
             self.faults.clear("witnesses");
             return BTreeMap::new();
         }
         let application = self.application.clone();
-        let answer = self
+        let result = self
             .slots
             .witnesses
-            .call(self.intervals.query, async move { application.witnesses(&silent).await });
-        self.faults.record("witnesses", answer.await).unwrap_or_default()
+            .call(self.intervals.query, async move { application.witnesses(&suspects).await });
+        self.faults.record("witnesses", result.await).unwrap_or_default()
     }
 
     pub(super) async fn load_ledger(&self) -> Result<Option<StoredLedger>, String> {
         let application = self.application.clone();
-        let answer =
+        let result =
             self.slots.load.call(self.intervals.query, async move { application.load_ledger().await });
-        self.faults.record("load_ledger", flattened(answer.await))
+        self.faults.record("load_ledger", flatten_error(result.await))
     }
 
     /// Returns false if the application does not implement `store_ledger`.
     pub(super) async fn store_ledger(&self, ledger: Arc<Ledger>, timeout: Duration) -> Result<bool, String> {
         let application = self.application.clone();
-        let answer = self.slots.store.call(timeout, async move {
+        let result = self.slots.store.call(timeout, async move {
             application.store_ledger(&ledger).await.map(|()| !ledger.local.discarded.load(Ordering::Relaxed))
         });
-        self.faults.record("store_ledger", flattened(answer.await))
+        self.faults.record("store_ledger", flatten_error(result.await))
     }
 
     /// Returns `None` if the call fails or the result is invalid, so that the previous configuration stays in use.
     async fn config(&self) -> Option<Option<Config>> {
         let application = self.application.clone();
-        let answer = self.slots.config.call(self.intervals.query, async move { application.config().await });
-        let config = self.faults.record("config", answer.await).ok()?;
+        let result = self.slots.config.call(self.intervals.query, async move { application.config().await });
+        let config = self.faults.record("config", result.await).ok()?;
         if let Some(Err(error)) = config.as_ref().map(Config::validate) {
             let text =
                 format!("the configuration is invalid, so the previous one, if any, stays in use: {error}");
@@ -207,57 +210,57 @@ impl Ports {
     /// Returns the application's current policy.
     pub(super) async fn policy(&self) -> Result<Arc<dyn Promoter>, CallError> {
         let application = self.application.clone();
-        let answer =
+        let result =
             self.slots.policy.call(self.intervals.query, async move { application.promoter().await });
-        Ok(self.faults.record("promoter", answer.await)?.unwrap_or_else(|| self.promoter.clone()))
+        Ok(self.faults.record("promoter", result.await)?.unwrap_or_else(|| self.promoter.clone()))
     }
 
     async fn known(&self) -> Result<Vec<KnownServer>, String> {
         let application = self.application.clone();
-        let answer =
+        let result =
             self.slots.known.call(self.intervals.query, async move { application.known_servers().await });
-        self.faults.record("known_servers", flattened(answer.await))
+        self.faults.record("known_servers", flatten_error(result.await))
     }
 
     /// Fetches the application's server statistics. A failure yields an empty map.
     pub(super) async fn fetch(&self, known: &KnownServers) -> Option<BTreeMap<ServerId, ServerStats>> {
-        let there = |server: &&KnownServer| server.node_status != NodeStatus::Left;
-        let servers: Vec<KnownServer> = known.servers.values().filter(there).cloned().collect();
+        let is_present = |server: &&KnownServer| server.node_status != NodeStatus::Left;
+        let servers: Vec<KnownServer> = known.servers.values().filter(is_present).cloned().collect();
         let application = self.application.clone();
-        let answer = self
+        let result = self
             .slots
             .fetch
             .call(self.intervals.query, async move { application.fetch_server_stats(&servers).await });
-        self.faults.record("fetch_server_stats", answer.await).unwrap_or_else(|_| Some(BTreeMap::new()))
+        self.faults.record("fetch_server_stats", result.await).unwrap_or_else(|_| Some(BTreeMap::new()))
     }
 
     /// Delivers a new state and the events concurrently, so that both fit in one timeout.
     pub(super) async fn notify(&self, state: Arc<State>, events: Vec<Event>) {
         let application = self.application.clone();
-        let told = self
+        let state_result = self
             .slots
             .state
             .call(self.intervals.query, async move { application.notify_state(&state).await });
         let application = self.application.clone();
-        let quiet = events.is_empty();
-        let noticed = self.slots.events.call(self.intervals.query, async move {
-            if !quiet {
+        let no_events = events.is_empty();
+        let events_result = self.slots.events.call(self.intervals.query, async move {
+            if !no_events {
                 application.notify_events(&events).await;
             }
         });
-        let (told, noticed) = tokio::join!(told, noticed);
-        let _ = self.faults.record("notify_state", told);
-        let _ = self.faults.record("notify_events", noticed);
+        let (state_result, events_result) = tokio::join!(state_result, events_result);
+        let _ = self.faults.record("notify_state", state_result);
+        let _ = self.faults.record("notify_events", events_result);
     }
 
-    pub(super) async fn forget(&self, server: KnownServer) {
+    pub(super) async fn notify_removed(&self, server: KnownServer) {
         let application = self.application.clone();
         let id = server.id.clone();
-        let told = self
+        let result = self
             .slots
-            .forget
+            .notify_removed
             .call(self.intervals.query, async move { application.remove_failed_server(&server).await });
-        if let Err(error) = told.await {
+        if let Err(error) = result.await {
             tracing::warn!(%error, server = %id, "failed to notify the application of a removal");
         }
     }
@@ -266,11 +269,11 @@ impl Ports {
     pub(super) async fn perform(
         &self,
         change: Change,
-        decided_on: LogIndex,
+        base_index: LogIndex,
     ) -> Result<Option<LogIndex>, ClusterError> {
         self.change(move |cluster| async move {
             let capabilities = cluster.capabilities();
-            let expected = expected(decided_on, capabilities);
+            let expected = expected(base_index, capabilities);
             let index = match change {
                 Change::Step(Step::Promote { id, address }) => cluster.add_voter(id, address, expected).await,
                 Change::Step(Step::Demote { id }) => cluster.demote_voter(id, expected).await,
@@ -304,8 +307,8 @@ impl Ports {
     where
         F: Future<Output = Result<T, ClusterError>> + Send + 'static,
     {
-        let answer = self.slots.change.call(self.intervals.change, change(self.cluster.clone()));
-        answer.await.unwrap_or_else(|error| {
+        let result = self.slots.change.call(self.intervals.change, change(self.cluster.clone()));
+        result.await.unwrap_or_else(|error| {
             let reason = error.to_string();
             match error {
                 CallError::Blocked => Err(ClusterError::Unavailable { reason }),
@@ -316,16 +319,16 @@ impl Ports {
         })
     }
 
-    /// Runs `question`, a core function that calls the promoter.
+    /// Runs `call`, a core function that calls the promoter.
     pub(super) async fn call_promoter<T: Send + 'static>(
         &self,
         promoter: Arc<dyn Promoter>,
-        question: impl FnOnce(&dyn Promoter) -> T + Send + 'static,
+        call: impl FnOnce(&dyn Promoter) -> T + Send + 'static,
     ) -> Result<T, CallError> {
-        self.slots.promoter.call(self.intervals.query, async move { question(&*promoter) }).await
+        self.slots.promoter.call(self.intervals.query, async move { call(&*promoter) }).await
     }
 }
 
-fn flattened<T>(answer: Result<Result<T, ApplicationError>, CallError>) -> Result<T, String> {
-    answer.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+fn flatten_error<T>(result: Result<Result<T, ApplicationError>, CallError>) -> Result<T, String> {
+    result.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }

@@ -27,29 +27,32 @@ impl Task {
     /// Polls the engine once, and returns whether the probe is over.
     async fn poll(&mut self, RunningProbe { probing, next_poll, .. }: &mut RunningProbe) -> bool {
         let state = self.shared.state.borrow().clone();
-        let asked_at = self.now();
+        let requested_at = self.now();
         if let Ok(mut view) = self.ports.view().await {
-            probing.probe.observe(asked_at, &view);
-            let fetches = self.records.newest().is_some_and(|record| record.inputs.fetched.is_some());
+            probing.probe.observe(requested_at, &view);
+            let fetches_stats = self.records.newest().is_some_and(|record| record.inputs.fetched.is_some());
             let mut unmeasured =
                 state.servers.keys().filter(|id| **id != view.id && !view.stats.contains_key(*id));
-            if fetches && unmeasured.next().is_some() && !probing.is_over(&state, &self.hand, asked_at) {
+            if fetches_stats
+                && unmeasured.next().is_some()
+                && !probing.is_over(&state, &self.overrides, requested_at)
+            {
                 for (id, stats) in self.ports.fetch(self.run.known()).await.unwrap_or_default() {
                     view.stats.entry(id).or_insert(stats);
                 }
-                probing.probe.observe(asked_at, &view);
+                probing.probe.observe(requested_at, &view);
             }
         }
         // The return of the write causes an extra poll.
         if Instant::now() >= *next_poll {
             *next_poll = Instant::now() + probing.next_pause();
         }
-        let over = probing.is_over(&state, &self.hand, self.now());
-        if over {
+        let is_over = probing.is_over(&state, &self.overrides, self.now());
+        if is_over {
             self.run.probed(&probing.probe);
             self.conditions.probed(&probing.probe, &state);
         }
-        over
+        is_over
     }
 
     /// Runs a probe to its end. Returns `None` if the configuration disables probes.
@@ -71,7 +74,7 @@ impl Task {
             return Ok(());
         }
         let probe = if purpose.needs_probe(state) { self.probe(purpose.clone()).await } else { None };
-        purpose.check(state, &self.hand, probe.as_ref(), self.now())
+        purpose.check(state, &self.overrides, probe.as_ref(), self.now())
     }
 
     /// Begins the periodic probe if it is due.

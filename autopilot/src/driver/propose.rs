@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::command::Candidate;
+use super::command::PreviewSettings;
 use super::error::{ApplyError, RequestError};
 use super::state::Task;
 use crate::core::{DryRunPlan, Mode, Preview};
@@ -12,31 +12,31 @@ use crate::model::{Actor, AppliedStep, ApplyReport, ClusterView, Config, Reason}
 use crate::promoter::Promoter;
 
 /// How long and how often a preview of health thresholds samples the cluster.
-const SAMPLING: Duration = Duration::from_millis(300);
+const SAMPLING_TIME: Duration = Duration::from_millis(300);
 const SAMPLE_PAUSE: Duration = Duration::from_millis(7);
 
 impl Task {
     pub(super) async fn propose(&mut self) -> Result<DryRunPlan, RequestError> {
         // Until the overrides are loaded, the proposal would be empty.
-        self.ready().await?;
+        self.ensure_ready().await?;
         let inputs = self.inputs(Mode::Reconcile).await?;
         self.run.memory = inputs.memory.clone();
-        let answer = self.call_promoter(move |promoter| DryRunPlan::compute(&inputs, promoter)).await;
-        answer.map_err(|error| RequestError::Promoter { fault: error.to_string() })
+        let result = self.call_promoter(move |promoter| DryRunPlan::compute(&inputs, promoter)).await;
+        result.map_err(|error| RequestError::Promoter { fault: error.to_string() })
     }
 
-    pub(super) async fn preview(&mut self, candidate: Candidate) -> Result<Preview, RequestError> {
-        self.ready().await?;
+    pub(super) async fn preview(&mut self, settings: PreviewSettings) -> Result<Preview, RequestError> {
+        self.ensure_ready().await?;
         let mut inputs = self.inputs(Mode::Reconcile).await?;
         self.run.memory = inputs.memory.clone();
-        let current = inputs.config.replace(candidate.config.clone()).unwrap_or_default();
+        let current = inputs.config.replace(settings.config.clone()).unwrap_or_default();
         let thresholds = |it: &Config| (it.last_contact_threshold, it.max_trailing_logs, it.health.clone());
-        let same_health = thresholds(&current) == thresholds(&candidate.config);
+        let same_health = thresholds(&current) == thresholds(&settings.config);
         if !same_health {
             Preview::settle_health(&mut inputs, &self.sample_views().await);
         }
         let compute = move |promoter: &dyn Promoter| Preview::compute(&inputs, promoter);
-        let preview = match candidate.promoter {
+        let preview = match settings.promoter {
             Some(promoter) => self.ports.call_promoter(promoter, compute).await,
             None => self.call_promoter(compute).await,
         };
@@ -49,7 +49,8 @@ impl Task {
 
     /// Polls the engine across several heartbeats, since the last contact depends on the moment of the poll.
     async fn sample_views(&self) -> Vec<ClusterView> {
-        let (mut views, deadline) = (Vec::new(), Instant::now() + SAMPLING.min(self.ports.intervals.query));
+        let (mut views, deadline) =
+            (Vec::new(), Instant::now() + SAMPLING_TIME.min(self.ports.intervals.query));
         while Instant::now() < deadline {
             views.extend(self.ports.view().await);
             tokio::time::sleep(SAMPLE_PAUSE).await;
@@ -67,7 +68,7 @@ impl Task {
             return Err(ApplyError::OtherTerm { proposed: proposal.term, current: self.shared.term() });
         }
         let (proposed, current) =
-            (proposal.configuration_index, self.leading_view().await?.configuration_index);
+            (proposal.configuration_index, self.leader_view().await?.configuration_index);
         if current != proposed {
             return Err(ApplyError::Stale { proposed, current });
         }

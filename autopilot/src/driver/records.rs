@@ -11,13 +11,13 @@ use crate::model::{CopyOnWrite, History, PlannedStep};
 pub(super) struct Records {
     ring: VecDeque<RecordedRound>,
     /// The total of servers, overrides and tombstones. Data shared by consecutive rounds counts once.
-    held: usize,
+    size: usize,
 }
 
 impl Records {
     const ROUNDS_MAX: usize = 1_024;
     /// Bounds memory use with very large clusters or thousands of overrides.
-    const HELD_MAX: usize = 32_768;
+    const SIZE_MAX: usize = 32_768;
 
     /// Records a round. Returns the `History` of an evicted round for reuse, unless it is still shared.
     pub(super) fn push(
@@ -26,15 +26,15 @@ impl Records {
         step: Option<PlannedStep>,
         settings: Option<Arc<str>>,
     ) -> Option<History> {
-        self.held += Self::weight(&inputs, self.ring.back());
+        self.size += Self::size_of(&inputs, self.ring.back());
         self.ring.push_back(RecordedRound { record: Arc::new(Record { inputs, step }), settings });
-        let mut spare = None;
-        while self.ring.len() > 1 && (self.ring.len() > Self::ROUNDS_MAX || self.held > Self::HELD_MAX) {
+        let mut reusable = None;
+        while self.ring.len() > 1 && (self.ring.len() > Self::ROUNDS_MAX || self.size > Self::SIZE_MAX) {
             let Some(oldest) = self.ring.pop_front() else { break };
-            self.held -= Self::weight(&oldest.record.inputs, self.ring.front());
-            spare = Arc::try_unwrap(oldest.record).ok().map(|record| record.inputs.memory);
+            self.size -= Self::size_of(&oldest.record.inputs, self.ring.front());
+            reusable = Arc::try_unwrap(oldest.record).ok().map(|record| record.inputs.memory);
         }
-        spare
+        reusable
     }
 
     pub(super) fn list(&self) -> Vec<RecordedRound> {
@@ -46,20 +46,20 @@ impl Records {
     }
 
     /// The size of a round, excluding data shared with the adjacent round.
-    fn weight(inputs: &Inputs, beside: Option<&RecordedRound>) -> usize {
-        fn own<T>(held: &CopyOnWrite<T>, other: Option<&CopyOnWrite<T>>, len: usize) -> usize {
-            if other.is_some_and(|other| held.is_shared_with(other)) { 0 } else { len }
+    fn size_of(inputs: &Inputs, adjacent: Option<&RecordedRound>) -> usize {
+        fn unshared<T>(value: &CopyOnWrite<T>, other: Option<&CopyOnWrite<T>>, len: usize) -> usize {
+            if other.is_some_and(|other| value.is_shared_with(other)) { 0 } else { len }
         }
         let servers = inputs.view.configuration.servers().len().max(inputs.known.servers.len());
-        let (hand, stones) = (&inputs.hand, &inputs.memory.tombstones);
-        let other = beside.map(|round| &round.record.inputs);
-        let its = other.map(|inputs| &inputs.hand);
+        let (ours, tombstones) = (&inputs.hand, &inputs.memory.tombstones);
+        let other = adjacent.map(|round| &round.record.inputs);
+        let theirs = other.map(|inputs| &inputs.hand);
         servers
-            + own(stones, other.map(|inputs| &inputs.memory.tombstones), stones.len())
-            + own(&hand.cordoned, its.map(|hand| &hand.cordoned), hand.cordoned.len())
-            + own(&hand.drained, its.map(|hand| &hand.drained), hand.drained.len())
-            + own(&hand.windows, its.map(|hand| &hand.windows), hand.windows.len())
-            + own(&hand.leaving, its.map(|hand| &hand.leaving), hand.leaving.len())
+            + unshared(tombstones, other.map(|inputs| &inputs.memory.tombstones), tombstones.len())
+            + unshared(&ours.cordoned, theirs.map(|it| &it.cordoned), ours.cordoned.len())
+            + unshared(&ours.drained, theirs.map(|it| &it.drained), ours.drained.len())
+            + unshared(&ours.windows, theirs.map(|it| &it.windows), ours.windows.len())
+            + unshared(&ours.leaving, theirs.map(|it| &it.leaving), ours.leaving.len())
     }
 }
 
@@ -79,16 +79,16 @@ mod tests {
     }
 
     #[test]
-    fn thousands_of_orders_that_stand_are_held_once() {
+    fn unchanged_overrides_are_counted_once() {
         let (situation, mut records) = (cordoned(Overrides::OVERRIDES_MAX), Records::default());
         for _ in 0..Records::ROUNDS_MAX * 2 {
             records.push(situation.inputs.clone(), None, None);
         }
-        assert_eq!((records.ring.len(), records.held), (Records::ROUNDS_MAX, Records::ROUNDS_MAX + 4_096));
+        assert_eq!((records.ring.len(), records.size), (Records::ROUNDS_MAX, Records::ROUNDS_MAX + 4_096));
     }
 
     #[test]
-    fn orders_that_change_in_every_round_take_the_place_of_older_rounds() {
+    fn changing_overrides_evict_older_rounds() {
         let (mut situation, mut records) = (cordoned(Overrides::OVERRIDES_MAX - 1), Records::default());
         for _ in 0..20 {
             let server = "n2".into();
@@ -96,9 +96,9 @@ mod tests {
             records.push(situation.inputs.clone(), None, None);
             situation.apply_override(OverrideRequest::Uncordon { server: "n2".into() });
         }
-        assert_eq!(records.ring.len(), Records::HELD_MAX / (Overrides::OVERRIDES_MAX + 1));
+        assert_eq!(records.ring.len(), Records::SIZE_MAX / (Overrides::OVERRIDES_MAX + 1));
         records.push(Situation::new("n1").inputs, None, None);
         (0..Records::ROUNDS_MAX).for_each(|_| drop(records.push(Situation::new("n1").inputs, None, None)));
-        assert_eq!(records.held, Records::ROUNDS_MAX, "nothing of the old ones is counted any more");
+        assert_eq!(records.size, Records::ROUNDS_MAX, "evicted rounds no longer count");
     }
 }

@@ -83,13 +83,13 @@ impl Task {
     /// Checks that this server is the leader, since only the leader knows the overrides. Runs a round if the
     /// ledger is not loaded or the state is empty: the next leader would reject a ledger without members as
     /// belonging to another cluster, and its overrides would be lost.
-    pub(super) async fn ready(&mut self) -> Result<(), RequestError> {
-        self.leading_view().await?;
+    pub(super) async fn ensure_ready(&mut self) -> Result<(), RequestError> {
+        self.leader_view().await?;
         let no_members = |task: &Self| task.shared.state.borrow().is_empty();
-        if self.unread.is_some() || no_members(self) {
+        if self.unloaded_reason.is_some() || no_members(self) {
             self.observe(Mode::Watch).await?;
         }
-        match &self.unread {
+        match &self.unloaded_reason {
             Some(why) => Err(RequestError::LedgerUnread { why: why.clone() }),
             None if no_members(self) => {
                 Err(ClusterError::Unavailable { reason: String::from("the engine reports no members") }
@@ -100,8 +100,8 @@ impl Task {
     }
 
     /// Ensures that the ledger is loaded. Before that, an empty list of overrides or tombstones would be wrong.
-    pub(super) async fn ledger_read(&mut self) -> Result<(), RequestError> {
-        if self.unread.is_some() { self.ready().await } else { Ok(()) }
+    pub(super) async fn ensure_ledger_loaded(&mut self) -> Result<(), RequestError> {
+        if self.unloaded_reason.is_some() { self.ensure_ready().await } else { Ok(()) }
     }
 
     /// Gathers fresh inputs from the engine and the application.
@@ -111,10 +111,10 @@ impl Task {
     }
 
     async fn gather_inputs(&mut self, mode: Mode) -> Result<Inputs, ClusterError> {
-        self.expire_orders();
-        let asked_at = self.now();
+        self.expire_overrides();
+        let requested_at = self.now();
         let (gathered, policy) =
-            tokio::join!(self.ports.gather(asked_at, &mut self.run), self.ports.policy());
+            tokio::join!(self.ports.gather(requested_at, &mut self.run), self.ports.policy());
         match policy {
             Ok(policy) => self.policy = Ok(policy),
             // Keep the previous policy.
@@ -127,31 +127,31 @@ impl Task {
                 return Err(error);
             }
         };
-        self.conditions.observe(asked_at, &gathered.view, alarms);
+        self.conditions.observe(requested_at, &gathered.view, alarms);
         // Must precede the round, which counts completed changes.
-        self.settle(&gathered.view).await;
+        self.resolve_changes(&gathered.view).await;
         let gathered = Gathered {
-            hand: self.hand.clone(),
+            hand: self.overrides.clone(),
             reconciliation_enabled: self.shared.reconciliation.load(Ordering::Relaxed),
             ..gathered
         };
-        let mut inputs = self.run.inputs(asked_at, mode, gathered);
-        if self.unread.is_some() && self.caught_up && self.leads(&inputs.view) {
+        let mut inputs = self.run.inputs(requested_at, mode, gathered);
+        if self.unloaded_reason.is_some() && self.caught_up && self.leads(&inputs.view) {
             self.load_ledger(&mut inputs).await;
         }
-        inputs.orders_unread.clone_from(&self.unread);
+        inputs.orders_unread.clone_from(&self.unloaded_reason);
         Ok(inputs)
     }
 
     /// Runs a round. If the promoter fails or times out, the round runs without it.
     async fn round(&mut self, inputs: Inputs) -> (Inputs, Round) {
         let inputs = Arc::new(inputs);
-        let (asked, mut spare) = (inputs.clone(), std::mem::take(&mut self.spare));
-        let judged = self.call_promoter(move |promoter| {
+        let (shared_inputs, mut buffers) = (inputs.clone(), std::mem::take(&mut self.buffers));
+        let result = self.call_promoter(move |promoter| {
             let settings = catch_unwind(AssertUnwindSafe(|| promoter.settings()));
-            (Round::run_with(&asked, promoter, &mut spare), settings.ok().flatten())
+            (Round::run_with(&shared_inputs, promoter, &mut buffers), settings.ok().flatten())
         });
-        match judged.await {
+        match result.await {
             Ok((round, settings)) => {
                 // Settings rarely change, so rounds share one allocation.
                 if self.settings.as_deref() != settings.as_deref() {
@@ -175,9 +175,9 @@ impl Task {
     /// Calls the policy for the latest observation.
     pub(super) async fn call_promoter<T: Send + 'static>(
         &self,
-        question: impl FnOnce(&dyn Promoter) -> T + Send + 'static,
+        call: impl FnOnce(&dyn Promoter) -> T + Send + 'static,
     ) -> Result<T, CallError> {
-        self.ports.call_promoter(self.policy.clone()?, question).await
+        self.ports.call_promoter(self.policy.clone()?, call).await
     }
 
     fn publish(&mut self, inputs: Inputs, mut round: Round) -> Arc<Plan> {
@@ -189,15 +189,15 @@ impl Task {
         }
         self.config = inputs.config.clone().unwrap_or_default();
         let (step, settings) = (round.plan.step.clone(), self.settings.clone());
-        self.spare.memory = self.records.push(inputs, step, settings).unwrap_or_default();
+        self.buffers.memory = self.records.push(inputs, step, settings).unwrap_or_default();
         self.run.memory = round.memory;
         self.conditions.apply(&mut round.state);
         self.cluster_findings = self.conditions.findings(&round.state, &round.plan);
         self.publish_findings();
         self.end_holds(&round.state);
         let plan = Arc::new(round.plan);
-        let overtaken = self.published.state.send_replace(Arc::new(round.state));
-        self.spare.state = Arc::try_unwrap(overtaken).unwrap_or_default();
+        let previous_state = self.published.state.send_replace(Arc::new(round.state));
+        self.buffers.state = Arc::try_unwrap(previous_state).unwrap_or_default();
         self.published.plan.send_replace(plan.clone());
         self.notify_pending = true;
         plan

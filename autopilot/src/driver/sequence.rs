@@ -12,11 +12,11 @@ impl Task {
     pub(super) async fn update(&mut self, trigger: Trigger) {
         let sequence = {
             let (state, plan) = self.latest();
-            let latest = Published::new(self.now(), &state, &plan, &self.hand, &self.conditions);
+            let latest = Published::new(self.now(), &state, &plan, &self.overrides, &self.conditions);
             Sequence::update(&mut self.run, trigger, latest)
         };
         // A refusal or failure has been logged and published.
-        let _ = self.follow(sequence, &Actor::AUTOPILOT, false).await;
+        let _ = self.run_sequence(sequence, &Actor::AUTOPILOT, false).await;
     }
 
     /// Executes, on request, the step that the latest round chose in this mode, and waits for the outcome.
@@ -29,12 +29,12 @@ impl Task {
         mode: Mode,
         by: &Actor,
     ) -> Result<Option<LogIndex>, Reason> {
-        self.follow(Sequence::step(planned, mode), by, mode == Mode::Reconcile).await
+        self.run_sequence(Sequence::step(planned, mode), by, mode == Mode::Reconcile).await
     }
 
     /// Returns the index of the configuration that the sequence created, if any. If an operator `approved` its step,
     /// its rounds ignore a pause.
-    async fn follow(
+    async fn run_sequence(
         &mut self,
         mut sequence: Sequence,
         by: &Actor,
@@ -59,7 +59,7 @@ impl Task {
                     }
                 }
                 Operation::Perform(planned) => {
-                    outcome = outcome_of(self.perform(planned, by).await.map(|made| index = made));
+                    outcome = outcome_of(self.perform(planned, by).await.map(|new_index| index = new_index));
                 }
                 Operation::StoreLedger => self.store_history().await,
                 Operation::FinishJointChange => self.finish_joint_change().await,
@@ -71,7 +71,7 @@ impl Task {
 
     fn next_operation(&mut self, sequence: &mut Sequence, outcome: &Outcome) -> Option<Operation> {
         let (state, plan) = self.latest();
-        let latest = Published::new(self.now(), &state, &plan, &self.hand, &self.conditions);
+        let latest = Published::new(self.now(), &state, &plan, &self.overrides, &self.conditions);
         sequence.next(&mut self.run, latest, outcome)
     }
 
@@ -83,12 +83,12 @@ impl Task {
     }
 
     async fn finish_joint_change(&mut self) {
-        let (begun, index) = (self.now(), self.shared.state.borrow().configuration_index);
+        let (started_at, index) = (self.now(), self.shared.state.borrow().configuration_index);
         tracing::info!(%index, "finishing an abandoned joint configuration");
         if let Err(error) = self.ports.finish_joint_change().await {
             tracing::warn!(%index, %error, "failed to finish the joint configuration");
         }
-        self.was_busy(begun, self.ports.intervals.change);
+        self.was_busy(started_at, self.ports.intervals.change);
     }
 }
 

@@ -22,7 +22,7 @@ use crate::model::{
 use crate::promoter::Promoter;
 
 /// Why the ledger is not loaded at the start of a term.
-pub(super) const UNREAD: &str = "it has not been requested yet";
+pub(super) const NOT_REQUESTED_YET: &str = "it has not been requested yet";
 
 /// The values that the task publishes to handles. Cleared when the task exits, even by a panic.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub(super) struct Published {
     pub(super) state: watch::Sender<Arc<State>>,
     pub(super) plan: watch::Sender<Arc<Plan>>,
     status: watch::Sender<Status>,
-    hand: watch::Sender<Arc<Overrides>>,
+    overrides: watch::Sender<Arc<Overrides>>,
     findings: watch::Sender<Arc<[Finding]>>,
 }
 
@@ -39,25 +39,25 @@ pub(super) struct Subscriptions {
     pub(super) state: watch::Receiver<Arc<State>>,
     pub(super) plan: watch::Receiver<Arc<Plan>>,
     pub(super) status: watch::Receiver<Status>,
-    pub(super) hand: watch::Receiver<Arc<Overrides>>,
+    pub(super) overrides: watch::Receiver<Arc<Overrides>>,
     pub(super) findings: watch::Receiver<Arc<[Finding]>>,
 }
 
 impl Published {
     pub(super) fn new() -> (Self, Subscriptions) {
-        let (state, states) = watch::channel(Arc::default());
-        let (plan, plans) = watch::channel(Arc::default());
-        let (status, statuses) = watch::channel(Status::Running);
-        let (hand, hands) = watch::channel(Arc::default());
+        let (state, state_rx) = watch::channel(Arc::default());
+        let (plan, plan_rx) = watch::channel(Arc::default());
+        let (status, status_rx) = watch::channel(Status::Running);
+        let (overrides, overrides_rx) = watch::channel(Arc::default());
         let findings = watch::Sender::new(Arc::default());
-        let shown = Subscriptions {
-            state: states,
-            plan: plans,
-            status: statuses,
-            hand: hands,
+        let subscriptions = Subscriptions {
+            state: state_rx,
+            plan: plan_rx,
+            status: status_rx,
+            overrides: overrides_rx,
             findings: findings.subscribe(),
         };
-        (Self { state, plan, status, hand, findings }, shown)
+        (Self { state, plan, status, overrides, findings }, subscriptions)
     }
 
     pub(super) fn clear(&self) {
@@ -70,7 +70,7 @@ impl Published {
 impl Drop for Published {
     fn drop(&mut self) {
         self.clear();
-        self.hand.send_replace(Arc::default());
+        self.overrides.send_replace(Arc::default());
         self.status.send_replace(Status::NotRunning);
     }
 }
@@ -82,7 +82,7 @@ pub(super) struct Task {
     pub(super) requests: mpsc::Receiver<Request>,
     pub(super) published: Published,
     pub(super) run: Run,
-    pub(super) hand: Overrides,
+    pub(super) overrides: Overrides,
     pub(super) conditions: Conditions,
     pub(super) periodic_probe: Option<RunningProbe>,
     pub(super) timeline: Timeline,
@@ -96,9 +96,9 @@ pub(super) struct Task {
     /// Whether everything that earlier leaders committed is applied on this server.
     pub(super) caught_up: bool,
     /// Why the previous leader's ledger is not loaded yet; `None` once it is.
-    pub(super) unread: Option<String>,
+    pub(super) unloaded_reason: Option<String>,
     /// Whether there are overrides that the application has not stored yet.
-    pub(super) unstored: bool,
+    pub(super) overrides_dirty: bool,
     /// Whether the request in progress skips the gate.
     pub(super) forced: bool,
 
@@ -109,11 +109,11 @@ pub(super) struct Task {
     /// The change that the engine is executing.
     pub(super) in_flight: Option<InFlight>,
     /// Changes with an unknown outcome, which a later observation may resolve.
-    pub(super) unsettled: Vec<ChangeRequest>,
+    pub(super) unresolved: Vec<ChangeRequest>,
     /// Whether the application has yet to be notified of the latest state.
     pub(super) notify_pending: bool,
     /// Allocations that the next round can reuse.
-    pub(super) spare: RoundBuffers,
+    pub(super) buffers: RoundBuffers,
 }
 
 impl Task {
@@ -130,7 +130,7 @@ impl Task {
             requests,
             published,
             run,
-            hand: Overrides::default(),
+            overrides: Overrides::default(),
             conditions: Conditions::default(),
             periodic_probe: None,
             timeline: Timeline::default(),
@@ -139,16 +139,16 @@ impl Task {
             settings: None,
             records: Records::default(),
             caught_up: false,
-            unread: Some(String::from(UNREAD)),
-            unstored: false,
+            unloaded_reason: Some(String::from(NOT_REQUESTED_YET)),
+            overrides_dirty: false,
             forced: false,
 
             cluster_findings: Vec::new(),
             removal: None,
             in_flight: None,
-            unsettled: Vec::new(),
+            unresolved: Vec::new(),
             notify_pending: false,
-            spare: RoundBuffers::default(),
+            buffers: RoundBuffers::default(),
         }
     }
 
@@ -202,9 +202,9 @@ impl Task {
     pub(super) fn publish_findings(&self) {
         let findings: Arc<[Finding]> =
             self.cluster_findings.iter().cloned().chain(self.ports.faults.findings()).collect();
-        let before = self.published.findings.send_replace(findings.clone());
+        let previous = self.published.findings.send_replace(findings.clone());
         for finding in findings.iter() {
-            if !before.iter().any(|old| old.code == finding.code && old.server == finding.server) {
+            if !previous.iter().any(|old| old.code == finding.code && old.server == finding.server) {
                 tracing::warn!(code = finding.code, "{finding}");
             }
         }
@@ -212,8 +212,8 @@ impl Task {
 
     /// Marks the step of the published plan as deferred, with the reason.
     pub(super) fn defer_step(&self, reason: &Reason) {
-        self.published.plan.send_modify(|shown| {
-            let plan = Arc::make_mut(shown);
+        self.published.plan.send_modify(|published| {
+            let plan = Arc::make_mut(published);
             plan.step = None;
             let chosen = plan.decisions.iter_mut().filter(|decision| decision.verdict == Verdict::Chosen);
             chosen.for_each(|decision| {
@@ -227,7 +227,7 @@ impl Task {
         view.is_leader && view.term == self.shared.term()
     }
 
-    pub(super) async fn leading_view(&self) -> Result<ClusterView, ClusterError> {
+    pub(super) async fn leader_view(&self) -> Result<ClusterView, ClusterError> {
         let view = self.ports.view().await?;
         if self.leads(&view) {
             return Ok(view);
@@ -238,22 +238,22 @@ impl Task {
     /// Handles a failed engine query. The last state stays published until it is older than a measurement may be.
     pub(super) fn on_view_error(&self, error: &ClusterError) {
         tracing::warn!(%error, "failed to get the cluster view from the engine");
-        let shown = self.published.state.borrow().clone();
-        if !shown.is_empty() && self.now().since(shown.at) > self.run.age_max() {
+        let published = self.published.state.borrow().clone();
+        if !published.is_empty() && self.now().since(published.at) > self.run.age_max() {
             self.published.clear();
         }
     }
 
     pub(super) fn publish_overrides(&self) {
-        let shown = self.published.hand.borrow().clone();
-        if *shown != self.hand {
-            self.published.hand.send_replace(Arc::new(self.hand.clone()));
+        let published = self.published.overrides.borrow().clone();
+        if *published != self.overrides {
+            self.published.overrides.send_replace(Arc::new(self.overrides.clone()));
         }
     }
 
-    /// Records time spent in one of autopilot's own calls, capped at `at_most`.
-    pub(super) fn was_busy(&mut self, since: Time, at_most: Duration) {
-        self.run.was_busy(self.now().since(since).min(at_most));
+    /// Records time spent in one of autopilot's own calls, capped at `limit`.
+    pub(super) fn was_busy(&mut self, since: Time, limit: Duration) {
+        self.run.was_busy(self.now().since(since).min(limit));
     }
 
     pub(super) fn known_server(&self, id: &ServerId) -> Option<KnownServer> {

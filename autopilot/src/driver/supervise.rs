@@ -102,26 +102,26 @@ const RESTART_MAX: Duration = Duration::from_secs(60);
 pub fn supervise(source: impl LeadershipSource, mut builder: Builder) -> Supervisor {
     builder.is_supervised = true;
     let cancel = CancellationToken::new();
-    let (current_to, current) = watch::channel(None);
+    let (current_tx, current) = watch::channel(None);
     let supervisor = Supervisor { cancel: cancel.clone(), current };
     tokio::spawn(async move {
         let mut task =
-            SupervisorTask { builder, current: current_to, term: None, running: None, restart: None };
-        task.follow(source, &cancel).await;
+            SupervisorTask { builder, current: current_tx, term: None, running: None, restart: None };
+        task.run(source, &cancel).await;
         task.stop().await;
     });
     supervisor
 }
 
 /// Reads the source in a separate task, to contain its panics.
-fn read(mut source: impl LeadershipSource) -> (watch::Receiver<Leadership>, AbortOnDropHandle<()>) {
-    let (told, heard) = watch::channel(Leadership::Follower);
-    let reading = tokio::spawn(async move {
+fn spawn_reader(mut source: impl LeadershipSource) -> (watch::Receiver<Leadership>, AbortOnDropHandle<()>) {
+    let (sender, leadership) = watch::channel(Leadership::Follower);
+    let reader = tokio::spawn(async move {
         while let Some(change) = source.next().await {
-            told.send_replace(change);
+            sender.send_replace(change);
         }
     });
-    (heard, AbortOnDropHandle::new(reading))
+    (leadership, AbortOnDropHandle::new(reader))
 }
 
 /// The supervisor's state.
@@ -142,29 +142,29 @@ struct Restart {
 }
 
 impl SupervisorTask {
-    async fn follow(&mut self, source: impl LeadershipSource, cancel: &CancellationToken) {
-        let (mut heard, _reading) = read(source);
+    async fn run(&mut self, source: impl LeadershipSource, cancel: &CancellationToken) {
+        let (mut leadership, _reader) = spawn_reader(source);
         loop {
             let (running, restart) = (self.running.clone(), self.restart);
             tokio::select! {
                 () = cancel.cancelled() => return,
-                changed = heard.changed() => {
+                changed = leadership.changed() => {
                     if changed.is_err() {
                         return;
                     }
-                    let term = match *heard.borrow_and_update() {
+                    let term = match *leadership.borrow_and_update() {
                         Leadership::Leader { term } => Some(term),
                         Leadership::Follower => None,
                     };
-                    self.lead(term).await;
+                    self.set_term(term).await;
                 }
-                () = ended(running) => self.ended(),
-                () = due(restart, self.running.is_some()) => self.start().await,
+                () = exited(running) => self.on_exit(),
+                () = restart_due(restart, self.running.is_some()) => self.start().await,
             }
         }
     }
 
-    async fn lead(&mut self, term: Option<Term>) {
+    async fn set_term(&mut self, term: Option<Term>) {
         if term == self.term {
             return;
         }
@@ -189,10 +189,10 @@ impl SupervisorTask {
         }
     }
 
-    fn ended(&mut self) {
+    fn on_exit(&mut self) {
         self.current.send_replace(None);
-        let on_purpose = self.running.take().is_some_and(|ended| ended.was_stopped());
-        if on_purpose {
+        let was_stopped = self.running.take().is_some_and(|autopilot| autopilot.was_stopped());
+        if was_stopped {
             self.restart = None;
             return;
         }
@@ -202,14 +202,14 @@ impl SupervisorTask {
     }
 }
 
-async fn ended(running: Option<Autopilot>) {
+async fn exited(running: Option<Autopilot>) {
     match running {
-        Some(running) => running.ended().await,
+        Some(running) => running.wait_for_exit().await,
         None => std::future::pending().await,
     }
 }
 
-async fn due(restart: Option<Restart>, running: bool) {
+async fn restart_due(restart: Option<Restart>, running: bool) {
     match restart {
         Some(restart) if !running => tokio::time::sleep_until(restart.at).await,
         Some(_) | None => std::future::pending().await,

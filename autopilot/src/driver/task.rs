@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::running_probe::RunningProbe;
-use super::state::{Task, UNREAD};
+use super::state::{NOT_REQUESTED_YET, Task};
 use crate::core::Trigger;
 
 /// How long `start` waits for the first state.
@@ -31,7 +31,7 @@ impl Task {
         let _ = ready.send(());
         let _ = cancel.run_until_cancelled(self.serve()).await;
         self.periodic_probe = None;
-        self.settle_on_stop().await;
+        self.resolve_on_stop().await;
         self.reply_to_removal();
         self.published.clear();
         self.ports.notify(Arc::default(), self.timeline.take_undelivered()).await;
@@ -44,7 +44,7 @@ impl Task {
         updates.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let (state, plan) = self.latest();
-            let early = self.run.early_update(&state, &plan, &self.hand, self.now());
+            let early = self.run.early_update(&state, &plan, &self.overrides, self.now());
             let (pause, trigger) = early.unwrap_or((update, Trigger::Interval));
             // The next round reuses the state's allocations if nothing else refers to it.
             drop(state);
@@ -76,9 +76,10 @@ impl Task {
         tracing::info!(term = %view.term, "autopilot continues in a new term");
         self.shared.term.store(view.term.0, Ordering::Relaxed);
         self.run = Self::new_run(&self.ports, &self.shared);
-        (self.hand, self.conditions, self.periodic_probe) = Default::default();
-        (self.caught_up, self.unstored, self.unread) = (false, false, Some(String::from(UNREAD)));
-        self.unsettled.clear();
+        (self.overrides, self.conditions, self.periodic_probe) = Default::default();
+        (self.caught_up, self.overrides_dirty, self.unloaded_reason) =
+            (false, false, Some(String::from(NOT_REQUESTED_YET)));
+        self.unresolved.clear();
         self.publish_overrides();
         // If this fails, the next update tries again.
         let _ = self.first_round().await;

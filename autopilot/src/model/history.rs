@@ -91,7 +91,7 @@ impl ServerHistory {
 
 /// A temporary suspension of removals and demotions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "the names of the other fields say all")]
+#[allow(missing_docs, reason = "the remaining fields are self-explanatory")]
 pub struct Suspension {
     pub until: Time,
     pub cause: SuspensionCause,
@@ -110,7 +110,7 @@ pub struct Refusal {
 
 /// The actor, time and result of an applied step.
 #[derive(Clone, Debug)]
-#[allow(missing_docs, reason = "the names of the other fields say all")]
+#[allow(missing_docs, reason = "the remaining fields are self-explanatory")]
 pub struct Performed<'a> {
     pub at: Time,
     pub term: Term,
@@ -128,21 +128,21 @@ impl History {
 
     /// Records an applied step. The rate limit counts only automatic steps; the removal budget and the tombstones
     /// also count requested ones.
-    pub fn performed(&mut self, step: &Step, how: &Performed<'_>) {
-        if *how.by == Actor::AUTOPILOT {
-            push(&mut self.changes, how.at);
+    pub fn performed(&mut self, step: &Step, details: &Performed<'_>) {
+        if *details.by == Actor::AUTOPILOT {
+            push(&mut self.changes, details.at);
         }
         match step {
             Step::Remove { id, class } => {
-                self.removed(id, class.is_voter(), how);
+                self.removed(id, class.is_voter(), details);
                 if class.is_voter() && self.was_unresponsive(id) {
                     self.voters = self.voters.saturating_sub(1);
                 }
             }
-            Step::Swap { out: id, class: Some(_), .. } => self.removed(id, true, how),
+            Step::Swap { out: id, class: Some(_), .. } => self.removed(id, true, details),
             Step::Demote { id } => {
-                if self.servers.get(id).is_some_and(|seen| !seen.healthy) {
-                    self.note_removal(true, how.at);
+                if self.servers.get(id).is_some_and(|history| !history.healthy) {
+                    self.record_removal(true, details.at);
                 }
             }
             // A swap that only demotes leaves as many members and voters as before.
@@ -151,9 +151,9 @@ impl History {
     }
 
     /// Records an automatic or requested removal, and whether the server was a voter.
-    pub fn removed(&mut self, id: &ServerId, voted: bool, how: &Performed<'_>) {
-        self.note_removal(voted, how.at);
-        self.add_tombstone(id, how);
+    pub fn removed(&mut self, id: &ServerId, was_voter: bool, details: &Performed<'_>) {
+        self.record_removal(was_voter, details.at);
+        self.add_tombstone(id, details);
     }
 
     /// Records that a server rejoined, and returns whether it had been removed. A server removed as unresponsive
@@ -169,11 +169,12 @@ impl History {
     /// Makes the removal of an unresponsive server permanent, which lowers the stable size. Returns false if the
     /// server was not removed as unresponsive.
     pub fn dismissed(&mut self, id: &ServerId, by: &Actor) -> bool {
-        let Some(stone) = self.tombstones.get(id).filter(|stone| stone.is_for_unresponsive()) else {
+        let Some(tombstone) = self.tombstones.get(id).filter(|tombstone| tombstone.is_for_unresponsive())
+        else {
             return false;
         };
-        let stone = Tombstone { by: by.clone(), why: Reason::Requested, ..stone.clone() };
-        self.tombstones.insert(id.clone(), stone);
+        let tombstone = Tombstone { by: by.clone(), why: Reason::Requested, ..tombstone.clone() };
+        self.tombstones.insert(id.clone(), tombstone);
         let voters = self.voters;
         self.stable_size = self.stable_size.map(|size| size.saturating_sub(1).max(voters));
         true
@@ -183,26 +184,30 @@ impl History {
         self.tombstones.get(id).is_some_and(Tombstone::is_for_unresponsive)
     }
 
-    fn note_removal(&mut self, voted: bool, at: Time) {
+    fn record_removal(&mut self, was_voter: bool, at: Time) {
         push(&mut self.removals, at);
-        if voted {
+        if was_voter {
             self.voter_removed_at = Some(at);
         }
     }
 
-    fn add_tombstone(&mut self, id: &ServerId, how: &Performed<'_>) {
+    fn add_tombstone(&mut self, id: &ServerId, details: &Performed<'_>) {
         let tombstone = Tombstone {
             id: id.clone(),
-            incarnation: how.incarnation,
-            by: how.by.clone(),
-            why: how.why.clone(),
-            at: how.at,
-            term: how.term,
-            index: how.index,
+            incarnation: details.incarnation,
+            by: details.by.clone(),
+            why: details.why.clone(),
+            at: details.at,
+            term: details.term,
+            index: details.index,
         };
         self.tombstones.insert(id.clone(), tombstone);
         while self.tombstones.len() > Self::TOMBSTONES_MAX {
-            let oldest = self.tombstones.values().min_by_key(|stone| stone.at).map(|stone| stone.id.clone());
+            let oldest = self
+                .tombstones
+                .values()
+                .min_by_key(|tombstone| tombstone.at)
+                .map(|tombstone| tombstone.id.clone());
             let Some(oldest) = oldest else { return };
             self.tombstones.remove(&oldest);
         }

@@ -43,7 +43,7 @@ impl fmt::Display for Actor {
 
 /// The author, reason and time of an operator override.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "the names of the other fields say all")]
+#[allow(missing_docs, reason = "the remaining fields are self-explanatory")]
 pub struct Override {
     pub by: Actor,
     /// The operator's reason; may be empty.
@@ -64,7 +64,7 @@ pub struct Pause {
 
 /// A maintenance window for one server or the whole cluster. Failures that it covers trigger no changes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "the names of the other fields say all")]
+#[allow(missing_docs, reason = "the remaining fields are self-explanatory")]
 pub struct MaintenanceWindow {
     /// The server, or `None` for the whole cluster.
     #[serde(default)]
@@ -84,10 +84,12 @@ impl MaintenanceWindow {
     }
 
     /// Returns whether the windows overlap and have the same server, author, reason and length.
-    fn repeats(&self, other: &Self) -> bool {
-        let order = |window: &Self| (window.order.by.clone(), window.order.why.clone());
-        let lasts = |window: &Self| window.until.since(window.from);
-        let same = self.server == other.server && order(self) == order(other) && lasts(self) == lasts(other);
+    fn duplicates(&self, other: &Self) -> bool {
+        let attribution = |window: &Self| (window.order.by.clone(), window.order.why.clone());
+        let length = |window: &Self| window.until.since(window.from);
+        let same = self.server == other.server
+            && attribution(self) == attribution(other)
+            && length(self) == length(other);
         same && self.from < other.until && other.from < self.until
     }
 }
@@ -119,30 +121,30 @@ impl Overrides {
     /// during that time.
     pub const LEAVING: Duration = Duration::from_secs(60);
 
-    /// Applies an instruction and returns whether anything changed.
+    /// Applies a request and returns whether anything changed.
     ///
     /// # Errors
-    /// See [`InvalidOverride`]. The instruction is not applied.
+    /// See [`InvalidOverride`]. The request is not applied.
     pub fn apply(
         &mut self,
-        instruction: OverrideRequest,
+        request: OverrideRequest,
         by: &Actor,
         now: Time,
     ) -> Result<bool, InvalidOverride> {
         self.expire(now);
-        let order = Self::order(&instruction, by, now)?;
-        match instruction {
-            OverrideRequest::Cordon { server, .. } => Self::put(&mut self.cordoned, server, order),
+        let entry = Self::new_override(&request, by, now)?;
+        match request {
+            OverrideRequest::Cordon { server, .. } => Self::insert(&mut self.cordoned, server, entry),
             OverrideRequest::Uncordon { server } => {
-                Ok(self.stays(&server) | self.cordoned.remove(&server).is_some())
+                Ok(self.release_hold(&server) | self.cordoned.remove(&server).is_some())
             }
-            OverrideRequest::Drain { server, .. } => Self::put(&mut self.drained, server, order),
+            OverrideRequest::Drain { server, .. } => Self::insert(&mut self.drained, server, entry),
             OverrideRequest::Undrain { server } => {
-                Ok(self.stays(&server) | self.drained.remove(&server).is_some())
+                Ok(self.release_hold(&server) | self.drained.remove(&server).is_some())
             }
             OverrideRequest::Pause { lasts, .. } => {
                 check_span(lasts)?;
-                self.paused = Some(Pause { order, until: now + lasts });
+                self.paused = Some(Pause { order: entry, until: now + lasts });
                 Ok(true)
             }
             OverrideRequest::Resume => Ok(self.paused.take().is_some()),
@@ -152,12 +154,12 @@ impl Overrides {
                     return Err(InvalidOverride::Span);
                 }
                 let from = now + starts_in;
-                let window = MaintenanceWindow { server, from, until: from + lasts, order };
-                let again = self.windows.iter().position(|other| window.repeats(other));
-                if again.is_none() && self.windows.len() >= Self::OVERRIDES_MAX {
+                let window = MaintenanceWindow { server, from, until: from + lasts, order: entry };
+                let duplicate = self.windows.iter().position(|other| window.duplicates(other));
+                if duplicate.is_none() && self.windows.len() >= Self::OVERRIDES_MAX {
                     return Err(InvalidOverride::TooMany);
                 }
-                again.into_iter().for_each(|at| drop(self.windows.remove(at)));
+                duplicate.into_iter().for_each(|at| drop(self.windows.remove(at)));
                 self.windows.push(window);
                 Ok(true)
             }
@@ -175,8 +177,8 @@ impl Overrides {
         }
     }
 
-    fn order(instruction: &OverrideRequest, by: &Actor, now: Time) -> Result<Override, InvalidOverride> {
-        let why = instruction.why();
+    fn new_override(request: &OverrideRequest, by: &Actor, now: Time) -> Result<Override, InvalidOverride> {
+        let why = request.why();
         let bytes = why.len().max(by.as_str().len());
         if bytes > Self::TEXT_BYTES_MAX {
             return Err(InvalidOverride::TooLong { bytes });
@@ -185,23 +187,23 @@ impl Overrides {
     }
 
     /// Releases the server's stop hold and returns whether it had one.
-    pub(crate) fn stays(&mut self, server: &ServerId) -> bool {
+    pub(crate) fn release_hold(&mut self, server: &ServerId) -> bool {
         self.leaving.contains_key(server) && self.leaving.remove(server).is_some()
     }
 
     /// Adds an override. An existing one keeps its original author, reason and time.
-    fn put(
-        orders: &mut BTreeMap<ServerId, Override>,
+    fn insert(
+        entries: &mut BTreeMap<ServerId, Override>,
         server: ServerId,
-        order: Override,
+        entry: Override,
     ) -> Result<bool, InvalidOverride> {
-        if orders.contains_key(&server) {
+        if entries.contains_key(&server) {
             return Ok(false);
         }
-        if orders.len() >= Self::OVERRIDES_MAX {
+        if entries.len() >= Self::OVERRIDES_MAX {
             return Err(InvalidOverride::TooMany);
         }
-        orders.insert(server, order);
+        entries.insert(server, entry);
         Ok(true)
     }
 
@@ -220,19 +222,19 @@ impl Overrides {
         if let Some(Override { by, why, .. }) = self.cordoned.get(server) {
             return Some(Reason::Cordoned { by: by.clone(), why: why.clone() });
         }
-        let leaving = || Some(Reason::Leaving { left: self.leaves_within(server, now)? });
+        let leaving = || Some(Reason::Leaving { left: self.hold_remaining(server, now)? });
         self.maintenance(Some(server), now).or_else(leaving)
     }
 
     /// Returns the remaining time of the server's stop hold, if any.
-    pub(crate) fn leaves_within(&self, server: &ServerId, now: Time) -> Option<Duration> {
+    pub(crate) fn hold_remaining(&self, server: &ServerId, now: Time) -> Option<Duration> {
         self.leaving.get(server).filter(|until| now < **until).map(|until| until.since(now))
     }
 
     /// The pause, while it lasts.
     pub(crate) fn pause(&self, now: Time) -> Option<Reason> {
-        let Pause { order, until } = self.paused.as_ref().filter(|pause| now < pause.until)?;
-        Some(Reason::Paused { by: order.by.clone(), why: order.why.clone(), left: until.since(now) })
+        let Pause { order: entry, until } = self.paused.as_ref().filter(|pause| now < pause.until)?;
+        Some(Reason::Paused { by: entry.by.clone(), why: entry.why.clone(), left: until.since(now) })
     }
 
     /// Returns the open maintenance window that ends last, for this server or (with `None`) the whole cluster.
@@ -276,7 +278,7 @@ fn check_span(lasts: Duration) -> Result<(), InvalidOverride> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "order", rename_all = "kebab-case")]
 #[non_exhaustive]
-#[allow(missing_docs, reason = "the names of the other fields say all")]
+#[allow(missing_docs, reason = "the remaining fields are self-explanatory")]
 pub enum OverrideRequest {
     /// Bars the server from promotion and leadership. It keeps its current role.
     Cordon {

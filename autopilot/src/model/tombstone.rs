@@ -27,12 +27,12 @@ impl Tombstone {
     /// Whether autopilot removed the server as unresponsive, not at its own or an operator's request.
     #[must_use]
     pub fn is_for_unresponsive(&self) -> bool {
-        let silent = match &self.why {
+        let is_unresponsive = match &self.why {
             Reason::Failed { status } => *status != NodeStatus::Left,
             Reason::Stale | Reason::Replaces { .. } => true,
             _ => false,
         };
-        silent && self.by == Actor::AUTOPILOT
+        is_unresponsive && self.by == Actor::AUTOPILOT
     }
 
     /// Whether the tombstone applies to a server that rejoins with this incarnation. It does unless the

@@ -31,19 +31,19 @@ pub fn updated_settings<T: Serialize + DeserializeOwned>(
     current: &T,
     json: &str,
 ) -> Result<T, SettingsError> {
-    let given: Map<String, Value> =
+    let updates: Map<String, Value> =
         serde_json::from_str(json).map_err(|error| SettingsError(format!("not a JSON object: {error}")))?;
     let Ok(Value::Object(mut fields)) = serde_json::to_value(current) else {
         return Err(SettingsError::new("the promoter's settings are not a struct"));
     };
-    let known = fields.keys().cloned().collect::<Vec<_>>().join(", ");
-    let named = given.keys().cloned().collect::<Vec<_>>().join(", ");
-    fields.extend(given);
+    let known_keys = fields.keys().cloned().collect::<Vec<_>>().join(", ");
+    let updated_keys = updates.keys().cloned().collect::<Vec<_>>().join(", ");
+    fields.extend(updates);
     let mut unknown = None;
     let updated = serde_ignored::deserialize(Value::Object(fields), |path| unknown = Some(path.to_string()));
     match unknown {
-        Some(path) => Err(SettingsError(format!("unknown setting {path}; the promoter has {known}"))),
-        None => updated.map_err(|error| SettingsError(format!("invalid settings ({named}): {error}"))),
+        Some(path) => Err(SettingsError(format!("unknown setting {path}; the promoter has {known_keys}"))),
+        None => updated.map_err(|error| SettingsError(format!("invalid settings ({updated_keys}): {error}"))),
     }
 }
 

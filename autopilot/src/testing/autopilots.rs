@@ -8,7 +8,7 @@ use raft_types::Server;
 use tokio::time::sleep;
 
 use super::clock::runtime_clock;
-use super::engine::eventually;
+use super::engine::wait_for;
 use super::fake::FakeApplication;
 use crate::driver::{
     Autopilot, Intervals, Leadership, LeadershipSource, RequestError, Supervisor, supervise,
@@ -18,12 +18,12 @@ use crate::ports::Cluster;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-pub(super) struct Pilots {
+pub(super) struct Autopilots {
     application: FakeApplication,
     supervisors: Vec<Supervisor>,
 }
 
-impl Pilots {
+impl Autopilots {
     /// No server is promoted before [`Self::allow_promotions`].
     pub(super) fn start(adapters: Vec<Arc<dyn Cluster>>, members: &[Server]) -> Self {
         let application = FakeApplication::default();
@@ -36,7 +36,10 @@ impl Pilots {
             Intervals { update: SECOND, reconcile: SECOND, query: 3 * SECOND, ..Intervals::default() };
         let start = |adapter: Arc<dyn Cluster>| {
             let builder = Autopilot::builder(Arc::clone(&adapter), application.clone());
-            supervise(Polled { adapter, reported: None }, builder.intervals(intervals).clock(runtime_clock()))
+            supervise(
+                PolledLeadership { adapter, reported: None },
+                builder.intervals(intervals).clock(runtime_clock()),
+            )
         };
         let supervisors = adapters.into_iter().map(start).collect();
         Self { application, supervisors }
@@ -51,9 +54,9 @@ impl Pilots {
     }
 
     /// Waits until any autopilot reports such a state.
-    pub(super) async fn until(&self, what: &str, holds: impl Fn(&State) -> bool) {
-        eventually(what, async || match self.states() {
-            states if states.iter().any(|state| holds(state)) => Ok(()),
+    pub(super) async fn wait_until(&self, what: &str, predicate: impl Fn(&State) -> bool) {
+        wait_for(what, async || match self.states() {
+            states if states.iter().any(|state| predicate(state)) => Ok(()),
             states => Err(states),
         })
         .await;
@@ -67,7 +70,7 @@ impl Pilots {
         let mut refusals = Vec::new();
         for autopilot in self.running() {
             match autopilot.safe_to_stop(server.id.clone()).await {
-                Ok(answer) if answer.safe => {
+                Ok(response) if response.safe => {
                     // The hold must not influence the next response.
                     autopilot.uncordon(server.id.clone()).await.expect("the stop approval can be revoked");
                     return Ok(());
@@ -94,13 +97,13 @@ fn config(server_stabilization_time: Duration) -> Config {
 }
 
 /// Leadership according to an adapter's view.
-struct Polled {
+struct PolledLeadership {
     adapter: Arc<dyn Cluster>,
     reported: Option<Leadership>,
 }
 
 #[async_trait]
-impl LeadershipSource for Polled {
+impl LeadershipSource for PolledLeadership {
     async fn next(&mut self) -> Option<Leadership> {
         loop {
             let current = match self.adapter.view().await {

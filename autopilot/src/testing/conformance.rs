@@ -45,11 +45,11 @@ const CHURN_SERVERS: usize = 8;
 /// If the promoter breaks a rule or panics. The message shows the situation.
 pub fn promoter_conformance(promoter: &dyn Promoter) {
     if !Conformance::new().tag("rack", ["a", "b", "c"]).run(promoter) {
-        eprintln!("warning: {}", untested(promoter));
+        eprintln!("warning: {}", untested_message(promoter));
     }
 }
 
-fn untested(promoter: &dyn Promoter) -> String {
+fn untested_message(promoter: &dyn Promoter) -> String {
     format!(
         "promoter {} proposed nothing, so nothing was tested; add its tags with `Conformance::tag`",
         promoter.name()
@@ -103,7 +103,7 @@ impl Conformance {
     /// # Panics
     /// If the promoter breaks a rule or panics; the message shows the situation. Also if it never proposes anything.
     pub fn check(&self, promoter: &dyn Promoter) {
-        assert!(self.run(promoter), "{}", untested(promoter));
+        assert!(self.run(promoter), "{}", untested_message(promoter));
     }
 
     /// Returns whether the promoter proposed anything.
@@ -115,12 +115,12 @@ impl Conformance {
             check_memory(promoter, &situation);
             situation.settle(promoter);
         };
-        let (options, mut dice) = (KINDS.len() * 2, Dice(1));
+        let (options, mut rng) = (KINDS.len() * 2, Lcg(1));
         for others in 0..=OTHERS_MAX {
             for code in 0..2 * options.pow(u32::try_from(others).expect("a small number")) {
                 examine(
                     (0..=others)
-                        .fold(situation(others, code, options), |it, at| self.tagged(it, at, &mut dice)),
+                        .fold(situation(others, code, options), |it, at| self.tagged(it, at, &mut rng)),
                 );
             }
         }
@@ -131,14 +131,14 @@ impl Conformance {
                 examine(situation.clone().failed(follower.id.as_str()));
             }
         }
-        self.outlasts_churn(promoter);
+        self.check_churn(promoter);
         proposed
     }
 
     /// Assigns the user's tags to the server with this number.
-    fn tagged(&self, mut situation: Situation, number: usize, dice: &mut Dice) -> Situation {
+    fn tagged(&self, mut situation: Situation, number: usize, rng: &mut Lcg) -> Situation {
         for (key, values) in &self.tags {
-            let value = &values[dice.below(values.len())];
+            let value = &values[rng.below(values.len())];
             if !value.is_empty() {
                 situation = situation.meta(&format!("n{number}"), key, value);
             }
@@ -147,24 +147,25 @@ impl Conformance {
     }
 
     /// Fails or recovers one server at a time.
-    fn outlasts_churn(&self, promoter: &dyn Promoter) {
-        let (mut dice, mut tag_dice) = (Dice(1), Dice(2));
-        let mut place = |situation, number| self.tagged(placed(situation, number), number, &mut tag_dice);
-        let mut situation = place(Situation::new("n0"), 0);
+    fn check_churn(&self, promoter: &dyn Promoter) {
+        let (mut rng, mut tag_rng) = (Lcg(1), Lcg(2));
+        let mut label =
+            |situation, number| self.tagged(with_zone_and_version(situation, number), number, &mut tag_rng);
+        let mut situation = label(Situation::new("n0"), 0);
         for number in 1..CHURN_SERVERS {
             let id = format!("n{number}");
             situation =
-                place(if number % 2 == 0 { situation.voter(&id) } else { situation.nonvoter(&id) }, number);
+                label(if number % 2 == 0 { situation.voter(&id) } else { situation.nonvoter(&id) }, number);
         }
         let mut rounds = 0;
         while rounds < CHURN_ROUNDS {
-            let number = dice.below(CHURN_SERVERS);
+            let number = rng.below(CHURN_SERVERS);
             let id = ServerId::from(format!("n{number}"));
             let inputs = &situation.inputs;
             situation = match inputs.known.servers.get(&id).map(|server| server.node_status) {
                 _ if inputs.view.id == id => situation,
                 _ if inputs.view.configuration.server(&id).is_none() => {
-                    place(situation.nonvoter(id.as_str()), number)
+                    label(situation.nonvoter(id.as_str()), number)
                 }
                 Some(NodeStatus::Alive) => situation.failed(id.as_str()),
                 _ => situation.recovered(id.as_str()),
@@ -175,9 +176,9 @@ impl Conformance {
 }
 
 /// A fixed pseudorandom sequence.
-struct Dice(usize);
+struct Lcg(usize);
 
-impl Dice {
+impl Lcg {
     const fn below(&mut self, limit: usize) -> usize {
         self.0 = self.0.wrapping_mul(1_103_515_245).wrapping_add(12_345) % (1 << 31);
         (self.0 >> 16) % limit
@@ -189,7 +190,7 @@ fn situation(others: usize, code: usize, options: usize) -> Situation {
     let replica = |situation: Situation, id: &str, declared: bool| {
         if declared { situation.meta(id, "read_replica", "true") } else { situation }
     };
-    let mut situation = placed(Situation::new("n0"), 0);
+    let mut situation = with_zone_and_version(Situation::new("n0"), 0);
     situation = replica(situation, "n0", code % 2 == 1);
     let mut rest = code / 2;
     for other in 1..=others {
@@ -204,14 +205,14 @@ fn situation(others: usize, code: usize, options: usize) -> Situation {
             Kind::NewNonvoter => situation.nonvoter(&id).healthy_for(&id, Duration::from_secs(1)),
             Kind::FailedNonvoter => situation.nonvoter(&id).failed(&id),
         };
-        situation = placed(situation, other);
+        situation = with_zone_and_version(situation, other);
         situation = replica(situation, &id, digit % 2 == 1);
     }
     situation
 }
 
 /// Assigns a zone and a version to the server with this number.
-fn placed(situation: Situation, number: usize) -> Situation {
+fn with_zone_and_version(situation: Situation, number: usize) -> Situation {
     let id = format!("n{number}");
     let situation = situation.meta(&id, "zone", ZONES[number % ZONES.len()]);
     situation.with(|inputs| {
@@ -229,11 +230,11 @@ fn check(promoter: &dyn Promoter, input: &PromoterInput<'_>) -> bool {
     let same = promoter.changes(input);
     assert_eq!(changes, same, "promoter {name} is not deterministic in\n{state:#?}");
     let Changes { promotions, demotions, leader } = &changes;
-    each(name, input, promotions, "the promotion of", |server| {
+    check_each(name, input, promotions, "the promotion of", |server| {
         !server.is_voter() && !server.is_leader() && promoter.may_vote(server)
     });
-    each(name, input, demotions, "the demotion of", ServerState::is_voter);
-    each(name, input, leader.as_slice(), "a leadership transfer to", |server| {
+    check_each(name, input, demotions, "the demotion of", ServerState::is_voter);
+    check_each(name, input, leader.as_slice(), "a leadership transfer to", |server| {
         server.is_healthy_voter() && !server.is_leader()
     });
     let dead = removal::dead(state);
@@ -254,17 +255,17 @@ fn check(promoter: &dyn Promoter, input: &PromoterInput<'_>) -> bool {
     !changes.is_empty()
 }
 
-fn each(
+fn check_each(
     name: &str,
     input: &PromoterInput<'_>,
-    wishes: &[ProposedChange],
+    changes: &[ProposedChange],
     what: &str,
     allowed: impl Fn(&ServerState) -> bool,
 ) {
-    let mut seen: BTreeSet<&ServerId> = BTreeSet::new();
-    for ProposedChange { server: id, reason } in wishes {
+    let mut proposed: BTreeSet<&ServerId> = BTreeSet::new();
+    for ProposedChange { server: id, reason } in changes {
         let state = input.state;
-        assert!(seen.insert(id), "promoter {name} proposes {what} {id} twice in\n{state:#?}");
+        assert!(proposed.insert(id), "promoter {name} proposes {what} {id} twice in\n{state:#?}");
         assert!(!reason.trim().is_empty(), "promoter {name} gives no reason for {what} {id}");
         let server = state.server(id);
         assert!(server.is_some_and(&allowed), "promoter {name} proposes {what} {id} in\n{state:#?}");
@@ -274,13 +275,13 @@ fn each(
 /// Checks that the promoter remembers the same values on a leader with another clock.
 fn check_memory(promoter: &dyn Promoter, situation: &Situation) {
     let memory = |situation: &Situation| situation.ask(promoter, |input| input.memory());
-    let here = memory(situation);
-    if !here.values().is_empty() {
-        let there = memory(&situation.clone().with(|inputs| inputs.change_clock(later_clock(inputs.now))));
+    let original = memory(situation);
+    if !original.values().is_empty() {
+        let shifted = memory(&situation.clone().with(|inputs| inputs.change_clock(later_clock(inputs.now))));
         let name = promoter.name();
         assert_eq!(
-            here.values(),
-            there.values(),
+            original.values(),
+            shifted.values(),
             "promoter {name} remembers a time, which the next leader cannot interpret; use `PromoterMemory::age`"
         );
     }

@@ -12,11 +12,11 @@ use crate::model::{ClusterError, ClusterView};
 use crate::ports::Cluster;
 
 /// The timeout for anything that must happen.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for a change that must not succeed.
-const IN_VAIN: Duration = Duration::from_secs(1);
+const NO_QUORUM_WAIT: Duration = Duration::from_secs(1);
 /// An adapter must be able to report a last contact this old.
-const SILENCE: Duration = Duration::from_secs(1);
+const CONTACT_LIMIT: Duration = Duration::from_secs(1);
 
 /// Three running voters of an engine. [`cluster_conformance`] leaves them unusable.
 #[async_trait]
@@ -43,20 +43,20 @@ pub trait TestCluster: Send + Sync {
 pub async fn cluster_conformance(servers: &mut dyn TestCluster) {
     let (_, first) = leader(servers, "three voters are in contact", |view| in_contact(view) == 3).await;
     assert_eq!(first.configuration.voters_count(), 3, "the suite begins with three voters");
-    let newcomer = joins(servers).await;
-    refuses(servers, &newcomer, first.configuration_index).await;
+    let new_server = add_new_server(servers).await;
+    check_refusals(servers, &new_server, first.configuration_index).await;
     let promote =
-        ConfigurationChange::AddVoter { id: newcomer.id.clone(), address: newcomer.address.clone() };
+        ConfigurationChange::AddVoter { id: new_server.id.clone(), address: new_server.address.clone() };
     assert!(
-        change(servers, &[promote]).await.configuration.is_voter(&newcomer.id),
+        change(servers, &[promote]).await.configuration.is_voter(&new_server.id),
         "a promoted member votes"
     );
-    demotes(servers, &newcomer).await;
-    hands_over(servers).await;
-    loses_voters(servers).await;
+    check_demotion(servers, &new_server).await;
+    check_transfer(servers).await;
+    check_voter_loss(servers).await;
 }
 
-pub(super) async fn joins(servers: &mut dyn TestCluster) -> Server {
+pub(super) async fn add_new_server(servers: &mut dyn TestCluster) -> Server {
     let (id, address) = servers.newcomer();
     let add = [ConfigurationChange::AddNonvoter { id, address: address.clone() }];
     let view = change(servers, &add).await;
@@ -65,21 +65,21 @@ pub(super) async fn joins(servers: &mut dyn TestCluster) -> Server {
     assert_eq!(contact(&view, &added.id), None, "a server that never ran was never in contact");
     assert_eq!(change(servers, &add).await.configuration, view.configuration, "adding twice adds once");
     servers.start_newcomer().await;
-    leader(servers, "the newcomer catches up", |view| in_contact(view) == 4).await;
+    leader(servers, "the new server catches up", |view| in_contact(view) == 4).await;
     added
 }
 
-async fn refuses(servers: &dyn TestCluster, newcomer: &Server, outdated: LogIndex) {
-    let Server { id, address, .. } = newcomer;
+async fn check_refusals(servers: &dyn TestCluster, new_server: &Server, outdated: LogIndex) {
+    let Server { id, address, .. } = new_server;
     let (adapter, before) = leader(servers, "a leader is elected", |_| true).await;
     if adapter.capabilities().compare_and_set {
-        let error = refusal(adapter.add_voter(id.clone(), address.clone(), Some(outdated)).await);
+        let error = expect_refusal(adapter.add_voter(id.clone(), address.clone(), Some(outdated)).await);
         assert!(matches!(error, ClusterError::ConfigurationMoved { .. }), "an outdated change: {error:?}");
     }
-    refusal(adapter.remove_server("nobody".into(), None).await);
-    refusal(adapter.transfer_leadership(id.clone()).await);
+    expect_refusal(adapter.remove_server("nobody".into(), None).await);
+    expect_refusal(adapter.transfer_leadership(id.clone()).await);
     for other in servers.adapters().iter().filter(|other| !Arc::ptr_eq(other, &adapter)) {
-        let error = refusal(other.add_voter(id.clone(), address.clone(), None).await);
+        let error = expect_refusal(other.add_voter(id.clone(), address.clone(), None).await);
         assert!(matches!(error, ClusterError::NotLeader { .. }), "a change on a follower: {error:?}");
     }
     let (_, after) = leader(servers, "a leader is elected", |_| true).await;
@@ -87,7 +87,7 @@ async fn refuses(servers: &dyn TestCluster, newcomer: &Server, outdated: LogInde
 }
 
 /// Starts and ends with four voters.
-async fn demotes(servers: &dyn TestCluster, newcomer: &Server) {
+async fn check_demotion(servers: &dyn TestCluster, new_server: &Server) {
     let (adapter, view) = leader(servers, "a leader is elected", |_| true).await;
     let demote = |server: &Server| ConfigurationChange::DemoteVoter { id: server.id.clone() };
     let promote = |server: &Server| ConfigurationChange::AddVoter {
@@ -95,40 +95,41 @@ async fn demotes(servers: &dyn TestCluster, newcomer: &Server) {
         address: server.address.clone(),
     };
     if !adapter.capabilities().demotion {
-        return unsupported(adapter.demote_voter(newcomer.id.clone(), None).await);
+        return expect_unsupported(adapter.demote_voter(new_server.id.clone(), None).await);
     }
-    let mut demoted = newcomer;
+    let mut demoted = new_server;
     let after = change(servers, &[demote(demoted)]).await.configuration;
     assert!(!after.is_voter(&demoted.id) && after.servers().len() == 4, "a demoted voter is a non-voter");
     if adapter.capabilities().atomic {
-        demoted = followers(&view).find(|voter| voter.id != newcomer.id).expect("there are three");
-        let after = change(servers, &[promote(newcomer), demote(demoted)]).await.configuration;
-        assert!(after.is_voter(&newcomer.id) && !after.is_voter(&demoted.id), "a swap moves the vote");
+        demoted =
+            followers(&view).find(|voter| voter.id != new_server.id).expect("the leader has three followers");
+        let after = change(servers, &[promote(new_server), demote(demoted)]).await.configuration;
+        assert!(after.is_voter(&new_server.id) && !after.is_voter(&demoted.id), "a swap moves the vote");
     }
     change(servers, &[promote(demoted)]).await;
 }
 
-async fn hands_over(servers: &dyn TestCluster) {
-    let (adapter, before) = leader(servers, "all are in contact", |view| in_contact(view) == 4).await;
-    let heir = &followers(&before).next().expect("there are three").id;
+async fn check_transfer(servers: &dyn TestCluster) {
+    let (adapter, before) = leader(servers, "all members are in contact", |view| in_contact(view) == 4).await;
+    let target = &followers(&before).next().expect("the leader has three followers").id;
     if !adapter.capabilities().transfer {
-        return unsupported(adapter.transfer_leadership(heir.clone()).await);
+        return expect_unsupported(adapter.transfer_leadership(target.clone()).await);
     }
-    eventually("leadership is transferred", async || {
+    wait_for("leadership is transferred", async || {
         let (adapter, view) = leader(servers, "a leader is elected", |_| true).await;
-        if view.id == *heir { Ok(()) } else { adapter.transfer_leadership(heir.clone()).await }
+        if view.id == *target { Ok(()) } else { adapter.transfer_leadership(target.clone()).await }
     })
     .await;
-    let (_, after) = leader(servers, "the transfer target leads", |view| view.id == *heir).await;
+    let (_, after) = leader(servers, "the transfer target leads", |view| view.id == *target).await;
     assert!(after.term > before.term, "another leader has a later term");
 }
 
-async fn loses_voters(servers: &mut dyn TestCluster) {
-    let (_, view) = leader(servers, "all are in contact", |view| in_contact(view) == 4).await;
-    let dead = followers(&view).next().expect("there are three");
+async fn check_voter_loss(servers: &mut dyn TestCluster) {
+    let (_, view) = leader(servers, "all members are in contact", |view| in_contact(view) == 4).await;
+    let dead = followers(&view).next().expect("the leader has three followers");
     servers.kill(dead).await;
-    leader(servers, "a dead voter falls silent", |view| {
-        contact(view, &dead.id).is_none_or(|it| it > SILENCE)
+    leader(servers, "the leader loses contact with a dead voter", |view| {
+        contact(view, &dead.id).is_none_or(|it| it > CONTACT_LIMIT)
     })
     .await;
     let after = change(servers, &[ConfigurationChange::RemoveServer { id: dead.id.clone() }]).await;
@@ -138,24 +139,24 @@ async fn loses_voters(servers: &mut dyn TestCluster) {
     for follower in followers(&view) {
         servers.kill(follower).await;
     }
-    let dead = followers(&view).next().expect("there are two");
-    let outcome = timeout(IN_VAIN, adapter.remove_server(dead.id.clone(), None)).await;
+    let dead = followers(&view).next().expect("the leader has two followers");
+    let outcome = timeout(NO_QUORUM_WAIT, adapter.remove_server(dead.id.clone(), None)).await;
     assert!(!matches!(outcome, Ok(Ok(_))), "no change succeeds without a quorum");
 }
 
 /// Makes a change as autopilot does: based on the leader's view, with retries.
 async fn change(servers: &dyn TestCluster, changes: &[ConfigurationChange]) -> ClusterView {
-    let (before, index) = eventually(&format!("{changes:?} is made"), async || {
+    let (before, index) = wait_for(&format!("{changes:?} is made"), async || {
         let (adapter, view) = leader(servers, "a leader is elected", |_| true).await;
         let expected = crate::core::expected(view.configuration_index, adapter.capabilities());
-        let made = match changes[0].clone() {
+        let result = match changes[0].clone() {
             _ if changes.len() > 1 => adapter.change_members(changes.to_vec(), expected),
             ConfigurationChange::AddNonvoter { id, address } => adapter.add_nonvoter(id, address, expected),
             ConfigurationChange::AddVoter { id, address } => adapter.add_voter(id, address, expected),
             ConfigurationChange::DemoteVoter { id } => adapter.demote_voter(id, expected),
             ConfigurationChange::RemoveServer { id } => adapter.remove_server(id, expected),
         };
-        made.await.map(|index| (view, index))
+        result.await.map(|index| (view, index))
     })
     .await;
     let (_, after) = leader(servers, "the change is visible", |view| view.configuration_index >= index).await;
@@ -168,13 +169,15 @@ async fn change(servers: &dyn TestCluster, changes: &[ConfigurationChange]) -> C
 pub(super) async fn leader(
     servers: &dyn TestCluster,
     what: &str,
-    holds: impl Fn(&ClusterView) -> bool,
+    predicate: impl Fn(&ClusterView) -> bool,
 ) -> (Arc<dyn Cluster>, ClusterView) {
-    eventually(what, async || {
+    wait_for(what, async || {
         let mut views = Vec::new();
         for adapter in servers.adapters() {
             match adapter.view().await {
-                Ok(view) if view.is_leader && view.ready && view.configuration_committed && holds(&view) => {
+                Ok(view)
+                    if view.is_leader && view.ready && view.configuration_committed && predicate(&view) =>
+                {
                     assert_eq!(view.leader.as_ref(), Some(&view.id), "a leader names itself");
                     assert_eq!(view.configuration.validate(), Ok(()), "ids and addresses are unique");
                     if adapter.caught_up().await.is_ok() {
@@ -189,18 +192,18 @@ pub(super) async fn leader(
     .await
 }
 
-pub(super) async fn eventually<T, E: Debug>(what: &str, attempt: impl AsyncFn() -> Result<T, E>) -> T {
+pub(super) async fn wait_for<T, E: Debug>(what: &str, attempt: impl AsyncFn() -> Result<T, E>) -> T {
     let mut last = None;
     let attempts = async {
         loop {
             match attempt().await {
-                Ok(done) => return done,
+                Ok(value) => return value,
                 Err(error) => last = Some(error),
             }
             sleep(Duration::from_millis(50)).await;
         }
     };
-    let outcome = timeout(PATIENCE, attempts).await;
+    let outcome = timeout(TIMEOUT, attempts).await;
     outcome.unwrap_or_else(|_| panic!("timed out waiting until {what}: {last:#?}"))
 }
 
@@ -214,23 +217,27 @@ fn contact(view: &ClusterView, id: &ServerId) -> Option<Duration> {
 
 /// How many members autopilot would call healthy.
 pub(super) fn in_contact(view: &ClusterView) -> usize {
-    let follows = |id: &ServerId| {
-        contact(view, id).is_some_and(|contact| contact < SILENCE)
+    let is_healthy = |id: &ServerId| {
+        contact(view, id).is_some_and(|contact| contact < CONTACT_LIMIT)
             && view.stats[id].last_term == view.last.term
             && view.last.index.ahead_of(view.stats[id].last_index) < 10
     };
-    view.configuration.servers().iter().filter(|server| server.id == view.id || follows(&server.id)).count()
+    view.configuration
+        .servers()
+        .iter()
+        .filter(|server| server.id == view.id || is_healthy(&server.id))
+        .count()
 }
 
 #[track_caller]
-fn refusal<T: Debug>(outcome: Result<T, ClusterError>) -> ClusterError {
-    let error = outcome.expect_err("it must be refused");
+fn expect_refusal<T: Debug>(outcome: Result<T, ClusterError>) -> ClusterError {
+    let error = outcome.expect_err("the request must be refused");
     assert!(!error.may_have_changed(), "a refusal says that nothing has changed: {error:?}");
     error
 }
 
 #[track_caller]
-fn unsupported<T: Debug>(outcome: Result<T, ClusterError>) {
-    let error = refusal(outcome);
+fn expect_unsupported<T: Debug>(outcome: Result<T, ClusterError>) {
+    let error = expect_refusal(outcome);
     assert!(matches!(error, ClusterError::Unsupported { .. }), "expected Unsupported: {error:?}");
 }

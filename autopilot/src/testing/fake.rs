@@ -46,15 +46,15 @@ impl Behaviour {
 /// A fake engine that commits every change immediately. Clones share state.
 #[derive(Clone, Debug)]
 pub struct FakeCluster {
-    played: Arc<Mutex<Played>>,
+    inner: Arc<Mutex<EngineState>>,
 }
 
 #[derive(Debug)]
-struct Played {
+struct EngineState {
     view: ClusterView,
-    views: Behaviour,
-    changes: Behaviour,
-    catches_up: Behaviour,
+    on_view: Behaviour,
+    on_change: Behaviour,
+    on_caught_up: Behaviour,
     fail_next: Option<ClusterError>,
     performed: Vec<ConfigurationChange>,
     atomic: bool,
@@ -82,16 +82,16 @@ impl FakeCluster {
             stats: BTreeMap::new(),
             installing: BTreeSet::new(),
         };
-        let played = Played {
+        let inner = EngineState {
             view,
-            views: Behaviour::Answer,
-            changes: Behaviour::Answer,
-            catches_up: Behaviour::Answer,
+            on_view: Behaviour::Answer,
+            on_change: Behaviour::Answer,
+            on_caught_up: Behaviour::Answer,
             fail_next: None,
             performed: Vec::new(),
             atomic: false,
         };
-        let cluster = Self { played: Arc::new(Mutex::new(played)) };
+        let cluster = Self { inner: Arc::new(Mutex::new(inner)) };
         let ids: Vec<ServerId> = cluster.ids();
         for id in &ids {
             cluster.in_contact(id.as_str());
@@ -102,24 +102,24 @@ impl FakeCluster {
     /// The members.
     #[must_use]
     pub fn ids(&self) -> Vec<ServerId> {
-        self.played.lock().view.configuration.servers().iter().map(|server| server.id.clone()).collect()
+        self.inner.lock().view.configuration.servers().iter().map(|server| server.id.clone()).collect()
     }
 
     /// The voters.
     #[must_use]
     pub fn voters(&self) -> Vec<ServerId> {
-        self.played.lock().view.configuration.voters().map(|server| server.id.clone()).collect()
+        self.inner.lock().view.configuration.voters().map(|server| server.id.clone()).collect()
     }
 
     /// The changes made, oldest first.
     #[must_use]
     pub fn performed(&self) -> Vec<ConfigurationChange> {
-        self.played.lock().performed.clone()
+        self.inner.lock().performed.clone()
     }
 
     /// Edits the view that the engine returns.
     pub fn edit(&self, edit: impl FnOnce(&mut ClusterView)) {
-        edit(&mut self.played.lock().view);
+        edit(&mut self.inner.lock().view);
     }
 
     /// Marks a server as in contact and up to date.
@@ -143,27 +143,27 @@ impl FakeCluster {
 
     /// Sets how the engine responds to [`Cluster::view`].
     pub fn views(&self, behaviour: Behaviour) {
-        self.played.lock().views = behaviour;
+        self.inner.lock().on_view = behaviour;
     }
 
     /// Sets how the engine responds to changes.
     pub fn changes(&self, behaviour: Behaviour) {
-        self.played.lock().changes = behaviour;
+        self.inner.lock().on_change = behaviour;
     }
 
     /// Sets how the engine responds to [`Cluster::caught_up`].
     pub fn catches_up(&self, behaviour: Behaviour) {
-        self.played.lock().catches_up = behaviour;
+        self.inner.lock().on_caught_up = behaviour;
     }
 
     /// Enables or disables atomic multi-member changes.
     pub fn atomic(&self, atomic: bool) {
-        self.played.lock().atomic = atomic;
+        self.inner.lock().atomic = atomic;
     }
 
     /// Makes the next change fail with this error.
     pub fn fail_next(&self, error: ClusterError) {
-        self.played.lock().fail_next = Some(error);
+        self.inner.lock().fail_next = Some(error);
     }
 
     async fn change(
@@ -171,13 +171,13 @@ impl FakeCluster {
         changes: Vec<ConfigurationChange>,
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ClusterError> {
-        let behaviour = self.played.lock().changes;
+        let behaviour = self.inner.lock().on_change;
         behaviour.act().await;
-        let mut played = self.played.lock();
-        if let Some(error) = played.fail_next.take() {
+        let mut inner = self.inner.lock();
+        if let Some(error) = inner.fail_next.take() {
             return Err(error);
         }
-        let view = &mut played.view;
+        let view = &mut inner.view;
         if !view.is_leader {
             return Err(ClusterError::NotLeader { leader: view.leader.clone() });
         }
@@ -192,7 +192,7 @@ impl FakeCluster {
         }
         view.configuration_index = view.last.index;
         let index = view.configuration_index;
-        played.performed.extend(changes);
+        inner.performed.extend(changes);
         Ok(index)
     }
 }
@@ -200,7 +200,7 @@ impl FakeCluster {
 #[async_trait]
 impl Cluster for FakeCluster {
     fn capabilities(&self) -> Capabilities {
-        Capabilities { atomic: self.played.lock().atomic, ..Capabilities::default() }
+        Capabilities { atomic: self.inner.lock().atomic, ..Capabilities::default() }
     }
 
     async fn change_members(
@@ -212,13 +212,13 @@ impl Cluster for FakeCluster {
     }
 
     async fn view(&self) -> Result<ClusterView, ClusterError> {
-        let behaviour = self.played.lock().views;
+        let behaviour = self.inner.lock().on_view;
         behaviour.act().await;
-        Ok(self.played.lock().view.clone())
+        Ok(self.inner.lock().view.clone())
     }
 
     async fn caught_up(&self) -> Result<(), ClusterError> {
-        let behaviour = self.played.lock().catches_up;
+        let behaviour = self.inner.lock().on_caught_up;
         behaviour.act().await;
         Ok(())
     }
@@ -254,13 +254,13 @@ impl Cluster for FakeCluster {
     }
 
     async fn transfer_leadership(&self, to: ServerId) -> Result<(), ClusterError> {
-        let behaviour = self.played.lock().changes;
+        let behaviour = self.inner.lock().on_change;
         behaviour.act().await;
-        let mut played = self.played.lock();
-        if let Some(error) = played.fail_next.take() {
+        let mut inner = self.inner.lock();
+        if let Some(error) = inner.fail_next.take() {
             return Err(error);
         }
-        (played.view.leader, played.view.is_leader) = (Some(to), false);
+        (inner.view.leader, inner.view.is_leader) = (Some(to), false);
         Ok(())
     }
 }
@@ -268,11 +268,11 @@ impl Cluster for FakeCluster {
 /// A fake application whose responses are set by the test. Clones share state.
 #[derive(Clone, Debug, Default)]
 pub struct FakeApplication {
-    told: Arc<Mutex<Told>>,
+    inner: Arc<Mutex<ApplicationState>>,
 }
 
 #[derive(Debug)]
-struct Told {
+struct ApplicationState {
     config: Option<Config>,
     known: BTreeMap<ServerId, KnownServer>,
     behaviour: Behaviour,
@@ -286,7 +286,7 @@ struct Told {
     on_store: Behaviour,
 }
 
-impl Default for Told {
+impl Default for ApplicationState {
     fn default() -> Self {
         Self {
             config: Some(Config::default()),
@@ -320,82 +320,82 @@ impl FakeApplication {
 
     /// Adds or updates a known server.
     pub fn know(&self, server: KnownServer) {
-        self.told.lock().known.insert(server.id.clone(), server);
+        self.inner.lock().known.insert(server.id.clone(), server);
     }
 
     /// Forgets a server.
     pub fn forget(&self, id: &str) {
-        self.told.lock().known.remove(&ServerId::from(id));
+        self.inner.lock().known.remove(&ServerId::from(id));
     }
 
     /// Sets a server's liveness status.
     pub fn status(&self, id: &str, status: NodeStatus) {
-        if let Some(server) = self.told.lock().known.get_mut(&ServerId::from(id)) {
+        if let Some(server) = self.inner.lock().known.get_mut(&ServerId::from(id)) {
             server.node_status = status;
         }
     }
 
     /// Sets the autopilot configuration.
     pub fn set_config(&self, config: Option<Config>) {
-        self.told.lock().config = config;
+        self.inner.lock().config = config;
     }
 
     /// Sets how the application responds to calls.
     pub fn behave(&self, behaviour: Behaviour) {
-        self.told.lock().behaviour = behaviour;
+        self.inner.lock().behaviour = behaviour;
     }
 
     /// Sets how the application responds to `load_ledger`.
     pub fn behave_on_load(&self, behaviour: Behaviour) {
-        self.told.lock().on_load = behaviour;
+        self.inner.lock().on_load = behaviour;
     }
 
     /// Sets how the application responds to `store_ledger`.
     pub fn behave_on_store(&self, behaviour: Behaviour) {
-        self.told.lock().on_store = behaviour;
+        self.inner.lock().on_store = behaviour;
     }
 
     /// Makes `known_servers` fail with this error, or succeed again with `None`.
     pub fn fail(&self, error: Option<&str>) {
-        self.told.lock().error = error.map(str::to_owned);
+        self.inner.lock().error = error.map(str::to_owned);
     }
 
     /// The servers passed to `remove_failed_server`, oldest first.
     #[must_use]
     pub fn forgotten(&self) -> Vec<ServerId> {
-        self.told.lock().forgotten.clone()
+        self.inner.lock().forgotten.clone()
     }
 
     /// The states received, oldest first: at most 1,000.
     #[must_use]
     pub fn states(&self) -> Vec<Arc<State>> {
-        self.told.lock().states.clone()
+        self.inner.lock().states.clone()
     }
 
     /// The events received, oldest first: at most 1,000.
     #[must_use]
     pub fn events(&self) -> Vec<Event> {
-        self.told.lock().events.clone()
+        self.inner.lock().events.clone()
     }
 
     /// Sets the witness counts for an unresponsive server.
     pub fn witness(&self, id: &str, witnesses: Witnesses) {
-        self.told.lock().witnesses.insert(id.into(), witnesses);
+        self.inner.lock().witnesses.insert(id.into(), witnesses);
     }
 
     /// The last ledger stored, if it can be decoded.
     #[must_use]
     pub fn ledger(&self) -> Option<Ledger> {
-        self.told.lock().ledger.as_ref().and_then(|stored| Ledger::decode(&stored.ledger).ok())
+        self.inner.lock().ledger.as_ref().and_then(|stored| Ledger::decode(&stored.ledger).ok())
     }
 
     /// Replaces or clears the stored ledger.
     pub fn set_ledger(&self, ledger: Option<StoredLedger>) {
-        self.told.lock().ledger = ledger;
+        self.inner.lock().ledger = ledger;
     }
 
     async fn behaviour(&self) {
-        let behaviour = self.told.lock().behaviour;
+        let behaviour = self.inner.lock().behaviour;
         behaviour.act().await;
     }
 }
@@ -404,21 +404,21 @@ impl FakeApplication {
 impl ApplicationIntegration for FakeApplication {
     async fn config(&self) -> Option<Config> {
         self.behaviour().await;
-        self.told.lock().config.clone()
+        self.inner.lock().config.clone()
     }
 
     async fn known_servers(&self) -> Result<Vec<KnownServer>, ApplicationError> {
         self.behaviour().await;
-        let told = self.told.lock();
-        match &told.error {
+        let inner = self.inner.lock();
+        match &inner.error {
             Some(error) => Err(error.clone().into()),
-            None => Ok(told.known.values().cloned().collect()),
+            None => Ok(inner.known.values().cloned().collect()),
         }
     }
 
     async fn notify_state(&self, state: &Arc<State>) {
         self.behaviour().await;
-        let states = &mut self.told.lock().states;
+        let states = &mut self.inner.lock().states;
         if states.len() < STATES_MAX {
             states.push(state.clone());
         }
@@ -426,36 +426,36 @@ impl ApplicationIntegration for FakeApplication {
 
     async fn notify_events(&self, events: &[Event]) {
         self.behaviour().await;
-        let told = &mut self.told.lock().events;
-        told.extend(events.iter().take(STATES_MAX.saturating_sub(told.len())).cloned());
+        let received = &mut self.inner.lock().events;
+        received.extend(events.iter().take(STATES_MAX.saturating_sub(received.len())).cloned());
     }
 
     async fn witnesses(&self, silent: &[ServerId]) -> BTreeMap<ServerId, Witnesses> {
         self.behaviour().await;
-        let told = self.told.lock();
-        silent.iter().filter_map(|id| Some((id.clone(), *told.witnesses.get(id)?))).collect()
+        let inner = self.inner.lock();
+        silent.iter().filter_map(|id| Some((id.clone(), *inner.witnesses.get(id)?))).collect()
     }
 
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
         self.behaviour().await;
-        let on_load = self.told.lock().on_load;
+        let on_load = self.inner.lock().on_load;
         on_load.act().await;
-        Ok(self.told.lock().ledger.clone())
+        Ok(self.inner.lock().ledger.clone())
     }
 
     async fn store_ledger(&self, ledger: &Arc<Ledger>) -> Result<(), ApplicationError> {
         self.behaviour().await;
-        let on_store = self.told.lock().on_store;
+        let on_store = self.inner.lock().on_store;
         on_store.act().await;
-        self.told.lock().ledger =
+        self.inner.lock().ledger =
             Some(StoredLedger { ledger: ledger.encode(), age: Duration::ZERO, age_min: Duration::ZERO });
         Ok(())
     }
 
     async fn remove_failed_server(&self, server: &KnownServer) {
         self.behaviour().await;
-        let mut told = self.told.lock();
-        told.forgotten.push(server.id.clone());
-        told.known.remove(&server.id);
+        let mut inner = self.inner.lock();
+        inner.forgotten.push(server.id.clone());
+        inner.known.remove(&server.id);
     }
 }

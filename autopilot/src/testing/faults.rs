@@ -9,14 +9,14 @@ use async_trait::async_trait;
 use raft_types::{ConfigurationChange, Server, ServerAddress};
 use tokio::time::{sleep, timeout};
 
-use super::autopilots::Pilots;
-use super::engine::{TestCluster, eventually, followers, in_contact, joins, leader};
+use super::autopilots::Autopilots;
+use super::engine::{TestCluster, add_new_server, followers, in_contact, leader, wait_for};
 use crate::model::{ClusterView, State};
 
 /// How long one write or membership change is awaited.
-const ATTEMPT: Duration = Duration::from_secs(2);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a faulty non-voter is watched: a reconcile interval, a failed probe, and a margin.
-const OBSERVATION: Duration = Duration::from_secs(8);
+const OBSERVATION_TIME: Duration = Duration::from_secs(8);
 
 /// A [`TestCluster`] with fault injection, for [`fault_conformance`]. Dropping it must clear its faults.
 ///
@@ -86,7 +86,7 @@ impl FaultScenario {
 /// # Panics
 /// With the rule that is broken.
 pub async fn fault_conformance(servers: &mut dyn FaultyCluster, scenario: FaultScenario) {
-    let view = connected(servers, 3).await;
+    let view = wait_for_contact(servers, 3).await;
     assert_eq!(view.configuration.voters_count(), 3, "the suite begins with three voters");
     match scenario {
         FaultScenario::HungNonvoter => nonvoter_fails(servers, Fault::HungDisk).await,
@@ -115,59 +115,63 @@ impl Fault {
 }
 
 async fn nonvoter_fails(servers: &mut dyn FaultyCluster, fault: Fault) {
-    let newcomer = joins(servers).await;
-    let pilots = start_healthy(servers, 4).await;
-    let [leader, first, second] = roles(&connected(servers, 4).await);
-    fault.inject(servers, &newcomer).await;
-    pilots.allow_promotions();
+    let new_server = add_new_server(servers).await;
+    let autopilots = start_healthy(servers, 4).await;
+    let [leader, first, second] = roles(&wait_for_contact(servers, 4).await);
+    fault.inject(servers, &new_server).await;
+    autopilots.allow_promotions();
     let promoted = async {
-        while !servers.voters(&leader).await.is_some_and(|voters| voters.contains(&newcomer.address)) {
+        while !servers.voters(&leader).await.is_some_and(|voters| voters.contains(&new_server.address)) {
             sleep(Duration::from_millis(100)).await;
         }
     };
-    assert!(timeout(OBSERVATION, promoted).await.is_err(), "a faulty non-voter must not be promoted");
-    pilots.until("the faulty non-voter is unhealthy", |state| only_unhealthy(state, &newcomer)).await;
+    assert!(timeout(OBSERVATION_TIME, promoted).await.is_err(), "a faulty non-voter must not be promoted");
+    autopilots
+        .wait_until("the faulty non-voter is unhealthy", |state| only_unhealthy(state, &new_server))
+        .await;
     expect_voters(servers, &[&leader, &first, &second]).await;
     if fault == Fault::CutOff {
         servers.reconnect().await;
-        expect_voters(servers, &[&leader, &first, &second, &newcomer]).await;
+        expect_voters(servers, &[&leader, &first, &second, &new_server]).await;
     }
     servers.kill(&second).await;
-    expect_commit(servers, "writes survive the loss of a voter", &[&leader, &first, &newcomer]).await;
-    pilots.stop().await;
+    expect_commit(servers, "writes survive the loss of a voter", &[&leader, &first, &new_server]).await;
+    autopilots.stop().await;
 }
 
 async fn follower_fails(servers: &mut dyn FaultyCluster, fault: Fault) {
-    let pilots = start_healthy(servers, 3).await;
-    let [leader, faulty, other] = roles(&connected(servers, 3).await);
-    eventually("a follower of a healthy cluster is safe to stop", async || pilots.safe_to_stop(&other).await)
-        .await;
+    let autopilots = start_healthy(servers, 3).await;
+    let [leader, faulty, other] = roles(&wait_for_contact(servers, 3).await);
+    wait_for("a follower of a healthy cluster is safe to stop", async || {
+        autopilots.safe_to_stop(&other).await
+    })
+    .await;
     fault.inject(servers, &faulty).await;
     // No round has seen the fault yet.
-    if pilots.safe_to_stop(&other).await.is_ok() {
+    if autopilots.safe_to_stop(&other).await.is_ok() {
         servers.kill(&other).await;
         expect_commit(servers, "writes commit after a stop that autopilot approved", &[&leader]).await;
         panic!("the injected fault has no effect: writes commit without a second working voter");
     }
     let reported = |state: &State| only_unhealthy(state, &faulty) && state.failure_tolerance == 0;
-    pilots.until("the faulty follower is unhealthy and the failure tolerance is 0", reported).await;
+    autopilots.wait_until("the faulty follower is unhealthy and the failure tolerance is 0", reported).await;
     expect_commit(servers, "two voters commit writes", &[&leader, &other]).await;
-    assert!(pilots.safe_to_stop(&other).await.is_err(), "the last working follower is not safe to stop");
+    assert!(autopilots.safe_to_stop(&other).await.is_err(), "the last working follower is not safe to stop");
     expect_voters(servers, &[&leader, &other, &faulty]).await;
-    pilots.stop().await;
+    autopilots.stop().await;
 }
 
 async fn leader_fails(servers: &mut dyn FaultyCluster, fault: Fault) {
-    let pilots = start_healthy(servers, 3).await;
-    let [faulty, first, second] = roles(&connected(servers, 3).await);
+    let autopilots = start_healthy(servers, 3).await;
+    let [faulty, first, second] = roles(&wait_for_contact(servers, 3).await);
     fault.inject(servers, &faulty).await;
     let replaced =
         |state: &State| state.leader.as_ref() != Some(&faulty.id) && only_unhealthy(state, &faulty);
-    pilots.until("a new leader reports the old one as unhealthy", replaced).await;
+    autopilots.wait_until("a new leader reports the old one as unhealthy", replaced).await;
     expect_commit(servers, "the new leader commits writes", &[&first, &second]).await;
     // Some engines never depose a leader that is cut off, so its autopilot may still be running.
-    eventually("no autopilot reports a healthy cluster or any failure tolerance", async || {
-        pilots
+    wait_for("no autopilot reports a healthy cluster or any failure tolerance", async || {
+        autopilots
             .states()
             .into_iter()
             .find(|state| state.healthy || state.failure_tolerance > 0)
@@ -175,33 +179,33 @@ async fn leader_fails(servers: &mut dyn FaultyCluster, fault: Fault) {
     })
     .await;
     for needed in [&first, &second] {
-        assert!(pilots.safe_to_stop(needed).await.is_err(), "neither working voter is safe to stop");
+        assert!(autopilots.safe_to_stop(needed).await.is_err(), "neither working voter is safe to stop");
     }
     if fault == Fault::CutOff {
         servers.reconnect().await;
-        pilots.until("the cluster is healthy again", |state| state.healthy).await;
+        autopilots.wait_until("the cluster is healthy again", |state| state.healthy).await;
     }
     expect_voters(servers, &[&first, &second, &faulty]).await;
-    pilots.stop().await;
+    autopilots.stop().await;
 }
 
 async fn leader_restarts(servers: &mut dyn FaultyCluster) {
-    let newcomer = joins(servers).await;
-    let view = begin_promotion(servers, &newcomer).await;
+    let new_server = add_new_server(servers).await;
+    let view = begin_promotion(servers, &new_server).await;
     let [leader, first, second] = roles(&view);
     servers.restart(&leader).await;
     servers.reconnect().await;
-    let pilots = Pilots::start(servers.adapters(), view.configuration.servers());
-    pilots.allow_promotions();
-    let all = [&leader, &first, &second, &newcomer];
+    let autopilots = Autopilots::start(servers.adapters(), view.configuration.servers());
+    autopilots.allow_promotions();
+    let all = [&leader, &first, &second, &new_server];
     expect_voters(servers, &all).await;
-    pilots.until("four voters are healthy", |state| state.healthy && state.voters.len() == 4).await;
+    autopilots.wait_until("four voters are healthy", |state| state.healthy && state.voters.len() == 4).await;
     expect_commit(servers, "writes commit after the restart", &all).await;
-    pilots.stop().await;
+    autopilots.stop().await;
 }
 
 /// Leaves a promotion in flight by cutting off both followers. Returns the view from before the change.
-async fn begin_promotion(servers: &mut dyn FaultyCluster, newcomer: &Server) -> ClusterView {
+async fn begin_promotion(servers: &mut dyn FaultyCluster, new_server: &Server) -> ClusterView {
     let mut refusals = Vec::new();
     for _ in 0..5 {
         let (adapter, view) =
@@ -209,7 +213,7 @@ async fn begin_promotion(servers: &mut dyn FaultyCluster, newcomer: &Server) -> 
         let [_, first, second] = roles(&view);
         servers.cut_off(&first).await;
         servers.cut_off(&second).await;
-        let Server { id, address, .. } = newcomer.clone();
+        let Server { id, address, .. } = new_server.clone();
         // Some engines use a joint configuration only for a swap.
         let change = if adapter.capabilities().atomic {
             let demote = ConfigurationChange::DemoteVoter { id: second.id };
@@ -217,28 +221,28 @@ async fn begin_promotion(servers: &mut dyn FaultyCluster, newcomer: &Server) -> 
         } else {
             adapter.add_voter(id, address, None)
         };
-        match timeout(ATTEMPT, change).await {
+        match timeout(ATTEMPT_TIMEOUT, change).await {
             Ok(Ok(_)) => panic!("no change succeeds without a quorum"),
             // The engine or the adapter noticed the cut first.
             Ok(Err(error)) if !error.may_have_changed() => refusals.push(error),
             _ => return view,
         }
         servers.reconnect().await;
-        sleep(ATTEMPT).await;
+        sleep(ATTEMPT_TIMEOUT).await;
     }
     panic!("the leader never began the promotion: {refusals:#?}")
 }
 
-async fn connected(servers: &dyn FaultyCluster, members: usize) -> ClusterView {
+async fn wait_for_contact(servers: &dyn FaultyCluster, members: usize) -> ClusterView {
     leader(servers, "all members are in contact", |view| in_contact(view) == members).await.1
 }
 
-async fn start_healthy(servers: &dyn FaultyCluster, members: usize) -> Pilots {
-    let view = connected(servers, members).await;
-    let pilots = Pilots::start(servers.adapters(), view.configuration.servers());
+async fn start_healthy(servers: &dyn FaultyCluster, members: usize) -> Autopilots {
+    let view = wait_for_contact(servers, members).await;
+    let autopilots = Autopilots::start(servers.adapters(), view.configuration.servers());
     let healthy = |state: &State| state.healthy && state.failure_tolerance == 1;
-    pilots.until("the cluster is healthy and tolerates one failure", healthy).await;
-    pilots
+    autopilots.wait_until("the cluster is healthy and tolerates one failure", healthy).await;
+    autopilots
 }
 
 /// The leader and its two followers.
@@ -254,7 +258,7 @@ fn only_unhealthy(state: &State, faulty: &Server) -> bool {
 /// Waits until the first of these servers lists exactly these voters.
 async fn expect_voters(servers: &dyn FaultyCluster, voters: &[&Server]) {
     let expected: BTreeSet<_> = voters.iter().map(|voter| voter.address.clone()).collect();
-    eventually(&format!("the voters are {expected:?}"), async || match servers.voters(voters[0]).await {
+    wait_for(&format!("the voters are {expected:?}"), async || match servers.voters(voters[0]).await {
         Some(actual) if actual == expected => Ok(()),
         actual => Err(actual),
     })
@@ -262,10 +266,10 @@ async fn expect_voters(servers: &dyn FaultyCluster, voters: &[&Server]) {
 }
 
 /// Waits until one of these servers commits a write.
-async fn expect_commit(servers: &dyn FaultyCluster, what: &str, through: &[&Server]) {
-    eventually(what, async || {
-        for server in through {
-            if timeout(ATTEMPT, servers.write(server)).await == Ok(true) {
+async fn expect_commit(servers: &dyn FaultyCluster, what: &str, targets: &[&Server]) {
+    wait_for(what, async || {
+        for server in targets {
+            if timeout(ATTEMPT_TIMEOUT, servers.write(server)).await == Ok(true) {
                 return Ok(());
             }
         }

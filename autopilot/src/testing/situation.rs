@@ -14,7 +14,8 @@ use crate::model::{
 use crate::promoter::{Promoter, PromoterInput};
 
 /// The inputs of a round, starting from a leader that has led for an hour. Servers are alive, up to date and
-/// healthy for an hour unless said otherwise, and the engine can do all that `raft::Raft` can. Everything can be changed through [`Situation::inputs`].
+/// healthy for an hour by default, and the engine can do all that `raft::Raft` can. Everything can be changed through
+/// [`Situation::inputs`].
 #[derive(Clone, Debug)]
 pub struct Situation {
     /// The inputs built so far.
@@ -99,7 +100,7 @@ impl Situation {
         };
         view.stats.insert(id.clone(), stats);
         let since = self.inputs.now - HOUR;
-        let seen = ServerHistory {
+        let history = ServerHistory {
             healthy: true,
             proven: true,
             since,
@@ -107,7 +108,7 @@ impl Situation {
             stats_at: Some(since),
             ..ServerHistory::default()
         };
-        self.inputs.memory.servers.insert(id.clone(), seen);
+        self.inputs.memory.servers.insert(id.clone(), history);
         self.inputs.known.servers.insert(id.clone(), KnownServer::alive(id, address));
         self
     }
@@ -147,8 +148,9 @@ impl Situation {
         if let Some(stats) = self.inputs.view.stats.get_mut(&server) {
             stats.last_contact = Some(Duration::from_millis(10));
         }
-        if let Some(seen) = self.inputs.memory.servers.get_mut(&server) {
-            (seen.healthy, seen.since, seen.credit, seen.samples) = (true, now, Duration::ZERO, 0);
+        if let Some(history) = self.inputs.memory.servers.get_mut(&server) {
+            (history.healthy, history.since, history.credit, history.samples) =
+                (true, now, Duration::ZERO, 0);
         }
         self.status(id, NodeStatus::Alive)
     }
@@ -166,8 +168,8 @@ impl Situation {
     #[must_use]
     pub fn healthy_for(mut self, id: &str, healthy_for: Duration) -> Self {
         let since = self.inputs.now - healthy_for;
-        if let Some(seen) = self.inputs.memory.servers.get_mut(&ServerId::from(id)) {
-            seen.since = since;
+        if let Some(history) = self.inputs.memory.servers.get_mut(&ServerId::from(id)) {
+            history.since = since;
         }
         self
     }
@@ -190,9 +192,9 @@ impl Situation {
     ///
     /// # Panics
     /// If the override is rejected.
-    pub fn apply_override(&mut self, instruction: OverrideRequest) {
-        let followed = self.inputs.hand.apply(instruction, &Actor::named("somebody"), self.inputs.now);
-        followed.expect("the override is valid");
+    pub fn apply_override(&mut self, request: OverrideRequest) {
+        let result = self.inputs.hand.apply(request, &Actor::named("somebody"), self.inputs.now);
+        result.expect("the override is valid");
     }
 
     /// Edits the autopilot configuration.
@@ -221,12 +223,12 @@ impl Situation {
         self.round(promoter).state
     }
 
-    /// Calls `look` with the input that the promoter would receive.
-    pub fn ask<T>(&self, promoter: &dyn Promoter, look: impl FnOnce(&PromoterInput<'_>) -> T) -> T {
+    /// Calls `inspect` with the input that the promoter would receive.
+    pub fn ask<T>(&self, promoter: &dyn Promoter, inspect: impl FnOnce(&PromoterInput<'_>) -> T) -> T {
         let state = Round::promoter_view(&self.inputs, promoter);
         let config = self.inputs.config.clone().unwrap_or_default();
-        let Inputs { now, hand, .. } = &self.inputs;
-        look(&PromoterInput { now: *now, config: &config, state: &state, hand })
+        let Inputs { now, hand: overrides, .. } = &self.inputs;
+        inspect(&PromoterInput { now: *now, config: &config, state: &state, hand: overrides })
     }
 
     fn silence(&mut self, id: &str) {
@@ -235,9 +237,9 @@ impl Situation {
         if let Some(stats) = self.inputs.view.stats.get_mut(&id) {
             stats.last_contact = silent;
         }
-        if let Some(seen) = self.inputs.memory.servers.get_mut(&id) {
-            seen.healthy = false;
-            seen.since = self.inputs.now - Duration::from_secs(60);
+        if let Some(history) = self.inputs.memory.servers.get_mut(&id) {
+            history.healthy = false;
+            history.since = self.inputs.now - Duration::from_secs(60);
         }
     }
 }

@@ -169,14 +169,14 @@ pub enum ConfigError {
     },
 }
 
-/// Returns [`ConfigError::OutOfRange`] unless `fits`.
-fn within(
-    fits: bool,
+/// Returns [`ConfigError::OutOfRange`] unless `in_range`.
+fn check_range(
+    in_range: bool,
     field: &'static str,
     range: &'static str,
     value: impl fmt::Display,
 ) -> Result<(), ConfigError> {
-    if fits { Ok(()) } else { Err(ConfigError::OutOfRange { field, range, value: value.to_string() }) }
+    if in_range { Ok(()) } else { Err(ConfigError::OutOfRange { field, range, value: value.to_string() }) }
 }
 
 #[cfg(test)]
@@ -184,10 +184,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_written_as_people_write_them() {
+    fn durations_serialize_as_readable_text() {
         let text = serde_json::to_string(&Config::default()).unwrap();
-        let plain = r#"{"cleanup_dead_servers":true,"last_contact_threshold":"200ms","max_trailing_logs":250,"min_quorum":0,"server_stabilization_time":"10s","#;
-        assert!(text.starts_with(plain), "{text}");
+        let prefix = r#"{"cleanup_dead_servers":true,"last_contact_threshold":"200ms","max_trailing_logs":250,"min_quorum":0,"server_stabilization_time":"10s","#;
+        assert!(text.starts_with(prefix), "{text}");
         assert_eq!(serde_json::from_str::<Config>(&text).unwrap(), Config::default());
         let partial: Config = serde_json::from_str(r#"{"server_stabilization_time":"1m 30s"}"#).unwrap();
         assert_eq!(partial.server_stabilization_time, Duration::from_secs(90));
@@ -199,21 +199,21 @@ mod tests {
     }
 
     #[test]
-    fn a_threshold_that_nobody_can_meet_is_refused() {
+    fn zero_contact_threshold_is_rejected() {
         assert_eq!(Config::default().validate(), Ok(()));
         let config = Config { last_contact_threshold: Duration::ZERO, ..Config::default() };
         assert!(config.validate().unwrap_err().to_string().contains("at least 1ms"));
     }
 
     #[test]
-    fn the_plain_rules_are_valid_and_one_call_away() {
+    fn reference_config_is_valid_and_round_trips() {
         assert_eq!(Config::reference().validate(), Ok(()));
         let text = serde_json::to_string(&Config::reference()).unwrap();
         assert_eq!(serde_json::from_str::<Config>(&text).unwrap(), Config::reference());
     }
 
     #[test]
-    fn values_out_of_range_are_named() {
+    fn out_of_range_error_names_the_field() {
         type Edit = fn(&mut Config);
         let cases: [(&str, Edit); 9] = [
             ("health.samples", |c| c.health.samples = 0),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ConfigError, within};
+use super::{ConfigError, check_range};
 use crate::model::duration_text;
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -67,22 +67,22 @@ impl HealthPolicy {
     }
 
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
-        within((1..=32).contains(&self.samples), "health.samples", "from 1 to 32", self.samples)?;
+        check_range((1..=32).contains(&self.samples), "health.samples", "from 1 to 32", self.samples)?;
         let bad = (1..=self.samples).contains(&self.bad_samples);
-        within(bad, "health.bad_samples", "from 1 to health.samples", self.bad_samples)?;
+        check_range(bad, "health.bad_samples", "from 1 to health.samples", self.bad_samples)?;
         let percent = (1..=100).contains(&self.recovery_percent);
-        within(percent, "health.recovery_percent", "from 1 to 100", self.recovery_percent)?;
-        within(self.flap_limit <= 1_000, "health.flap_limit", "at most 1000", self.flap_limit)?;
+        check_range(percent, "health.recovery_percent", "from 1 to 100", self.recovery_percent)?;
+        check_range(self.flap_limit <= 1_000, "health.flap_limit", "at most 1000", self.flap_limit)?;
         let half_life = (Duration::from_secs(1)..=DAY).contains(&self.flap_half_life);
-        within(
+        check_range(
             half_life,
             "health.flap_half_life",
             "from 1s to a day",
             duration_text::short(self.flap_half_life),
         )?;
-        at_most_a_day("health.suspension", self.suspension)?;
-        at_most_a_day("health.joining", self.joining)?;
-        within(self.witnesses <= 1_000, "health.witnesses", "at most 1000", self.witnesses)
+        check_at_most_a_day("health.suspension", self.suspension)?;
+        check_at_most_a_day("health.joining", self.joining)?;
+        check_range(self.witnesses <= 1_000, "health.witnesses", "at most 1000", self.witnesses)
     }
 }
 
@@ -169,13 +169,13 @@ impl RemovalPolicy {
             ("removal.replica_after", self.replica_after),
         ] {
             let after = after.unwrap_or_default();
-            within(after <= DAY * 365, field, "at most 365 days", duration_text::short(after))?;
+            check_range(after <= DAY * 365, field, "at most 365 days", duration_text::short(after))?;
         }
         let max = crate::model::CHANGES_REMEMBERED_MAX;
-        within(self.budget <= max, "removal.budget", "at most 256", self.budget)?;
+        check_range(self.budget <= max, "removal.budget", "at most 256", self.budget)?;
         let window = (Duration::from_secs(1)..=DAY).contains(&self.window);
-        within(window, "removal.window", "from 1s to a day", duration_text::short(self.window))?;
-        at_most_a_day("removal.cool_down", self.cool_down)
+        check_range(window, "removal.window", "from 1s to a day", duration_text::short(self.window))?;
+        check_at_most_a_day("removal.cool_down", self.cool_down)
     }
 }
 
@@ -216,9 +216,9 @@ impl ChangePolicy {
 
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
         let max = crate::model::CHANGES_REMEMBERED_MAX;
-        within(self.max <= max, "changes.max", "at most 256", self.max)?;
+        check_range(self.max <= max, "changes.max", "at most 256", self.max)?;
         let window = (Duration::from_secs(1)..=DAY).contains(&self.window);
-        within(window, "changes.window", "from 1s to a day", duration_text::short(self.window))
+        check_range(window, "changes.window", "from 1s to a day", duration_text::short(self.window))
     }
 }
 
@@ -228,6 +228,6 @@ impl Default for ChangePolicy {
     }
 }
 
-fn at_most_a_day(field: &'static str, value: Duration) -> Result<(), ConfigError> {
-    within(value <= DAY, field, "at most a day", duration_text::short(value))
+fn check_at_most_a_day(field: &'static str, value: Duration) -> Result<(), ConfigError> {
+    check_range(value <= DAY, field, "at most a day", duration_text::short(value))
 }

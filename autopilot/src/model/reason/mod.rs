@@ -386,14 +386,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_are_unique_words_and_end_with_those_of_health() {
+    fn codes_are_unique_kebab_case_with_health_last() {
         let mut codes = Reason::CODES.to_vec();
         assert!(codes.ends_with(HealthReason::CODES));
-        let word = |code: &&str| code.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
-        assert!(codes.iter().all(word), "{codes:?}");
-        let all = codes.len();
+        let is_kebab_case = |code: &&str| code.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
+        assert!(codes.iter().all(is_kebab_case), "{codes:?}");
+        let total = codes.len();
         codes.sort_unstable();
         codes.dedup();
-        assert_eq!(codes.len(), all);
+        assert_eq!(codes.len(), total);
     }
 }

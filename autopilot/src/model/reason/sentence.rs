@@ -32,9 +32,9 @@ impl fmt::Display for Reason {
             }
             Self::NotWanted { .. } => f.write_str("not selected by the promotion policy"),
             Self::NeverVotes { node_type, .. } => write!(f, "not eligible to vote (node type {node_type})"),
-            Self::KeptByPolicy { text, .. } => write!(f, "kept by policy{}", aside(text)),
+            Self::KeptByPolicy { text, .. } => write!(f, "kept by policy{}", nested(text)),
             Self::PromoterFault { promoter, fault } => {
-                write!(f, "error in promoter {promoter}{}", aside(fault))
+                write!(f, "error in promoter {promoter}{}", nested(fault))
             }
             Self::NotLeader => f.write_str("this server is not the leader in the expected term"),
             Self::LeaderNotMember { leader } => write!(f, "leader {leader} is not in the Raft configuration"),
@@ -64,7 +64,7 @@ impl fmt::Display for Reason {
             Self::ApplicationMissesLeader { leader } => {
                 write!(f, "the application does not know the leader {leader}")
             }
-            Self::ApplicationError { error } => write!(f, "failed to list known servers{}", aside(error)),
+            Self::ApplicationError { error } => write!(f, "failed to list known servers{}", nested(error)),
             Self::StillAnswers { last_contact } => {
                 write!(f, "still responding to the leader (last contact {} ago)", short(*last_contact))
             }
@@ -74,7 +74,7 @@ impl fmt::Display for Reason {
             Self::Outdated { age } => {
                 write!(f, "the cluster state is too old to act on (observed {} ago)", short(*age))
             }
-            Self::EngineRefused { error } => write!(f, "Raft engine error{}", aside(error)),
+            Self::EngineRefused { error } => write!(f, "Raft engine error{}", nested(error)),
             Self::Health(reason) => reason.fmt(f),
             _ => override_or_limit(self, f),
         }
@@ -87,13 +87,13 @@ fn override_or_limit(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result
         Reason::Stale => f.write_str("unknown to the application"),
         Reason::StatusUnknown => f.write_str("liveness unknown"),
         Reason::NotDead => f.write_str("not reported as failed"),
-        Reason::Cordoned { by, why } => write!(f, "cordoned by {by}{}", because(why)),
-        Reason::Drained { by, why } => write!(f, "drained by {by}{}", because(why)),
+        Reason::Cordoned { by, why } => write!(f, "cordoned by {by}{}", parenthesized(why)),
+        Reason::Drained { by, why } => write!(f, "drained by {by}{}", parenthesized(why)),
         Reason::Maintenance { by, why, left } => {
-            write!(f, "maintenance by {by}{}, {} left", because(why), short(*left))
+            write!(f, "maintenance by {by}{}, {} left", parenthesized(why), short(*left))
         }
         Reason::Paused { by, why, left } => {
-            write!(f, "paused by {by}{}, {} left", because(why), short(*left))
+            write!(f, "paused by {by}{}, {} left", parenthesized(why), short(*left))
         }
         Reason::Leaving { left } => write!(f, "approved to stop, {} left", short(*left)),
         Reason::RateLimit { left, max, window } => write!(
@@ -130,10 +130,10 @@ fn override_or_limit(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result
             write!(f, "restored a previous leader's health history (at most {} old)", short(*age))
         }
         Reason::LedgerRefused { error } => {
-            write!(f, "discarded a previous leader's health history{}", aside(error))
+            write!(f, "discarded a previous leader's health history{}", nested(error))
         }
         Reason::OrdersUnread { error } => {
-            write!(f, "operator overrides are not loaded yet{}", aside(error))
+            write!(f, "operator overrides are not loaded yet{}", nested(error))
         }
         Reason::NoSuccessor => f.write_str("no other voter is eligible to lead"),
         Reason::TooManyLeaving { leaving } => {
@@ -143,12 +143,12 @@ fn override_or_limit(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result
         Reason::NotMember => f.write_str("not a cluster member"),
         Reason::Draining => f.write_str("drain in progress, still a voter"),
         Reason::DrainDone => f.write_str("drain complete, safe to stop"),
-        other => vote(other, f),
+        other => voter_count(other, f),
     }
 }
 
 /// Formats the reasons about the number of voters.
-fn vote(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+fn voter_count(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     match reason {
         Reason::Floor { voters, size } => {
             write!(f, "would leave {} instead of {size}, waiting for a replacement", count(*voters, "voter"))
@@ -156,19 +156,19 @@ fn vote(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         Reason::NotReplaced { voters, size } => {
             write!(f, "not replaced yet, would leave {} instead of {size}", count(*voters, "voter"))
         }
-        Reason::Replaces { server, why } => write!(f, "takes over from {server}{}", aside(why)),
+        Reason::Replaces { server, why } => write!(f, "takes over from {server}{}", nested(why)),
         Reason::Returned { before, after } => {
             write!(
                 f,
                 "rejoined after automatic removal, and its vote raises failure tolerance from {before} to {after}"
             )
         }
-        other => evidence(other, f),
+        other => commit_ability(other, f),
     }
 }
 
 /// Formats the reasons about the ability to commit.
-fn evidence(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+fn commit_ability(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     let list = |servers: &[ServerId]| servers.iter().map(ServerId::as_str).collect::<Vec<_>>().join(", ");
     match reason {
         Reason::Unproven { servers } => write!(f, "{} did not persist a test write in time", list(servers)),
@@ -182,23 +182,23 @@ fn evidence(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             short(*left)
         ),
         Reason::Alarm { text, .. } => f.write_str(text),
-        Reason::LeaderUnhealthy { leader, why } => write!(f, "leader {leader} is unhealthy{}", aside(why)),
+        Reason::LeaderUnhealthy { leader, why } => write!(f, "leader {leader} is unhealthy{}", nested(why)),
         Reason::AwaitsPromotion { server } => write!(f, "waiting for the promotion of {server}"),
         Reason::Hung { before, after } => {
             write!(f, "hung, and failure tolerance rises from {before} to {after} without it")
         }
-        Reason::Outlier { leader, why } => write!(f, "leader {leader} is an outlier{}", aside(why)),
+        Reason::Outlier { leader, why } => write!(f, "leader {leader} is an outlier{}", nested(why)),
         other => f.write_str(other.code()),
     }
 }
 
-fn because(why: &str) -> String {
+fn parenthesized(why: &str) -> String {
     if why.is_empty() { String::new() } else { format!(" ({why})") }
 }
 
 /// Formats a nested text: in parentheses, or after a comma if it has parentheses of its own.
-fn aside(text: &str) -> String {
-    if text.contains('(') { format!(", {text}") } else { because(text) }
+fn nested(text: &str) -> String {
+    if text.contains('(') { format!(", {text}") } else { parenthesized(text) }
 }
 
 /// Formats a count with its noun: `1 voter`, `2 voters`.
