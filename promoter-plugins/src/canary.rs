@@ -2,7 +2,7 @@
 
 use autopilot::{HealthReason, NodeStatus, ServerState};
 
-use crate::selection::{Field, Generation};
+use crate::selection::{Candidates, Generation};
 use crate::upgrade::Versions;
 use crate::view::{View, is_barred};
 
@@ -25,11 +25,11 @@ pub(crate) enum Canary<'a> {
 impl<'a> Canary<'a> {
     pub(crate) fn new(
         versions: &Versions<'_>,
-        field: &Field<'a>,
+        candidates: &Candidates<'a>,
         view: &View<'a>,
         is_rollback: bool,
     ) -> Self {
-        let (new, old): (Vec<_>, Vec<_>) = field.voters().partition(|voter| voter.is_new());
+        let (new, old): (Vec<_>, Vec<_>) = candidates.voters().partition(|voter| voter.is_new());
         if old.is_empty() {
             return Self::Off;
         }
@@ -85,14 +85,14 @@ pub(crate) fn halted(version: &str) -> String {
 
 /// Whether there is evidence that this unhealthy server failed, and was not stopped on purpose.
 fn has_failed(server: &ServerState, view: &View<'_>) -> bool {
-    let recovers = matches!(server.health.reasons[..], [HealthReason::RecentMisses { .. }]);
-    let lasting = view.now.since(server.health.stable_since) > view.state.server_stabilization_time;
+    let is_recovering = matches!(server.health.reasons[..], [HealthReason::RecentMisses { .. }]);
+    let is_persistent = view.now.since(server.health.stable_since) > view.state.server_stabilization_time;
     match server.node_status {
-        _ if view.is_held_back(server) => false,
+        _ if view.is_blocked(server) => false,
         NodeStatus::Failed => true,
         NodeStatus::Left => !server.known,
         NodeStatus::Unknown => false,
-        NodeStatus::Alive if recovers || server.joining_for(view.now).is_some() => false,
-        NodeStatus::Alive => lasting || (!server.is_voter() && server.flaps > 0),
+        NodeStatus::Alive if is_recovering || server.joining_for(view.now).is_some() => false,
+        NodeStatus::Alive => is_persistent || (!server.is_voter() && server.flaps > 0),
     }
 }

@@ -6,7 +6,7 @@ use autopilot::health::server_order;
 use autopilot::{Changes, NodeStatus, PromoterInput, ServerState};
 
 use crate::goal::{Goal, is_replica, never_votes};
-use crate::rolling::{Turn, turn};
+use crate::rolling::{RollingStep, rolling_step};
 use crate::selection::{Candidate, Generation, Size};
 use crate::view::View;
 use crate::{LeaderPreference, Policies};
@@ -26,46 +26,46 @@ pub(crate) fn changes(policies: &Policies, input: &PromoterInput<'_>) -> Changes
     for candidate in goal.chosen().filter(|candidate| !candidate.server.is_voter()) {
         changes.promote(&candidate.server.id, reasons.promotion(candidate));
     }
-    let settled = changes.promotions.is_empty();
+    let no_promotions = changes.promotions.is_empty();
     // Without a configured size, a failed voter marks the intended size until its replacement is promoted.
-    let replaceable = matches!(goal.field.size, Size::Odd(_)) || goal.migration.is_some();
-    let ordered = |voter: &ServerState| view.is_drained(voter) || view.is_maintained(voter);
+    let replaceable = matches!(goal.candidates.size, Size::Odd(_)) || goal.migration.is_some();
+    let has_override = |voter: &ServerState| view.is_drained(voter) || view.is_in_maintenance(voter);
     let voters = input.state.voters.iter().rev().filter_map(|id| input.state.server(id));
-    let needless = voters.filter(|voter| !voter.is_leader() && !goal.votes(&voter.id) && !ordered(voter));
-    let (healthy, failed): (Vec<_>, Vec<_>) = needless.partition(|voter| voter.health.healthy);
+    let surplus = voters.filter(|voter| !voter.is_leader() && !goal.votes(&voter.id) && !has_override(voter));
+    let (healthy, failed): (Vec<_>, Vec<_>) = surplus.partition(|voter| voter.health.healthy);
     // An unhealthy leader, or a server in maintenance, keeps its vote. A surplus voter covers for it, where its
     // demotion would not lower the quorum.
-    let is_kept = |server: &ServerState| server.is_leader() || view.is_maintained(server);
+    let is_kept = |server: &ServerState| server.is_leader() || view.is_in_maintenance(server);
     let kept = view.state.servers.values().filter(|server| server.is_voter() && is_kept(server));
-    let mut seated = goal.chosen().map(|it| it.server).chain(kept);
-    let covers = view.state.voters.len() % 2 == 1 && seated.any(|server| !server.health.healthy);
-    let losers = match (settled, failed.is_empty()) {
+    let mut remaining = goal.chosen().map(|it| it.server).chain(kept);
+    let covers = view.state.voters.len() % 2 == 1 && remaining.any(|server| !server.health.healthy);
+    let to_demote = match (no_promotions, failed.is_empty()) {
         (true, true) if covers => Vec::new(),
         (true, true) => healthy,
         (false, _) if !replaceable => Vec::new(),
         _ => failed,
     };
-    for voter in losers {
+    for voter in to_demote {
         changes.demote(&voter.id, reasons.demotion(voter));
     }
-    if settled {
-        let turn = versions.and_then(|versions| turn(policies, &versions, view.state));
-        lead(&mut changes, &reasons, turn.as_ref());
+    if no_promotions {
+        let rolling_step = versions.and_then(|versions| rolling_step(policies, &versions, view.state));
+        propose_transfer(&mut changes, &reasons, rolling_step.as_ref());
     }
     changes
 }
 
 /// Proposes a leadership transfer, if one is needed and a successor exists.
-fn lead(changes: &mut Changes, reasons: &Reasons<'_>, turn: Option<&Turn>) {
+fn propose_transfer(changes: &mut Changes, reasons: &Reasons<'_>, rolling_step: Option<&RollingStep>) {
     let Reasons { policies, view, goal } = reasons;
     let Some(leader) = view.state.leader.as_ref().and_then(|id| view.state.server(id)) else { return };
     if view.is_drained(leader) {
         return;
     }
-    let none = LeaderPreference::default();
-    let preference = policies.leader.as_ref().unwrap_or(&none);
-    let fit = |server: &&ServerState| {
-        server.is_undoubted_voter() && !server.is_leader() && !view.is_held_back(server)
+    let default_preference = LeaderPreference::default();
+    let preference = policies.leader.as_ref().unwrap_or(&default_preference);
+    let is_eligible = |server: &&ServerState| {
+        server.is_undoubted_voter() && !server.is_leader() && !view.is_blocked(server)
     };
     let rank = |server: &ServerState| preference.rank(server);
     // Leadership never returns to an older version: the upgrade would move it again, in an endless loop.
@@ -73,7 +73,7 @@ fn lead(changes: &mut Changes, reasons: &Reasons<'_>, turn: Option<&Turn>) {
     let upgraded =
         goal.migration.is_some() && goal.chosen().filter(is_new).any(|new| new.server.id == leader.id);
     let successors = goal.chosen().filter(|candidate| !upgraded || is_new(candidate));
-    let successors = successors.map(|candidate| candidate.server).filter(fit);
+    let successors = successors.map(|candidate| candidate.server).filter(is_eligible);
     let best = successors.min_by(|a, b| {
         (a.is_outlier(), rank(a)).cmp(&(b.is_outlier(), rank(b))).then_with(|| server_order(a, b))
     });
@@ -87,8 +87,8 @@ fn lead(changes: &mut Changes, reasons: &Reasons<'_>, turn: Option<&Turn>) {
     if !changes.is_empty() && view.state.voters.len() > view.min_quorum {
         return;
     }
-    match turn {
-        Some(Turn::HandOver) => {
+    match rolling_step {
+        Some(RollingStep::TransferLeadership) => {
             let why = format!("leader {} is the last server to upgrade", leader.id);
             changes.transfer_to(&best.id, why);
         }
@@ -120,15 +120,15 @@ impl Reasons<'_> {
 
     /// Names the policy that sets the number of voters, and that number.
     fn size(&self) -> String {
-        let seats = self.goal.seats;
-        let plural = if seats == 1 { "" } else { "s" };
+        let target_count = self.goal.target_count;
+        let plural = if target_count == 1 { "" } else { "s" };
         let policy = match self.policies {
             Policies { target: Some(_), .. } => "voter target",
             Policies { zones: Some(_), .. } => "zone policy",
             Policies { spread: Some(_), .. } => "spread policy",
             _ => "upgrade",
         };
-        format!("the {policy} calls for {seats} voter{plural}")
+        format!("the {policy} calls for {target_count} voter{plural}")
     }
 
     fn promotion(&self, candidate: &Candidate<'_>) -> String {

@@ -14,43 +14,44 @@ use crate::view::is_barred;
 use crate::{Policies, UpgradeMode};
 
 /// A summary of the voters, computed once and used to describe every server.
-pub(crate) struct Votes<'a> {
+pub(crate) struct Describer<'a> {
     policies: &'a Policies,
     /// The first voter: the leader, or the one that has been healthy for longest.
     first: Option<&'a ServerState>,
     /// The first voter of each zone, and the text for its standbys.
     zones: BTreeMap<&'a str, (&'a ServerId, String)>,
     /// The text for other non-voters, if the voter target is met.
-    enough: Option<String>,
+    target_met: Option<String>,
     /// The versions, during a blue/green upgrade.
     versions: Option<Versions<'a>>,
 }
 
-impl<'a> Votes<'a> {
+impl<'a> Describer<'a> {
     pub(crate) fn new(policies: &'a Policies, state: &'a State) -> Self {
         let voters = || state.voters.iter().filter_map(|id| state.server(id));
         let mut zones = BTreeMap::new();
         for voter in voters() {
             if let Some(zone) = policies.zones.as_ref().and_then(|zones| zones.zone(voter)) {
-                let stands_by =
+                let standby_text =
                     || (&voter.id, format!("standby for {} (zone {zone} already has a voter)", voter.id));
-                zones.entry(zone).or_insert_with(stands_by);
+                zones.entry(zone).or_insert_with(standby_text);
             }
         }
-        let votes = state.voters.len();
-        let enough = policies.target.filter(|target| votes >= *target);
-        let enough = enough.map(|target| format!("standby (the voter target of {target} is met)"));
+        let voter_count = state.voters.len();
+        let target_met = policies.target.filter(|target| voter_count >= *target);
+        let target_met = target_met.map(|target| format!("standby (the voter target of {target} is met)"));
         let upgrade = policies.upgrade.as_ref().filter(|upgrade| upgrade.mode == UpgradeMode::BlueGreen);
         let versions = upgrade.map(|upgrade| upgrade.versions(state)).filter(Versions::differ);
-        Self { policies, first: voters().next(), zones, enough, versions }
+        Self { policies, first: voters().next(), zones, target_met, versions }
     }
 
     /// Updates the server's description in place, since it rarely changes.
     pub(crate) fn describe(&self, server: &ServerState, description: &mut Description) {
         let zone = self.policies.zones.as_ref().and_then(|zones| zones.zone(server));
-        let never = is_replica(self.policies, server);
-        description.node_type = if never { NodeType::READ_REPLICA } else { self.node_type(server, zone) };
-        let no_vote = match never {
+        let is_read_replica = is_replica(self.policies, server);
+        description.node_type =
+            if is_read_replica { NodeType::READ_REPLICA } else { self.node_type(server, zone) };
+        let no_vote = match is_read_replica {
             true => Some("read replica (never votes)"),
             false => self.no_vote(server, zone),
         };
@@ -91,7 +92,7 @@ impl<'a> Votes<'a> {
                 _ => {}
             }
         }
-        let stands_by = zone.and_then(|zone| self.zones.get(zone)).map(|(_, text)| text);
-        stands_by.or(self.enough.as_ref()).map(String::as_str)
+        let standby_text = zone.and_then(|zone| self.zones.get(zone)).map(|(_, text)| text);
+        standby_text.or(self.target_met.as_ref()).map(String::as_str)
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use autopilot::{ServerId, ServerState};
 
 use crate::migration::{Migration, migrate};
-use crate::selection::{Candidate, Field, Generation, Numbers, Rule, Size, VOTERS_MIN};
+use crate::selection::{Candidate, Candidates, DomainIds, Generation, Rule, Size, VOTERS_MIN};
 use crate::standbys::Standbys;
 use crate::upgrade::{UpgradeMode, Versions};
 use crate::view::{View, is_barred};
@@ -19,13 +19,13 @@ pub(crate) const SPREAD_VOTERS: usize = 5;
 /// The desired set of voters.
 #[derive(Debug)]
 pub(crate) struct Goal<'a> {
-    pub(crate) field: Field<'a>,
-    /// The chosen voters, as indices into `field.fit`.
+    pub(crate) candidates: Candidates<'a>,
+    /// The chosen voters, as indices into `candidates.eligible`.
     chosen: Vec<usize>,
     /// The chosen voters, and the failed voters that keep their vote for lack of a standby.
     votes: BTreeSet<&'a ServerId>,
     /// The desired number of voters.
-    pub(crate) seats: usize,
+    pub(crate) target_count: usize,
     /// The blue/green upgrade in progress, if any.
     pub(crate) migration: Option<Migration<'a>>,
 }
@@ -34,25 +34,29 @@ impl<'a> Goal<'a> {
     pub(crate) fn new(policies: &'a Policies, view: &View<'a>, versions: Option<&Versions<'a>>) -> Self {
         let versions =
             versions.filter(|versions| versions.upgrade.mode == UpgradeMode::BlueGreen && versions.differ());
-        let field = field(policies, view, versions);
-        let migrated =
-            versions.and_then(|versions| Some(migrate(policies, versions, versions.target()?, &field, view)));
-        let (chosen, seats, migration) = match migrated {
-            Some((chosen, seats, migration)) => (chosen, seats, Some(migration)),
+        let candidates = collect_candidates(policies, view, versions);
+        let migrated = versions
+            .and_then(|versions| Some(migrate(policies, versions, versions.target()?, &candidates, view)));
+        let (chosen, target_count, migration) = match migrated {
+            Some((chosen, target_count, migration)) => (chosen, target_count, Some(migration)),
             None => {
-                let seats = field.seats(|_| true);
-                (field.choose(seats, |_| true), seats, None)
+                let target_count = candidates.target_count(|_| true);
+                (candidates.choose(target_count, |_| true), target_count, None)
             }
         };
-        let stay = field.failed.iter().take(seats.saturating_sub(chosen.len()));
-        let votes = chosen.iter().map(|at| &field.fit[*at]).chain(stay).map(|candidate| &candidate.server.id);
+        let kept = candidates.failed.iter().take(target_count.saturating_sub(chosen.len()));
+        let votes = chosen
+            .iter()
+            .map(|at| &candidates.eligible[*at])
+            .chain(kept)
+            .map(|candidate| &candidate.server.id);
         let votes = votes.collect();
-        Self { field, chosen, votes, seats, migration }
+        Self { candidates, chosen, votes, target_count, migration }
     }
 
     /// The chosen voters.
     pub(crate) fn chosen(&self) -> impl Iterator<Item = &Candidate<'a>> {
-        self.chosen.iter().map(|at| &self.field.fit[*at])
+        self.chosen.iter().map(|at| &self.candidates.eligible[*at])
     }
 
     /// Whether the server should vote, or keep a vote that no other server can take.
@@ -71,14 +75,18 @@ pub(crate) fn is_replica(policies: &Policies, server: &ServerState) -> bool {
     policies.read_replicas && ReadReplicas::is_read_replica(server)
 }
 
-fn field<'a>(policies: &'a Policies, view: &View<'a>, versions: Option<&Versions<'a>>) -> Field<'a> {
+fn collect_candidates<'a>(
+    policies: &'a Policies,
+    view: &View<'a>,
+    versions: Option<&Versions<'a>>,
+) -> Candidates<'a> {
     let may_vote = |server: &&ServerState| !never_votes(policies, server);
     let servers: Vec<&ServerState> = view.state.servers.values().filter(may_vote).collect();
-    let carried = |key: &&str| servers.iter().any(|server| tag(server, key).is_some());
+    let is_tag_used = |key: &&str| servers.iter().any(|server| tag(server, key).is_some());
     // Ignore a key that no server has.
-    let mut zone = policies.zones.as_ref().map(|zones| zones.tag.as_str()).filter(carried);
+    let mut zone = policies.zones.as_ref().map(|zones| zones.tag.as_str()).filter(is_tag_used);
     let levels = policies.spread.iter().flat_map(|spread| &spread.levels).map(String::as_str);
-    let mut levels: Vec<&str> = levels.filter(carried).collect();
+    let mut levels: Vec<&str> = levels.filter(is_tag_used).collect();
     let size = size(policies, view, || zone.map_or(0, |zone| domains(&servers, zone)), !levels.is_empty());
     if size == Size::Same {
         // If the settings do not fit the cluster, keep the current voters.
@@ -89,18 +97,21 @@ fn field<'a>(policies: &'a Policies, view: &View<'a>, versions: Option<&Versions
     rules.extend(levels.iter().map(|_| Rule::NoMajority));
 
     let surplus = view.state.stable_size.is_some_and(|size| view.state.voters.len() > size);
-    let mut field = Field { fit: Vec::new(), failed: Vec::new(), rules, size, surplus };
+    let mut candidates = Candidates { eligible: Vec::new(), failed: Vec::new(), rules, size, surplus };
     let serving = versions.and_then(|versions| in_service(view, versions));
     // A repair does not wait for a suspect standby while another one is ready.
     let urgent = view.state.healthy_voters_count() < view.state.voters.len()
-        && servers.iter().any(|s| !s.is_voter() && s.health.doubts.is_empty() && fitness(view, s).is_some());
-    let mut numbers = Numbers::default();
+        && servers
+            .iter()
+            .any(|s| !s.is_voter() && s.health.doubts.is_empty() && eligibility(view, s).is_some());
+    let mut domain_ids = DomainIds::default();
     let mut candidate = |server: &'a ServerState| {
-        let mut domains: Vec<usize> = zone.iter().map(|key| numbers.of(None, 0, tag(server, key))).collect();
-        let mut around = None;
+        let mut domains: Vec<usize> =
+            zone.iter().map(|key| domain_ids.of(None, 0, tag(server, key))).collect();
+        let mut parent = None;
         for (level, key) in levels.iter().enumerate() {
-            around = Some(numbers.of(around, level + 1, tag(server, key)));
-            domains.extend(around);
+            parent = Some(domain_ids.of(parent, level + 1, tag(server, key)));
+            domains.extend(parent);
         }
         let generation = versions.map_or(Generation::Old, |versions| versions.generation(server));
         let replaced = |versions: &Versions<'_>| {
@@ -111,25 +122,25 @@ fn field<'a>(policies: &'a Policies, view: &View<'a>, versions: Option<&Versions
     };
     let mut standbys = Standbys::default();
     for server in servers {
-        match fitness(view, server) {
+        match eligibility(view, server) {
             Some(_) if !server.is_voter() && urgent && !server.health.doubts.is_empty() => {}
             Some(_) if !server.is_voter() => {
-                let places = levels.iter().rev().chain(&zone).map(|key| tag(server, key));
-                standbys.add(server, places.chain(versions.map(|versions| Some(versions.text(server)))));
+                let tags = levels.iter().rev().chain(&zone).map(|key| tag(server, key));
+                standbys.add(server, tags.chain(versions.map(|versions| Some(versions.text(server)))));
             }
-            Some(true) => field.fit.push(candidate(server)),
-            Some(false) => field.failed.push(candidate(server)),
+            Some(true) => candidates.eligible.push(candidate(server)),
+            Some(false) => candidates.failed.push(candidate(server)),
             None => {}
         }
     }
-    let most = match size {
+    let voters_max = match size {
         Size::All => usize::MAX,
         Size::Same => VOTERS_MIN.max(view.state.voters.len()),
-        Size::Odd(wished) => wished.max(view.state.voters.len()),
+        Size::Odd(desired) => desired.max(view.state.voters.len()),
     };
-    field.fit.extend(standbys.first(most).map(candidate));
-    field.sort();
-    field
+    candidates.eligible.extend(standbys.first(voters_max).map(candidate));
+    candidates.sort();
+    candidates
 }
 
 /// A voter of the version that an upgrade starts from: the highest one that votes, apart from the target.
@@ -141,29 +152,29 @@ fn in_service<'a>(view: &View<'a>, versions: &Versions<'_>) -> Option<&'a Server
 
 /// How many domains there are. A server without one is a domain of its own.
 fn domains(servers: &[&ServerState], key: &str) -> usize {
-    let (mut named, mut alone) = (BTreeSet::new(), 0);
+    let (mut named, mut unnamed) = (BTreeSet::new(), 0);
     for server in servers {
         match tag(server, key) {
             Some(name) => _ = named.insert(name),
-            None => alone += 1,
+            None => unnamed += 1,
         }
     }
-    named.len() + alone
+    named.len() + unnamed
 }
 
-/// `Some(true)` if the server is fit to vote, `Some(false)` for a failed voter, `None` if it is no candidate.
-fn fitness(view: &View<'_>, server: &ServerState) -> Option<bool> {
+/// `Some(true)` if the server is eligible to vote, `Some(false)` for a failed voter, `None` if it is no candidate.
+fn eligibility(view: &View<'_>, server: &ServerState) -> Option<bool> {
     if view.is_drained(server) {
         return None;
     }
     if server.is_voter() {
-        return Some(server.health.healthy || server.is_leader() || view.is_maintained(server));
+        return Some(server.health.healthy || server.is_leader() || view.is_in_maintenance(server));
     }
-    (server.is_promotable(view.now) && !view.is_held_back(server)).then_some(true)
+    (server.is_promotable(view.now) && !view.is_blocked(server)).then_some(true)
 }
 
 fn size(policies: &Policies, view: &View<'_>, zones: impl FnOnce() -> usize, spreads: bool) -> Size {
-    let odd = |wished: usize| Size::Odd(wished.max(view.min_quorum) | 1);
+    let odd = |desired: usize| Size::Odd(desired.max(view.min_quorum) | 1);
     match (policies.target, &policies.zones, &policies.spread) {
         (None, None, None) => Size::All,
         (Some(target), _, _) if target > 0 => odd(target),

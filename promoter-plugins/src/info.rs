@@ -7,7 +7,7 @@ use autopilot::State;
 use crate::Policies;
 use crate::canary::{Canary, halted};
 use crate::goal::{Goal, never_votes};
-use crate::rolling::{Turn, turn};
+use crate::rolling::{RollingStep, rolling_step};
 use crate::selection::Generation;
 use crate::upgrade::{UpgradeInfo, UpgradeMode, UpgradeStatus, VersionServers, Versions};
 use crate::view::View;
@@ -24,14 +24,14 @@ impl Policies {
 pub(crate) fn info(policies: &Policies, state: &State, versions: &Versions<'_>) -> UpgradeInfo {
     let (mut target, mut other) = (VersionServers::default(), VersionServers::default());
     for server in state.servers.values() {
-        let side = match versions.generation(server) {
+        let group = match versions.generation(server) {
             Generation::New => &mut target,
             Generation::Old | Generation::Unknown => &mut other,
         };
         let list = match server.is_voter() {
-            true => &mut side.voters,
-            false if never_votes(policies, server) => &mut side.read_replicas,
-            false => &mut side.nonvoters,
+            true => &mut group.voters,
+            false if never_votes(policies, server) => &mut group.read_replicas,
+            false => &mut group.nonvoters,
         };
         list.push(server.id.clone());
     }
@@ -61,13 +61,13 @@ pub(crate) fn info(policies: &Policies, state: &State, versions: &Versions<'_>) 
 
 fn rolling(policies: &Policies, state: &State, versions: &Versions<'_>, info: &mut UpgradeInfo) {
     info.status = UpgradeStatus::AwaitNewServers;
-    match turn(policies, versions, state) {
-        Some(Turn::Restart(id)) => {
+    match rolling_step(policies, versions, state) {
+        Some(RollingStep::Restart(id)) => {
             info.needs = Some(format!("{id} may restart on the new version"));
             info.next = Some(id);
         }
-        Some(Turn::HandOver) => info.status = UpgradeStatus::LeaderTransfer,
-        Some(Turn::Wait(why)) => info.needs = Some(why),
+        Some(RollingStep::TransferLeadership) => info.status = UpgradeStatus::LeaderTransfer,
+        Some(RollingStep::Wait(why)) => info.needs = Some(why),
         None => {}
     }
 }
@@ -87,7 +87,7 @@ fn blue_green(policies: &Policies, state: &State, versions: &Versions<'_>, info:
         Ok(()) if promoting => (UpgradeStatus::Promoting, None),
         Ok(()) if !other.voters.iter().all(leads) => (UpgradeStatus::Demoting, None),
         Ok(()) if !other.voters.is_empty() => (UpgradeStatus::LeaderTransfer, None),
-        Ok(()) if versions.upgrade.named().is_some() || target.replace(other) => (
+        Ok(()) if versions.upgrade.configured_target().is_some() || target.can_replace(other) => (
             UpgradeStatus::AwaitServerRemoval,
             Some(String::from("servers on other versions can be removed")),
         ),
@@ -106,11 +106,13 @@ fn blue_green(policies: &Policies, state: &State, versions: &Versions<'_>, info:
 /// Adds the servers of the target version that an operator override keeps from voting.
 fn with_overrides(needs: &str, state: &State, target: &VersionServers) -> String {
     let waiting = target.nonvoters.iter().filter_map(|id| state.server(id));
-    let held: Vec<&str> =
-        waiting.filter(|it| View::from(state).is_held_back(it)).map(|it| it.id.as_str()).collect();
-    match held.is_empty() {
+    let blocked: Vec<&str> =
+        waiting.filter(|it| View::from(state).is_blocked(it)).map(|it| it.id.as_str()).collect();
+    match blocked.is_empty() {
         true => needs.to_owned(),
-        false => format!("{needs}; a drain, cordon or other override keeps {} from voting", held.join(", ")),
+        false => {
+            format!("{needs}; a drain, cordon or other override keeps {} from voting", blocked.join(", "))
+        }
     }
 }
 

@@ -65,8 +65,8 @@ impl Selector {
 impl LeaderPreference {
     /// A lower rank is preferred as leader.
     pub(crate) fn rank(&self, server: &ServerState) -> u8 {
-        let holds = |places: &[Selector]| places.iter().any(|place| place.matches(server));
-        match (holds(&self.preferred), holds(&self.avoided)) {
+        let matches_any = |selectors: &[Selector]| selectors.iter().any(|selector| selector.matches(server));
+        match (matches_any(&self.preferred), matches_any(&self.avoided)) {
             (true, false) => 0,
             (false, true) => 2,
             _ => 1,

@@ -19,10 +19,10 @@
 //! for (server, zone) in [("n1", "a"), ("n2", "b"), ("n3", "c"), ("n4", "a"), ("n5", "c")] {
 //!     situation = situation.meta(server, "zone", zone);
 //! }
-//! let wished = situation.ask(&policies, |input| autopilot::Promoter::changes(&policies, input));
-//! assert_eq!(wished.promotions[0].server.as_str(), "n5");
-//! assert_eq!(wished.promotions[0].reason, "zone c has no healthy voter");
-//! assert_eq!(wished.demotions[0].server.as_str(), "n3");
+//! let changes = situation.ask(&policies, |input| autopilot::Promoter::changes(&policies, input));
+//! assert_eq!(changes.promotions[0].server.as_str(), "n5");
+//! assert_eq!(changes.promotions[0].reason, "zone c has no healthy voter");
+//! assert_eq!(changes.demotions[0].server.as_str(), "n3");
 //! ```
 
 mod deprecated;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::Policies;
 use crate::canary::Canary;
-use crate::selection::{Candidate, Field, Generation, Size};
+use crate::selection::{Candidate, Candidates, Generation, Size};
 use crate::size::voters_wanted;
 use crate::upgrade::Versions;
 use crate::view::View;
@@ -24,98 +24,104 @@ pub(crate) struct Migration<'a> {
     pub(crate) size: usize,
 }
 
-/// Returns the chosen voters as indices into `field.fit`, the desired number of voters and the upgrade's state.
+/// Returns the chosen voters as indices into `candidates.eligible`, their desired number and the upgrade's state.
 pub(crate) fn migrate<'a>(
     policies: &Policies,
     versions: &Versions<'_>,
     to: &'a str,
-    field: &Field<'a>,
+    candidates: &Candidates<'a>,
     view: &View<'a>,
 ) -> (Vec<usize>, usize, Migration<'a>) {
-    let is_rollback = field.voters().any(|voter| versions.is_above_target(voter.server));
-    let size = voters_wanted(field, view, versions, is_rollback);
-    let most = match field.size {
-        Size::Same => field.fit.len() + field.failed.len(),
-        Size::All | Size::Odd(_) => field.seats(|_| true),
+    let is_rollback = candidates.voters().any(|voter| versions.is_above_target(voter.server));
+    let size = voters_wanted(candidates, view, versions, is_rollback);
+    let voters_max = match candidates.size {
+        Size::Same => candidates.eligible.len() + candidates.failed.len(),
+        Size::All | Size::Odd(_) => candidates.target_count(|_| true),
     };
-    let needed = size.max(view.min_quorum).min(most);
-    let predecessors = field.choose(needed, |candidate| !candidate.is_new());
-    let successors = field.choose_successors(needed, &predecessors);
-    let canary = Canary::new(versions, field, view, is_rollback);
-    let ready = match canary.obstacle(versions, to).or_else(|| unknown_version(field)) {
+    let needed = size.max(view.min_quorum).min(voters_max);
+    let predecessors = candidates.choose(needed, |candidate| !candidate.is_new());
+    let successors = candidates.choose_successors(needed, &predecessors);
+    let canary = Canary::new(versions, candidates, view, is_rollback);
+    let ready = match canary.obstacle(versions, to).or_else(|| unknown_version(candidates)) {
         Some(obstacle) => Err(obstacle),
-        None => enough(policies, to, field, needed, [&predecessors, &successors]),
+        None => check_successors(policies, to, candidates, needed, [&predecessors, &successors]),
     };
-    let (chosen, seats) = match ready {
+    let (chosen, target_count) = match ready {
         Ok(()) => {
             // A new server that votes already keeps its vote.
-            let voting = field.fit.iter().filter(|it| it.is_new() && it.server.is_voter()).count();
-            let seats = needed.max(voting.min(most));
-            (field.choose_successors(seats, &predecessors), seats)
+            let voting = candidates.eligible.iter().filter(|it| it.is_new() && it.server.is_voter()).count();
+            let target_count = needed.max(voting.min(voters_max));
+            (candidates.choose_successors(target_count, &predecessors), target_count)
         }
-        Err(_) => meanwhile(field, canary, needed, most),
+        Err(_) => interim_voters(candidates, canary, needed, voters_max),
     };
-    (chosen, seats, Migration { to, ready, canary, size })
+    (chosen, target_count, Migration { to, ready, canary, size })
 }
 
 /// Returns the voters and their number for the time before the new servers take over.
-fn meanwhile(field: &Field<'_>, canary: Canary<'_>, needed: usize, most: usize) -> (Vec<usize>, usize) {
-    let voters = field.fit.iter().filter(|candidate| candidate.server.is_voter());
+fn interim_voters(
+    candidates: &Candidates<'_>,
+    canary: Canary<'_>,
+    needed: usize,
+    voters_max: usize,
+) -> (Vec<usize>, usize) {
+    let voters = candidates.eligible.iter().filter(|candidate| candidate.server.is_voter());
     let (voters, new) = (voters.clone().count(), voters.filter(|voter| voter.is_new()).count());
-    let needed = needed.max((voters - new).min(most));
+    let needed = needed.max((voters - new).min(voters_max));
     if !matches!(canary, Canary::Off) && new <= 1 {
         let halted = matches!(canary, Canary::Failed(_));
-        let mut chosen = field.choose(needed, |it| !it.is_new() && (halted || new == 0 || !it.retired));
+        let mut chosen = candidates.choose(needed, |it| !it.is_new() && (halted || new == 0 || !it.retired));
         if chosen.len() == needed {
             if !halted && !matches!(canary, Canary::Suspect(_)) {
-                chosen.extend(field.fit.iter().position(Candidate::is_new));
+                chosen.extend(candidates.eligible.iter().position(Candidate::is_new));
             }
-            let seats = chosen.len();
-            return (chosen, seats);
+            let target_count = chosen.len();
+            return (chosen, target_count);
         }
     }
     // An interrupted takeover keeps the votes that it gave. A single surplus vote comes from a move between zones.
-    let interrupted = new > 0 && (field.rules.is_empty() || voters != most + 1);
-    let seats = if interrupted { needed.max(voters) } else { needed.max(voters.min(most)) };
+    let interrupted = new > 0 && (candidates.rules.is_empty() || voters != voters_max + 1);
+    let target_count = if interrupted { needed.max(voters) } else { needed.max(voters.min(voters_max)) };
     if matches!(canary, Canary::Off | Canary::Passed) {
         // One more voter than an even number tolerates one more failure.
-        let odd = (needed | 1).min(most).min(field.fit.len());
-        let seats = seats.max(odd);
-        return (field.choose(seats, |_| true), seats);
+        let odd = (needed | 1).min(voters_max).min(candidates.eligible.len());
+        let target_count = target_count.max(odd);
+        return (candidates.choose(target_count, |_| true), target_count);
     }
     // An untried version fills only the vacancies that no other can.
-    let seats = if new > 1 { seats.max(voters) } else { seats };
-    let chosen = field.choose(seats, |candidate| !candidate.is_new() || candidate.server.is_voter());
-    let is_short = chosen.len() < seats && chosen.len() == voters;
-    (if is_short { field.choose(seats, |_| true) } else { chosen }, seats)
+    let target_count = if new > 1 { target_count.max(voters) } else { target_count };
+    let chosen =
+        candidates.choose(target_count, |candidate| !candidate.is_new() || candidate.server.is_voter());
+    let is_short = chosen.len() < target_count && chosen.len() == voters;
+    (if is_short { candidates.choose(target_count, |_| true) } else { chosen }, target_count)
 }
 
-fn unknown_version(field: &Field<'_>) -> Option<String> {
-    let unknown = field.voters().find(|candidate| candidate.generation == Generation::Unknown)?;
+fn unknown_version(candidates: &Candidates<'_>) -> Option<String> {
+    let unknown = candidates.voters().find(|candidate| candidate.generation == Generation::Unknown)?;
     Some(format!("the version of {} must be known", unknown.server.id))
 }
 
 /// Whether the successors are as many as needed and as well spread as the predecessors, or what is missing.
-fn enough(
+fn check_successors(
     policies: &Policies,
     to: &str,
-    field: &Field<'_>,
+    candidates: &Candidates<'_>,
     needed: usize,
     [predecessors, successors]: [&[usize]; 2],
 ) -> Result<(), String> {
     let missing = needed.saturating_sub(successors.len());
-    if missing == 0 && field.is_as_spread(successors, predecessors) {
+    if missing == 0 && candidates.is_as_spread(successors, predecessors) {
         return Ok(());
     }
     let mut by_zone: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
-    let zone = |at: &usize| policies.zones.as_ref()?.zone(field.fit[*at].server);
+    let zone = |at: &usize| policies.zones.as_ref()?.zone(candidates.eligible[*at].server);
     predecessors.iter().filter_map(zone).for_each(|zone| by_zone.entry(zone).or_default().0 += 1);
     successors.iter().filter_map(zone).for_each(|zone| by_zone.entry(zone).or_default().1 += 1);
-    let fewer = by_zone.into_iter().filter(|(_, (old, new))| old > new);
-    let fewer: Vec<String> =
-        fewer.map(|(zone, (old, new))| format!("{} in zone {zone}", servers(old - new, to))).collect();
-    Err(match (fewer.is_empty(), missing) {
-        (false, _) => fewer.join(" and "),
+    let lacking = by_zone.into_iter().filter(|(_, (old, new))| old > new);
+    let lacking: Vec<String> =
+        lacking.map(|(zone, (old, new))| format!("{} in zone {zone}", servers(old - new, to))).collect();
+    Err(match (lacking.is_empty(), missing) {
+        (false, _) => lacking.join(" and "),
         (true, 0) => format!("servers on version {to} in as many failure domains as the current voters"),
         (true, missing) => servers(missing, to),
     })

@@ -8,9 +8,9 @@ use autopilot::membership::DeadClass;
 use autopilot::promoter::{DeadServers, Description, SettingsError, updated_settings};
 use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerId, ServerState, State};
 
-use crate::description::Votes;
+use crate::description::Describer;
 use crate::goal::{is_replica, never_votes};
-use crate::warnings::Survey;
+use crate::warnings::Summary;
 use crate::zones::{self, Count, ZoneState, tag};
 use crate::{Policies, changes, info, warnings};
 
@@ -95,17 +95,21 @@ impl Promoter for Policies {
     }
 
     fn describe(&self, state: &State, servers: &mut [Description]) {
-        let votes = Votes::new(self, state);
-        state.servers.values().zip(servers).for_each(|(server, said)| votes.describe(server, said));
+        let describer = Describer::new(self, state);
+        state
+            .servers
+            .values()
+            .zip(servers)
+            .for_each(|(server, description)| describer.describe(server, description));
     }
 
     fn state_details(&self, state: &State) -> BTreeMap<String, String> {
-        let survey = Survey::new(self, state);
-        let mut details = info::details(survey.versions.as_ref(), survey.upgrade.as_ref());
-        for warning in warnings::all(self, state, &survey) {
+        let summary = Summary::new(self, state);
+        let mut details = info::details(summary.versions.as_ref(), summary.upgrade.as_ref());
+        for warning in warnings::all(self, state, &summary) {
             details.insert(format!("warning.{}", warning.code), warning.text);
         }
-        for (zone, Count { servers, voters, healthy }) in survey.zones {
+        for (zone, Count { servers, voters, healthy }) in summary.zones {
             let tolerance = healthy.saturating_sub(1);
             let text = format!("{voters} of {servers} servers vote, failure tolerance {tolerance}");
             details.insert(format!("zone.{zone}"), text);
@@ -125,7 +129,7 @@ impl Promoter for Policies {
 
 /// Describes a single server.
 fn description(policies: &Policies, server: &ServerState, state: &State) -> Description {
-    let mut said = Description::default();
-    Votes::new(policies, state).describe(server, &mut said);
-    said
+    let mut description = Description::default();
+    Describer::new(policies, state).describe(server, &mut description);
+    description
 }

@@ -45,11 +45,11 @@ impl<P: Promoter> ReadReplicas<P> {
 
     fn successor<'a>(input: &PromoterInput<'a>) -> Option<&'a ServerState> {
         // A transfer to a server that must not lead would be refused in every round.
-        let fit = |server: &&ServerState| {
+        let is_eligible = |server: &&ServerState| {
             let votes = server.is_undoubted_voter() && !server.is_leader();
             votes && !is_read_replica(server) && !input.overrides().is_blocked(&server.id, input.now)
         };
-        input.state.servers.values().filter(fit).min_by(|a, b| server_order(a, b))
+        input.state.servers.values().filter(is_eligible).min_by(|a, b| server_order(a, b))
     }
 }
 
@@ -61,9 +61,9 @@ impl<P: Promoter> Promoter for ReadReplicas<P> {
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
         let replica = |id: &ServerId| input.state.server(id).is_some_and(is_read_replica);
         let mut changes = self.inner.changes(input);
-        changes.promotions.retain(|wish| !replica(&wish.server));
-        changes.demotions.retain(|wish| !replica(&wish.server));
-        if changes.leader.as_ref().is_some_and(|wish| replica(&wish.server)) {
+        changes.promotions.retain(|change| !replica(&change.server));
+        changes.demotions.retain(|change| !replica(&change.server));
+        if changes.leader.as_ref().is_some_and(|change| replica(&change.server)) {
             changes.leader = None;
         }
         for server in input.state.servers.values().filter(|s| s.is_voter() && is_read_replica(s)) {
@@ -94,9 +94,9 @@ impl<P: Promoter> Promoter for ReadReplicas<P> {
 
     fn describe(&self, state: &State, servers: &mut [Description]) {
         self.inner.describe(state, servers);
-        for (server, said) in state.servers.values().zip(servers) {
+        for (server, description) in state.servers.values().zip(servers) {
             if is_read_replica(server) {
-                said.node_type = NodeType::READ_REPLICA;
+                description.node_type = NodeType::READ_REPLICA;
             }
         }
     }

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 
 use autopilot::State;
 
-use crate::selection::{Candidate, Field, Generation, Size, VOTERS_MIN};
+use crate::selection::{Candidate, Candidates, Generation, Size, VOTERS_MIN};
 use crate::upgrade::Versions;
 use crate::view::View;
 
 /// The number of voters to keep, not counting a canary or the surplus of a takeover.
 pub(crate) fn voters_wanted(
-    field: &Field<'_>,
+    candidates: &Candidates<'_>,
     view: &View<'_>,
     versions: &Versions<'_>,
     is_rollback: bool,
@@ -25,21 +25,22 @@ pub(crate) fn voters_wanted(
         return size;
     }
     let has_canary = versions.upgrade.canary.is_some();
-    let voters = field.voters().count();
-    let new_voters = field.voters().filter(|voter| voter.is_new()).count();
+    let voters = candidates.voters().count();
+    let new_voters = candidates.voters().filter(|voter| voter.is_new()).count();
     let old_voters = voters - new_voters;
-    let fit = |among: fn(&Candidate<'_>) -> bool| field.fit.iter().filter(|it| among(it)).count();
-    let (new, old) = (fit(|it| it.is_new()), fit(|it| !it.is_new() && !it.retired));
-    let old_standbys = fit(|it| !it.is_new() && !it.retired && !it.server.is_voter());
+    let count_eligible =
+        |filter: fn(&Candidate<'_>) -> bool| candidates.eligible.iter().filter(|it| filter(it)).count();
+    let (new, old) = (count_eligible(|it| it.is_new()), count_eligible(|it| !it.is_new() && !it.retired));
+    let old_standbys = count_eligible(|it| !it.is_new() && !it.retired && !it.server.is_voter());
     let all_old = old_voters + old_standbys;
 
-    let mut size = remembered(view).unwrap_or(match old_standbys {
+    let mut size = previous_size(view).unwrap_or(match old_standbys {
         0 if has_canary && new_voters == 1 && voters.is_multiple_of(2) => old_voters,
         0 if new < all_old || new == new_voters => voters,
         _ => old_voters.max(new_voters),
     });
     // An even cluster that is half upgraded looks like the two sets below. An odd size marks it around that point.
-    let all_vote = voters == field.fit.len() + field.failed.len();
+    let all_vote = voters == candidates.eligible.len() + candidates.failed.len();
     if all_vote && voters >= 2 * VOTERS_MIN && voters.is_multiple_of(2) && size | 1 == voters | 1 {
         match new_voters.abs_diff(old_voters) {
             0 if view.state.stable_size.is_some() => {}
@@ -52,15 +53,15 @@ pub(crate) fn voters_wanted(
     if doubled {
         size = size.min(new_voters);
     }
-    let sized = matches!(field.size, Size::Odd(_));
-    if !is_rollback && field.size != Size::Same && (sized || new_voters == 0) {
+    let sized = matches!(candidates.size, Size::Odd(_));
+    if !is_rollback && candidates.size != Size::Same && (sized || new_voters == 0) {
         size = size.max(odd_at_most(old));
     }
     // A takeover replaces every healthy voter of the version in service, even if their number is even.
-    size = size.max(match field.size {
+    size = size.max(match candidates.size {
         _ if is_rollback => 0,
-        Size::Odd(wished) => largest_old_group(field, versions).min(wished),
-        Size::All => largest_old_group(field, versions),
+        Size::Odd(desired) => largest_old_group(candidates, versions).min(desired),
+        Size::All => largest_old_group(candidates, versions),
         Size::Same => 0,
     });
     if old_voters == 0 {
@@ -72,17 +73,19 @@ pub(crate) fn voters_wanted(
     if size == 2 || one_short {
         size |= 1;
     }
-    match field.size {
-        Size::Odd(wished) => size.min(wished.max(odd_at_most(voters))),
+    match candidates.size {
+        Size::Odd(desired) => size.min(desired.max(odd_at_most(voters))),
         Size::All | Size::Same => size,
     }
     .max(1)
 }
 
 /// The largest number of healthy voters that run the same old version.
-fn largest_old_group(field: &Field<'_>, versions: &Versions<'_>) -> usize {
+fn largest_old_group(candidates: &Candidates<'_>, versions: &Versions<'_>) -> usize {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for voter in field.fit.iter().filter(|it| it.generation == Generation::Old && it.server.is_voter()) {
+    for voter in
+        candidates.eligible.iter().filter(|it| it.generation == Generation::Old && it.server.is_voter())
+    {
         *counts.entry(versions.text(voter.server)).or_default() += 1;
     }
     counts.into_values().max().unwrap_or(0)
@@ -90,9 +93,9 @@ fn largest_old_group(field: &Field<'_>, versions: &Versions<'_>) -> usize {
 
 /// The number from the previous round. A wrapper that drops the state details has none: there the stable size
 /// grows with every promotion.
-fn remembered(view: &View<'_>) -> Option<usize> {
-    let carried = !view.is_round() || view.state.details.contains_key(State::VOTERS_WANTED);
-    view.state.stable_size.filter(|_| carried)
+fn previous_size(view: &View<'_>) -> Option<usize> {
+    let is_carried_over = !view.is_round() || view.state.details.contains_key(State::VOTERS_WANTED);
+    view.state.stable_size.filter(|_| is_carried_over)
 }
 
 /// The largest odd number up to `count`, and at least one.

@@ -10,7 +10,7 @@ use crate::selection::preference;
 /// best few of each group matter, so the rest need no sorting.
 #[derive(Debug, Default)]
 pub(crate) struct Standbys<'a> {
-    alike: BTreeMap<Vec<Option<&'a str>>, Vec<&'a ServerState>>,
+    groups: BTreeMap<Vec<Option<&'a str>>, Vec<&'a ServerState>>,
     /// A buffer that is reused for each server.
     properties: Vec<Option<&'a str>>,
 }
@@ -20,20 +20,20 @@ impl<'a> Standbys<'a> {
     pub(crate) fn add(&mut self, server: &'a ServerState, properties: impl Iterator<Item = Option<&'a str>>) {
         self.properties.clear();
         self.properties.extend(properties);
-        match self.alike.get_mut(&self.properties) {
-            Some(alike) => alike.push(server),
-            None => _ = self.alike.insert(self.properties.clone(), vec![server]),
+        match self.groups.get_mut(&self.properties) {
+            Some(group) => group.push(server),
+            None => _ = self.groups.insert(self.properties.clone(), vec![server]),
         }
     }
 
-    /// Returns the best `seats + 1` servers of each group, which gives the same selection as the full set.
-    pub(crate) fn first(self, seats: usize) -> impl Iterator<Item = &'a ServerState> {
-        self.alike.into_values().flat_map(move |mut alike| {
-            if alike.len() > seats {
-                alike.select_nth_unstable_by(seats, |a, b| preference(a, b));
-                alike.truncate(seats + 1);
+    /// Returns the best `target_count + 1` servers of each group, which gives the same selection as the full set.
+    pub(crate) fn first(self, target_count: usize) -> impl Iterator<Item = &'a ServerState> {
+        self.groups.into_values().flat_map(move |mut group| {
+            if group.len() > target_count {
+                group.select_nth_unstable_by(target_count, |a, b| preference(a, b));
+                group.truncate(target_count + 1);
             }
-            alike
+            group
         })
     }
 }

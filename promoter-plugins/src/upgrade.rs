@@ -137,7 +137,7 @@ pub struct VersionServers {
 
 impl VersionServers {
     /// Whether there are enough of these servers to replace `other`, including its read replicas.
-    pub(crate) const fn replace(&self, other: &Self) -> bool {
+    pub(crate) const fn can_replace(&self, other: &Self) -> bool {
         let (these, others) =
             (self.voters.len() + self.nonvoters.len(), other.voters.len() + other.nonvoters.len());
         these >= others && self.read_replicas.len() >= other.read_replicas.len()
@@ -164,7 +164,7 @@ impl Upgrade {
     }
 
     /// The configured target version, unless it is blank.
-    pub(crate) fn named(&self) -> Option<&str> {
+    pub(crate) fn configured_target(&self) -> Option<&str> {
         self.target_version.as_deref().map(str::trim).filter(|text| !text.is_empty())
     }
 
@@ -182,7 +182,7 @@ impl Upgrade {
         }
         let ordered = by_text.iter().rev().filter(|(_, version)| version.is_some());
         let highest = ordered.max_by_key(|(_, version)| *version).map(|(text, _)| *text);
-        let target = self.named().or(highest);
+        let target = self.configured_target().or(highest);
         Versions { upgrade: self, by_text, target, parsed: target.and_then(Version::parse) }
     }
 }
@@ -210,12 +210,13 @@ impl<'a> Versions<'a> {
         if self.target == Some(text) {
             return Generation::New;
         }
-        let (version, named) = (self.version(text), self.upgrade.named());
+        let (version, configured) = (self.version(text), self.upgrade.configured_target());
         // A target that names a build or a commit means exactly that one.
-        let exact = named.is_some_and(|named| named.contains('+') || named.contains("-g"));
+        let exact =
+            configured.is_some_and(|configured| configured.contains('+') || configured.contains("-g"));
         match version {
             Some(_) if !exact && version == self.parsed.as_ref() => Generation::New,
-            None if named.is_none() || text.is_empty() => Generation::Unknown,
+            None if configured.is_none() || text.is_empty() => Generation::Unknown,
             _ => Generation::Old,
         }
     }
@@ -244,7 +245,8 @@ impl<'a> Versions<'a> {
 
     /// The halted version, if all its servers are gone and no other target has superseded it.
     pub(crate) fn halted_and_gone(&self) -> Option<&'a str> {
-        let applies = self.upgrade.mode == UpgradeMode::BlueGreen && self.upgrade.named().is_none();
+        let applies =
+            self.upgrade.mode == UpgradeMode::BlueGreen && self.upgrade.configured_target().is_none();
         self.upgrade
             .halted_version
             .as_deref()
@@ -253,8 +255,8 @@ impl<'a> Versions<'a> {
 
     /// The version strings that cannot be parsed.
     pub(crate) fn unparsable(&self) -> Vec<&'a str> {
-        let wrong = self.by_text.iter().filter(|(text, version)| !text.is_empty() && version.is_none());
-        wrong.map(|(text, _)| *text).collect()
+        let invalid = self.by_text.iter().filter(|(text, version)| !text.is_empty() && version.is_none());
+        invalid.map(|(text, _)| *text).collect()
     }
 
     /// Whether any server reports no version.

@@ -31,7 +31,7 @@ impl Version {
         let text = text.trim().to_ascii_lowercase();
         let text = text.split_once('+').map_or(&*text, |(version, _build)| version);
         let text = text.strip_suffix("-dirty").unwrap_or(text);
-        let (text, commits) = described(text).unwrap_or((text, 0));
+        let (text, commits) = split_git_describe(text).unwrap_or((text, 0));
         let (prefix, rest) = text.split_at(text.find(|c: char| c.is_ascii_digit())?);
         let prefix = prefix.strip_suffix('v').unwrap_or(prefix).trim_end_matches(['-', '_', '.', ' ', '#']);
         let (mut numbers, suffix) = date(rest).or_else(|| dotted(rest))?;
@@ -68,7 +68,7 @@ fn is_hash(word: &str) -> bool {
 }
 
 /// Splits `v1.2.0-14-g2414721` into the tag and the number of commits.
-fn described(text: &str) -> Option<(&str, u64)> {
+fn split_git_describe(text: &str) -> Option<(&str, u64)> {
     let (rest, hash) = text.rsplit_once("-g")?;
     let (tag, commits) = rest.rsplit_once('-')?;
     let is_hash = hash.len() >= 4 && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_in_the_order_of_their_precedence() {
+    fn versions_follow_semver_precedence() {
         let ordered = [
             "0.9.10",
             "1.0.0-alpha",
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_version_is_none() {
+    fn unordered_text_does_not_parse() {
         for text in [
             "",
             "3e45f12",

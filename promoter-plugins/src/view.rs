@@ -8,34 +8,34 @@ pub(crate) struct View<'a> {
     pub(crate) state: &'a State,
     pub(crate) now: Time,
     /// The operator overrides. With only a state, the servers' `blocked_by` is used instead.
-    hand: Option<&'a Overrides>,
+    overrides: Option<&'a Overrides>,
     pub(crate) min_quorum: usize,
 }
 
 impl<'a> From<&PromoterInput<'a>> for View<'a> {
     fn from(input: &PromoterInput<'a>) -> Self {
         let min_quorum = input.config.min_quorum;
-        Self { state: input.state, now: input.now, hand: Some(input.hand), min_quorum }
+        Self { state: input.state, now: input.now, overrides: Some(input.hand), min_quorum }
     }
 }
 
 impl<'a> From<&'a State> for View<'a> {
     fn from(state: &'a State) -> Self {
         let min_quorum = state.details.get(State::MIN_QUORUM).and_then(|text| text.parse().ok());
-        Self { state, now: state.at, hand: None, min_quorum: min_quorum.unwrap_or_default() }
+        Self { state, now: state.at, overrides: None, min_quorum: min_quorum.unwrap_or_default() }
     }
 }
 
 impl View<'_> {
     /// Whether these are the inputs of a round, and not a state alone.
     pub(crate) const fn is_round(&self) -> bool {
-        self.hand.is_some()
+        self.overrides.is_some()
     }
 
     /// Whether an operator override keeps the server from being promoted or made leader.
-    pub(crate) fn is_held_back(&self, server: &ServerState) -> bool {
-        match self.hand {
-            Some(hand) => hand.is_blocked(&server.id, self.now),
+    pub(crate) fn is_blocked(&self, server: &ServerState) -> bool {
+        match self.overrides {
+            Some(overrides) => overrides.is_blocked(&server.id, self.now),
             None => matches!(
                 blocked_by(server),
                 Some(
@@ -50,18 +50,19 @@ impl View<'_> {
 
     /// Whether the server is drained, in which case autopilot demotes it without the policy.
     pub(crate) fn is_drained(&self, server: &ServerState) -> bool {
-        match self.hand {
-            Some(hand) => hand.drained.contains_key(&server.id),
+        match self.overrides {
+            Some(overrides) => overrides.drained.contains_key(&server.id),
             None => matches!(blocked_by(server), Some(Reason::Drained { .. })),
         }
     }
 
     /// Whether it is under maintenance, and so keeps its vote.
-    pub(crate) fn is_maintained(&self, server: &ServerState) -> bool {
-        let Some(hand) = self.hand else {
+    pub(crate) fn is_in_maintenance(&self, server: &ServerState) -> bool {
+        let Some(overrides) = self.overrides else {
             return matches!(blocked_by(server), Some(Reason::Maintenance { .. }));
         };
-        hand.windows
+        overrides
+            .windows
             .iter()
             .any(|window| window.is_open(self.now) && window.server.as_ref() == Some(&server.id))
     }

@@ -35,13 +35,13 @@ impl Policies {
     /// Returns the warnings about these settings for this cluster.
     #[must_use]
     pub fn warnings(&self, state: &State) -> Vec<Warning> {
-        all(self, state, &Survey::new(self, state))
+        all(self, state, &Summary::new(self, state))
     }
 }
 
 /// A summary that warnings and state details share, so that thousands of servers are scanned only once.
 #[derive(Debug)]
-pub(crate) struct Survey<'a> {
+pub(crate) struct Summary<'a> {
     /// The servers that are eligible to vote.
     servers: Vec<&'a ServerState>,
     pub(crate) zones: BTreeMap<&'a str, Count>,
@@ -50,7 +50,7 @@ pub(crate) struct Survey<'a> {
     pub(crate) upgrade: Option<UpgradeInfo>,
 }
 
-impl<'a> Survey<'a> {
+impl<'a> Summary<'a> {
     pub(crate) fn new(policies: &'a Policies, state: &'a State) -> Self {
         let servers: Vec<_> =
             state.servers.values().filter(|server| !never_votes(policies, server)).collect();
@@ -64,16 +64,16 @@ impl<'a> Survey<'a> {
     }
 }
 
-pub(crate) fn all(policies: &Policies, state: &State, survey: &Survey<'_>) -> Vec<Warning> {
-    let mut warnings = Warnings { state, survey, found: Vec::new() };
-    if survey.servers.is_empty() && !state.is_empty() {
+pub(crate) fn all(policies: &Policies, state: &State, summary: &Summary<'_>) -> Vec<Warning> {
+    let mut warnings = Warnings { state, summary, found: Vec::new() };
+    if summary.servers.is_empty() && !state.is_empty() {
         warnings
             .add("no-voters", "every server is a read replica, so the current voters are kept".to_owned());
     }
     policies.target.into_iter().for_each(|target| warnings.target(target));
     policies.zones.iter().for_each(|zones| warnings.zones(zones));
     let levels = policies.spread.iter().flat_map(|spread| &spread.levels);
-    let unknown = levels.filter(|level| !warnings.carried(level)).map(String::as_str);
+    let unknown = levels.filter(|level| !warnings.is_tag_used(level)).map(String::as_str);
     let unknown: Vec<&str> = unknown.collect();
     if !unknown.is_empty() {
         warnings.add("spread-unknown", format!("no server has the metadata key {}", unknown.join(", ")));
@@ -89,7 +89,7 @@ pub(crate) fn all(policies: &Policies, state: &State, survey: &Survey<'_>) -> Ve
 
 struct Warnings<'a> {
     state: &'a State,
-    survey: &'a Survey<'a>,
+    summary: &'a Summary<'a>,
     found: Vec<Warning>,
 }
 
@@ -98,12 +98,12 @@ impl<'a> Warnings<'a> {
         self.found.push(Warning { code, text });
     }
 
-    fn carried(&self, key: &str) -> bool {
-        self.survey.servers.iter().any(|server| tag(server, key).is_some())
+    fn is_tag_used(&self, key: &str) -> bool {
+        self.summary.servers.iter().any(|server| tag(server, key).is_some())
     }
 
     fn target(&mut self, target: usize) {
-        let servers = self.survey.servers.len();
+        let servers = self.summary.servers.len();
         if target == 0 {
             self.add(
                 "target-zero",
@@ -121,21 +121,24 @@ impl<'a> Warnings<'a> {
 
     fn zones(&mut self, zones: &Zones) {
         let key = &zones.tag;
-        if !self.carried(key) {
+        if !self.is_tag_used(key) {
             self.add("zone-unknown", format!("no server has the metadata key {key}, so there are no zones"));
             return;
         }
-        let zoned: usize = self.survey.zones.values().map(|count| count.servers).sum();
-        let mut without = Vec::new();
-        if zoned < self.survey.servers.len() {
-            let servers = self.survey.servers.iter().copied();
-            without.extend(servers.filter(|server| zones.zone(server).is_none()));
+        let zoned: usize = self.summary.zones.values().map(|count| count.servers).sum();
+        let mut without_zone = Vec::new();
+        if zoned < self.summary.servers.len() {
+            let servers = self.summary.servers.iter().copied();
+            without_zone.extend(servers.filter(|server| zones.zone(server).is_none()));
         }
-        if !without.is_empty() {
-            let text = format!("{} missing a zone; each such server counts as its own zone", named(&without));
+        if !without_zone.is_empty() {
+            let text = format!(
+                "{} missing a zone; each such server counts as its own zone",
+                list_servers(&without_zone)
+            );
             self.add("zone-missing", text);
         }
-        match (self.survey.zones.len() + without.len(), self.survey.zones.keys().next()) {
+        match (self.summary.zones.len() + without_zone.len(), self.summary.zones.keys().next()) {
             (1, Some(zone)) => {
                 self.add(
                     "zone-single",
@@ -157,13 +160,13 @@ impl<'a> Warnings<'a> {
     }
 
     fn upgrade(&mut self, upgrade: &Upgrade) {
-        let versions = self.survey.versions.as_ref().filter(|_| upgrade.mode != UpgradeMode::Disabled);
+        let versions = self.summary.versions.as_ref().filter(|_| upgrade.mode != UpgradeMode::Disabled);
         let Some(versions) = versions else { return };
-        let halted = self.survey.upgrade.as_ref().filter(|info| info.status == UpgradeStatus::Halted);
+        let halted = self.summary.upgrade.as_ref().filter(|info| info.status == UpgradeStatus::Halted);
         if let Some(needs) = halted.and_then(|info| info.needs.clone()) {
             self.add("upgrade-halted", needs);
         }
-        if let Some(key) = upgrade.tag.as_ref().filter(|key| !self.carried(key)) {
+        if let Some(key) = upgrade.tag.as_ref().filter(|key| !self.is_tag_used(key)) {
             self.add(
                 "version-unknown",
                 format!("no server has the metadata key {key}, so no version is known"),
@@ -171,25 +174,25 @@ impl<'a> Warnings<'a> {
             return;
         }
         let invalid = versions.unparsable();
-        if let Some(target) = upgrade.named() {
+        if let Some(target) = upgrade.configured_target() {
             self.target_version(versions, target);
         } else if !invalid.is_empty() {
-            let some: Vec<&str> = invalid.into_iter().take(NAMED_MAX).collect();
+            let examples: Vec<&str> = invalid.into_iter().take(NAMED_MAX).collect();
             self.add(
                 "version-invalid",
                 format!(
                     "cannot order {} (expected a version such as 1.4.0); set the target version to upgrade",
-                    some.join(", ")
+                    examples.join(", ")
                 ),
             );
         }
-        let mut silent = Vec::new();
+        let mut unversioned = Vec::new();
         if versions.any_missing() {
-            let servers = self.survey.servers.iter().copied();
-            silent.extend(servers.filter(|server| versions.text(server).is_empty()));
+            let servers = self.summary.servers.iter().copied();
+            unversioned.extend(servers.filter(|server| versions.text(server).is_empty()));
         }
-        if !silent.is_empty() {
-            self.add("version-missing", format!("{} missing a version", named(&silent)));
+        if !unversioned.is_empty() {
+            self.add("version-missing", format!("{} missing a version", list_servers(&unversioned)));
         }
     }
 
@@ -201,20 +204,21 @@ impl<'a> Warnings<'a> {
             );
             self.add("version-target-unknown", text);
         } else if !higher.is_empty() {
-            let text = format!("{} newer than the target version {target}", named(&higher));
+            let text = format!("{} newer than the target version {target}", list_servers(&higher));
             self.add("version-pinned", format!("{text}; clear the target version to upgrade"));
         }
     }
 
-    fn eligible(&self, holds: impl Fn(&ServerState) -> bool) -> Vec<&'a ServerState> {
-        self.survey.servers.iter().copied().filter(|server| holds(server)).collect()
+    fn eligible(&self, predicate: impl Fn(&ServerState) -> bool) -> Vec<&'a ServerState> {
+        self.summary.servers.iter().copied().filter(|server| predicate(server)).collect()
     }
 
     /// Names of zones or other domains that differ only in case or punctuation.
     fn similar_names(&mut self, policies: &Policies) {
-        let names = |key: &String| self.survey.servers.iter().filter_map(|server| tag(server, key)).collect();
+        let names =
+            |key: &String| self.summary.servers.iter().filter_map(|server| tag(server, key)).collect();
         let levels = policies.spread.iter().flat_map(|spread| &spread.levels).map(names);
-        let zones = self.survey.zones.keys().copied().collect();
+        let zones = self.summary.zones.keys().copied().collect();
         if let Some([a, b]) = std::iter::once(zones).chain(levels).find_map(similar) {
             let text = format!(
                 "{a} and {b} count as two failure domains; if they are one, spell it the same on all servers"
@@ -227,7 +231,7 @@ impl<'a> Warnings<'a> {
         let ignored =
             self.eligible(|server| !policies.read_replicas && ReadReplicas::is_read_replica(server));
         if !ignored.is_empty() {
-            let text = format!("{} tagged read_replica but can be promoted", named(&ignored));
+            let text = format!("{} tagged read_replica but can be promoted", list_servers(&ignored));
             self.add("read-replica-ignored", format!("{text}; enable the read replica policy"));
         }
     }
@@ -236,10 +240,9 @@ impl<'a> Warnings<'a> {
     fn tolerance(&mut self, policies: &Policies) {
         let (state, voters) = (self.state, self.state.voters.len());
         let ready = |server: &&ServerState| {
-            server.is_healthy_voter()
-                || (server.is_stable(state.at) && !View::from(state).is_held_back(server))
+            server.is_healthy_voter() || (server.is_stable(state.at) && !View::from(state).is_blocked(server))
         };
-        let eligible = self.survey.servers.iter().copied().filter(ready).take(VOTERS_USEFUL_MAX).count();
+        let eligible = self.summary.servers.iter().copied().filter(ready).take(VOTERS_USEFUL_MAX).count();
         let mut possible = odd_at_most(eligible);
         let cause = if possible > voters {
             self.limit(policies, possible)
@@ -262,9 +265,10 @@ impl<'a> Warnings<'a> {
     /// Why no more servers will vote, and the remedy.
     fn limit(&self, policies: &Policies, possible: usize) -> Option<String> {
         let voters = self.state.voters.len();
-        let zoned: usize = self.survey.zones.values().map(|count| count.servers).sum();
-        let zones = self.survey.zones.len() + self.survey.servers.len() - zoned;
-        let spreads = policies.spread.iter().flat_map(|spread| &spread.levels).any(|key| self.carried(key));
+        let zoned: usize = self.summary.zones.values().map(|count| count.servers).sum();
+        let zones = self.summary.zones.len() + self.summary.servers.len() - zoned;
+        let spreads =
+            policies.spread.iter().flat_map(|spread| &spread.levels).any(|key| self.is_tag_used(key));
         let (limit, cause) = match (policies.target, &policies.zones) {
             (Some(target), _) => (target, "the voter target allows no more"),
             (None, Some(_)) if zoned > 0 => {
@@ -278,7 +282,7 @@ impl<'a> Warnings<'a> {
             return Some(format!("{cause}; set the voter target to {possible} for more"));
         }
         let info =
-            self.survey.upgrade.as_ref().filter(|info| info.voters_wanted.is_some_and(|it| voters >= it))?;
+            self.summary.upgrade.as_ref().filter(|info| info.voters_wanted.is_some_and(|it| voters >= it))?;
         let needs = info.needs.as_ref()?;
         Some(format!("the number of voters is fixed until all servers run one version ({needs})"))
     }
@@ -292,7 +296,7 @@ impl<'a> Warnings<'a> {
         if better.is_empty() {
             return;
         }
-        let upgrades = self.survey.upgrade.as_ref().is_some_and(|it| it.status != UpgradeStatus::Disabled);
+        let upgrades = self.summary.upgrade.as_ref().is_some_and(|it| it.status != UpgradeStatus::Disabled);
         let why = if !better.iter().any(|server| server.is_voter()) {
             String::from(
                 "only voters can lead, and the preference promotes no server; drain a voter or prefer another server",
@@ -311,25 +315,27 @@ impl<'a> Warnings<'a> {
         };
         self.add(
             "leader-ignored",
-            format!("{} leads although {} preferred: {why}", leader.id, named(&better)),
+            format!("{} leads although {} preferred: {why}", leader.id, list_servers(&better)),
         );
     }
 
     fn leader(&mut self, leader: &LeaderPreference) {
-        let twice = leader.preferred.iter().find(|place| leader.avoided.contains(place));
-        if let Some(place) = twice {
+        let contradictory = leader.preferred.iter().find(|selector| leader.avoided.contains(selector));
+        if let Some(selector) = contradictory {
             let text = format!(
                 "{} is both preferred and avoided, so both settings are ignored for it",
-                place.text()
+                selector.text()
             );
             self.add("leader-contradiction", text);
         }
-        let unmatched = |place: &&Selector| !self.survey.servers.iter().any(|server| place.matches(server));
-        let empty = leader.preferred.iter().chain(&leader.avoided).find(unmatched).map(Selector::text);
-        if let Some(place) = empty {
+        let unmatched =
+            |selector: &&Selector| !self.summary.servers.iter().any(|server| selector.matches(server));
+        let unmatched_selector =
+            leader.preferred.iter().chain(&leader.avoided).find(unmatched).map(Selector::text);
+        if let Some(selector) = unmatched_selector {
             self.add(
                 "leader-unknown",
-                format!("the leader preference {place} matches no server that is eligible to vote"),
+                format!("the leader preference {selector} matches no server that is eligible to vote"),
             );
         }
     }
@@ -339,17 +345,17 @@ impl<'a> Warnings<'a> {
 fn similar(names: BTreeSet<&str>) -> Option<[&str; 2]> {
     let mut seen = BTreeMap::new();
     names.into_iter().find_map(|name| {
-        let plain: String =
+        let normalized: String =
             name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect();
         // Racks 1-11 and 11-1 are different.
         let numbers: Vec<&str> =
             name.split(|c: char| !c.is_ascii_digit()).filter(|it| !it.is_empty()).collect();
-        seen.insert((plain, numbers), name).map(|other| [other, name])
+        seen.insert((normalized, numbers), name).map(|other| [other, name])
     })
 }
 
 /// `n1 is`, `n1, n2 are`, `n1, n2, n3, n4, n5 and 3 others are`.
-fn named(servers: &[&ServerState]) -> String {
+fn list_servers(servers: &[&ServerState]) -> String {
     let names: Vec<&str> = servers.iter().take(NAMED_MAX).map(|server| server.id.as_str()).collect();
     let names = names.join(", ");
     match servers.len() {
