@@ -1,15 +1,15 @@
-//! The fault catalogue, `tests/simulation/catalogue.md`: what goes wrong in systems like this one. People write the
-//! sentence of each item. Tests write the list below it with `UPDATE_DOCS=1`, each test the line that it knows.
+//! The fault catalogue, `tests/simulation/catalogue.md`: known failure modes of consensus systems. Each item's
+//! description is written manually. With `UPDATE_DOCS=1`, tests generate the list below it, one line per test.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// How many items each part has.
+/// The id prefix and item count of each part.
 pub const PARTS: [(char, usize); 7] =
     [('E', 19), ('R', 23), ('D', 16), ('P', 16), ('M', 18), ('L', 13), ('A', 16)];
 
-/// The id of every item, in the order of the catalogue.
+/// All item ids, in catalogue order.
 pub fn ids() -> impl Iterator<Item = String> {
     PARTS.iter().flat_map(|(part, count)| (1..=*count).map(move |number| format!("{part}{number:02}")))
 }
@@ -18,13 +18,13 @@ fn path() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("catalogue.md")
 }
 
-/// What the catalogue says of each item.
+/// The description of each item, by id.
 ///
 /// # Panics
 /// If the catalogue cannot be read.
 #[must_use]
 pub fn sentences() -> BTreeMap<String, String> {
-    let document = fs::read_to_string(path()).expect("the catalogue");
+    let document = fs::read_to_string(path()).expect("the catalogue is readable");
     let items = document.split("\n### ").skip(1);
     items
         .filter_map(|item| item.split_once("\n\n"))
@@ -32,10 +32,10 @@ pub fn sentences() -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Compares the line of each item that begins with `mark` with its fact. `UPDATE_DOCS=1` writes it anew.
+/// Compares each item's line that starts with `mark` against `expected`. `UPDATE_DOCS=1` rewrites the lines instead.
 ///
 /// # Panics
-/// If a line differs from its fact, or if an item has no such line.
+/// If a line is outdated or missing.
 pub fn check(mark: &str, facts: &BTreeMap<String, String>) {
     let document = fs::read_to_string(path()).expect("the catalogue");
     let mut without: BTreeSet<&str> = facts.keys().map(String::as_str).collect();
@@ -46,7 +46,7 @@ pub fn check(mark: &str, facts: &BTreeMap<String, String>) {
             written.push_str(&format!("{line}\n"));
             continue;
         };
-        let fact = facts.get(id).unwrap_or_else(|| panic!("{id} is no item of the catalogue"));
+        let fact = facts.get(id).unwrap_or_else(|| panic!("{id} is not a catalogue item"));
         without.remove(id);
         if present.trim() != fact {
             behind.push(id);
@@ -57,9 +57,9 @@ pub fn check(mark: &str, facts: &BTreeMap<String, String>) {
     if std::env::var_os("UPDATE_DOCS").is_none() {
         assert!(
             behind.is_empty(),
-            "tests/simulation/catalogue.md is behind for {behind:?}: run with UPDATE_DOCS=1"
+            "tests/simulation/catalogue.md is outdated for {behind:?}: run with UPDATE_DOCS=1"
         );
     } else if written != document {
-        fs::write(path(), written).expect("the catalogue can be written");
+        fs::write(path(), written).expect("the catalogue is writable");
     }
 }

@@ -1,29 +1,29 @@
-//! A server's clock: runs fast or slow, changes its rate, stands still, and jumps ahead. It never runs backwards, as a monotonic clock
-//! does not, unless a scenario has it go back.
+//! A server's monotonic clock, which can drift, change its rate, stop and jump ahead. It only runs backwards if a
+//! scenario forces it to.
 
 use std::time::Duration;
 
 use raft::Time;
 
-/// One clock.
+/// A simulated clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clock {
     /// True time at which the rate last changed.
     since: Time,
-    /// What it showed then.
+    /// The local time at `since`.
     shown: Time,
-    /// Parts per million that it runs fast; negative for slow.
+    /// Drift in parts per million; negative if the clock is slow.
     drift: i64,
 }
 
 impl Clock {
-    /// A clock that shows this at the start of all time.
+    /// Creates a clock that reads `offset` at true time zero.
     #[must_use]
     pub fn new(shown: Duration, drift: i64) -> Self {
         Self { since: Time::ZERO, shown: Time::ZERO + shown, drift }
     }
 
-    /// What it shows at a true time.
+    /// Converts true time to local time.
     #[must_use]
     pub fn local(&self, now: Time) -> Time {
         let nanos = i128::from(now.as_nanos()) - i128::from(self.since.as_nanos());
@@ -31,7 +31,7 @@ impl Clock {
         self.shown + Duration::from_nanos(u64::try_from(passed).unwrap_or(0))
     }
 
-    /// The true time, rounded up, at which it shows this if nothing changes until then.
+    /// Converts local time to true time, rounding up and assuming that the clock is not disturbed until then.
     #[must_use]
     pub fn global(&self, local: Time) -> Time {
         if local == Time::NEVER {
@@ -42,12 +42,12 @@ impl Clock {
         self.since + Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))
     }
 
-    /// Runs at another rate from now on.
+    /// Changes the drift from `now` on.
     pub fn set_drift(&mut self, now: Time, drift: i64) {
         *self = Self { since: now, shown: self.local(now), drift };
     }
 
-    /// Stands still for some time, as one that does not count a suspension.
+    /// Stops the clock for `duration`, as during a system suspend.
     pub fn stand_still(&mut self, now: Time, lasts: Duration) {
         *self = Self { since: now + lasts, shown: self.local(now), drift: self.drift };
     }
@@ -57,7 +57,7 @@ impl Clock {
         self.shown = self.shown + by;
     }
 
-    /// Goes back, as no clock of a server should.
+    /// Jumps backwards, which a monotonic clock must never do.
     pub fn go_back(&mut self, now: Time, by: Duration) {
         *self = Self { since: now, shown: self.local(now) - by, drift: self.drift };
     }
@@ -73,7 +73,7 @@ mod tests {
         let at = |ms| Time::from_millis(ms);
         assert_eq!(clock.local(at(1000)), at(4020));
         clock.set_drift(at(1000), -20_000);
-        assert_eq!(clock.local(at(1000)), at(4020), "no step");
+        assert_eq!(clock.local(at(1000)), at(4020), "a rate change must not step the clock");
         assert_eq!(clock.local(at(2000)), at(5000));
         clock.jump(Duration::from_millis(500));
         assert_eq!(clock.local(at(2000)), at(5500));
@@ -84,6 +84,6 @@ mod tests {
         assert_eq!(clock.local(at(2500)), at(5500));
         assert_eq!(clock.local(at(3000)), at(5500));
         assert_eq!(clock.local(at(4000)), at(6480));
-        assert!(clock.global(at(5000)) <= at(3001), "what is past is due when it runs again");
+        assert!(clock.global(at(5000)) <= at(3001), "a past deadline is due when the clock resumes");
     }
 }

@@ -28,7 +28,7 @@ impl Conditions {
         Self { syncs: [sync; SERVERS], regions: std::array::from_fn(|node| node), round_trip }
     }
 
-    /// Draws disks and links independently. Each are fast in two seeds of five.
+    /// Draws disk and link latencies independently. Each kind is fast in two seeds out of five.
     #[must_use]
     pub fn from_seed(seed: u64) -> Self {
         let r = &mut stream(seed, "conditions");

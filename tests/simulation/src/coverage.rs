@@ -1,7 +1,7 @@
-//! Which regions of the fault catalogue a run enters: that no defect was found there means something only then.
+//! Tracks which regions of the fault catalogue a run enters. A passing run says nothing about regions that it missed.
 //!
-//! A region is the situation in which an item of the catalogue goes wrong, not the defect. [`Regions`] looks at every step of
-//! every core, at crashes and at starts; [`regions`] says what it looks for.
+//! A region is the situation in which a catalogued fault can occur, not the defect itself. [`Regions`] observes every
+//! core step, crash and start; [`regions`] defines the conditions.
 
 pub mod regions;
 
@@ -14,7 +14,7 @@ use crate::network::Network;
 use crate::options::Options;
 use crate::server::SimServer;
 
-/// What a core showed before a step.
+/// The state of a core before a step.
 #[derive(Clone, Debug)]
 pub struct Before {
     role: Role,
@@ -32,7 +32,7 @@ pub struct Before {
 }
 
 impl Before {
-    /// Takes it from a core.
+    /// Captures the state of a core.
     #[must_use]
     pub fn of(core: &RaftCore) -> Self {
         Self {
@@ -56,26 +56,26 @@ impl Before {
     }
 }
 
-/// One step, before anything around the core has taken its effects in.
+/// One step of a core, before the simulator has performed its effects.
 #[derive(Debug)]
 pub struct Moment<'a> {
     /// True time.
     pub now: Time,
-    /// Whose step.
+    /// The server that made the step.
     pub node: usize,
-    /// What its core showed before.
+    /// The state of its core before the step.
     pub before: Before,
-    /// What it was told.
+    /// The step's input.
     pub input: &'a Input,
-    /// The core.
+    /// The core after the step.
     pub core: &'a RaftCore,
-    /// What it asked for.
+    /// The step's effects.
     pub effects: &'a [Effect],
     /// All servers.
     pub servers: &'a [SimServer],
     /// The network.
     pub network: &'a Network,
-    /// The shape of the run.
+    /// The options of the run.
     pub options: &'a Options,
 }
 
@@ -108,23 +108,23 @@ impl<'a> Moment<'a> {
 #[derive(Debug, Default)]
 pub struct Regions {
     entered: BTreeMap<&'static str, u64>,
-    /// In which term each server started.
+    /// The term in which each server last started.
     started: BTreeMap<usize, Term>,
-    /// Who left leadership with entries that were not durable.
+    /// Servers that lost leadership while they had unsynced entries.
     unsynced: BTreeSet<usize>,
-    /// Grants that were received.
+    /// The vote grants received so far.
     grants: BTreeSet<(usize, u64, Sequence)>,
-    /// Leaders that sent a snapshot, and to whom.
+    /// The leader and the receiver of each snapshot sent.
     snapshots: BTreeSet<(usize, ServerId)>,
-    /// Leaders that told somebody to campaign, and in which term.
+    /// Leaders that sent a TimeoutNow, with the term.
     told: BTreeSet<(usize, Term)>,
-    /// Servers that were members once and are none.
+    /// Servers that were removed from the configuration.
     removed: BTreeSet<ServerId>,
-    /// Transfers of leadership that are under way, each with its request.
+    /// Leadership transfers in progress, with their requests.
     handing_over: BTreeSet<(usize, RequestId)>,
-    /// Until when the last lease of each server was to last, by its own clock.
+    /// The expiry of each server's latest lease, in local time.
     leases: BTreeMap<usize, Time>,
-    /// Reads that wait at a leader.
+    /// The number of pending reads at each leader.
     reads: BTreeMap<usize, u32>,
 }
 
@@ -139,13 +139,13 @@ impl Regions {
         }
     }
 
-    /// How often each region was entered; those that were not are not there.
+    /// How often each region was entered. Regions that were never entered are absent.
     #[must_use]
     pub const fn entered(&self) -> &BTreeMap<&'static str, u64> {
         &self.entered
     }
 
-    /// Looks at what the simulator counts anyway.
+    /// Enters the regions that are tied to this coverage counter.
     pub fn counts(&mut self, what: &str) {
         for (region, counted) in regions::COUNTED {
             self.enter_if(region, *counted == what);

@@ -1,14 +1,14 @@
-//! The planted defects of raft's core, of autopilot and of its policies, as data: `tests/simulation/defects/*.toml`.
+//! The planted defects of the Raft core, autopilot and its policies, defined in `tests/simulation/defects/*.toml`.
 //!
-//! Each names a text of the product and what is to stand in its place. [`plant`] puts both there, and a switch decides at
-//! run time which of them counts:
+//! Each defect names a piece of product source and its replacement. [`plant`] emits both, and a switch selects one at
+//! run time:
 //!
 //! ```text
 //! if granted >= quorum {            (if planted::is(17) { granted + 1 >= quorum } else { granted >= quorum })
 //! ```
 //!
-//! A text has to stand exactly once in its file, or in the function that the entry names, so an entry that the code has
-//! outgrown is an error and not silence. Several defects may replace the same text; other overlaps are errors.
+//! The original text must occur exactly once in its file, or in the named function, so an outdated entry is an error
+//! rather than a silent no-op. Several defects may replace the same text; any other overlap is an error.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,23 +19,23 @@ use serde::Deserialize;
 /// One defect.
 #[derive(Debug, Deserialize)]
 pub struct Defect {
-    /// What goes wrong, after the items of the catalogue that it is about.
+    /// The related catalogue ids, followed by a description.
     pub about: String,
-    /// Who finds it, unless random runs do.
+    /// What is expected to detect the defect.
     #[serde(default)]
     pub found: Found,
-    /// The file it is in, from the root of the repository.
+    /// The file to edit, relative to the repository root.
     file: String,
     /// The first edit.
     #[serde(flatten)]
     edit: Edit,
-    /// Further ones.
+    /// Additional edits.
     #[serde(default)]
     also: Vec<Edit>,
 }
 
 impl Defect {
-    /// Its edits, each with the file it is in.
+    /// All edits, each with its file.
     fn edits(&self) -> impl Iterator<Item = (&str, &Edit)> {
         let edits = std::iter::once(&self.edit).chain(&self.also);
         edits.map(|edit| (edit.file.as_ref().unwrap_or(&self.file).as_str(), edit))
@@ -47,25 +47,25 @@ impl Defect {
     }
 }
 
-/// Who has to find a defect.
+/// What is expected to detect a defect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Found {
     /// Random runs.
     #[default]
     Always,
-    /// Random runs may miss it within the usual number of seeds; a story finds it.
+    /// A scenario. Random runs may miss it within the usual number of seeds.
     Seldom,
-    /// Stories only: random runs hardly ever come where it matters.
+    /// Only scenarios: random runs almost never trigger it.
     ByStories,
 }
 
-/// One text in place of another.
+/// A text replacement.
 #[derive(Debug, Deserialize)]
 struct Edit {
-    /// Another file than the defect's own.
+    /// Overrides the defect's file.
     file: Option<String>,
-    /// The function in which to look; the whole file without it.
+    /// The function to search; `None` for the whole file.
     function: Option<String>,
     /// An expression, or whole statements.
     find: String,
@@ -83,36 +83,36 @@ fn read(text: &str) -> Defects {
     toml::from_str(text).unwrap_or_else(|error| panic!("tests/simulation/defects: {error}"))
 }
 
-/// Those in raft's core.
+/// The defects of the Raft core.
 pub fn of_raft() -> impl Iterator<Item = (&'static str, &'static Defect)> {
     RAFT.iter().map(|(name, defect)| (name.as_str(), defect))
 }
 
-/// Those in autopilot.
+/// The defects of autopilot.
 pub fn of_autopilot() -> impl Iterator<Item = (&'static str, &'static Defect)> {
     AUTOPILOT.iter().map(|(name, defect)| (name.as_str(), defect))
 }
 
-/// Those in the ready-made policies.
+/// The defects of the built-in policies.
 pub fn of_policies() -> impl Iterator<Item = (&'static str, &'static Defect)> {
     POLICIES.iter().map(|(name, defect)| (name.as_str(), defect))
 }
 
-/// All of them; the switch knows each by its place here, from one on.
+/// All defects. The switch identifies each by its one-based position in this list.
 pub fn all() -> impl Iterator<Item = (&'static str, &'static Defect)> {
     of_raft().chain(of_autopilot()).chain(of_policies())
 }
 
-/// What the switch calls a defect; zero is none.
+/// The number that identifies a defect to the switch; zero for an unknown name.
 #[must_use]
 pub fn number(name: &str) -> usize {
     all().position(|(known, _)| known == name).map_or(0, |at| at + 1)
 }
 
-/// The text of a file with all its defects planted.
+/// Returns the source of a file with all its defects planted.
 ///
 /// # Errors
-/// An entry whose text does not stand there exactly once, or that overlaps another one.
+/// If an entry's text does not occur exactly once, or overlaps that of another entry.
 pub fn plant(file: &str, text: &str) -> Result<String, String> {
     let mut edits: BTreeMap<(usize, usize), Vec<(usize, &Edit)>> = BTreeMap::new();
     for (place, (name, defect)) in all().enumerate() {
@@ -136,7 +136,7 @@ pub fn plant(file: &str, text: &str) -> Result<String, String> {
     Ok(planted)
 }
 
-/// The original text, or what a defect puts in its place while it is switched on.
+/// Builds an expression that evaluates the enabled replacement, or else the original.
 fn chosen(original: &str, choices: &[(usize, &Edit)]) -> String {
     let put = |(number, edit): &(usize, &Edit)| {
         format!("if raft_types::planted::is({number}) {{ {} }} else ", edit.put.trim())
@@ -146,20 +146,20 @@ fn chosen(original: &str, choices: &[(usize, &Edit)]) -> String {
     if is_statement { all } else { format!("({all})") }
 }
 
-/// Where the only place is that reads like the text; white space of any kind and length is the same.
+/// Finds the only occurrence of the edit's text. All runs of whitespace compare equal.
 fn find(text: &str, edit: &Edit) -> Result<Range<usize>, String> {
     let Range { start, end } = match &edit.function {
         Some(name) => body(text, name)?,
         None => 0..text.len(),
     };
     let wanted: Vec<&str> = edit.find.split_whitespace().collect();
-    let first = *wanted.first().ok_or("an empty text")?;
+    let first = *wanted.first().ok_or("the text to find is empty")?;
     let places = text[start..end].match_indices(first).map(|(at, _)| start + at);
     let mut found = places.filter_map(|at| Some(at..end_of(&text[at..end], &wanted)? + at));
     match (found.next(), found.count()) {
         (Some(place), 0) => Ok(place),
-        (None, _) => Err(format!("{:?} is not", edit.find)),
-        (Some(_), more) => Err(format!("{:?} is {} times", edit.find, more + 1)),
+        (None, _) => Err(format!("{:?} does not occur", edit.find)),
+        (Some(_), more) => Err(format!("{:?} occurs {} times", edit.find, more + 1)),
     }
 }
 
@@ -175,14 +175,14 @@ fn end_of(text: &str, wanted: &[&str]) -> Option<usize> {
     Some(text.len() - rest.len())
 }
 
-/// A function, up to the brace that closes it: the next one at its own indentation.
+/// The range of a function, up to the next closing brace at its own indentation.
 fn body(text: &str, name: &str) -> Result<Range<usize>, String> {
     let declared = format!("fn {name}");
     let ends =
         |at: &usize| !text[at + declared.len()..].starts_with(|c: char| c.is_alphanumeric() || c == '_');
     let mut places = text.match_indices(&declared).map(|(at, _)| at).filter(ends);
     let (Some(start), None) = (places.next(), places.next()) else {
-        return Err(format!("there is not exactly one function {name}"));
+        return Err(format!("expected exactly one function {name}"));
     };
     let line = text[..start].rfind('\n').map_or(0, |at| at + 1);
     let indent: String = text[line..].chars().take_while(|c| *c == ' ').collect();
@@ -213,7 +213,7 @@ mod tests {
         assert_eq!(found(Some("a"), "x"), Ok("x"));
         assert_eq!(found(Some("ab"), "z(x, y);"), Ok("z(x, y);"));
         assert!(found(None, "x").is_err_and(|why| why.contains("2 times")));
-        assert!(found(None, "w").is_err_and(|why| why.contains("is not")));
+        assert!(found(None, "w").is_err_and(|why| why.contains("does not occur")));
         assert!(found(Some("b"), "x").is_err_and(|why| why.contains("function b")));
     }
 
@@ -227,11 +227,11 @@ mod tests {
         assert!(!chosen("x;", &[(1, &one)]).starts_with('('));
     }
 
-    /// The whole of what the copy needs, so that an entry which the code has outgrown is noticed here.
+    /// Plants every defect in memory, so that an outdated entry fails without building the planted copy.
     #[test]
     fn every_defect_finds_its_place() {
         let root =
-            std::path::Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the repository");
+            std::path::Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the package is two levels below the repository root");
         for (name, file) in all().flat_map(|(name, defect)| defect.files().map(move |file| (name, file))) {
             let text = std::fs::read_to_string(root.join(file))
                 .unwrap_or_else(|error| panic!("{name}: {file}: {error}"));

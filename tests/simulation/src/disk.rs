@@ -1,8 +1,9 @@
-//! A server's disk: what is durable, and the writes that are not yet.
+//! A server's disk: durable state and pending writes.
 //!
-//! [`Disk`] says what must be durable; the invariants are judged by it. Below it lie the real stores ([`files`]), which are
-//! read back at every start and must hold exactly that, or that and the whole batch that was interrupted. Without them
-//! it is the disk: faster, and where a planted defect spoils what a restart finds.
+//! [`Disk`] models what must be durable, and the invariants are checked against it. The real stores ([`files`]) run
+//! underneath. They are read back at every start and must match the model, with or without the whole interrupted batch.
+//! Without the stores the model itself acts as the disk, which is faster and lets planted defects alter what a restart
+//! recovers.
 
 pub mod files;
 
@@ -18,7 +19,7 @@ use crate::machine::Snapshot;
 use crate::mutant::Mutant;
 use crate::random::{Random, chance};
 
-/// A log as the writes make it; once for what the server holds in memory, once for what is durable.
+/// A log rebuilt from a core's writes. Each server has one for its in-memory log and one for its durable log.
 #[derive(Clone, Debug, Default)]
 pub struct LogImage {
     /// The entry before the first one.
@@ -36,7 +37,7 @@ impl LogImage {
         self.entries.back().map_or(self.base, |entry| entry.id)
     }
 
-    /// The term at an index, if it is here.
+    /// The term at an index, if the log contains it.
     #[must_use]
     pub fn term_at(&self, index: LogIndex) -> Option<Term> {
         if index == self.base.index {
@@ -45,20 +46,20 @@ impl LogImage {
         self.get(index).map(|entry| entry.id.term)
     }
 
-    /// The entry at an index, if it is here.
+    /// The entry at an index, if the log contains it.
     #[must_use]
     pub fn get(&self, index: LogIndex) -> Option<&Entry> {
         let offset = index.0.checked_sub(self.base.index.0 + 1)?;
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
-    /// Whether this entry is here or was compacted.
+    /// Whether the log contains this entry or has compacted its index.
     #[must_use]
     pub fn holds(&self, id: EntryId) -> bool {
         id.index < self.base.index || self.term_at(id.index) == Some(id.term)
     }
 
-    /// Whether this entry is here.
+    /// Whether the log contains this entry.
     #[must_use]
     pub fn lists(&self, id: EntryId) -> bool {
         self.get(id.index).is_some_and(|entry| entry.id == id)
@@ -79,10 +80,10 @@ impl LogImage {
         }
     }
 
-    /// Carries out the part of a write that is about the log.
+    /// Applies the log operations of a write.
     ///
     /// # Errors
-    /// A write that would leave a hole or remove what is not there.
+    /// If the write would leave a gap or remove entries that the log does not contain.
     pub fn apply(&mut self, write: &Write) -> Result<(), String> {
         if let Some(base) = write.reset_to {
             self.base = base;
@@ -106,7 +107,7 @@ impl LogImage {
                 return Err(format!("compacts through {through}, but the log ends at {}", self.last()));
             }
             while self.base.index < through.index {
-                self.base = self.entries.pop_front().expect("the last index is not reached yet").id;
+                self.base = self.entries.pop_front().expect("the log reaches the compaction index").id;
             }
         }
         self.commit = self.commit.max(write.commit.unwrap_or_default());
@@ -123,41 +124,41 @@ pub struct Disk {
     pub log: LogImage,
     /// Durable snapshots, oldest first.
     pub snapshots: Vec<Snapshot>,
-    /// The one among them that stands for a checkpoint.
+    /// The snapshot that represents a checkpoint.
     pub checkpoint: Option<EntryId>,
-    /// Writes that a crash loses.
+    /// Pending writes, which a crash may lose.
     pub queue: VecDeque<Write>,
-    /// When the newest write is done.
+    /// When the last pending write completes.
     pub busy_until: Time,
-    /// Writes take this many times as long until then.
+    /// Writes are slowed down until this time.
     pub slow_until: Time,
     /// Added to the time of every write.
     pub sync_delay: std::time::Duration,
-    /// When the last scheduled sync of a lastingly slow disk begins.
+    /// When the last scheduled sync begins, on a disk that is permanently slow.
     pub sync_begins: Time,
-    /// The device has failed and completes nothing any more.
+    /// Whether the device has failed. It then completes no writes.
     pub failed: bool,
-    /// The real stores; without them this model is the disk.
+    /// The real stores; `None` if this model acts as the disk.
     pub files: Option<Files>,
     /// A snapshot that is being written.
     pub writing: Option<Snapshot>,
-    /// Writes of which nobody knows whether they reached the disk: all of them or none did.
+    /// An interrupted batch. Either all or none of its writes reached the disk.
     doubtful: Vec<Write>,
-    /// Snapshots of which nobody knows.
+    /// Snapshots that may or may not be on the disk.
     doubtful_snapshots: Vec<Snapshot>,
 }
 
-/// What a start found.
+/// The result of opening a disk.
 #[derive(Debug)]
 pub enum Start {
-    /// What was promised.
+    /// The recovered state matches the model.
     Sound,
-    /// Damage, and the store said so.
+    /// The store detected corruption.
     Refused(StorageError),
 }
 
 impl Disk {
-    /// A copy of what is durable. Where the real stores hold it, the server must be down, so that nothing changes meanwhile.
+    /// Copies the durable state. With real stores the server must be down, so that the files do not change meanwhile.
     #[must_use]
     pub fn copy(&self) -> Self {
         Self {
@@ -178,16 +179,16 @@ impl Disk {
         self.snapshots.last()
     }
 
-    /// Whether it has failed, or the next write may.
+    /// Whether the disk has failed or its next write may fail.
     #[must_use]
     pub fn is_doomed(&self) -> bool {
         self.failed || self.files.as_ref().is_some_and(Files::is_armed)
     }
 
-    /// Stores a snapshot durably and drops the oldest beyond three. `None` when the disk failed.
+    /// Stores a snapshot durably, retaining at most three. Returns `None` if the disk failed.
     ///
     /// # Errors
-    /// The store refused although nothing was wrong with the disk.
+    /// If the store fails on a healthy disk.
     pub fn store(&mut self, mut snapshot: Snapshot) -> Result<Option<SnapshotMeta>, String> {
         if let Some(files) = &mut self.files {
             let Some(meta) = files.store(&snapshot)? else {
@@ -207,12 +208,12 @@ impl Disk {
         self.snapshots.push(snapshot);
         self.snapshots.sort_by_key(|snapshot| snapshot.meta.last);
         if self.snapshots.len() > files::RETAIN {
-            // Not the one that was just stored.
+            // Never drop the snapshot that was just stored.
             self.snapshots.remove(usize::from(self.snapshots[0].meta.last == stored));
         }
     }
 
-    /// Removes a snapshot durably. False when the disk failed, so that it may still be found.
+    /// Removes a snapshot durably. Returns false if the disk failed, in which case the snapshot may still exist.
     pub fn remove(&mut self, last: EntryId) -> bool {
         let removed = self.files.as_mut().is_none_or(|files| files.remove(last));
         let (gone, kept) =
@@ -224,7 +225,7 @@ impl Disk {
         removed
     }
 
-    /// Snapshots of which nobody knows whether they are on the disk.
+    /// Snapshots that may or may not be on the disk.
     #[must_use]
     pub fn doubtful_snapshots(&self) -> &[Snapshot] {
         &self.doubtful_snapshots
@@ -233,7 +234,7 @@ impl Disk {
     /// Reads a snapshot; `None` if there is none at this entry.
     ///
     /// # Errors
-    /// It is there and cannot be read.
+    /// If the snapshot exists but cannot be read.
     pub fn read_snapshot(&self, last: EntryId) -> Result<Option<Snapshot>, String> {
         match &self.files {
             Some(files) => files.read(last),
@@ -241,10 +242,10 @@ impl Disk {
         }
     }
 
-    /// Makes all writes up to this one durable, with one sync. False when the disk failed.
+    /// Makes all writes up to `through` durable with one sync. Returns false if the disk failed.
     ///
     /// # Errors
-    /// A write that does not fit the log, or that the store refused.
+    /// If a write is inconsistent with the log, or the store rejects it.
     pub fn complete(&mut self, through: WriteId) -> Result<bool, String> {
         let count = self.queue.iter().take_while(|write| write.id <= through).count();
         let batch: Vec<Write> = self.queue.drain(..count).collect();
@@ -266,11 +267,11 @@ impl Disk {
         self.log.apply(write)
     }
 
-    /// The process dies, or power fails. Of the writes under way a random prefix reached the disk, the last of them perhaps
-    /// in part. True if something was left half done.
+    /// Simulates a process crash or power failure. A random prefix of the pending writes survives, the last one
+    /// possibly in part. Returns true if a write was torn.
     ///
     /// # Errors
-    /// A write that does not fit the log.
+    /// If a write is inconsistent with the log.
     pub fn crash(&mut self, random: &mut Random) -> Result<bool, String> {
         let torn = if self.files.is_some() { self.crash_files(random)? } else { self.crash_model(random)? };
         self.queue.clear();
@@ -323,10 +324,10 @@ impl Disk {
         Ok(torn)
     }
 
-    /// Reads everything back and compares it with what was promised.
+    /// Recovers the stores and compares them with the model.
     ///
     /// # Errors
-    /// What is there is not what was promised.
+    /// If the recovered state differs from the acknowledged one.
     pub fn start(&mut self, random: &mut Random, id: &ServerId) -> Result<Start, String> {
         let Some(files) = &mut self.files else {
             self.drop_refuted();
@@ -338,7 +339,7 @@ impl Disk {
             Err(error @ (StorageError::Corrupt { .. } | StorageError::Foreign { .. })) if rotten => {
                 return Ok(Start::Refused(error));
             }
-            Err(error) => return Err(format!("{id} does not start: {error}")),
+            Err(error) => return Err(format!("{id} fails to start: {error}")),
         };
         self.adopt_log(id, &found.recovered)?;
         self.drop_refuted();
@@ -346,7 +347,7 @@ impl Disk {
         Ok(Start::Sound)
     }
 
-    /// Snapshots that came too late go at a start: the log holds entries of a newer term than theirs.
+    /// Drops snapshots that the log supersedes with entries of a newer term, as recovery does.
     fn drop_refuted(&mut self) {
         let end = self.log.last().index;
         let refuted = |snapshot: &Snapshot| {
@@ -370,7 +371,7 @@ impl Disk {
         }
         let last = found.entries.last().map_or(found.base, |entry| entry.id);
         Err(format!(
-            "{id} finds {:?}, log {}..{last} on its disk; promised was {promised}, and {} writes were under way",
+            "{id} recovered {:?}, log {}..{last}; expected {promised}, with {} writes in flight",
             found.hard_state,
             found.base,
             doubtful.len()
@@ -388,7 +389,7 @@ impl Disk {
         let last = |snapshot: &Snapshot| snapshot.meta.last;
         let (newest, at) = (self.newest().map(last), found.as_ref().map(last));
         if at < newest {
-            return Err(format!("{id} finds a snapshot at {at:?}, promised was {newest:?}"));
+            return Err(format!("{id} recovered a snapshot at {at:?}; expected {newest:?}"));
         }
         if let Some(found) = found {
             let same = |known: &&Snapshot| {
@@ -398,16 +399,17 @@ impl Disk {
                     && known.meta.configuration == found.meta.configuration
             };
             if !self.newest().iter().chain(&self.doubtful_snapshots.iter().collect::<Vec<_>>()).any(same) {
-                return Err(format!("{id} finds a snapshot at {at:?} that it never took"));
+                return Err(format!("{id} recovered a snapshot at {at:?} that it never stored"));
             }
             self.keep(found);
         }
-        // One that is not seen now may still come back: its removal may not be durable.
+        // A snapshot that is missing now may reappear, because its removal may not be durable.
         self.doubtful_snapshots.retain(|snapshot| Some(snapshot.meta.last) > at);
         Ok(())
     }
 
-    /// Whether the real stores would find what is promised if power failed now and nothing unsynced were kept.
+    /// Checks that the real stores would recover the acknowledged state if power failed now and all unsynced data were
+    /// lost.
     ///
     /// # Errors
     /// As [`Disk::start`].
@@ -415,13 +417,13 @@ impl Disk {
         let mut copy = self.copy();
         let Some(files) = copy.files.as_mut().filter(|files| !files.is_rotten()) else { return Ok(()) };
         let found =
-            files.after_power_failure(id).map_err(|error| format!("{id} would not start: {error}"))?;
+            files.after_power_failure(id).map_err(|error| format!("{id} would fail to start: {error}"))?;
         copy.adopt_log(id, &found.recovered)?;
         copy.drop_refuted();
         copy.adopt_snapshot(id, found.snapshot)
     }
 
-    /// What a planted defect does to the disk when the server restarts.
+    /// Applies a planted defect to the disk at a restart.
     pub fn spoil(&mut self, mutant: Mutant) {
         let kept = self.newest().map_or(LogIndex::ZERO, |snapshot| snapshot.meta.last.index);
         match mutant {
@@ -460,15 +462,15 @@ impl Disk {
 }
 
 impl LogImage {
-    /// A copy as it is after a write's resets and truncations, before its entries.
+    /// Returns a copy with the write's reset and truncation applied, but not its entries.
     ///
     /// # Panics
-    /// If the write would leave a hole, which is judged before.
+    /// If the write is inconsistent with the log, which the caller has already checked.
     #[must_use]
     pub fn clone_without_entries_of(&self, write: &Write) -> Self {
         let mut copy = self.clone();
         let only = Write { reset_to: write.reset_to, truncate_from: write.truncate_from, ..Write::default() };
-        copy.apply(&only).expect("a write that fits");
+        copy.apply(&only).expect("the write is consistent with the log");
         copy
     }
 }

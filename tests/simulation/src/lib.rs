@@ -1,12 +1,12 @@
 //! The deterministic simulator: several [`raft::core::RaftCore`]s and the real stores over a simulated network and
 //! simulated disks.
 //!
-//! One seed decides everything: there is one event queue, one virtual clock, and every random choice comes from a named
-//! stream of that seed. The same seed gives the same events, bit for bit. After every event the invariants in
-//! [`check`] are judged over all servers at once, including what would survive a crash at that moment.
+//! The seed determines the whole run: there is one event queue and one virtual clock, and every random choice comes
+//! from a named stream of the seed. After every event the invariants in [`check`] are checked across all servers,
+//! including against what would survive a crash at that moment.
 //!
 //! Read in this order: [`options`], [`world`], [`server`], [`clock`], [`network`], [`disk`], [`nemesis`], [`workload`],
-//! [`register`], [`pilot`], [`routines`], [`check`], [`linearizable`], [`spec`], [`mutant`], [`defects`],
+//! [`register`], [`control_plane`], [`routines`], [`check`], [`linearizable`], [`spec`], [`mutant`], [`defects`],
 //! [`plant`], [`swarm`], [`shrink`], [`coverage`], [`catalogue`].
 //!
 //! **Not here.** Threads, sockets and files: the tests in `tests/live` use real ones.

@@ -1,5 +1,5 @@
-//! The replicated state machine: a hash over everything applied, the list of the commands' values, and the registers
-//! that they write.
+//! The replicated state machine: a hash of all applied entries, the values of the commands, and the registers that they
+//! write.
 
 use std::sync::Arc;
 
@@ -15,31 +15,31 @@ use crate::register::{Registers, decode};
 pub struct Machine {
     /// The last entry applied.
     pub last: EntryId,
-    /// Stands for everything applied, in order.
+    /// A hash of all applied entries, in order.
     pub hash: u64,
     /// The values of all commands, in order; each is unique.
     pub values: Vec<u64>,
-    /// What the commands do.
+    /// The registers that commands operate on.
     pub registers: Registers,
-    /// The newest configuration among the entries applied, and where it stands.
+    /// The latest applied configuration and its index.
     pub configuration: (LogIndex, Configuration),
-    /// The newest snapshot from outside in its past: with it the history began anew. Zero if there was none.
+    /// The id of the latest restored backup, which started a new history. Zero if there was none.
     pub restored: EntryId,
-    /// An injected divergence, or zero. Snapshots carry it, and only the digest shows it.
+    /// An injected divergence, or zero. Snapshots preserve it, and only the digest reveals it.
     pub flaw: u64,
 }
 
 /// A stored snapshot.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
-    /// What it stands for.
+    /// The metadata.
     pub meta: SnapshotMeta,
     /// The state.
     pub state: Arc<Machine>,
 }
 
 impl Machine {
-    /// Applies the entry that comes next; says what the client of a command is told.
+    /// Applies the next entry. For a command, returns the client's response.
     pub fn apply(&mut self, entry: &Entry) -> Option<Answer> {
         self.last = entry.id;
         self.hash = fold_number(self.hash, fingerprint(entry));
@@ -56,7 +56,7 @@ impl Machine {
         None
     }
 
-    /// The state as a snapshot's file holds it; the configuration stands beside it in the snapshot's metadata.
+    /// Encodes the state for a snapshot file. The configuration is stored in the snapshot's metadata instead.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let (last, restored) = (self.last, self.restored);
@@ -70,7 +70,7 @@ impl Machine {
         numbers.flat_map(u64::to_le_bytes).collect()
     }
 
-    /// Reads it back; `None` for bytes that [`Machine::encode`] never writes.
+    /// Decodes the output of [`StateMachine::encode`]. Returns `None` for malformed input.
     #[must_use]
     pub fn decode(meta: &SnapshotMeta, bytes: &[u8]) -> Option<Self> {
         let (numbers, rest) = bytes.as_chunks::<8>();
@@ -93,7 +93,7 @@ impl Machine {
         whole.then_some(Self { last, hash, values, registers, configuration, restored, flaw })
     }
 
-    /// This state as a snapshot from outside that stands for `meta`.
+    /// Returns this state as a backup that is restored under `meta`.
     #[must_use]
     pub fn restored_as(&self, meta: &SnapshotMeta) -> Self {
         let (last, restored) = (meta.last, meta.last);
@@ -102,7 +102,7 @@ impl Machine {
         Self { last, hash, configuration, restored, ..self.clone() }
     }
 
-    /// A snapshot of the present state.
+    /// Takes a snapshot of the current state.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         let meta = SnapshotMeta {
@@ -117,13 +117,13 @@ impl Machine {
     }
 }
 
-/// The value that a command carries in its first eight bytes.
+/// The unique value in the first eight bytes of a command.
 #[must_use]
 pub fn value(entry: &Entry) -> u64 {
     entry.data.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
-/// Stands for everything in an entry.
+/// A hash of the whole entry.
 #[must_use]
 pub fn fingerprint(entry: &Entry) -> u64 {
     let hash = fold_number(entry.id.term.0, entry.id.index.0);

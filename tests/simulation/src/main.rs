@@ -1,5 +1,5 @@
 //! The simulator's command line: `swarm`, `replay`, `mutants`, `explore`.
-#![allow(clippy::disallowed_methods, reason = "says how fast the simulator is")]
+#![allow(clippy::disallowed_methods, reason = "the wall clock only measures the simulator's speed")]
 
 mod search;
 
@@ -18,47 +18,58 @@ use simulation::switch::PLANTED;
 use simulation::world::Report;
 
 const USAGE: &str = "usage:
-  sim swarm [--seeds N] [--start S] [--events E] [--threads T] [--only CHECKER] [--model | --autopilot | --policies | --routines]   run N seeds
-  sim replay --seed S [--events E] [--mutant NAME] [--model | --autopilot | --policies | --routines] [--quiet]   run one seed and print every event
+  sim swarm [--seeds N] [--start S] [--events E] [--threads T] [--only CHECKER] [MODE]
+      run N seeds
+  sim replay --seed S [--events E] [--mutant NAME] [MODE] [--quiet]
              [--stop E] [--without PARTS] [--skip FAULTS] [--shrink]
-  sim mutants [--seeds N] [--start S] [--events E] [--table] [--only CHECKER] [--autopilot]   plant each known defect and look for it
-  sim planted CARGO-ARGUMENTS   run cargo on a copy of the repository whose cores have the planted defects
-  sim explore [--servers N] [--changes N] [--terms N] [--log N] [--single] [--without RULE] [--states MAX] [--threads T]
-                                                              look at every state of the specification within bounds
---without: leave out some of neighbour, faults, clients, changes, spares, snapshots, loss, duplicates, late, delay, disks, reports, apply, drift,
-  leases
---stop: end the faults after exactly so many events
---skip: leave out single faults, as in 0-4,7
---shrink: look for a smaller run that fails
---only: the only checker that counts
---single: no joint configurations
-explore --without: switch a rule off: own-term-commit, own-term-before-change, joint-needs-both, one-change-at-a-time,
-  one-server-at-a-time, newer-log-wins
---model: a model of the disks instead of the real stores on simulated disks (faster)
---autopilot: autopilot flies, machines come and go for good (with the model of the disks)
---policies: the same with ready-made policies under every seed
---routines: operator routines and single faults under the default limits, judged by ground truth";
+      run one seed and print every event
+  sim mutants [--seeds N] [--start S] [--events E] [--table] [--only CHECKER] [--autopilot | --policies]
+      plant each known defect and search for a seed that detects it
+  sim planted CARGO-ARGUMENTS
+      run cargo on a copy of the repository that contains the planted defects
+  sim explore [--servers N] [--changes N] [--terms N] [--log N] [--single] [--without RULE]
+              [--states MAX] [--threads T]
+      model-check the specification within these bounds
 
-/// Events before the faults stop, unless asked otherwise.
+modes (default: Raft with the real stores on simulated disks):
+  --model           use a model of the disks instead of the real stores (faster)
+  --autopilot       run autopilot while machines join and are terminated (uses the disk model)
+  --policies        like --autopilot, with the built-in policies in every seed
+  --routines        run operator routines and single faults under the default limits, checked against ground truth
+
+options:
+  --only CHECKER    ignore the failures of all other checkers
+  --stop E          stop injecting faults after exactly E events
+  --without PARTS   disable some of: neighbour, faults, clients, changes, spares, snapshots, loss, duplicates, late,
+                    delay, disks, reports, apply, drift, leases
+  --skip FAULTS     skip individual faults, such as 0-4,7
+  --shrink          search for a smaller run that still fails
+
+options of explore:
+  --single          no joint configurations
+  --without RULE    disable one of: own-term-commit, own-term-before-change, joint-needs-both, one-change-at-a-time,
+                    one-server-at-a-time, newer-log-wins";
+
+/// The default number of events before fault injection stops.
 const EVENTS: u64 = 6000;
 
-/// What runs.
+/// The kind of simulation to run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     /// Raft on the real stores.
     Files,
-    /// Raft on a model of them.
+    /// Raft on a model of the stores.
     Model,
     /// Raft with autopilot.
     Autopilot,
-    /// The same with ready-made policies.
+    /// Raft with autopilot and the built-in policies.
     Policies,
     /// Operator routines under the default limits.
     Routines,
 }
 
 impl Kind {
-    /// What finds this defect.
+    /// The mode that can detect this defect.
     const fn of(mutant: Option<Mutant>) -> Self {
         match mutant {
             Some(Mutant::Autopilot(_)) => Self::Autopilot,
@@ -144,7 +155,7 @@ fn main() -> ExitCode {
 }
 
 fn quiet_panics() {
-    // A panic of a core is reported with its seed; the usual lines would only stand in the way.
+    // A panic is reported as a failure of its seed, so the default panic message would only be noise.
     std::panic::set_hook(Box::new(|_| {}));
 }
 
@@ -193,7 +204,7 @@ fn run_swarm(arguments: &Arguments) -> Result<bool, String> {
     Ok(totals.failed.is_empty())
 }
 
-/// How many failures of a swarm are made smaller.
+/// How many of a swarm's failures are shrunk.
 const SHRUNK: usize = 3;
 
 fn print_smaller(small: &Shrunk, mutant: Option<Mutant>, kind: Kind) {
@@ -219,11 +230,11 @@ fn print_totals(totals: &Totals, seconds: f64) {
         println!("{:>12}  {region} {what}", seeds(region));
     }
     for (region, what) in REGIONS.iter().filter(|(region, _)| seeds(region) == 0) {
-        println!("not entered: {region} {what}");
+        println!("never entered: {region} {what}");
     }
     let events = totals.events;
     let virtual_seconds = totals.time.as_secs_f64();
-    #[allow(clippy::cast_precision_loss, reason = "only shown")]
+    #[allow(clippy::cast_precision_loss, reason = "only displayed")]
     let speed = events as f64 / seconds.max(1e-9);
     println!(
         "{} seeds, {events} events, {virtual_seconds:.0} s of virtual time in {seconds:.1} s: {speed:.0} events/s, {:.0} times real time",
@@ -260,7 +271,7 @@ fn replay(arguments: &Arguments) -> Result<bool, String> {
     }
     let events = arguments.number("--events", EVENTS)?;
     let mutant = match arguments.text("--mutant") {
-        Some(name) => Some(Mutant::named(name).ok_or_else(|| format!("no mutant is called {name:?}"))?),
+        Some(name) => Some(Mutant::named(name).ok_or_else(|| format!("unknown mutant {name:?}"))?),
         None => None,
     };
     if mutant.is_some_and(|mutant| !mutant.is_here()) {
@@ -298,7 +309,7 @@ fn replay(arguments: &Arguments) -> Result<bool, String> {
     Ok(report.failure.is_none())
 }
 
-/// Does the same in the copy of the repository whose cores have the planted defects.
+/// Reruns the subcommand in the copy of the repository that contains the planted defects.
 fn again_where_planted(verb: &str, arguments: &Arguments) -> Result<bool, String> {
     let run = ["run", "--release", "-q", "-p", "simulation", "--", verb].map(str::to_owned);
     plant::cargo(&[run.to_vec(), arguments.0.clone()].concat())
@@ -317,10 +328,10 @@ fn mutants(arguments: &Arguments) -> Result<bool, String> {
     quiet_panics();
     let threads = std::thread::available_parallelism().map_or(1, std::num::NonZeroUsize::get);
     let kind = arguments.kind();
-    // Those that are rare take long, and are found by stories: only the table is worth the time.
+    // Rare defects take many seeds and are covered by scenarios, so only `--table` searches for them.
     let (told, all): (Vec<Mutant>, Vec<Mutant>) = Mutant::all()
         .filter(|m| match Kind::of(Some(*m)) {
-            // Their runs take long, so they are asked for by name.
+            // These runs are slow, so they need an explicit `--policies`.
             Kind::Policies => kind == Kind::Policies,
             of => kind == Kind::Files || kind == of,
         })
@@ -345,13 +356,13 @@ fn mutants(arguments: &Arguments) -> Result<bool, String> {
             }
             None if mutant.found() == Found::Seldom => {
                 rare += 1;
-                println!("{name}: not found in {seeds} seeds, which is no failure: it is rare");
+                println!("{name}: not found in {seeds} seeds (allowed, because it is marked as rare)");
             }
             None => println!("{name}: NOT FOUND in {seeds} seeds"),
         }
     }
     for mutant in told {
-        println!("{}: left to stories", mutant.name());
+        println!("{}: skipped, covered by scenarios", mutant.name());
     }
     println!("found {found} of {}", all.len());
     Ok(only.is_some() || found + rare == all.len())

@@ -1,8 +1,8 @@
-//! Planted defects. A checker counts only once it has found one.
+//! Planted defects, which show that the checkers can fail.
 //!
-//! Those named here break what the simulator promises to the core, in the way in which a real driver, disk or network layer
-//! breaks it; [`Mutant::Core`], [`Mutant::Autopilot`] and [`Mutant::Policy`] are those of [`crate::defects`], which only a copy of
-//! the tree has.
+//! Most variants break a guarantee that the core gets from its environment, as a faulty driver, disk or network would.
+//! [`Mutant::Core`], [`Mutant::Autopilot`] and [`Mutant::Policy`] refer to [`crate::defects`], which exist only in the
+//! planted copy of the repository.
 
 use std::sync::OnceLock;
 
@@ -12,71 +12,70 @@ use crate::switch::{PLANTED, switch};
 /// One defect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mutant {
-    /// The disk reports writes that are not durable yet; a crash loses them (catalogue R05, D01).
+    /// The disk acknowledges writes before they are durable, so a crash loses them (catalogue R05, D01).
     DiskLies,
-    /// A restart forgets whom the server voted for (E01).
+    /// A restart forgets the vote (E01).
     VoteForgotten,
     /// A restart forgets term and vote (E03, D12).
     TermForgotten,
     /// A restart loses the last entries of the log (D07).
     TailForgotten,
-    /// A restart finds the log of the last snapshot and nothing after it (D12).
+    /// A restart loses all entries after the latest snapshot (D12).
     OldDisk,
-    /// A restart finds configurations as no-ops (D10, M4).
+    /// A restart recovers configuration entries as no-ops (D10, M4).
     ConfigurationForgotten,
-    /// Answers of one peer are paired with the wrong requests (R08).
+    /// A peer's responses are matched with the wrong requests (R08).
     AnswersMixedUp,
-    /// A refused vote arrives as granted (E05).
+    /// A rejected vote arrives as granted (E05).
     GrantForged,
-    /// A refused append arrives as done (R04).
+    /// A rejected append arrives as successful (R04).
     AckForged,
-    /// An entry's command changes on its way.
+    /// An entry's command is altered in transit.
     EntryAltered,
-    /// The state machine leaves an entry out.
+    /// The state machine skips an entry.
     ApplySkips,
     /// The state machine applies an entry twice (D13).
     ApplyRepeats,
-    /// An installed snapshot holds an older state than it says (P01).
+    /// An installed snapshot holds an older state than its metadata claims (P01).
     SnapshotStale,
-    /// A snapshot names the newest configuration instead of the one at its last entry (M6).
+    /// A snapshot records the latest configuration instead of the one at its last entry (M6).
     SnapshotConfigurationAhead,
-    /// A client is told that its command was refused although it is in the log.
+    /// A client gets a rejection although its command is in the log.
     RefusalLies,
-    /// A client is told that its command is applied when it is only in the log.
+    /// A client gets an acknowledgement when its command is appended but not yet applied.
     EarlyAnswer,
-    /// A client relies on a lease without looking at the clock after it has read (L07).
+    /// A lease read does not recheck the clock after reading (L07).
     LeaseEndIgnored,
-    /// Clocks run faster and slower than the configuration says (L06).
+    /// Clocks drift by more than the configured bound (L06).
     ClocksRunAway,
-    /// A restart finds joint configurations without the members that are being left, as a codec would that does not know
-    /// of them (M03).
+    /// A restart recovers joint configurations without their outgoing voters, as a codec that ignores them would (M03).
     OutgoingForgotten,
-    /// A read that was confirmed is served from a snapshot that was installed meanwhile (D15).
+    /// A confirmed read is served from a snapshot that was installed after the confirmation (D15).
     ReadsOutliveRestore,
-    /// A snapshot from outside that came too late to be restored stays on the disk (D15).
+    /// A backup that was stored too late to be restored is not deleted (D15).
     RestoreLeftLying,
-    /// Somebody hands leadership over again and again (V5).
+    /// Leadership is transferred repeatedly (V5).
     Restless,
-    /// A server that believes it leads answers reads from what it holds and asks nobody (L10).
+    /// A server that believes it is the leader serves reads without confirming its leadership (L10).
     UnconfirmedReads,
     /// A confirmed read is served before its index is applied (L08, L13).
     EarlyReads,
-    /// After the faults are over one server still hears nothing (V3).
+    /// One server still receives nothing after the faults have ended (V3).
     DeafForever,
     /// A server's timers stop after a restart (V1).
     TimersStop,
     /// A server that differs from the leader is rebuilt, even if the majority agrees with it.
     TrustsLeader,
-    /// The core itself breaks a rule: the defect of this name.
+    /// The named defect in the Raft core.
     Core(&'static str),
-    /// Autopilot breaks a rule.
+    /// The named defect in autopilot.
     Autopilot(&'static str),
-    /// A ready-made policy does.
+    /// The named defect in a built-in policy.
     Policy(&'static str),
 }
 
 impl Mutant {
-    /// Those around the core.
+    /// The defects in the core's environment.
     pub const AROUND: [Self; 27] = [
         Self::DiskLies,
         Self::VoteForgotten,
@@ -107,7 +106,7 @@ impl Mutant {
         Self::TrustsLeader,
     ];
 
-    /// All of them.
+    /// All defects.
     pub fn all() -> impl Iterator<Item = Self> {
         let core = defects::of_raft().map(|(name, _)| Self::Core(name));
         let autopilot = defects::of_autopilot().map(|(name, _)| Self::Autopilot(name));
@@ -115,13 +114,14 @@ impl Mutant {
         Self::AROUND.into_iter().chain(core).chain(autopilot).chain(policies)
     }
 
-    /// Whether this build has it.
+    /// Whether this build contains the defect.
     #[must_use]
     pub const fn is_here(self) -> bool {
         PLANTED || !matches!(self, Self::Core(_) | Self::Autopilot(_) | Self::Policy(_))
     }
 
-    /// Who has to find it. A restore that comes too late is rare, and told in `tests/simulation/tests/scenarios/restores.rs`.
+    /// What is expected to detect the defect. A late restore is rare, and covered by
+    /// `tests/simulation/tests/scenarios/restores.rs`.
     #[must_use]
     pub fn found(self) -> Found {
         match self {
@@ -134,26 +134,26 @@ impl Mutant {
         }
     }
 
-    /// The defect with which directed scenarios are told, from the environment: `PLANT=votes-twice`. It shows that a scenario
-    /// fails when what it retells happens again.
+    /// The defect that the environment selects for scripted scenarios, such as `PLANT=votes-twice`. It is used to show
+    /// that a scenario fails when its bug is reintroduced.
     ///
     /// # Panics
-    /// If there is no defect of that name, or not in this build.
+    /// If the defect is unknown or missing from this build.
     #[must_use]
     pub fn planted() -> Option<Self> {
         static PLANTED: OnceLock<Option<Mutant>> = OnceLock::new();
         *PLANTED.get_or_init(|| {
             let name = std::env::var("PLANT").ok()?;
-            let defect = Self::named(&name).unwrap_or_else(|| panic!("there is no defect {name:?}"));
+            let defect = Self::named(&name).unwrap_or_else(|| panic!("unknown defect {name:?}"));
             assert!(
                 defect.is_here(),
-                "only the copy of the tree has {name}: put `cargo sim planted` before `test`"
+                "{name} exists only in the planted copy: run `cargo sim planted test`"
             );
             Some(defect)
         })
     }
 
-    /// Has all cores on this thread work with the defect, if it is one of theirs, and otherwise without any.
+    /// Enables a Raft core defect for all cores on this thread. Any other value disables the current one.
     pub fn plant(defect: Option<Self>) {
         let _before = switch(match defect {
             Some(Self::Core(name)) => defects::number(name),
@@ -161,7 +161,7 @@ impl Mutant {
         });
     }
 
-    /// Does a piece of autopilot's work, with the defect if it is one of autopilot or of a policy.
+    /// Runs `work` with the defect enabled, if it is a defect of autopilot or of a policy.
     pub fn within<T>(defect: Option<Self>, work: impl FnOnce() -> T) -> T {
         let Some(Self::Autopilot(name) | Self::Policy(name)) = defect else { return work() };
         let before = switch(defects::number(name));
@@ -170,7 +170,7 @@ impl Mutant {
         done
     }
 
-    /// Whether it changes what a restart finds, which only the model of a disk allows.
+    /// Whether the defect alters the recovered state, which requires the disk model.
     #[must_use]
     pub const fn spoils_disk(self) -> bool {
         matches!(
@@ -184,7 +184,7 @@ impl Mutant {
         )
     }
 
-    /// Its name on the command line and in the documentation.
+    /// The name used on the command line and in the documentation.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -219,7 +219,7 @@ impl Mutant {
         }
     }
 
-    /// The defect of that name.
+    /// Looks up a defect by name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::all().find(|mutant| mutant.name() == name)

@@ -1,5 +1,5 @@
-//! Picks faults: crashes, restarts, cuts, pauses, clocks, bursts of loss, and disks that are slow, stall, fail to sync, are
-//! full or damage what they hold.
+//! Injects random faults: crashes, restarts, partitions, pauses, clock faults, bursts of message loss, and disks that
+//! slow down, stall, fail to sync, fill up or corrupt data.
 
 mod strikes;
 
@@ -15,22 +15,22 @@ use crate::world::{Event, World};
 
 pub use strikes::Strike;
 
-/// Where faults come from.
+/// The source of random faults.
 #[derive(Debug)]
 pub struct Nemesis {
     random: Random,
-    /// Faults begun, those included that were left out.
+    /// The number of faults started, including skipped ones.
     pub begun: u64,
 }
 
 impl Nemesis {
-    /// The faults of this seed.
+    /// Creates the nemesis for a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self { random: stream(seed, "faults"), begun: 0 }
     }
 
-    /// Counts a fault. Where single faults are left out, it draws numbers of its own. True if it is left out.
+    /// Counts a fault and returns whether to skip it. With a skip list, each fault gets its own random stream.
     fn begins(&mut self, options: &Options) -> bool {
         let number = self.begun;
         self.begun += 1;
@@ -52,7 +52,7 @@ impl World {
         }
         let random = &mut self.nemesis.random;
         let mut node = random.random_range(0..self.servers.len());
-        // Leaders are where faults hurt.
+        // Faults on the leader are the most disruptive.
         if chance(random, 400)
             && let Some(leader) = self.servers.iter().position(crate::server::SimServer::leads)
         {
@@ -102,8 +102,8 @@ impl World {
         }
     }
 
-    /// A server that was about to crash comes back with an older copy of its disk, if there is one and the others hold what it
-    /// lacks (D12). False otherwise.
+    /// Instead of a plain crash, sometimes restarts the server from an older copy of its disk (D12). That requires a
+    /// copy, and that the other servers hold what it lacks. Returns whether it did.
     fn ages_for(&mut self, node: usize, lasts: Duration) -> bool {
         let Some(copy) = self.servers[node].copy.take_if(|_| chance(&mut self.nemesis.random, 300)) else {
             return false;
@@ -116,13 +116,13 @@ impl World {
         ages
     }
 
-    /// What was on its way to the old process is gone by then.
+    /// Schedules a restart late enough that all messages to the old process have expired.
     fn come_back(&mut self, node: usize, lasts: Duration) {
         let epoch = self.servers[node].epoch;
         self.schedule(lasts.max(Duration::from_millis(1200)), Event::Restart { node, epoch });
     }
 
-    /// A server comes back under its id with an empty disk (D12).
+    /// Restarts a server with the same id and an empty disk (D12).
     fn wipe_for(&mut self, node: usize, lasts: Duration) {
         if self.servers[node].lost || !self.can_wipe(node) {
             return;
@@ -145,7 +145,7 @@ impl World {
             self.servers[node].copy = self.copy_disk(node);
         }
         let epoch = self.servers[node].epoch;
-        // Often at once: what was on its way then meets the next incarnation.
+        // Often restart almost at once, so that messages in flight reach the next process.
         let lasts = if chance(&mut self.nemesis.random, 300) { lasts / 100 } else { lasts };
         self.schedule(lasts, Event::Restart { node, epoch });
     }
@@ -181,10 +181,10 @@ impl World {
         self.schedule(lasts, Event::Mend);
     }
 
-    /// A leader hands over and is then cut off from what comes next: it goes on believing that it leads.
+    /// Starts a leadership transfer and then isolates the old leader, which keeps believing that it leads.
     fn hand_over_and_cut_for(&mut self, lasts: Duration) {
         let Some(leader) = self.servers.iter().position(crate::server::SimServer::leads) else { return };
-        self.cover("leaders cut off while they hand over");
+        self.cover("leaders isolated during a transfer");
         let deaf_only = chance(&mut self.nemesis.random, 500);
         self.transfer(leader, None);
         let after = between(&mut self.nemesis.random, Duration::ZERO, self.options.delay.1 * 2);
@@ -192,7 +192,7 @@ impl World {
         self.schedule(after + lasts, Event::Mend);
     }
 
-    /// A leader stands still for about as long as the others need to elect another one (L07).
+    /// Pauses the leader for about as long as the others need to elect a new one (L07).
     fn freeze_leader(&mut self) {
         let Some(leader) = self.servers.iter().position(crate::server::SimServer::leads) else { return };
         let timeout = self.options.config.election_timeout;
@@ -200,7 +200,7 @@ impl World {
         self.pause(leader, lasts);
     }
 
-    /// A TimeoutNow that is late, or that its sender had no right to send, arrives (E18).
+    /// Delivers a TimeoutNow that is stale or not from the leader (E18).
     fn stray_timeout_now(&mut self) {
         let random = &mut self.nemesis.random;
         let (from, to) =
@@ -233,12 +233,12 @@ impl World {
         self.cover("failed disks");
         self.servers[node].disk.failed = true;
         self.step(node, Input::StorageFailed);
-        // Its operator restarts it some time later, if nothing else did.
+        // The operator restarts the server later, unless it has restarted by then.
         let epoch = self.servers[node].epoch;
         self.schedule(lasts, Event::Replace { node, epoch });
     }
 
-    /// From now on its syncs fail, or it is full. The operator notices some time later.
+    /// Makes the disk's syncs fail, or fills the disk. The operator replaces it after `duration`.
     fn doom_disk_for(&mut self, node: usize, lasts: Duration) {
         let server = &mut self.servers[node];
         if server.core.is_none() || server.disk.is_doomed() {
@@ -258,7 +258,7 @@ impl World {
         self.schedule(lasts, Event::Replace { node, epoch });
     }
 
-    /// Damages what lies on a disk, where the others can do without that server for good.
+    /// Corrupts a server's stored data, if the cluster can tolerate losing that server permanently.
     pub(crate) fn rot(&mut self, node: usize, lasts: Duration) {
         if self.servers[node].lost
             || self.servers[node].disk.files.is_none()
@@ -271,9 +271,9 @@ impl World {
         let Some(files) = &mut server.disk.files else { return };
         if let Some(damage) = files.rot(&mut self.nemesis.random) {
             self.trace(|| format!("{node}: damage at {}", damage.place));
-            self.cover("damage at rest");
+            self.cover("disk corruptions");
             if damage.length {
-                self.cover("lengths at rest that lie");
+                self.cover("corrupted record lengths");
             }
         }
         let epoch = self.servers[node].epoch;
@@ -283,28 +283,28 @@ impl World {
     fn disturb_clock(&mut self, node: usize, by: Duration) {
         let (now, drift) = (self.now, self.options.drift);
         let random = &mut self.nemesis.random;
-        // A lease rests on clocks that run evenly enough. One that jumps ahead ends its own server's leases early, which harms
-        // nobody; it ends promises to others early too, so only a leader's may, and not where a fresh leader waits with a restore
-        // for the leases of the one before.
+        // Leases assume bounded drift. A forward jump ends the holder's own lease early, which is safe, but it also
+        // ends a follower's promise not to vote early. So only a leader's clock may jump, and not in runs with
+        // restores, where a new leader has to wait out its predecessor's lease.
         let evenly = self.options.config.lease_reads;
         let restores = !self.options.restore_every.is_zero();
         let may_jump = !evenly || (self.servers[node].leads() && !restores);
         if drift > 0 && (!may_jump || chance(random, 500)) {
             let drift = crate::random::drift(random, drift);
             self.servers[node].clock.set_drift(now, drift);
-            self.cover("clocks that change their rate");
+            self.cover("clock rate changes");
         } else if !evenly && self.options.autopilot.is_none() && chance(random, 300) {
             self.servers[node].clock.stand_still(now, by);
             self.servers[node].paused_until = now + by;
-            self.cover("clocks that stand still");
+            self.cover("clock suspensions");
         } else if may_jump {
             self.servers[node].clock.jump(by);
-            self.cover("clocks that jump");
+            self.cover("clock jumps");
         }
         self.plan_wake(node);
     }
 
-    /// Stops everything to and from a server.
+    /// Drops all messages to and from a server.
     pub fn isolate(&mut self, node: usize) {
         for other in (0..self.servers.len()).filter(|other| *other != node) {
             self.network.cut(node, other);

@@ -7,19 +7,19 @@ use crate::conditions::Conditions;
 use crate::options::Options;
 use crate::random::{Random, between, chance, stream};
 
-/// Decides when, and how often, a message arrives.
+/// Decides when, and how many times, a message is delivered.
 #[derive(Debug)]
 pub struct Network {
     random: Random,
-    /// Ordered pairs (from, to) between which nothing passes.
+    /// Directed links (from, to) that drop all messages.
     pub cuts: BTreeSet<(usize, usize)>,
-    /// The same, for good: not even the end of all faults mends them.
+    /// Like `cuts`, but not healed when fault injection ends.
     pub lasting: BTreeSet<(usize, usize)>,
-    /// Ordered pairs (from, to) between which everything takes exactly this long.
+    /// Directed links (from, to) with a fixed delay.
     pub slow: BTreeMap<(usize, usize), Duration>,
     /// A server that receives no requests, but does receive responses to its own.
     pub undialable: Option<usize>,
-    /// Lost messages in a thousand.
+    /// The message loss rate, per mille.
     pub loss: u32,
     duplicates: u32,
     late: u32,
@@ -45,7 +45,7 @@ impl Network {
         }
     }
 
-    /// After how long each copy of a message arrives; empty for a lost one.
+    /// Returns the delay of each copy of a message; empty if it is lost.
     pub fn route(&mut self, from: usize, to: usize) -> Vec<Duration> {
         let lost = chance(&mut self.random, self.loss);
         let copies = if chance(&mut self.random, self.duplicates) { 2 } else { 1 };
@@ -63,7 +63,7 @@ impl Network {
         between(&mut self.random, low, high)
     }
 
-    /// Stops everything between two servers, both ways.
+    /// Drops all messages between two servers, in both directions.
     pub fn cut(&mut self, a: usize, b: usize) {
         self.cuts.insert((a, b));
         self.cuts.insert((b, a));

@@ -1,4 +1,4 @@
-//! What a seed decides before anything happens.
+//! The parameters of a run, derived from its seed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,58 +10,58 @@ use crate::mutant::Mutant;
 use crate::pilot::{Flight, Policy, ReadyMade};
 use crate::random::{between, chance, stream};
 
-/// The shape of one run.
+/// The parameters of one run.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Decides everything random.
+    /// The source of all randomness.
     pub seed: u64,
-    /// Events before the faults stop.
+    /// The number of events before fault injection stops.
     pub events: u64,
-    /// Servers in the first configuration.
+    /// The number of servers in the initial configuration.
     pub voters: usize,
-    /// Servers that may join later.
+    /// The number of servers that may join later.
     pub spares: usize,
     /// Whether every voter is bootstrapped, or only the first.
     pub bootstrap_all: bool,
-    /// Whether each founder draws an id for the cluster, so that all but the first leader give theirs up.
+    /// Whether each initial voter generates its own cluster id, so that all must adopt that of the first leader.
     pub own_ids: bool,
     /// Every server's tunables.
     pub config: raft::Config,
-    /// Servers that ask before they campaign if the others do not, and the other way round.
+    /// Servers whose pre-vote setting is the opposite of `config.pre_vote`.
     pub mixed_pre_vote: std::collections::BTreeSet<usize>,
-    /// Lost messages in a thousand.
+    /// The message loss rate, per mille.
     pub loss: u32,
-    /// Doubled messages in a thousand.
+    /// The message duplication rate, per mille.
     pub duplicates: u32,
-    /// Messages in a thousand that take up to a second.
+    /// The rate of messages that are delayed by up to a second, per mille.
     pub late: u32,
-    /// How long a message takes at least and, unless late, at most.
+    /// The minimum and maximum delay of a message that is not late.
     pub delay: (Duration, Duration),
-    /// When a sender gives up waiting for an answer.
+    /// How long a sender waits for a response.
     pub request_timeout: Duration,
-    /// How long a write takes.
+    /// The minimum and maximum duration of a write.
     pub disk: (Duration, Duration),
-    /// The lasting sync times and round trips.
+    /// The permanent sync times and round trips.
     pub conditions: Conditions,
-    /// Finished writes in a thousand of which the core hears late, twice, or only with a later one.
+    /// The rate of write completions that are reported late, twice, or only with a later one, per mille.
     pub loose_reports: u32,
-    /// How long applying a batch takes at most.
+    /// The maximum time to apply a batch.
     pub apply: Duration,
     /// Entries between snapshots.
     pub snapshot_every: u64,
-    /// Mean time between requests of clients; zero for no clients.
+    /// Mean time between client requests; zero for no clients.
     pub client_every: Duration,
     /// Mean time between faults; zero for none.
     pub fault_every: Duration,
     /// Mean time between the operator's backups and restores; zero for none.
     pub restore_every: Duration,
-    /// Whether clients change members and hand leadership over.
+    /// Whether clients change the membership and transfer leadership.
     pub changes: bool,
-    /// How far clocks may run fast or slow, in parts per million.
+    /// The maximum clock drift, in parts per million.
     pub drift: i64,
-    /// Whether the cluster is watched for a long time after it has settled.
+    /// Whether to check that the cluster stays stable after it has converged.
     pub aftermath: bool,
-    /// Whether the real stores run on a simulated file system, or a model stands for them.
+    /// Whether to run the real stores on a simulated file system instead of a disk model.
     pub files: bool,
     /// Whether servers repair damage and divergence themselves. Otherwise the operator replaces a damaged server.
     pub repairs: bool,
@@ -69,25 +69,25 @@ pub struct Options {
     pub compaction: Compaction,
     /// The size of the log's segments.
     pub segment_bytes: u64,
-    /// Another cluster on the same network, whose servers are taken for this one's.
+    /// A second cluster with the same server ids on the same network.
     pub neighbour: Option<Box<Self>>,
-    /// Which of the two clusters this is: 0 is the first one, or alone.
+    /// The index of this cluster: 0 for the first or only one, 1 for the neighbour.
     pub cluster: u64,
-    /// Whether the cluster was founded by an older version, which draws no id for it.
+    /// Whether the cluster was bootstrapped by an older version, without a cluster id.
     pub older: bool,
-    /// How autopilot is set up, where it flies.
+    /// The autopilot setup; `None` for a run without autopilot.
     pub autopilot: Option<Flight>,
     /// For how long an operator runs [routines](crate::routines), in place of random faults.
     pub routines: Option<Duration>,
-    /// Faults that do not happen, by their number; where there is a list, each fault draws its own numbers.
+    /// The numbers of the faults to skip. If set, each fault uses its own random stream.
     pub skip: Option<std::collections::BTreeSet<u64>>,
-    /// The only checker whose findings count; all of them when `None`.
+    /// If set, the failures of all other checkers are ignored.
     pub only: Option<&'static str>,
     /// The planted defect.
     pub mutant: Option<Mutant>,
     /// Whether to print every event.
     pub trace: bool,
-    /// Whether the hash of the run covers all that the cores ask for and every byte on the disks, which takes time.
+    /// Whether the run's hash covers every effect and every byte on disk, which is slow.
     pub exact: bool,
 }
 
@@ -103,7 +103,7 @@ pub enum Compaction {
 }
 
 impl Options {
-    /// What the swarm runs under this seed.
+    /// The options that the swarm uses for this seed.
     #[must_use]
     pub fn from_seed(seed: u64, events: u64) -> Self {
         let r = &mut stream(seed, "clusters");
@@ -118,13 +118,13 @@ impl Options {
         }
     }
 
-    /// A second cluster, or a server that was founded alone to try something.
+    /// The second cluster. With `single_server`, it is a test server that was bootstrapped on its own.
     fn beside(seed: u64, events: u64, trial: bool) -> Self {
         let other = Self::alone(seed.wrapping_add(1 << 40), events);
         if trial { Self { voters: 1, spares: 0, changes: false, ..other } } else { other }
     }
 
-    /// One cluster that nobody mistakes for another.
+    /// A cluster without a neighbour.
     fn alone(seed: u64, events: u64) -> Self {
         let mut random = stream(seed, "options");
         let r = &mut random;
@@ -190,7 +190,7 @@ impl Options {
         .with_limits()
     }
 
-    /// Tight limits, and clocks that run as fast and as slow as leases allow.
+    /// Draws tight limits, and raises the clock drift to the maximum that leases tolerate.
     fn with_limits(mut self) -> Self {
         let r = &mut stream(self.seed, "limits");
         let config = &mut self.config;
@@ -199,14 +199,14 @@ impl Options {
         if config.lease_reads && self.drift == 20_000 {
             self.drift = i64::from(config.clock_drift_permille) * 1000;
         }
-        // Room for what snapshots leave in memory, and not much more.
+        // Little more than the entries that stay in memory between snapshots.
         let room = (usize::try_from(self.snapshot_every + config.trailing_logs).unwrap_or(0) + 5) * 1200;
         config.log_bytes_max = [room, 512 << 20][r.random_range(0..2)];
         self
     }
 
-    /// What the swarm runs under this seed with autopilot. Clients and faults are rarer, so that more time passes, and
-    /// members are changed by autopilot and by people, not at random.
+    /// The options for this seed with autopilot. Client requests and faults are rarer, so that a run covers more time.
+    /// Only autopilot and operators change the membership.
     #[must_use]
     pub fn flown(seed: u64, events: u64) -> Self {
         let base = Self::from_seed(seed, events);
@@ -221,7 +221,7 @@ impl Options {
             fault_every: between(r, ms(800), ms(8000)),
             changes: false,
             restore_every: Duration::ZERO,
-            // Damage at rest needs somebody who looks after it, which is not what this is about.
+            // Corrupt files would need an operator to replace the server, which these runs do not test.
             files: false,
             autopilot: Some(Flight::from_seed(seed, base.config.heartbeat_interval, base.delay.1)),
             neighbour: None,
@@ -233,7 +233,7 @@ impl Options {
         .with_standbys()
     }
 
-    /// The same with ready-made policies under every seed.
+    /// Like [`Options::with_autopilot`], with the built-in policies in every seed.
     #[must_use]
     pub fn governed(seed: u64, events: u64) -> Self {
         let mut options = Self::flown(seed, events);
@@ -266,7 +266,7 @@ impl Options {
         }
     }
 
-    /// Policies that choose need somebody to choose from. An upgrade doubles them all.
+    /// Adds standbys for the built-in policies to select from. Upgrades double the cluster, so they get fewer.
     fn with_standbys(mut self) -> Self {
         let Some(chosen) = self.autopilot.as_ref().and_then(|flight| flight.policy.ready_made()) else {
             return self;
@@ -276,8 +276,8 @@ impl Options {
         self
     }
 
-    /// What the swarm runs under this seed to find this defect. One of the core or of autopilot has nothing to do with files,
-    /// and the model of a disk is faster.
+    /// The options used to search for a defect. Defects of the core or autopilot do not involve files, so they use the
+    /// faster disk model.
     #[must_use]
     pub fn for_mutant(mutant: Mutant, seed: u64, events: u64) -> Self {
         match mutant {
@@ -288,9 +288,10 @@ impl Options {
         }
     }
 
-    /// A calm cluster for directed scenarios: every message takes 1 ms, every write 100 µs; no faults, no clients. With the
-    /// defect that [`Mutant::planted`] names, if it names one. With `SILENT` in the environment no checker's findings count,
-    /// only what a scenario itself asserts.
+    /// A cluster for scripted scenarios, without faults or clients. Every message takes 1 ms and every write 100 µs.
+    ///
+    /// The defect from [`Mutant::from_env`] is planted, if any. If `SILENT` is set, all checkers are disabled and only
+    /// the scenario's own assertions can fail.
     #[must_use]
     pub fn calm(voters: usize, spares: usize) -> Self {
         let ms = Duration::from_millis(1);

@@ -1,8 +1,8 @@
-//! Autopilot in the simulator: the pure rounds of [`autopilot::core`] on whichever server leads, an application that
-//! gossips late, in part and wrongly, and machines that come, go and do not come back.
+//! The simulated control plane: the pure rounds of [`autopilot::core`] on the current leader, an application whose
+//! gossip can be late, incomplete or wrong, and machines that join, leave and are lost.
 //!
-//! What the driver over tokio does with deadlines and tasks is done here with events: [`crate::world`] holds the rounds and
-//! the machines, this module what they are about.
+//! Events take the place of the tokio driver's tasks and deadlines. This module defines the state and the events;
+//! [`crate::world`] handles them.
 
 pub mod people;
 pub mod policy;
@@ -28,43 +28,43 @@ pub use people::People;
 pub use policy::Policy;
 pub use ready_made::ReadyMade;
 
-/// Runs in a thousand that have ready-made policies.
+/// The share of runs that use the built-in policies, per mille.
 const READY_MADE: u32 = 300;
 
-/// How autopilot is set up in one run.
+/// The autopilot setup of one run.
 #[derive(Clone, Debug)]
 pub struct Flight {
-    /// The tunables that the application gives.
+    /// The configuration that the application supplies.
     pub config: Config,
     /// How often the state is computed.
     pub update: Duration,
-    /// How often members may be changed.
+    /// How often the membership is reconciled.
     pub reconcile: Duration,
-    /// How long a question to the application takes at most.
+    /// The maximum duration of a query to the application.
     pub query: Duration,
     /// How long a change may take before its outcome counts as unknown.
     pub change: Duration,
     /// How often gossip is exchanged.
     pub gossip: Duration,
-    /// After how long without gossip a server is said to have failed.
+    /// How long without gossip before a server is reported as failed.
     pub suspicion: Duration,
-    /// Whether the application measures the members itself, as well as it can.
+    /// Whether the application supplies server stats itself.
     pub measures: bool,
     /// The policy.
     pub policy: Policy,
-    /// Mean time between what happens to machines, people and the application; zero for nothing.
+    /// Mean time between machine and application faults and manual changes; zero for none.
     pub fleet_every: Duration,
-    /// Whether the application keeps ledgers in the replicated state. Then a run begins once everything is applied that was
-    /// stored before.
+    /// Whether the application stores ledgers in the replicated state. If so, a new leader starts autopilot only after
+    /// it has applied all earlier entries.
     pub ledgers: bool,
-    /// How much time lies between two ledgers at least, unless an order stands that no ledger has; storing may be skipped.
+    /// The minimum time between two stored ledgers. New overrides are stored at once; other ledgers may be skipped.
     pub ledger_every: Duration,
-    /// Mean time between what people order and ask; zero for nothing.
+    /// Mean time between operator requests; zero for none.
     pub people_every: Duration,
 }
 
 impl Flight {
-    /// For directed scenarios: nothing happens by itself, everything is answered at once.
+    /// The setup for scripted scenarios: no random events, and queries return at once.
     #[must_use]
     pub fn calm() -> Self {
         let ms = Duration::from_millis;
@@ -116,7 +116,7 @@ impl Flight {
         }
     }
 
-    /// How long one change may have to wait, whatever is configured.
+    /// An upper bound on how long the configured limits can delay one change.
     #[must_use]
     pub fn patience(&self) -> Duration {
         let Config { health, removal, changes, server_stabilization_time, .. } = &self.config;
@@ -126,12 +126,12 @@ impl Flight {
         let limits = windows.iter().filter(|(max, _)| *max > 0).map(|(_, window)| *window);
         let flaps = if health.flap_limit > 0 { health.flap_half_life * 6 } else { Duration::ZERO };
         let limits: Duration = limits.sum();
-        // The longest pause, and the last window.
+        // Covers the longest pause and the latest maintenance window.
         let orders = if self.people_every.is_zero() { Duration::ZERO } else { Duration::from_secs(5) };
         *server_stabilization_time * 2 + self.reconcile * 3 + self.suspicion + slow + limits + flaps + orders
     }
 
-    /// What a seed decides. `heartbeat` and `delay` are those of its Raft and its network.
+    /// Draws a setup from the seed. `heartbeat` and `delay` are the run's heartbeat interval and maximum network delay.
     #[must_use]
     pub fn from_seed(seed: u64, heartbeat: Duration, delay: Duration) -> Self {
         let r = &mut stream(seed, "flight");
@@ -167,7 +167,7 @@ impl Flight {
 
 fn policy(seed: u64, simple: usize) -> Policy {
     let chosen = ReadyMade::from_seed(seed);
-    // An upgrade takes long: `--policies` has them.
+    // Upgrades are slow, so only `--policies` runs them.
     if chance(&mut stream(seed, "policy"), READY_MADE) && chosen.upgrades().is_none() {
         return Policy::ReadyMade(Arc::new(chosen));
     }
@@ -223,40 +223,40 @@ fn changes(seed: u64) -> ChangePolicy {
     ChangePolicy { max, window: between(r, Duration::from_millis(1000), Duration::from_secs(8)) }
 }
 
-/// What a run of autopilot waits for.
+/// What an autopilot task is waiting for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// The time of the next look.
+    /// The next update.
     Idle,
-    /// The application's answers.
+    /// The application's responses.
     Asking,
     /// The next operation of the update in progress.
     Updating,
-    /// A probe that a step or an answer depends on.
+    /// A probe that a step or a response depends on.
     Probing,
     /// The outcome of a change.
     Changing {
         /// The request.
         request: RequestId,
-        /// Its step; `None` for a server that the application adds.
+        /// The step being performed; `None` if the application is adding a server.
         step: Option<Step>,
     },
 }
 
-/// A run of autopilot on one server.
+/// The autopilot task of one leader in one term.
 #[derive(Debug)]
 pub struct Pilot {
-    /// Names the run.
+    /// Unique within the simulation.
     pub number: u64,
-    /// The incarnation of its server.
+    /// The server's process generation.
     pub epoch: u64,
-    /// What it carries from round to round: the library's own.
+    /// The library's state between rounds.
     pub run: Run,
-    /// The newest state; empty before the first look is over.
+    /// The latest state; empty until the first round has finished.
     pub state: State,
-    /// The newest plan.
+    /// The latest plan.
     pub plan: Plan,
-    /// What it waits for.
+    /// What the task is waiting for.
     pub stage: Stage,
     /// The probe in flight.
     pub probing: Option<Probing>,
@@ -266,121 +266,121 @@ pub struct Pilot {
     pub sequence: Option<Sequence>,
     /// The alarms and slow disks.
     pub conditions: Conditions,
-    /// How many looks were published.
+    /// The number of published rounds.
     pub looks: u64,
-    /// Until when the first look waits for answers, by its server's clock.
+    /// How long the first round waits for responses, in local time.
     pub first_deadline: Time,
     /// When the update interval next ends, in true time.
     pub next_tick: Time,
-    /// Identifies the pending timer; earlier ones are void.
+    /// Identifies the pending timer; earlier ones are ignored.
     pub timer: u64,
-    /// What was refused in the last round, so that a refusal is counted once.
+    /// The refusals of the last round, so that each is counted only once.
     pub refused: BTreeSet<(ServerId, Action, &'static str)>,
-    /// Whom it asked the engine to add last.
+    /// The server that the task last asked the engine to add.
     pub admitting: Option<ServerId>,
-    /// The orders that stand.
+    /// The active operator overrides.
     pub hand: Overrides,
-    /// Whether the application was asked for the ledger of an earlier leader.
+    /// Whether the task has asked the application for the previous leader's ledger.
     pub took_over: bool,
-    /// Whether what is known is to be stored at the end of this round.
+    /// Whether to store the ledger at the end of this round.
     pub keep_due: bool,
-    /// When that was done last, in true time.
+    /// When the ledger was last stored, in true time.
     pub kept_at: Time,
-    /// What the checkers know of this run.
+    /// The checkers' state for this task.
     pub watch: Watch,
 }
 
-/// What one server hears in gossip. Forgotten when it stops.
+/// One server's gossip state. It is lost on a restart.
 #[derive(Clone, Debug, Default)]
 pub struct Gossip {
-    /// The incarnation that heard it.
+    /// The process generation that this state belongs to.
     pub epoch: u64,
-    /// When each was last heard of, directly or through others.
+    /// The last contact with each server, direct or relayed.
     pub heard: BTreeMap<usize, Time>,
-    /// When each was first heard of.
+    /// When each server was first seen.
     pub met: BTreeMap<usize, Time>,
-    /// Who said that it leaves.
+    /// The servers that have announced that they are leaving.
     pub left: BTreeSet<usize>,
-    /// When each was last heard of directly.
+    /// The last direct contact with each server.
     pub direct: BTreeMap<usize, Time>,
-    /// In which of its lives each is, the newest that anybody heard of.
+    /// The latest known process generation of each server.
     pub lives: BTreeMap<usize, u64>,
 }
 
-/// A falsehood in the application of one server.
+/// A wrong status that one server's application reports for another server.
 #[derive(Clone, Copy, Debug)]
 pub struct Rumour {
-    /// Until when.
+    /// When the fault ends.
     pub until: Time,
-    /// What is said: a status, or that there is no such server.
+    /// The reported status; `None` omits the server.
     pub status: Option<NodeStatus>,
 }
 
-/// What the application of one server answers badly, and until when.
+/// The faults of one server's application, each with its end time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Ills {
-    /// It does not say which servers it knows.
+    /// Queries for the known servers fail.
     pub mute_until: Time,
-    /// It knows nobody.
+    /// The list of known servers is empty.
     pub blank_until: Time,
-    /// It hears no gossip.
+    /// Incoming gossip is dropped.
     pub deaf_until: Time,
-    /// It says what it said at the second of these times.
+    /// Until the first time, it reports the statuses as of the second.
     pub frozen: (Time, Time),
-    /// It gives no configuration.
+    /// It supplies no configuration.
     pub no_config_until: Time,
-    /// It measures nobody, or only some.
+    /// It supplies stats for only some servers, or none.
     pub blind_until: Time,
 }
 
-/// All machines and what runs on them beside Raft.
+/// All machines, and everything that runs on them besides Raft.
 #[derive(Debug)]
 pub struct Fleet {
-    /// Where what happens to machines comes from.
+    /// The random stream for machine and application events.
     pub random: Random,
-    /// The runs of autopilot by server.
+    /// The autopilot task of each server.
     pub pilots: BTreeMap<usize, Pilot>,
-    /// Gossip by the server that hears it.
+    /// The gossip state of each server.
     pub gossip: BTreeMap<usize, Gossip>,
-    /// Falsehoods by who tells them and about whom.
+    /// Wrong statuses, by reporting server and subject.
     pub rumours: BTreeMap<(usize, usize), Rumour>,
-    /// What applications answer badly.
+    /// The application faults of each server.
     pub ills: BTreeMap<usize, Ills>,
-    /// Servers that are about to leave, on purpose.
+    /// Servers that are leaving gracefully.
     pub leaving: BTreeSet<usize>,
-    /// Servers that never come back.
+    /// Servers that are permanently terminated.
     pub gone: BTreeSet<usize>,
-    /// Members that a person took out: they stay out.
+    /// Servers that an operator removed and that must not be readmitted.
     pub kept_out: BTreeSet<usize>,
-    /// The software that servers run, as far as every application can tell.
+    /// The software version of each server, known to every application.
     pub versions: BTreeMap<usize, u32>,
     /// The slots of servers that replace others, see [`Fleet::slot`].
     pub slots: BTreeMap<usize, usize>,
-    /// The newest version there is.
+    /// The latest released version.
     pub newest: u32,
-    /// Servers that start on it the next time.
+    /// Servers that run the latest version after their next start.
     pub updating: BTreeSet<usize>,
-    /// What people who upgrade do is drawn from here.
+    /// The random stream for upgrades.
     pub releases: Random,
-    /// The people around.
+    /// The operators.
     pub people: People,
-    /// Who lies when asked about others.
+    /// The witnesses that currently lie.
     pub lies: BTreeMap<usize, Lie>,
-    /// How many of the members, in a thousand, are measured where measuring goes wrong.
+    /// The share of members that still get stats during a stats fault, per mille.
     pub measured_by_chance: u32,
-    /// The server about which the engine refuses every change, and until when.
+    /// The server for which the engine rejects every change, and until when.
     pub refused: Option<(ServerId, Time)>,
-    /// Until when people have switched reconciliation off.
+    /// Reconciliation is disabled until this time.
     pub switched_off_until: Time,
-    /// A person changes members between the next decision and its step.
+    /// Whether an operator changes the membership between the next decision and its step.
     pub rival_next: bool,
-    /// The server that decides next stands still for this long before it acts.
+    /// How long the leader is paused between the next decision and its step.
     pub freeze_next: Option<Duration>,
     pub(crate) next_pilot: u64,
 }
 
 impl Fleet {
-    /// Machines on which nothing runs yet.
+    /// Creates an empty fleet.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self {
@@ -414,7 +414,7 @@ impl Fleet {
         self.slots.get(&node).copied().unwrap_or(node)
     }
 
-    /// Ends everything that is wrong with applications, engines and people.
+    /// Ends all faults of applications, engines and operators.
     pub fn heal(&mut self) {
         self.rumours.clear();
         self.ills.clear();
@@ -427,127 +427,127 @@ impl Fleet {
     }
 }
 
-/// Something that happens beside Raft.
+/// An event outside Raft: autopilot, gossip, machines or operators.
 #[derive(Clone, Debug)]
 pub enum Flying {
-    /// A server's supervisor looks whether it leads.
+    /// A server's supervisor checks whether it is the leader.
     Supervise {
-        /// Which server.
+        /// The server.
         node: usize,
-        /// Of which incarnation.
+        /// Its process generation.
         epoch: u64,
     },
     /// The first round begins, or is repeated.
     FirstRound {
-        /// On which server.
+        /// The server.
         node: usize,
-        /// Of which run.
+        /// Its autopilot task.
         pilot: u64,
     },
     /// An update is due.
     Update {
-        /// On which server.
+        /// The server.
         node: usize,
-        /// Of which run.
+        /// Its autopilot task.
         pilot: u64,
         /// Identifies the timer.
         timer: u64,
         /// Why it is due.
         trigger: Trigger,
     },
-    /// The answers are there.
+    /// The queries of a round have returned.
     Decide {
-        /// On which server.
+        /// The server.
         node: usize,
-        /// Of which run.
+        /// Its autopilot task.
         pilot: u64,
-        /// What was asked for.
+        /// The query results.
         asked: Box<Questions>,
     },
     /// An operation of the update has ended.
     Continue {
-        /// On which server.
+        /// The server.
         node: usize,
-        /// Of which run.
+        /// Its autopilot task.
         pilot: u64,
         /// Its outcome.
         outcome: Box<Outcome>,
     },
     /// A probe polls the engine.
     Poll {
-        /// On which server.
+        /// The server.
         node: usize,
-        /// Of which run.
+        /// Its autopilot task.
         pilot: u64,
         /// Identifies the probe.
         began: Time,
     },
-    /// A change takes too long.
+    /// A membership change times out.
     Deadline {
-        /// On which server.
+        /// The server.
         node: usize,
-        /// Of which run.
+        /// Its autopilot task.
         pilot: u64,
-        /// Which change.
+        /// The change's request.
         request: RequestId,
     },
     /// A server exchanges gossip.
     Gossip {
-        /// Which.
+        /// The server.
         node: usize,
-        /// Of which incarnation.
+        /// Its process generation.
         epoch: u64,
     },
-    /// Something happens to a machine, an application or a person.
+    /// A random machine, application or operator fault occurs.
     Fleet,
-    /// A server goes down for a while.
+    /// A server crashes and restarts later.
     Down {
-        /// Which.
+        /// The server.
         node: usize,
-        /// For how long.
+        /// The downtime.
         lasts: Duration,
     },
-    /// A server that wants to leave looks whether it may.
+    /// A leaving server checks whether it can shut down.
     Depart {
-        /// Which.
+        /// The server.
         node: usize,
-        /// When it stops waiting.
+        /// When it stops waiting for its removal.
         patience: Time,
     },
     /// A new machine is started.
     Spawn,
-    /// What a run knows is stored.
+    /// A task stores its ledger.
     Keep {
-        /// On which server.
+        /// The server.
         node: usize,
-        /// Of which run.
+        /// Its autopilot task.
         pilot: u64,
     },
-    /// Somebody gives an order or asks something.
+    /// An operator sends a random request.
     People,
-    /// Orders that wait are given.
+    /// Queued overrides are submitted to the leader.
     Orders,
-    /// People look how far an upgrade is.
+    /// The operator checks the progress of an upgrade.
     Upgrade,
 }
 
-/// What a look asked and was answered, but for the measurements.
+/// The results of a round's queries, except for the stats.
 #[derive(Clone, Debug)]
 pub struct Questions {
-    /// When, by the server's clock.
+    /// When the queries were made, in local time.
     pub at: Time,
     /// What the round is for.
     pub mode: autopilot::core::Mode,
-    /// What the engine showed.
+    /// The engine's view.
     pub view: ClusterView,
-    /// What the application gave as configuration.
+    /// The configuration from the application.
     pub config: Option<Config>,
-    /// Whom it knows.
+    /// The servers that the application knows.
     pub known: Result<Vec<KnownServer>, String>,
 }
 
 impl Flying {
-    /// The server whose process must run for this to happen.
+    /// The server that handles this event. The event is postponed while that server is paused.
     #[must_use]
     pub const fn node(&self) -> Option<usize> {
         match self {

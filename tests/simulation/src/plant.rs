@@ -1,7 +1,7 @@
-//! Runs cargo on a copy of the repository whose cores have the planted defects ([`crate::defects`]).
+//! Runs cargo on a copy of the repository that contains the planted defects ([`crate::defects`]).
 //!
-//! The copy lies in `target/planted` and is built once for all defects. Files that did not change are left alone there, so
-//! that the next build is short.
+//! The copy is in `target/planted` and is built once for all defects. Unchanged files are not rewritten, which keeps
+//! rebuilds short.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,12 +9,13 @@ use std::process::Command;
 
 use crate::defects;
 
-/// What is added to the end of a file: the switch lies where both cores see it, and the policies see it through autopilot.
+/// Text appended to files of the copy. The switch is in `raft-types`, which both cores depend on; the policies reach it
+/// through autopilot.
 const ADDED: [(&str, &str); 4] = [
     (
         "raft/types/src/lib.rs",
         "
-/// The defect that the cores on this thread have: at first the one whose number is in the environment.
+/// The defect that is enabled on this thread. The initial value comes from the environment.
 pub mod planted {
     use std::cell::Cell;
 
@@ -38,23 +39,23 @@ pub mod planted {
     ("autopilot/src/lib.rs", "pub use raft_types::planted;\n"),
     ("promoter-plugins/src/lib.rs", "extern crate autopilot as raft_types;\n"),
 ];
-/// What takes the place of a whole file.
+/// A file of the copy that is replaced entirely.
 const REPLACED: (&str, &str) =
     ("tests/simulation/src/switch.rs", "pub const PLANTED: bool = true;\npub use raft::planted::switch;\n");
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the repository").to_path_buf()
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the package is two levels below the repository root").to_path_buf()
 }
 
-/// Makes the copy, or brings it up to date, and runs cargo there. Tells whether that succeeded.
+/// Creates or updates the copy and runs cargo in it. Returns whether cargo succeeded.
 ///
 /// # Errors
-/// A defect whose text is not found, or a file that cannot be read or written.
+/// If a defect's text is not found, or a file cannot be read or written.
 pub fn cargo(arguments: &[String]) -> Result<bool, String> {
     let (root, copy) = (root(), root().join("target/planted/tree"));
     for (name, defect) in defects::all() {
         if let Some(file) = defect.files().find(|file| !root.join(file).is_file()) {
-            return Err(format!("{name}: there is no file {file}"));
+            return Err(format!("{name}: {file} does not exist"));
         }
     }
     for entry in entries(&root)? {
@@ -71,7 +72,7 @@ pub fn cargo(arguments: &[String]) -> Result<bool, String> {
         .env("CARGO_TARGET_DIR", root.join("target/planted/target"))
         .env("RUSTFLAGS", flags)
         .status();
-    status.map(|status| status.success()).map_err(|error| format!("cargo does not run: {error}"))
+    status.map(|status| status.success()).map_err(|error| format!("cannot run cargo: {error}"))
 }
 
 fn entries(folder: &Path) -> Result<Vec<PathBuf>, String> {
@@ -80,7 +81,7 @@ fn entries(folder: &Path) -> Result<Vec<PathBuf>, String> {
     all.collect::<Result<_, _>>().map_err(said)
 }
 
-/// Copies a file or a folder that the repository calls `name`, with the defects that belong there, and removes what is gone.
+/// Mirrors the file or directory with the repository path `name`, planting its defects and deleting stale files.
 fn renew(from: &Path, to: &Path, name: &str) -> Result<(), String> {
     let said = |error| format!("{}: {error}", from.display());
     if !from.is_dir() {
@@ -110,7 +111,7 @@ fn with_defects(name: &str, text: &str) -> Result<String, String> {
     Ok(planted)
 }
 
-/// Writes a file whose content is another one, and no other: cargo goes by the time of the last change.
+/// Writes a file only if its content differs, because cargo rebuilds by modification time.
 fn write(path: &Path, content: &[u8]) -> Result<(), String> {
     if fs::read(path).is_ok_and(|present| present == content) {
         return Ok(());

@@ -1,31 +1,31 @@
-//! Random numbers: named streams of one seed, so that a new use of one stream leaves the others as they were.
+//! Named random streams derived from one seed, so that a new draw from one stream does not affect the others.
 
 use std::time::Duration;
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
-/// One stream.
+/// A random stream.
 pub type Random = Xoshiro256PlusPlus;
 
-/// The stream of this name under this seed.
+/// Creates the stream with this name for a seed.
 #[must_use]
 pub fn stream(seed: u64, name: &str) -> Random {
     Random::seed_from_u64(fold(fold(0, &seed.to_le_bytes()), name.as_bytes()))
 }
 
-/// True that many times in a thousand.
+/// Returns true with a probability of `per_mille` in a thousand.
 pub fn chance(random: &mut Random, per_mille: u32) -> bool {
     random.random_range(0..1000) < per_mille
 }
 
-/// A duration between two bounds, both included.
+/// Draws a duration from an inclusive range.
 pub fn between(random: &mut Random, low: Duration, high: Duration) -> Duration {
     let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
     Duration::from_nanos(random.random_range(nanos(low)..=nanos(high).max(nanos(low))))
 }
 
-/// How fast a clock runs that may be off by this much either way: in half of the cases as much as it may.
+/// Draws a clock drift of at most `max` in either direction. Half of the draws are at the limit.
 pub fn drift(random: &mut Random, most: i64) -> i64 {
     if chance(random, 500) {
         return [-most, most][random.random_range(0..2)];
@@ -33,7 +33,7 @@ pub fn drift(random: &mut Random, most: i64) -> i64 {
     random.random_range(-most..=most)
 }
 
-/// Continues a 64-bit FNV-1a hash; its own code because results must be equal on every machine and in every release.
+/// Extends a 64-bit FNV-1a hash. It is implemented here because results must be stable across machines and releases.
 #[must_use]
 pub fn fold(hash: u64, bytes: &[u8]) -> u64 {
     bytes.iter().fold(hash ^ 0xcbf2_9ce4_8422_2325, |hash, byte| {
@@ -41,7 +41,7 @@ pub fn fold(hash: u64, bytes: &[u8]) -> u64 {
     })
 }
 
-/// Continues a hash with the words in which a value shows itself.
+/// Extends a hash with a value's `Debug` output.
 #[must_use]
 pub fn fold_shown(hash: u64, value: &impl std::fmt::Debug) -> u64 {
     struct Folder(u64);
@@ -52,12 +52,12 @@ pub fn fold_shown(hash: u64, value: &impl std::fmt::Debug) -> u64 {
         }
     }
     let mut folder = Folder(hash);
-    // A folder takes everything.
+    // Writing to the hasher cannot fail.
     let _ = std::fmt::Write::write_fmt(&mut folder, format_args!("{value:?}"));
     folder.0
 }
 
-/// Continues a hash with one number.
+/// Extends a hash with a number.
 #[must_use]
 pub const fn fold_number(hash: u64, number: u64) -> u64 {
     let mixed = (hash ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);

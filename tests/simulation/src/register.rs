@@ -1,5 +1,4 @@
-//! What commands do to the simulated state machine: they write, condition and delete a few registers that many clients
-//! share.
+//! The commands of the simulated state machine: put, compare-and-set and delete on a few shared registers.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +7,7 @@ use bytes::Bytes;
 use crate::linearizable::history::{after, explains};
 use crate::linearizable::{Action, Answer, Key, Value};
 
-/// The registers of one state machine; an absent one holds nothing.
+/// The registers of one state machine. Empty registers are absent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Registers(BTreeMap<Key, Value>);
 
@@ -19,18 +18,18 @@ impl FromIterator<(Key, Value)> for Registers {
 }
 
 impl Registers {
-    /// What a register holds.
+    /// The value of a register.
     #[must_use]
     pub fn get(&self, key: Key) -> Option<Value> {
         self.0.get(&key).copied()
     }
 
-    /// The registers that hold something, each with what it holds.
+    /// The non-empty registers and their values.
     pub fn iter(&self) -> impl Iterator<Item = (Key, Value)> {
         self.0.iter().map(|(key, value)| (*key, *value))
     }
 
-    /// Carries an action out and says what its client is told.
+    /// Applies an action and returns the client's response.
     pub fn apply(&mut self, key: Key, action: Action) -> Answer {
         let held = self.get(key);
         match after(action, held) {
@@ -39,11 +38,11 @@ impl Registers {
         };
         let possible = [Answer::Done, Answer::Found(held), Answer::Held(true), Answer::Held(false)];
         let told = possible.into_iter().find(|answer| explains(action, held, *answer));
-        told.expect("every action has an answer")
+        told.expect("every action has a response")
     }
 }
 
-/// A command: its unique value, which is also what it writes, then the action, then padding.
+/// Encodes a command: its unique value (which is also what it writes), the action, and padding.
 #[must_use]
 pub fn encode(value: Value, key: Key, action: Action, padding: usize) -> Bytes {
     let (kind, expected) = match action {
@@ -61,7 +60,7 @@ pub fn encode(value: Value, key: Key, action: Action, padding: usize) -> Bytes {
     data.into()
 }
 
-/// The key and the action of a command; `None` if it holds none.
+/// Decodes the key and action of a command; `None` if it is malformed.
 #[must_use]
 pub fn decode(data: &[u8]) -> Option<(Key, Action)> {
     let value = u64::from_le_bytes(*data.first_chunk()?);

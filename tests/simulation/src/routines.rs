@@ -1,7 +1,7 @@
 //! An operator who runs a cluster for up to hours, with autopilot's default limits and intervals.
 //!
 //! Unlike the [nemesis](crate::nemesis), the operator causes one failure at a time, so the cluster has to stay available
-//! throughout. `observer` lets time pass and checks the [ground truth](crate::check::truth), `procedures` replaces and
+//! throughout. `observer` advances time and checks the [ground truth](crate::check::truth), `procedures` replaces and
 //! upgrades servers, `faults` breaks disks and links, and `mistakes` makes wrong requests.
 
 mod faults;
@@ -22,7 +22,7 @@ struct Operator {
     world: World,
     random: Random,
     observer: observer::Observer,
-    /// The server whose disk or link is broken now.
+    /// The server that currently has a disk or network fault.
     fault: Option<(usize, faults::Fault)>,
     /// The version of new servers.
     version: u32,
@@ -31,7 +31,7 @@ struct Operator {
 /// Starts one routine after another until `length` has passed, and finishes the last one.
 #[must_use]
 pub fn run(mut world: World, length: Duration) -> Report {
-    // The specification keeps every entry and has room for few servers.
+    // The specification keeps every entry and supports only a few servers.
     world.specification.stop();
     world.fleet.versions = (0..world.servers.len()).map(|node| (node, 1)).collect();
     let mut operator = Operator {
@@ -86,7 +86,7 @@ impl Operator {
         (0..self.world.servers.len()).filter(|node| !self.world.fleet.gone.contains(node)).collect()
     }
 
-    /// Those of them that the policy allows to vote.
+    /// The running machines that the policy allows to vote.
     fn eligible(&self) -> Vec<usize> {
         let flight = self.world.options.autopilot.as_ref();
         let replica = |node: usize| flight.is_some_and(|f| f.policy.is_replica(self.world.fleet.slot(node)));

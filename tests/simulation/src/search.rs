@@ -1,5 +1,5 @@
-//! The verb `explore`.
-#![allow(clippy::disallowed_methods, reason = "says how long it takes")]
+//! The `explore` subcommand.
+#![allow(clippy::disallowed_methods, reason = "the wall clock only measures the search's duration")]
 
 use std::time::Instant;
 
@@ -8,7 +8,7 @@ use simulation::spec::explore::{Bounds, Progress, Violation, explore};
 
 use super::Arguments;
 
-/// Searches, and prints how far it came and what it found.
+/// Runs the model checker, and prints its progress and any violation.
 pub(crate) fn explore_within(arguments: &Arguments) -> Result<bool, String> {
     arguments.known(&[
         "--servers",
@@ -23,12 +23,12 @@ pub(crate) fn explore_within(arguments: &Arguments) -> Result<bool, String> {
     let count = |name, default| arguments.number(name, default);
     let processors = std::thread::available_parallelism().map_or(1, std::num::NonZeroUsize::get) as u64;
     let rules = match arguments.text("--without") {
-        Some(name) => Rules::default().without(name).ok_or_else(|| format!("no rule is called {name:?}"))?,
+        Some(name) => Rules::default().without(name).ok_or_else(|| format!("unknown rule {name:?}"))?,
         None => Rules::default(),
     };
     let within = |name, default, most: u64| {
         count(name, default).and_then(|n| {
-            if (1..=most).contains(&n) { Ok(n) } else { Err(format!("{name} is 1 to {most}, not {n}")) }
+            if (1..=most).contains(&n) { Ok(n) } else { Err(format!("{name} must be from 1 to {most}, not {n}")) }
         })
     };
     let bounds = Bounds {
@@ -48,7 +48,7 @@ pub(crate) fn explore_within(arguments: &Arguments) -> Result<bool, String> {
         print_violation(violation);
     }
     let said =
-        if outcome.exhausted { "every state within the bounds was seen" } else { "not every state was seen" };
+        if outcome.exhausted { "search complete within the bounds" } else { "search incomplete" };
     println!("{} states, {said}", outcome.progress.states);
     Ok(outcome.violation.is_none() && outcome.exhausted)
 }
@@ -56,12 +56,12 @@ pub(crate) fn explore_within(arguments: &Arguments) -> Result<bool, String> {
 fn print_progress(progress: &Progress, seconds: f64) {
     let Progress { depth, states, steps, frontier } = progress;
     println!(
-        "depth {depth:>3}: {states:>11} states, {steps:>12} steps, {frontier:>9} to go on from, {seconds:>7.1} s"
+        "depth {depth:>3}: {states:>11} states, {steps:>12} steps, {frontier:>9} in the frontier, {seconds:>7.1} s"
     );
 }
 
 fn print_violation(violation: &Violation) {
-    println!("{} is broken: {}", violation.invariant, violation.sentence);
+    println!("{} is violated: {}", violation.invariant, violation.sentence);
     for (number, actions) in violation.path.iter().enumerate() {
         let actions: Vec<String> = actions.iter().map(|action| format!("{action:?}")).collect();
         println!("{:>4}. {}", number + 1, actions.join(", then "));

@@ -1,4 +1,4 @@
-//! One simulated server: its core, its disk, its state machine and what its driver keeps.
+//! One simulated server: its core, disk, state machine and driver state.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,7 +12,7 @@ use crate::disk::{Disk, LogImage};
 use crate::linearizable::Key;
 use crate::machine::Machine;
 
-/// What a core showed before a step.
+/// A summary of a core's state, captured before or after a step.
 #[derive(Clone, Copy, Debug)]
 pub struct Seen {
     /// Its role.
@@ -25,12 +25,12 @@ pub struct Seen {
     pub applied: LogIndex,
     /// Its last entry.
     pub last: EntryId,
-    /// Where the configuration in force stands.
+    /// The index of the active configuration.
     pub configuration: LogIndex,
 }
 
 impl Seen {
-    /// Takes it from a core.
+    /// Captures the state of a core.
     #[must_use]
     pub fn of(core: &RaftCore) -> Self {
         Self {
@@ -44,22 +44,22 @@ impl Seen {
     }
 }
 
-/// A request that was received and not answered yet.
+/// A received request that has no response yet.
 #[derive(Clone, Debug)]
 pub struct Received {
-    /// Who asked.
+    /// The sender.
     pub from: usize,
-    /// Which incarnation of the asker.
+    /// The sender's process generation.
     pub epoch: u64,
-    /// The asker's number for it.
+    /// The sender's sequence number.
     pub sequence: Sequence,
-    /// What was asked.
+    /// The request.
     pub request: Request,
-    /// What the asker takes the receiver for.
+    /// The identity that the sender expects the receiver to have.
     pub regard: Option<ExpectedPeer>,
 }
 
-/// A proposal in the log that a client waits for.
+/// An appended proposal that a client is waiting for.
 #[derive(Clone, Copy, Debug)]
 pub struct Waiting {
     /// The term in which it was proposed.
@@ -70,34 +70,34 @@ pub struct Waiting {
     pub value: Option<u64>,
 }
 
-/// A read that was confirmed and waits until its server has applied enough.
+/// A confirmed read that waits for its index to be applied.
 #[derive(Clone, Copy, Debug)]
 pub struct Reading {
-    /// What must be applied.
+    /// The index that must be applied first.
     pub index: LogIndex,
-    /// What it must see.
+    /// The lowest index that the read must reflect.
     pub floor: LogIndex,
-    /// Of which register.
+    /// The register to read.
     pub key: Key,
-    /// When it was asked for.
+    /// When the client sent it.
     pub began: Time,
-    /// From when and until when it may be served, by its server's clock: a lease's.
+    /// The interval in which it may be served, in local time. Only lease reads have bounds.
     pub lease: (Time, Time),
 }
 
-/// A snapshot from outside on its way to a disk.
+/// A backup that is being stored for a restore.
 #[derive(Clone, Copy, Debug)]
 pub struct Storing {
-    /// Who waits for the end of the restore.
+    /// The request that waits for the restore to finish.
     pub request: RequestId,
-    /// What it is to stand for.
+    /// The entry id assigned to the backup.
     pub last: EntryId,
 }
 
-/// What a disk held that is gone: what was said of it may still count.
+/// The contents of a disk that was lost or rolled back. Its acknowledgements may still count towards a quorum.
 #[derive(Clone, Debug)]
 pub struct Past {
-    /// Which life of the server's data it was.
+    /// The disk's incarnation.
     pub life: Incarnation,
     /// The durable term.
     pub term: Term,
@@ -108,7 +108,7 @@ pub struct Past {
 }
 
 impl Past {
-    /// What a disk holds now.
+    /// Captures the current contents of a disk.
     #[must_use]
     pub fn of(disk: &Disk) -> Self {
         Self {
@@ -119,7 +119,7 @@ impl Past {
         }
     }
 
-    /// Whether it held this entry.
+    /// Whether the disk contained this entry, in its log or snapshot.
     #[must_use]
     pub fn held(&self, id: EntryId) -> bool {
         self.snapshot >= id || self.log.lists(id)
@@ -129,70 +129,70 @@ impl Past {
 /// A server.
 #[derive(Debug)]
 pub struct SimServer {
-    /// Who and where.
+    /// Its id and address.
     pub peer: Peer,
     /// The core; `None` while the server is down.
     pub core: Option<RaftCore>,
-    /// Counts starts.
+    /// The process generation, incremented by every start and crash.
     pub epoch: u64,
-    /// What survives a crash, and what is on its way there.
+    /// The durable state and the pending writes.
     pub disk: Disk,
     /// The log as the core holds it, rebuilt from its writes.
     pub log: LogImage,
-    /// The writes that the core was not told to be done, and when it asked for them by its clock.
+    /// The writes whose completion the core has not seen yet, with the local time at which it issued them.
     pub unfinished: VecDeque<(WriteId, Time)>,
     /// The state machine.
     pub machine: Machine,
-    /// The hash and the flaw of the state after each recently applied entry.
+    /// The state's hash and divergence after each recently applied entry.
     pub states: BTreeMap<EntryId, (u64, u64)>,
     /// Committed entries that are not applied yet.
     pub to_apply: VecDeque<Entry>,
     /// Whether a batch is being applied.
     pub applying: bool,
-    /// The state machine begins with nothing before then.
+    /// The state machine starts no batch before this time.
     pub idle_until: Time,
     /// How many snapshots are being restored.
     pub restoring: u32,
     /// Whether a snapshot is being written.
     pub snapshotting: bool,
-    /// The snapshot from outside that is being stored, or removed again.
+    /// The backup that is being stored, or deleted after a failed restore.
     pub storing: Option<Storing>,
-    /// Requests received and not answered yet.
+    /// Received requests that have no response yet.
     pub received: BTreeMap<ReplyToken, Received>,
-    /// Requests sent and not answered yet, and to whom.
+    /// Sent requests that have no response yet, with their receivers.
     pub sent: BTreeMap<Sequence, usize>,
-    /// Proposals in the log that clients wait for.
+    /// Appended proposals that clients are waiting for.
     pub waiting: BTreeMap<LogIndex, Waiting>,
-    /// Reads that were confirmed and not served yet.
+    /// Confirmed reads that have not been served yet.
     pub reading: Vec<Reading>,
     /// The next wake-up that is in the event queue.
     pub wake: Option<Time>,
-    /// The process stands still until then.
+    /// The process is paused until this time.
     pub paused_until: Time,
     /// Its clock.
     pub clock: Clock,
-    /// Its disk was damaged; it never starts again.
+    /// Whether it is permanently down, because its disk was corrupted or its machine terminated.
     pub lost: bool,
-    /// It is at another address, and the others may not know yet.
+    /// Whether it has a new address that the others may not know yet.
     pub moved: bool,
-    /// It was lost, and another has taken its place.
+    /// Whether it was lost and has been replaced.
     pub replaced: bool,
-    /// Its disk came back without what it held, and it has not been taken in anew yet.
+    /// Whether it lost data and has not been readmitted yet.
     pub forgot: bool,
-    /// What it held was taken from its disk at least once.
+    /// Whether a non-empty disk of this server was ever wiped.
     pub emptied: bool,
-    /// What was on its disk each time it was lost or came back older.
+    /// The contents of its disk before each wipe or rollback.
     pub past: Vec<Past>,
     /// An older copy of its disk.
     pub copy: Option<Disk>,
-    /// The largest term this server was ever in, over all incarnations.
+    /// The highest term that it has reached, across restarts.
     pub highest_term: Term,
-    /// The largest term it ever spoke in: no crash may take it back below (S3).
+    /// The highest term that it has sent in a message. No crash may take it below this term (S3).
     pub promised: Term,
 }
 
 impl SimServer {
-    /// A server that was never started.
+    /// Creates a server that has never been started.
     #[must_use]
     pub fn new(number: usize) -> Self {
         let id = format!("s{number}");
@@ -236,19 +236,19 @@ impl SimServer {
         &self.peer.id
     }
 
-    /// Whether it runs.
+    /// Whether the process is running.
     #[must_use]
     pub const fn is_up(&self) -> bool {
         self.core.is_some()
     }
 
-    /// Whether it runs and leads.
+    /// Whether it is running and is the leader.
     #[must_use]
     pub fn leads(&self) -> bool {
         self.core.as_ref().is_some_and(|core| core.role() == Role::Leader)
     }
 
-    /// What happens to memory when the process dies.
+    /// Discards all volatile state, as a crash does.
     pub fn forget(&mut self) {
         self.core = None;
         self.epoch += 1;

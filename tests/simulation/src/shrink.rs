@@ -1,8 +1,8 @@
-//! Makes a failed run smaller: fewer events, then without whole kinds of load and faults, then without single faults, as long
-//! as the same checker finds something.
+//! Shrinks a failed run for as long as the same checker still fails: first to fewer events, then without whole kinds of
+//! load and faults, then without individual faults.
 //!
-//! Leaving something out changes everything after it, so each try is a run of its own that fails or does not. What is kept
-//! is whatever still fails; nothing here proves that it could not be smaller.
+//! Any removal changes everything after it, so each attempt is an independent run. The result is the smallest failing
+//! run found, which is not necessarily minimal.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::options::Options;
 use crate::swarm::run;
 use crate::world::Report;
 
-/// Something that a run can do without.
+/// A feature of a run that can be disabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
     /// The other cluster.
@@ -20,11 +20,11 @@ pub enum Part {
     Faults,
     /// Clients.
     Clients,
-    /// Changes of members and transfers of leadership.
+    /// Membership changes and leadership transfers.
     Changes,
     /// Lost messages.
     Loss,
-    /// Doubled messages.
+    /// Duplicated messages.
     Duplicates,
     /// Messages that take up to a second.
     Late,
@@ -32,13 +32,13 @@ pub enum Part {
     Delay,
     /// Slow disks.
     Disks,
-    /// Finished writes that are reported in any order.
+    /// Write completions that are reported out of order.
     Reports,
     /// A slow state machine.
     Apply,
     /// Snapshots.
     Snapshots,
-    /// Clocks that run fast or slow.
+    /// Clock drift.
     Drift,
     /// Leases.
     Leases,
@@ -47,7 +47,7 @@ pub enum Part {
 }
 
 impl Part {
-    /// All of them, the largest first.
+    /// All parts, in order of decreasing impact.
     pub const ALL: [Self; 15] = [
         Self::Neighbour,
         Self::Faults,
@@ -88,7 +88,7 @@ impl Part {
         }
     }
 
-    /// The part of that name.
+    /// Looks up a part by name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|part| part.name() == name)
@@ -116,31 +116,31 @@ impl Part {
     }
 }
 
-/// How a run differs from what its seed says.
+/// What is removed from the run that a seed describes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Less {
-    /// What is left out.
+    /// The disabled parts.
     pub without: BTreeSet<Part>,
-    /// Faults that do not happen, by their number from zero. Then every fault draws its own numbers, so that leaving one out
-    /// changes no choice of another.
+    /// The zero-based numbers of the faults to skip. If set, each fault uses its own random stream, so that skipping
+    /// one does not affect the others.
     pub skip: Option<BTreeSet<u64>>,
 }
 
 impl Less {
-    /// Reads what [`Less::arguments`] writes.
+    /// Parses the output of [`Reduction::arguments`].
     ///
     /// # Errors
-    /// An unknown part, or something that is no number.
+    /// If a part is unknown or a number is malformed.
     pub fn from_arguments(without: Option<&str>, skip: Option<&str>) -> Result<Self, String> {
         let parts = without.unwrap_or("").split(',').filter(|name| !name.is_empty());
-        let known = |name| Part::named(name).ok_or_else(|| format!("nothing is called {name:?}"));
+        let known = |name| Part::named(name).ok_or_else(|| format!("unknown part {name:?}"));
         let without = parts.map(known).collect::<Result<_, String>>()?;
         let skip = skip.map(|text| text.split(',').filter(|word| *word != "none").map(range).collect());
         let skip = skip.map(|all: Result<Vec<_>, String>| all.map(|all| all.into_iter().flatten().collect()));
         Ok(Self { without, skip: skip.transpose()? })
     }
 
-    /// The arguments of `replay` that say the same.
+    /// The equivalent arguments for `replay`.
     #[must_use]
     pub fn arguments(&self) -> String {
         let names: Vec<&str> = self.without.iter().map(|part| part.name()).collect();
@@ -150,7 +150,7 @@ impl Less {
         without + &skip
     }
 
-    /// Takes it away from a run.
+    /// Applies the reduction to a run's options.
     #[must_use]
     pub fn of(&self, mut options: Options) -> Options {
         self.without.iter().for_each(|part| part.leave_out(&mut options));
@@ -161,7 +161,7 @@ impl Less {
 
 fn range(text: &str) -> Result<std::ops::RangeInclusive<u64>, String> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let number = |text: &str| text.parse().map_err(|_| format!("{text:?} is no number of a fault"));
+    let number = |text: &str| text.parse().map_err(|_| format!("{text:?} is not a fault number"));
     Ok(number(first)?..=number(last)?)
 }
 
@@ -183,27 +183,27 @@ fn ranges(numbers: &BTreeSet<u64>) -> String {
 /// A smaller run that still fails.
 #[derive(Clone, Debug)]
 pub struct Shrunk {
-    /// Events before the faults stop.
+    /// The number of events before fault injection stops.
     pub events: u64,
-    /// What it does without.
+    /// What was removed.
     pub less: Less,
-    /// What it came to.
+    /// The result of the run.
     pub report: Report,
-    /// How many runs it took to find it.
+    /// How many runs the search took.
     pub runs: u32,
 }
 
-/// The most runs that are tried.
+/// The maximum number of runs per search.
 const RUNS: u32 = 300;
 
-/// Finds a smaller run that the same checker fails. `None` if this one does not fail.
+/// Searches for a smaller run in which the same checker fails. Returns `None` if the given run passes.
 #[must_use]
 pub fn shrink(options: &Options) -> Option<Shrunk> {
     let report = run(Options { trace: false, ..options.clone() });
     let check = report.failure.as_ref()?.check;
     let small = Shrunk { events: options.events, less: Less::default(), report, runs: 1 };
     let mut search = Search { options, check, small };
-    // What comes after the failure plays no part. A panic does not say when it was.
+    // Events after the failure are irrelevant. A panic reports no event count, hence the clamp.
     let until = search.small.report.events.clamp(1, options.events);
     search.fails(until, &Less::default());
     search.fewer_events();
@@ -220,8 +220,8 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Runs it, and keeps it if it fails in the same way after no more events than the smallest so far, those after the faults
-    /// included.
+    /// Runs a candidate. It becomes the best one if the same checker fails after no more events in total, including
+    /// those after fault injection.
     fn fails(&mut self, events: u64, less: &Less) -> bool {
         if self.small.runs >= RUNS {
             return false;
@@ -260,7 +260,7 @@ impl Search<'_> {
         }
     }
 
-    /// Leaves out large runs of faults, then smaller ones, the last ones first.
+    /// Skips ranges of faults of decreasing size, starting with the latest faults.
     fn fewer_faults(&mut self) {
         let apart = Less { skip: Some(BTreeSet::new()), ..self.small.less.clone() };
         if self.small.report.faults == 0 || !self.fails(self.small.events, &apart) {
@@ -297,18 +297,18 @@ mod tests {
         let (options, first) = (0..20)
             .map(|seed| (planted(seed), run(planted(seed))))
             .find(|(_, report)| report.failure.is_some() && report.faults > 3)
-            .expect("it is found soon");
-        let small = shrink(&options).expect("it fails");
+            .expect("one of 20 seeds detects the defect");
+        let small = shrink(&options).expect("the run fails");
         let check = |report: &Report| report.failure.as_ref().map(|failure| failure.check);
         assert_eq!(check(&small.report), check(&first));
         assert!(small.report.events < first.events, "{} of {}", small.report.events, first.events);
         let left = small.report.faults - small.less.skip.as_ref().map_or(0, |skip| skip.len() as u64);
         assert!(left < first.faults, "{left} of {}", first.faults);
-        // What is printed says the same.
+        // The printed arguments reproduce the shrunk run.
         let arguments = small.less.arguments();
         let after =
             |name: &str| arguments.split_once(name).map(|(_, rest)| rest.split(' ').next().unwrap_or(""));
-        let read = Less::from_arguments(after("--without "), after("--skip ")).expect("its own words");
+        let read = Less::from_arguments(after("--without "), after("--skip ")).expect("the arguments parse");
         assert_eq!(read, small.less);
         let again = run(read.of(Options { events: small.events, ..options }));
         assert_eq!((again.events, check(&again)), (small.report.events, check(&small.report)));
@@ -322,7 +322,7 @@ mod tests {
     #[test]
     fn ranges_are_read_as_they_are_written() {
         for (text, numbers) in [("none", vec![]), ("3", vec![3]), ("0-2,5,7-8", vec![0, 1, 2, 5, 7, 8])] {
-            let less = Less::from_arguments(None, Some(text)).expect("ranges");
+            let less = Less::from_arguments(None, Some(text)).expect("the ranges parse");
             assert_eq!(less.skip, Some(numbers.into_iter().collect()));
             assert_eq!(less.arguments(), format!(" --skip {text}"));
         }

@@ -1,4 +1,4 @@
-//! Many seeds, on all processors.
+//! Runs many seeds in parallel.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,7 +10,7 @@ use crate::mutant::Mutant;
 use crate::options::Options;
 use crate::world::{Failure, Report, World};
 
-/// Runs one seed. A panic of the core counts as a failure like any other.
+/// Runs one seed. A panic is reported as a failure.
 #[must_use]
 pub fn run(options: Options) -> Report {
     let seed = options.seed;
@@ -27,31 +27,30 @@ pub fn run(options: Options) -> Report {
     })
 }
 
-/// How many seeds a test runs where it would run `usual`: all of them with `THOROUGH=1`, as in `.ci/run`, and otherwise one in a
-/// hundred.
+/// How many of `full` seeds a test should run: all with `THOROUGH=1`, as in `.ci/run`, and otherwise one in a hundred.
 #[must_use]
 pub fn some_of(usual: u64) -> u64 {
     if is_thorough() { usual } else { usual.div_ceil(100) }
 }
 
-/// Whether the tests look at everything.
+/// Whether tests run all their seeds.
 #[must_use]
 pub fn is_thorough() -> bool {
     std::env::var_os("THOROUGH").is_some()
 }
 
-/// What many runs came to.
+/// The aggregated results of many runs.
 #[derive(Debug, Default)]
 pub struct Totals {
-    /// Seeds without a failure.
+    /// The number of seeds that passed.
     pub passed: u64,
-    /// The failed ones, in order of the seed.
+    /// The reports of the failed seeds, sorted by seed.
     pub failed: Vec<Report>,
     /// Events of all runs.
     pub events: u64,
     /// Virtual time of all runs.
     pub time: Duration,
-    /// Sums, and for what is called "at most" the largest.
+    /// The sum of each coverage counter, or the maximum if its name ends in "at most".
     pub coverage: BTreeMap<&'static str, u64>,
     /// How many runs entered each region of the catalogue.
     pub regions: BTreeMap<&'static str, u64>,
@@ -77,10 +76,10 @@ impl Totals {
     }
 }
 
-/// Runs these seeds on this many threads; `progress` hears of each finished one.
+/// Runs the seeds on `threads` threads, and calls `progress` after each.
 ///
 /// # Panics
-/// If `progress` does.
+/// If `progress` panics.
 #[must_use]
 pub fn swarm(
     seeds: std::ops::Range<u64>,
@@ -91,10 +90,10 @@ pub fn swarm(
     swarm_of(seeds, threads, |seed| Options::from_seed(seed, events), progress)
 }
 
-/// The same for runs that `options` shapes.
+/// Like [`swarm`], with custom options for each seed.
 ///
 /// # Panics
-/// If `progress` does.
+/// If `progress` panics.
 #[must_use]
 pub fn swarm_of(
     seeds: std::ops::Range<u64>,
@@ -114,21 +113,21 @@ pub fn swarm_of(
                     }
                     let report = run(options(seed));
                     progress(&report);
-                    totals.lock().expect("no thread panics while it adds").add(report);
+                    totals.lock().expect("the lock is not poisoned").add(report);
                 }
             });
         }
     });
-    totals.into_inner().expect("no thread panics while it adds")
+    totals.into_inner().expect("the lock is not poisoned")
 }
 
-/// The first seed of a range under which a planted defect is found, and what finds it.
+/// Returns the first seed that detects a planted defect, with the failure.
 #[must_use]
 pub fn hunt(mutant: Mutant, seeds: std::ops::Range<u64>, events: u64) -> Option<(u64, Failure)> {
     hunt_by(mutant, seeds, events, None)
 }
 
-/// The same, where only the findings of one checker count.
+/// Like [`detect`], optionally with a single checker.
 #[must_use]
 pub fn hunt_by(
     mutant: Mutant,
@@ -150,10 +149,10 @@ pub fn caused_by_defect(options: Options) -> Option<Failure> {
     (counts && run(Options { mutant: None, only: None, ..options }).failure.is_none()).then_some(failure)
 }
 
-/// [`hunt_by`] for many defects, on this many threads; answers in the order of the defects.
+/// Runs [`detect_with`] for several defects on `threads` threads. The results are in the order of `mutants`.
 ///
 /// # Panics
-/// Never: a panic of a core is a failure that was found.
+/// Never: a panic in a run is reported as a failure.
 #[must_use]
 pub fn hunt_all(
     mutants: &[Mutant],
@@ -172,10 +171,10 @@ pub fn hunt_all(
                         usize::try_from(next.fetch_add(1, Ordering::Relaxed)).unwrap_or(usize::MAX);
                     let Some(mutant) = mutants.get(position) else { return };
                     let hunted = hunt_by(*mutant, seeds.clone(), events, only);
-                    found.lock().expect("no thread panics while it holds this")[position] = hunted;
+                    found.lock().expect("the lock is not poisoned")[position] = hunted;
                 }
             });
         }
     });
-    found.into_inner().expect("no thread panics while it holds this")
+    found.into_inner().expect("the lock is not poisoned")
 }

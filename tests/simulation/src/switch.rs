@@ -1,10 +1,10 @@
-//! Switches one defect of the cores on for this thread. Here the cores have none; [`crate::plant`] writes another text of
-//! this file where they have.
+//! Enables one planted defect for the current thread. This is a stub: [`crate::plant`] replaces the file in the copy of
+//! the repository that contains the defects.
 
-/// Whether the cores have their defects in this build.
+/// Whether this build contains the planted defects.
 pub const PLANTED: bool = false;
 
-/// Switches this defect on, zero for none, and returns which one it was.
+/// Enables a defect, or none for zero, and returns the previous one.
 #[must_use]
 pub const fn switch(defect: usize) -> usize {
     let _ = defect;

@@ -1,4 +1,4 @@
-//! Clients: commands with unique values, reads, changes of members, transfers; and what they are told.
+//! Simulated clients: commands with unique values, reads, membership changes and leadership transfers.
 
 mod lease;
 mod several;
@@ -21,37 +21,37 @@ use crate::register;
 use crate::server::{Reading, Seen, SimServer, Waiting};
 use crate::world::{Event, World};
 
-/// Registers that all clients share: few, so that they get into each other's way.
+/// The number of shared registers. It is small, so that clients conflict.
 const KEYS: Key = 3;
 
-/// What a client waits for.
+/// A pending client request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Asked {
-    /// These commands.
+    /// A batch of commands, identified by their values.
     Commands(Vec<u64>),
-    /// An entry without a command, to read once it is applied: a read by log.
+    /// A read through the log: an empty entry, after which the register is read.
     Barrier {
-        /// Of which register.
+        /// The register to read.
         key: Key,
-        /// When it was asked for.
+        /// When the client sent it.
         began: Time,
     },
     /// A read.
     Read {
-        /// It must see everything up to here.
+        /// The lowest index that the read must reflect.
         floor: LogIndex,
-        /// Of which register.
+        /// The register to read.
         key: Key,
-        /// When it was asked for.
+        /// When the client sent it.
         began: Time,
     },
-    /// A change of members.
+    /// A membership change.
     Change,
-    /// A transfer.
+    /// A leadership transfer.
     Transfer,
-    /// That a backup is made the state of the cluster: may it be stored?
+    /// The first phase of restoring this backup: permission to store it.
     Restore(usize),
-    /// The same, once it may: the end of it.
+    /// The second phase of a restore: its completion.
     Restored,
 }
 
@@ -60,18 +60,18 @@ pub enum Asked {
 pub struct Workload {
     random: Random,
     registers: Random,
-    /// What clients saw last in each register, for their conditions.
+    /// The last value read from each register, used as the expected value in compare-and-set.
     seen: BTreeMap<Key, Option<Value>>,
     next: u64,
     next_value: u64,
     pending: BTreeMap<RequestId, (usize, Asked)>,
     outcomes: BTreeMap<RequestId, Outcome>,
-    /// Until then clients only read.
+    /// Clients only read until this time.
     pub(crate) quiet_until: Time,
 }
 
 impl Workload {
-    /// Clients that have asked for nothing yet; their values are above `before`.
+    /// Creates idle clients, whose command values start above `value_base`.
     #[must_use]
     pub fn new(seed: u64, before: u64) -> Self {
         Self {
@@ -86,25 +86,25 @@ impl Workload {
         }
     }
 
-    /// A fresh request number.
+    /// Allocates a request id.
     pub const fn next_request(&mut self) -> RequestId {
         self.next += 1;
         RequestId(self.next)
     }
 
-    /// Somebody waits for a request that no client has asked for in so many words; says under which number.
+    /// Registers a pending request without submitting it, and returns its id.
     pub(crate) fn wait(&mut self, node: usize, asked: Asked) -> RequestId {
         let request = self.next_request();
         self.pending.insert(request, (node, asked));
         request
     }
 
-    /// One of the few registers that all clients share.
+    /// Picks a random register.
     fn key(&mut self) -> Key {
         self.registers.random_range(0..KEYS)
     }
 
-    /// What a client does with a fresh value. Conditions are mostly on what some client saw last.
+    /// Picks an action for a new value. A compare-and-set usually expects the last value read.
     fn action(&mut self, value: Value) -> (Key, Action) {
         let key = self.key();
         let seen = self.seen.get(&key).copied().flatten();
@@ -117,7 +117,7 @@ impl Workload {
         (key, action)
     }
 
-    /// Takes back a change of members that no server has heard of yet. False for anything else.
+    /// Cancels a membership change that has not reached a server yet. Returns false for any other input.
     pub(crate) fn withdraws(&mut self, input: &Input) -> bool {
         let (Input::Change { request, .. }
         | Input::AddVoter { request, .. }
@@ -129,19 +129,19 @@ impl Workload {
         true
     }
 
-    /// Whether nobody waits for anything.
+    /// Whether no request is pending.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.pending.is_empty()
     }
 
-    /// Who waits for what.
+    /// The pending requests, each with its server.
     #[must_use]
     pub const fn pending(&self) -> &BTreeMap<RequestId, (usize, Asked)> {
         &self.pending
     }
 
-    /// What became of a change, a transfer, a read or a proposal (that it is in the log).
+    /// The outcome of a request. For a proposal, it only says whether it was appended.
     #[must_use]
     pub fn outcome(&self, request: RequestId) -> Option<&Outcome> {
         self.outcomes.get(&request)
@@ -164,7 +164,7 @@ impl World {
         }
         let random = &mut self.workload.random;
         let mut node = up[random.random_range(0..up.len())];
-        // Most clients find some server that believes it leads; a deposed one among them is as good.
+        // Most clients pick a server that believes it is the leader, even if it is deposed.
         let leaders: Vec<usize> = up.iter().copied().filter(|node| self.servers[*node].leads()).collect();
         if !leaders.is_empty() && chance(random, 850) {
             node = leaders[random.random_range(0..leaders.len())];
@@ -173,7 +173,7 @@ impl World {
             self.read(node);
             return;
         }
-        // A deposed leader that does not know it yet is where reads go wrong.
+        // Stale reads are most likely at a leader that does not know that it is deposed.
         if leaders.len() > 1 && chance(random, 600) {
             let term = |node: &usize| self.servers[*node].core.as_ref().map(raft::core::RaftCore::term);
             let oldest = leaders.into_iter().min_by_key(term).unwrap_or(node);
@@ -181,24 +181,24 @@ impl World {
             self.read(oldest);
             return;
         }
-        // A leader that stands still may be deposed meanwhile: what it then serves first must not be stale (L07).
+        // A paused leader may be deposed meanwhile, and must not serve a stale read when it resumes (L07).
         let now = self.now;
         let frozen = leaders.iter().copied().find(|node| self.servers[*node].paused_until > now);
         if let Some(frozen) = frozen.filter(|_| chance(random, 500)) {
             self.read(frozen);
             return;
         }
-        // Whoever holds a state that no quorum has must not show it.
+        // A server must not expose a restored state that no quorum has.
         let astray = up.iter().copied().find(|node| {
             let server = &self.servers[*node];
             !server.leads() && !self.checks.commit.is_decided(server.machine.restored)
         });
         if let Some(astray) = astray.filter(|_| chance(&mut self.workload.registers, 300)) {
-            self.cover("reads at a server that a restore left behind");
+            self.cover("reads at a server with an uncommitted restore");
             self.read(astray);
             return;
         }
-        // Leases are about reads: where there are leases, many clients read.
+        // Leases only matter for reads, so runs with leases read more often.
         if self.options.config.lease_reads && chance(&mut self.workload.registers, 400) {
             self.read(node);
             return;
@@ -212,7 +212,7 @@ impl World {
             _ if change => self.random_change(node),
             0..=6 if self.options.config.lease_reads => self.random_lease_read(node),
             0..=9 => {
-                // Every server reads, whoever leads.
+                // Followers serve reads too.
                 let anywhere = chance(&mut self.workload.registers, 500);
                 let reader =
                     if anywhere { up[self.workload.registers.random_range(0..up.len())] } else { node };
@@ -238,7 +238,7 @@ impl World {
         let request = self.workload.next_request();
         self.workload.pending.insert(request, (node, asked));
         if self.servers[node].paused_until > self.now {
-            // It waits in a socket, and may be the first thing that the server sees when it goes on.
+            // The request waits in the socket, and may be the first input after the server resumes.
             let (epoch, input) = (self.servers[node].epoch, Box::new(input(request)));
             self.schedule(Duration::ZERO, Event::Ask { node, epoch, input });
         } else if self.servers[node].is_up() {
@@ -249,7 +249,7 @@ impl World {
         request
     }
 
-    /// A client asks a server to replicate a few commands.
+    /// Proposes `count` commands at a server, and returns their values.
     pub fn propose_batch(&mut self, node: usize, count: u64) -> Vec<u64> {
         let first = self.workload.next_value + 1;
         self.workload.next_value += count;
@@ -266,12 +266,12 @@ impl World {
         values
     }
 
-    /// A client asks a server to replicate one command; returns its value.
+    /// Proposes one command at a server, and returns its value.
     pub fn propose(&mut self, node: usize) -> u64 {
         self.propose_batch(node, 1)[0]
     }
 
-    /// A client reads.
+    /// Sends a linearizable read to a server.
     pub fn read(&mut self, node: usize) -> RequestId {
         let (floor, key, began) = (self.checks.reads.floor(), self.workload.key(), self.now);
         if self.options.mutant == Some(Mutant::UnconfirmedReads) && self.servers[node].leads() {
@@ -284,7 +284,7 @@ impl World {
         self.ask(node, Asked::Read { floor, key, began }, |request| Input::Read { request })
     }
 
-    /// A client reads, and its request takes a while to arrive.
+    /// Sends a read that arrives after a delay.
     pub(crate) fn read_later(&mut self, node: usize, after: Duration) {
         let (floor, key, began) = (self.checks.reads.floor(), self.workload.key(), self.now);
         let request = self.workload.wait(node, Asked::Read { floor, key, began });
@@ -292,12 +292,12 @@ impl World {
         self.schedule(after, Event::Ask { node, epoch, input });
     }
 
-    /// Someone changes the members.
+    /// Requests a membership change.
     pub fn change(&mut self, node: usize, change: ConfigurationChange) -> RequestId {
         self.ask(node, Asked::Change, |request| Input::Change { request, change, expected: None })
     }
 
-    /// Someone hands leadership over.
+    /// Requests a leadership transfer.
     pub fn transfer(&mut self, node: usize, to: Option<usize>) -> RequestId {
         let to = to.map(|to| self.servers[to].peer.id.clone());
         self.ask(node, Asked::Transfer, |request| Input::Transfer { request, to })
@@ -310,7 +310,7 @@ impl World {
 
     fn random_change(&mut self, node: usize) {
         let target = self.workload.random.random_range(0..self.servers.len());
-        // Nobody takes members away while one is lost.
+        // Do not remove members while a lost server is being replaced.
         if self.servers[target].lost || self.is_replacing() {
             return;
         }
@@ -446,7 +446,7 @@ impl World {
         }
     }
 
-    /// Answers the confirmed reads for which a server has applied enough.
+    /// Serves the confirmed reads whose index the server has applied.
     pub(crate) fn serve_reads(&mut self, node: usize) {
         let applied = self.servers[node].machine.last.index;
         let reading = std::mem::take(&mut self.servers[node].reading);
@@ -454,13 +454,13 @@ impl World {
         self.servers[node].reading = later;
         for reading in due {
             let Reading { key, began, lease: (since, until), .. } = reading;
-            // The clock is read last: the server may have stood still since it was told that it holds the lease (L07).
+            // Read the clock last: the server may have been paused since the lease was confirmed (L07).
             let ignored = self.options.mutant == Some(Mutant::LeaseEndIgnored);
             if ignored || (since..until).contains(&self.servers[node].clock.local(self.now)) {
                 self.judge_read(node, &reading);
                 self.serve_read(node, key, began);
             } else {
-                self.cover("leases over before the answer");
+                self.cover("leases expired before the response");
             }
         }
     }
@@ -485,12 +485,12 @@ impl World {
         self.judge("clients", verdict);
     }
 
-    /// An entry was applied where a client may wait for it.
+    /// Responds to the client that is waiting for this applied entry, if any.
     pub(crate) fn answer_proposal(&mut self, node: usize, entry: &Entry, answer: Option<Answer>) {
         let Some(waiting) = self.servers[node].waiting.remove(&entry.id.index) else { return };
         if waiting.term != entry.id.term {
             let sentence =
-                format!("the client waiting for {} was never told that it is lost", entry.id.index);
+                format!("the client waiting for {} was not notified that its entry was lost", entry.id.index);
             return self.judge("clients", Err(sentence));
         }
         self.checks.reads.saw(entry.id.index);
@@ -503,9 +503,9 @@ impl World {
             self.learn(value, Fate::Acknowledged);
             if let Some(answer) = answer {
                 self.cover(if answer == Answer::Held(false) {
-                    "conditions not met"
+                    "compare-and-set mismatches"
                 } else {
-                    "writes answered"
+                    "writes acknowledged"
                 });
                 self.checks.linearizable.answered(value, answer, self.now);
             }
@@ -517,7 +517,8 @@ impl World {
         self.forget_waiting(lost);
     }
 
-    /// A snapshot replaced what these clients wait for: nobody here sees it applied, as in the driver.
+    /// Abandons the proposals that a snapshot covers. As in the driver, their outcome is unknown, because this server
+    /// never applies them.
     pub(crate) fn overtake(&mut self, node: usize, through: LogIndex) {
         let waiting = &mut self.servers[node].waiting;
         let later = waiting.split_off(&through.next());
@@ -554,7 +555,7 @@ const fn kind(outcome: &Outcome) -> &'static str {
         Outcome::Proposed { .. } => "proposals in a log",
         Outcome::Read { .. } => "reads confirmed",
         Outcome::LeaseRead { .. } => "reads by lease",
-        Outcome::Changed { .. } => "changes of members committed",
+        Outcome::Changed { .. } => "membership changes committed",
         Outcome::Bootstrapped => "bootstraps",
         Outcome::Transferred => "transfers done",
         Outcome::RestoreBegun { .. } => "restores begun",
@@ -567,7 +568,7 @@ const fn kind(outcome: &Outcome) -> &'static str {
         Outcome::Refused(Refusal::ChangeInProgress { .. }) => "refused: change in progress",
         Outcome::Refused(Refusal::ConfigurationMoved { .. }) => "refused: configuration moved",
         Outcome::Refused(Refusal::TransferFailed) => "refused: transfer failed",
-        Outcome::Refused(Refusal::NotSpoken { .. }) => "refused: not spoken",
+        Outcome::Refused(Refusal::NotSpoken { .. }) => "refused: unsupported by a peer",
         Outcome::Refused(_) => "refused: invalid",
     }
 }

@@ -1,5 +1,5 @@
-//! One run: the event queue, the clock, the servers. Events are taken one by one in order of time; whatever they cause
-//! is put back into the queue.
+//! One simulation run: the event queue, the virtual clock and the servers. Events are handled one at a time in time
+//! order, and schedule their consequences as new events.
 
 mod aftermath;
 mod compaction;
@@ -54,16 +54,16 @@ pub use neighbour::Letter;
 pub use repairs::Repair;
 pub use report::{Failure, Report};
 
-/// A message filter of a directed scenario: true lets the request pass.
+/// A scripted scenario's predicate on a request, called with the sender and the receiver.
 pub type Filter = Box<dyn FnMut(usize, usize, &Request) -> bool>;
 
-/// One run.
+/// The state of one simulation run.
 pub struct World {
-    /// The shape of the run.
+    /// The parameters of the run.
     pub options: Options,
     /// True time.
     pub now: Time,
-    /// All servers, also those that never joined.
+    /// All servers, including those that never joined.
     pub servers: Vec<SimServer>,
     /// The network.
     pub network: Network,
@@ -71,41 +71,41 @@ pub struct World {
     pub checks: Checks,
     /// Which regions of the catalogue were entered.
     pub regions: Regions,
-    /// The run in the words of the specification.
+    /// Checks the run against the specification.
     pub specification: Trace,
-    /// What clients asked for.
+    /// The clients.
     pub workload: Workload,
-    /// What went wrong, if anything.
+    /// The first failure, if any.
     pub failure: Option<Failure>,
-    /// How often each interesting thing happened.
+    /// The coverage counters.
     pub coverage: BTreeMap<&'static str, u64>,
-    /// Requests that a directed scenario does not let pass.
+    /// Drops the requests for which it returns false.
     pub filter: Option<Filter>,
-    /// Requests that a directed scenario keeps back until [`World::release`].
+    /// Holds back the requests for which it returns true, until [`World::release`].
     pub hold: Option<Filter>,
-    /// Answers that it keeps back: from whom, to whom.
+    /// Holds back the responses on this link (from, to), until [`World::release`].
     pub hold_answers: Option<(usize, usize)>,
-    /// What was answered to injected requests, and by whom.
+    /// The responses to injected requests, with their senders.
     pub said: Vec<(usize, Response)>,
     held: Vec<Event>,
     /// Another cluster on the same network.
     pub neighbour: Option<Box<Self>>,
-    /// What is on its way there, and when it arrives.
+    /// Messages for the other cluster, with their arrival times.
     letters: Vec<(Time, Letter)>,
-    /// Whether what a core is told comes from there.
+    /// Whether the input being handled comes from the other cluster.
     stranger_speaks: bool,
-    /// People who mistake one cluster for the other.
+    /// The random stream for mix-ups and messages between the clusters.
     people: Random,
-    /// Machines, applications and the runs of autopilot, where it flies.
+    /// Machines, applications and autopilot tasks, in runs with autopilot.
     pub fleet: Fleet,
     pub(crate) nemesis: Nemesis,
     pub(crate) disk_random: Random,
-    /// In which order cores hear of finished writes.
+    /// The random stream that reorders write completions.
     reports_random: Random,
     operator: Random,
     repairs_random: Random,
     compaction_random: Random,
-    /// States that the operator has kept. The first is that of a new cluster.
+    /// The operator's backups. The first is the empty state.
     backups: Vec<Arc<Machine>>,
     pause_random: Random,
     queue: BinaryHeap<Reverse<Scheduled>>,
@@ -113,10 +113,10 @@ pub struct World {
     events: u64,
     hash: u64,
     next_token: u64,
-    /// Writes that were done.
+    /// The number of completed syncs.
     looks: u64,
     faults: bool,
-    /// Servers that stay dead or cut off when the faults end.
+    /// Servers that stay down or partitioned after fault injection ends.
     broken: BTreeSet<usize>,
     snapshots_sent: BTreeMap<usize, u64>,
 }
@@ -131,7 +131,7 @@ impl std::fmt::Debug for World {
 }
 
 impl World {
-    /// A cluster that is just being bootstrapped.
+    /// Creates and bootstraps a cluster.
     #[must_use]
     pub fn new(mut options: Options) -> Self {
         if options.mutant == Some(Mutant::ClocksRunAway) {
@@ -217,12 +217,13 @@ impl World {
         if self.options.older {
             (0..count).for_each(|node| self.upgrade(node));
         }
-        // Nobody would repeat a bootstrap that a crash undoes.
+        // Wait until the bootstrap is durable, because nothing would repeat it after a crash.
         let begun = |world: &Self| world.servers[0].disk.log.last().index > LogIndex::ZERO;
         self.run_until(Duration::from_secs(1), begun);
     }
 
-    /// Has a server that has just founded the cluster find what an older version would have written: a configuration without an id.
+    /// Restarts a freshly bootstrapped server with what an older version would have written: a configuration without a
+    /// cluster id.
     fn upgrade(&mut self, node: usize) {
         let disk = &mut self.servers[node].disk;
         for entry in disk.queue.iter_mut().flat_map(|write| &mut write.entries) {
@@ -237,7 +238,7 @@ impl World {
         self.start(node);
     }
 
-    /// Runs to the end: faults, then healing, then the liveness checks.
+    /// Runs the whole simulation: fault injection, healing, and the liveness checks.
     pub fn run(&mut self) -> Report {
         while self.events < self.options.events && self.failure.is_none() {
             self.advance();
@@ -296,13 +297,13 @@ impl World {
         }
     }
 
-    /// Counts something interesting.
+    /// Increments a coverage counter.
     pub fn cover(&mut self, what: &'static str) {
         self.regions.counts(what);
         *self.coverage.entry(what).or_default() += 1;
     }
 
-    /// Prints a line of the trace, if one is wanted.
+    /// Prints a trace line, if tracing is enabled.
     pub fn trace(&self, line: impl FnOnce() -> String) {
         if self.options.trace {
             let whose = if self.options.cluster > 0 { "(the other cluster) " } else { "" };
@@ -310,11 +311,11 @@ impl World {
         }
     }
 
-    /// Notes a failure, unless there is one already.
+    /// Records a checker's verdict. Only the first failure is kept.
     pub fn judge(&mut self, check: &'static str, verdict: Verdict) {
         if let Err(sentence) = verdict
             && self.failure.is_none()
-            // A core whose timers are stuck would go on for ever.
+            // Always report stuck timers, because the run would otherwise never end.
             && self.options.only.is_none_or(|only| only == check || check == "timers")
         {
             self.trace(|| format!("FAILED {check}: {sentence}"));
@@ -322,7 +323,7 @@ impl World {
         }
     }
 
-    /// Puts an event into the queue.
+    /// Schedules an event after a delay.
     pub fn schedule(&mut self, after: Duration, event: Event) {
         self.schedule_at(self.now + after, event);
     }
@@ -332,7 +333,7 @@ impl World {
         self.queue.push(Reverse(Scheduled { at, order: self.order, event: Box::new(event) }));
     }
 
-    /// Lets the next event happen. False if there is none.
+    /// Handles the next event. Returns false if the queue is empty.
     pub fn advance(&mut self) -> bool {
         if self.neighbour_advances() {
             return true;
@@ -342,7 +343,7 @@ impl World {
         if let Some(node) = node_of(&event)
             && self.servers[node].paused_until > self.now
         {
-            // A process that goes on finds its timers and its sockets in any order.
+            // A resumed process handles its timers and sockets in any order.
             let jitter = between(&mut self.pause_random, Duration::ZERO, Duration::from_millis(2));
             let later = self.servers[node].paused_until + jitter;
             self.schedule_at(later, *event);
@@ -354,7 +355,7 @@ impl World {
         true
     }
 
-    /// When something happens next.
+    /// The time of this cluster's next event.
     fn own_next_at(&self) -> Time {
         self.queue.peek().map_or(Time::NEVER, |Reverse(scheduled)| scheduled.at)
     }
@@ -398,7 +399,8 @@ impl World {
             | Event::RefusedRemoved { .. }) => self.restores(event),
             Event::Flying(flying) => self.fly(*flying),
             Event::Ask { node, epoch, input } => {
-                // Nobody adds a server that was lost while the request waited in a socket.
+                // Cancel a membership change if a server was lost while it waited in the socket: it could add that
+                // server.
                 let too_late =
                     self.servers.iter().any(|server| server.lost) && self.workload.withdraws(&input);
                 if self.is_current(node, epoch) && !too_late {
@@ -427,12 +429,12 @@ impl World {
                 self.network.cuts.clear();
                 self.network.slow.clear();
                 self.network.loss = if self.faults { self.options.loss } else { 0 };
-                self.trace(|| "network mended".to_owned());
+                self.trace(|| "network healed".to_owned());
             }
         }
     }
 
-    /// Whether the faults, and with them the clients, go on.
+    /// Whether fault injection and the clients are still active.
     pub(crate) const fn has_faults(&self) -> bool {
         self.faults
     }
@@ -458,7 +460,7 @@ impl World {
             let server = &self.servers[node];
             let stuck = server.core.as_ref().is_some_and(|core| core.next_wake() <= local);
             if stuck {
-                let sentence = format!("{} asks to be woken in the past", server.peer.id);
+                let sentence = format!("{} requests a wake-up in the past", server.peer.id);
                 self.judge("timers", Err(sentence));
             }
         } else {
@@ -516,7 +518,7 @@ impl World {
         }
     }
 
-    /// Stores a snapshot that somebody has sent. False if the disk does not take it.
+    /// Stores a received snapshot. Returns false if the disk failed.
     fn stores(&mut self, node: usize, snapshot: Snapshot) -> bool {
         self.judge_stored(node, &snapshot);
         match self.servers[node].disk.store(snapshot) {
@@ -543,11 +545,11 @@ impl World {
 
     fn answer(&mut self, node: usize, epoch: u64, from: usize, sequence: Sequence, response: Response) {
         if !self.is_current(node, epoch) {
-            return self.cover("answers to an earlier life");
+            return self.cover("responses to an earlier process generation");
         }
         self.checks.contact.answered(node, epoch, sequence, self.servers[node].clock.local(self.now));
         if self.servers[node].sent.remove(&sequence).is_none() {
-            self.cover("answers after the sender gave up");
+            self.cover("responses after a timeout");
         }
         let mut sequence = sequence;
         if self.options.mutant == Some(Mutant::AnswersMixedUp)
@@ -571,13 +573,13 @@ impl World {
         }
     }
 
-    /// Gives a core an input, takes its effects in, and judges all invariants.
+    /// Steps a core, performs its effects, and checks all invariants.
     pub fn step(&mut self, node: usize, input: Input) {
         let local = self.servers[node].clock.local(self.now);
         self.step_at(node, local, input);
     }
 
-    /// The same, for a server that looked at its clock some time ago.
+    /// Like [`World::step`], with a local time that may be stale.
     pub(crate) fn step_at(&mut self, node: usize, local: Time, input: Input) {
         if self.failure.is_some() {
             return;
@@ -591,7 +593,7 @@ impl World {
         if let Input::Transfer { request, .. } = &input {
             self.checks.transfers.asked(*request, node, local);
         }
-        // A follower's read is confirmed by its leader; that it is not stale is judged like any other read.
+        // The leader confirms a follower's read, so only the usual staleness check applies to that.
         if let Input::Read { request } | Input::LeaseRead { request } = &input
             && core.role() == Role::Leader
         {
@@ -610,7 +612,7 @@ impl World {
         let specified = self.specify(node, Some(&told).filter(|_| !self.stranger_speaks), &effects);
         self.take_in(node, before, effects);
         self.snapshot_if_wanted(node);
-        // Whoever goes by a clock that it looked at long ago cannot see how long it has heard nothing.
+        // With a stale clock reading, a server cannot know how long it has been without contact.
         if local == self.servers[node].clock.local(self.now) && self.servers[node].is_up() {
             self.judge_by_clock(node, before, local);
             if matches!(told, Input::Tick) {
@@ -620,7 +622,7 @@ impl World {
         self.judge("specification", specified);
     }
 
-    /// Judges what a server has to have done by the time at which it looks at its timers.
+    /// Checks the deadlines that a server must have met when it handles a tick.
     fn judge_timers(&mut self, node: usize, local: Time) {
         let (Some(core), config) = (&self.servers[node].core, &self.options.config) else { return };
         let step = self.checks.contact.slowest_response(node);
@@ -631,7 +633,7 @@ impl World {
     fn judge_by_clock(&mut self, node: usize, before: Seen, local: Time) {
         let step = Step { node, now: self.now, before, commits: Vec::new(), servers: &self.servers };
         let config = &self.options.config;
-        // It looks once a heartbeat interval.
+        // A leader checks its quorum contact once per heartbeat interval.
         let bound = config.election_timeout + config.heartbeat_interval;
         let verdicts = [
             ("stalled", stalled::stepped(&step, local, config)),
@@ -674,7 +676,7 @@ impl World {
         self.follow_leadership(node);
     }
 
-    /// Lets events happen until this holds. False if the time runs out first or an invariant is broken.
+    /// Handles events until `condition` holds. Returns false on a timeout or an invariant violation.
     pub fn run_until(&mut self, limit: Duration, mut holds: impl FnMut(&Self) -> bool) -> bool {
         let deadline = self.now + limit;
         while self.failure.is_none() {
@@ -690,7 +692,7 @@ impl World {
         false
     }
 
-    /// Draws from the stream for disks.
+    /// Draws the duration of a disk write.
     pub(crate) fn disk_delay(&mut self) -> Duration {
         let (low, high) = self.options.disk;
         between(&mut self.disk_random, low, high)

@@ -1,4 +1,4 @@
-//! The regions, by the ids of the catalogue.
+//! The region definitions, by catalogue id.
 
 use raft::core::{Effect, EntryKind, Event, Input, Outcome, RaftCore, Refusal, Request, Response, Role};
 use raft::{Configuration, LogIndex, Suffrage, Time};
@@ -6,172 +6,172 @@ use raft::{Configuration, LogIndex, Suffrage, Time};
 use super::{Moment, Regions};
 use crate::server::SimServer;
 
-/// Every region that random runs enter, and what that means.
+/// The id and description of every region that random runs enter.
 pub const REGIONS: &[(&str, &str)] = &[
-    ("E01", "a server that voted meets another candidate of its term"),
-    ("E02", "a candidate restarts, and is asked for its vote in the term of its campaign"),
-    ("E03", "a crash while a vote is on its way to the disk"),
-    ("E04", "a request of an older term"),
+    ("E01", "a server that has voted gets a vote request from another candidate of the same term"),
+    ("E02", "a candidate restarts and gets a vote request for the term of its campaign"),
+    ("E03", "a crash while a vote is being written"),
+    ("E04", "a request has a stale term"),
     ("E05", "a vote arrives twice"),
     ("E06", "a pre-vote arrives after the campaign began"),
-    ("E07", "a server campaigns without having asked where others would have, or the other way round"),
-    ("E08", "a refused pre-vote names a newer term"),
-    ("E09", "a pre-vote while the receiver remembers a leader that leads no more"),
-    ("E10", "the candidate's log is longer but older than the voter's, or the other way round"),
-    ("E11", "a candidate that is no voter to whom it asks"),
-    ("E12", "a campaign under a change that is not known to be committed"),
-    ("E13", "a server that is no member asks for a vote"),
-    ("E14", "a leader steps down while some links work one way only"),
+    ("E07", "a server campaigns with a different pre-vote setting than its peers"),
+    ("E08", "a pre-vote rejection carries a newer term"),
+    ("E09", "a pre-vote request reaches a server that still follows a deposed leader"),
+    ("E10", "the candidate's log is longer but older than the voter's, or vice versa"),
+    ("E11", "the candidate is not a voter in the receiver's configuration"),
+    ("E12", "a campaign while a membership change is not known to be committed"),
+    ("E13", "a non-member requests a vote"),
+    ("E14", "a leader steps down during a one-way partition"),
     ("E15", "all servers are down at once"),
-    ("E16", "time passes at a server that has no vote"),
+    ("E16", "a non-voter's timer fires"),
     ("E17", "a single voter becomes leader"),
     ("E18", "a TimeoutNow of another term, or from a server that is not the leader"),
-    ("E19", "a leader hears of a term that is two or more ahead"),
-    ("R01", "a leader begins with entries of older terms that a quorum holds and that are not committed"),
-    ("R02", "a request to append ends before the log does, and fits"),
-    ("R03", "a request to append begins before what is compacted"),
-    ("R04", "a write is done while a later one truncates"),
+    ("E19", "a leader sees a term that is two or more ahead"),
+    ("R01", "a new leader has uncommitted entries of older terms that a quorum holds"),
+    ("R02", "an append request matches the log and ends before its last entry"),
+    ("R03", "an append request starts in the compacted prefix"),
+    ("R04", "a write completes while a later truncation is pending"),
     ("R05", "a heartbeat while entries are not durable"),
-    ("R06", "a leader commits what its own disk does not hold"),
+    ("R06", "a leader commits entries that are not yet on its own disk"),
     ("R07", "a commit with an even number of voters, or a joint configuration"),
-    ("R08", "an answer to an earlier life of its receiver"),
-    ("R09", "a refusal that names less than is known to match"),
-    ("R10", "a write is reported done after a later one, or again"),
-    ("R11", "a request of a leader fails while its follower is behind"),
-    ("R12", "a request to append at a server whose disk stands still"),
+    ("R08", "a response is addressed to an earlier process generation"),
+    ("R09", "an append rejection reports an index below the match index"),
+    ("R10", "a write completion is reported out of order or twice"),
+    ("R11", "a leader's request to a lagging follower fails"),
+    ("R12", "an append request reaches a server whose disk is stalled"),
     ("R13", "entries are truncated"),
     ("R14", "five or more entries of several terms are truncated"),
-    ("R15", "a request without entries moves the commit index"),
-    ("R16", "a leader begins with entries that are not committed"),
-    ("R17", "a commit goes beyond a configuration in the same step"),
-    ("R18", "a write of a leader is done when it leads no more"),
-    ("R19", "leadership ends while clients wait"),
-    ("R20", "a proposal is refused because too much is uncommitted"),
-    ("R21", "a follower has a whole window of requests unanswered"),
-    ("R22", "a heartbeat while the state machine is behind"),
+    ("R15", "an empty append request advances the commit index"),
+    ("R16", "a new leader has uncommitted entries"),
+    ("R17", "one step commits a configuration and entries after it"),
+    ("R18", "a leader's write completes after it has stepped down"),
+    ("R19", "leadership ends with proposals pending"),
+    ("R20", "a proposal is rejected because of the limit on uncommitted data"),
+    ("R21", "a follower has a full window of pending append requests"),
+    ("R22", "a heartbeat while the state machine lags"),
     ("D01", "a sync fails"),
-    ("D02", "a store fails with several answers waiting for it"),
-    ("D03", "a leader gives up because its disk stands still"),
+    ("D02", "a store fails while several responses wait for it"),
+    ("D03", "a leader steps down because its disk is stalled"),
     ("D04", "a leader's store fails"),
     ("D05", "a crash while a snapshot is written"),
-    ("D06", "the length of a record at rest becomes another"),
-    ("D07", "a server finds damage and refuses to start"),
-    ("D08", "a crash while a truncation is on its way to the disk"),
+    ("D06", "the length field of a stored record is corrupted"),
+    ("D07", "a server detects corruption and refuses to start"),
+    ("D08", "a crash while a truncation is being written"),
     ("D09", "a restart between a snapshot and the reset of the log"),
     ("D10", "a restart with a change in the log that is not known to be committed"),
     ("D11", "a disk is full"),
-    ("D12", "a server with a damaged disk is replaced, or one comes back with an empty or an older disk"),
-    ("D15", "a snapshot from outside becomes the state of the cluster"),
+    ("D12", "a server with a corrupt disk is replaced, or a server returns with an empty or stale disk"),
+    ("D15", "a backup is restored into the cluster"),
     ("D14", "a single voter restarts with entries to apply"),
-    ("D16", "a crash while term and vote are on their way to the disk"),
-    ("P01", "a snapshot replaces a log that reaches beyond it and contradicts it"),
+    ("D16", "a crash while term and vote are being written"),
+    ("P01", "a snapshot replaces a longer, conflicting log"),
     ("P02", "a restart between a snapshot and the reset of the log"),
     ("P03", "a snapshot is installed while entries wait to be applied"),
     ("P04", "a snapshot replaces an uncommitted configuration"),
     ("P05", "a snapshot is taken while an uncommitted configuration is in the log"),
-    ("P06", "a backup is restored that knows other members than the cluster has"),
+    ("P06", "a backup with a different membership is restored"),
     ("P07", "restoring a snapshot takes longer than a request's timeout"),
-    ("P08", "a request to append begins right after the snapshot"),
+    ("P08", "an append request starts right after the snapshot"),
     ("P09", "a snapshot is sent by a leader whose log is empty"),
-    ("P11", "a leader takes a snapshot while an older one is on its way"),
+    ("P11", "a leader takes a snapshot while it is sending an older one"),
     ("P12", "a snapshot arrives that is older than the commit index"),
-    ("P13", "a snapshot arrives that ends where the receiver's snapshot does"),
-    ("P14", "a request from the very beginning arrives at a compacted log"),
+    ("P13", "a snapshot arrives that ends at the same index as the receiver's"),
+    ("P14", "an append request from index zero reaches a compacted log"),
     ("P16", "a snapshot arrives at a candidate"),
-    ("M01", "a change is asked for before the leader is ready"),
-    ("M02", "a change is asked for while another is under way"),
+    ("M01", "a membership change is requested before the leader is ready"),
+    ("M02", "a membership change is requested while another is in progress"),
     ("M03", "leadership ends while the configuration is joint"),
-    ("M04", "a leader begins with a joint configuration that is not committed"),
-    ("M05", "members change among one or two voters"),
-    ("M06", "a voter is added that is down"),
-    ("M07", "a server that was removed is added again"),
-    ("M08", "a leader appends a configuration in which it has no vote"),
-    ("M09", "a member is removed while a snapshot is on its way to it"),
+    ("M04", "a new leader has an uncommitted joint configuration"),
+    ("M05", "a membership change in a cluster of one or two voters"),
+    ("M06", "a server is added as a voter while it is down"),
+    ("M07", "a removed server is added again"),
+    ("M08", "a leader appends a configuration in which it is not a voter"),
+    ("M09", "a member is removed while a snapshot is being sent to it"),
     ("M10", "voters change while there are learners"),
     ("M11", "a commit while there are learners"),
-    ("M12", "a request goes to an address where its receiver is no more"),
+    ("M12", "a request is sent to a server's old address"),
     ("M13", "a configuration is truncated"),
-    ("M14", "members change while reads wait"),
-    ("M15", "a joint configuration while a new voter is behind"),
-    ("M16", "a server of one cluster asks one of another"),
-    ("M17", "a server takes in the entry by which it was removed, and is a member after it"),
-    ("M18", "a configuration that was in force is truncated"),
-    ("L01", "something is asked for while leadership is handed over"),
-    ("L02", "a transfer fails"),
-    ("L03", "a read by lease while leadership is handed over"),
-    ("L04", "a read by lease after the leader told another to campaign"),
-    ("L05", "an answer that a leader gets late"),
-    ("L06", "a read is served by lease while clocks drift"),
-    ("L07", "a server that served reads by lease stood still"),
+    ("M14", "a membership change with reads pending"),
+    ("M15", "a joint configuration while a new voter lags"),
+    ("M16", "a request arrives from another cluster"),
+    ("M17", "a server that was removed and added again replicates its own removal"),
+    ("M18", "the active configuration is truncated"),
+    ("L01", "a request arrives during a leadership transfer"),
+    ("L02", "a leadership transfer fails"),
+    ("L03", "a lease read during a leadership transfer"),
+    ("L04", "a lease read after the leader has sent a TimeoutNow"),
+    ("L05", "a response reaches the leader late"),
+    ("L06", "a lease read is served while clocks drift"),
+    ("L07", "a leader that serves lease reads is paused"),
     ("L08", "a read before the leader is ready"),
-    ("L09", "a read while another one waits"),
-    ("L10", "a read at a leader that is cut off from a quorum"),
-    ("L11", "a server campaigns before the end of a lease that it had in an earlier term"),
-    ("L13", "what clients saw under cuts, kills, pauses and changes of members is judged as a whole"),
+    ("L09", "a read while another is pending"),
+    ("L10", "a read at a leader that is partitioned from the quorum"),
+    ("L11", "a server campaigns before its lease of an earlier term has expired"),
+    ("L13", "a client history with partitions, crashes, pauses and membership changes is checked"),
 ];
 
 /// Items that random runs do not enter, and why.
 pub const OUT_OF_REACH: &[(&str, &str)] = &[
     (
         "R23",
-        "servers forward no proposals, and sessions lie above the core: a client of the driver's simulation repeats its commands",
+        "servers do not forward proposals, and sessions are outside the core; clients of the driver simulation retry commands",
     ),
-    ("D13", "a state machine that keeps its own state is the driver's; a scenario restarts it at any moment"),
-    ("P10", "about a byte stream, which the simulated network is not; tests cut and refuse one"),
-    ("P15", "about a byte stream, which the simulated network is not; tests mix and restart two"),
-    ("L12", "about the application; tests let it fail and hang"),
+    ("D13", "a durable state machine is the driver's concern; a scenario restarts one at every point"),
+    ("P10", "needs a byte stream, which the simulated network is not; other tests cut and reject a stream"),
+    ("P15", "needs a byte stream, which the simulated network is not; other tests interleave and restart two streams"),
+    ("L12", "concerns the application; other tests make it fail and hang"),
 ];
 
-/// Regions that runs with autopilot enter, and what the simulator counts then.
+/// Regions that runs with autopilot enter: id, description, and the coverage counter that shows it.
 pub const AUTOPILOT: &[(&str, &str, &str)] = &[
-    ("A01", "machines are lost for good, one after the other", "machines: gone for good"),
-    ("A02", "a removal is refused because those left would be no quorum", "autopilot refuses: quorum-after"),
-    ("A03", "all servers restart one after the other", "machines: rolling reboots"),
+    ("machines are terminated one after another", "machines are lost for good, one after the other", "machines: terminated"),
+    ("a removal is refused because the remaining voters would not be a quorum", "a removal is refused because those left would be no quorum", "autopilot refuses: quorum-after"),
+    ("a rolling reboot of all servers", "all servers restart one after the other", "machines: rolling reboots"),
     ("A04", "a server flaps", "machines: flapping"),
-    ("A05", "nobody says how a server is", "autopilot refuses: status-unknown"),
+    ("a server's status is unknown", "nobody says how a server is", "autopilot refuses: status-unknown"),
     ("A06", "a dead voter is replaced", "autopilot: swaps for dead voters"),
-    ("A07", "a vote is taken from a server that is up", "autopilot: votes taken from servers that were up"),
-    ("A08", "the application does not know a voter that answers", "autopilot refuses: still-answers"),
-    ("A09", "a server that was taken out is wanted back", "people: servers wanted back"),
-    ("A10", "a server says that it leaves", "machines: leaving"),
-    ("A11", "a dead server stays because cleaning up is switched off", "autopilot refuses: cleanup-disabled"),
-    ("A12", "a decision is too old when its step comes", "autopilot: decisions that were too old"),
+    ("a running voter is demoted or removed", "a vote is taken from a server that is up", "autopilot: running servers demoted or removed"),
+    ("the application does not know a voter that still responds", "the application does not know a voter that answers", "autopilot refuses: still-answers"),
+    ("an operator readmits a removed server", "a server that was taken out is wanted back", "operators: servers readmitted"),
+    ("a server announces that it is leaving", "a server says that it leaves", "machines: leaving"),
+    ("a dead server stays because cleanup is disabled", "a dead server stays because cleaning up is switched off", "autopilot refuses: cleanup-disabled"),
+    ("a decision is stale by the time its step is due", "a decision is too old when its step comes", "autopilot: stale decisions"),
     ("A13", "the engine refuses a step", "autopilot: steps refused by the engine"),
     (
         "A14",
-        "the members change between a look and its step",
+        "the membership changes between a round and its step",
         "autopilot: steps decided on another configuration",
     ),
-    ("A15", "a leader hears no quorum", "autopilot refuses: no-quorum"),
-    ("A16", "leadership is handed over", "autopilot: transfers"),
+    ("a leader has no quorum contact", "a leader hears no quorum", "autopilot refuses: no-quorum"),
+    ("leadership is transferred", "leadership is handed over", "autopilot: transfers"),
 ];
 
-/// Regions that are entered when the simulator counts something.
+/// Regions that are entered whenever a coverage counter is incremented.
 pub(super) const COUNTED: &[(&str, &str)] = &[
-    ("R08", "answers to an earlier life"),
-    ("R10", "finished writes reported after later ones, or again"),
+    ("R08", "responses to an earlier process generation"),
+    ("R10", "write completions reported out of order or twice"),
     ("D01", "disks that fail to sync"),
-    ("D06", "lengths at rest that lie"),
-    ("D07", "servers lost to damage"),
+    ("D06", "corrupted record lengths"),
+    ("D07", "servers lost to corruption"),
     ("D09", "logs reset to a newer snapshot at a restart"),
     ("P02", "logs reset to a newer snapshot at a restart"),
     ("D11", "full disks"),
     ("D12", "servers replaced"),
-    ("D12", "servers taken in anew"),
-    ("D12", "disks that come back older"),
+    ("D12", "servers readmitted"),
+    ("D12", "disks rolled back"),
     ("D15", "restores done"),
-    ("P06", "restores of a backup that knows other members"),
+    ("P06", "restores of a backup with another membership"),
     ("P07", "restores that are slower than a request's timeout"),
     ("M12", "requests to an old address"),
-    ("M16", "clusters: requests of a stranger"),
-    ("L13", "histories judged with cuts, kills, pauses and changes of members"),
+    ("M16", "clusters: foreign requests"),
+    ("L13", "histories checked with partitions, crashes, pauses and membership changes"),
 ];
 
 fn votes(configuration: &Configuration, id: &raft::ServerId) -> bool {
     configuration.is_voter(id)
 }
 
-/// Whether a configuration other than the first is in force and not known to be committed.
+/// Whether the active configuration is not the initial one and is not known to be committed.
 fn is_open(core: &RaftCore) -> bool {
     core.configuration_index() > core.commit_index().max(LogIndex(1))
 }
@@ -181,7 +181,7 @@ fn learners(configuration: &Configuration) -> bool {
 }
 
 impl Regions {
-    /// Looks at a step.
+    /// Observes a step of a core.
     pub fn steps(&mut self, moment: &Moment<'_>) {
         match moment.input {
             Input::Request { from, request, .. } => {
@@ -465,7 +465,7 @@ impl Regions {
         self.enter_if("M11", learners(core.configuration()));
     }
 
-    /// Looks at configurations that a leader appends.
+    /// Observes the configurations that a leader appends.
     fn members(&mut self, moment: &Moment<'_>) {
         let core = moment.core;
         let appended = moment.effects.iter().any(|effect| {
@@ -501,7 +501,7 @@ impl Regions {
         self.enter_if("M14", waiting);
     }
 
-    /// Looks at a crash, before anything is lost.
+    /// Observes a crash, before any state is lost.
     pub fn crashes(&mut self, node: usize, servers: &[SimServer]) {
         let disk = &servers[node].disk;
         let vote = |write: &raft::core::Write| {
@@ -518,7 +518,7 @@ impl Regions {
         self.reads.remove(&node);
     }
 
-    /// Looks at a server that has just started.
+    /// Observes a server that has just started.
     pub fn starts(&mut self, node: usize, core: &RaftCore) {
         self.started.insert(node, core.term());
         self.enter_if("D10", is_open(core));
@@ -526,7 +526,7 @@ impl Regions {
         self.enter_if("D14", alone && core.last().index > core.commit_index());
     }
 
-    /// Looks at a process that begins to stand still.
+    /// Observes the start of a process pause.
     pub fn pauses(&mut self, server: &SimServer, leases: bool) {
         self.enter_if("L07", leases && server.leads());
     }

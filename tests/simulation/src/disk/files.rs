@@ -1,12 +1,12 @@
-//! The real stores of a server over a simulated file system, and what goes wrong with it.
+//! A server's real stores on a simulated file system, with fault injection.
 //!
 //! ```text
 //! writes ──► FileLog ────────┐
 //! snapshots ► FileSnapshots ─┴─► MemoryFileSystem ── crash ──► DataDirectory::open, recover, latest, open
 //! ```
 //!
-//! A crash stops the stores at a random operation in the middle of what was under way, then keeps a random part of what
-//! was not synced. The next start reads everything back with the stores' own code.
+//! A crash interrupts the stores at a random operation, then keeps a random part of the unsynced data. The next start
+//! recovers through the stores' own code.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,22 +23,23 @@ use rand::RngExt;
 use crate::machine::{Machine, Snapshot};
 use crate::random::{Random, chance};
 
-/// Snapshots that stay on disk.
+/// How many snapshots are retained.
 pub(super) const RETAIN: usize = 3;
 const DATA: &str = "data";
-/// What the log puts before everything that it writes at once (`raft/src/storage/wal/frame.rs`), and where the length stands from there.
+/// The marker at the start of each log record (`raft/src/storage/wal/frame.rs`).
 const RECORD: &[u8] = b"LGFR";
+/// The offset of the length field from the marker.
 const LENGTH_IN_HEAD: usize = 32;
 
-/// The stores of one server and the disk below them.
+/// The stores of one server and their file system.
 #[derive(Debug)]
 pub struct Files {
     fs: MemoryFileSystem,
     segment_bytes: u64,
     open: Option<Open>,
-    /// A fault is switched on: calls may fail until the next crash.
+    /// Whether a fault is injected, so that calls may fail until the next crash.
     armed: bool,
-    /// Bytes at rest were damaged: the next start may refuse them.
+    /// Whether stored data was corrupted, so that the next start may fail.
     rotten: bool,
 }
 
@@ -49,7 +50,7 @@ struct Open {
     scrubber: Scrubber,
 }
 
-/// What a start found.
+/// The state recovered at a start.
 #[derive(Debug)]
 pub struct Found {
     /// Term, vote and log.
@@ -58,16 +59,16 @@ pub struct Found {
     pub snapshot: Option<Snapshot>,
 }
 
-/// Bytes at rest that are not what was written.
+/// An injected corruption of stored data.
 #[derive(Debug)]
 pub struct Damage {
-    /// Where.
+    /// The file and offset.
     pub place: String,
-    /// Whether it is the length of a record that lies (D06).
+    /// Whether it hit the length field of a record (D06).
     pub length: bool,
 }
 
-/// Keeps a random part of what was not synced.
+/// Keeps a random part of the unsynced data in a crash.
 struct Dice<'a>(&'a mut Random);
 
 impl CrashChoice for Dice<'_> {
@@ -99,20 +100,19 @@ impl Files {
         Self { fs: self.fs.image(), open: None, ..*self }
     }
 
-    /// Whether a fault is switched on.
+    /// Whether a fault is injected.
     #[must_use]
     pub const fn is_armed(&self) -> bool {
         self.armed
     }
 
-    /// Whether bytes at rest were damaged since the last start.
+    /// Whether stored data was corrupted since the last successful start.
     #[must_use]
     pub const fn is_rotten(&self) -> bool {
         self.rotten
     }
 
-    /// From the next sync on, or from one a little later, syncs fail, once or for ever; what the failed one should have written
-    /// may be lost.
+    /// Makes the next sync, or one soon after, fail once or permanently. The data of a failed sync may be lost.
     pub fn fail_syncs(&mut self, random: &mut Random) {
         let pages = if chance(random, 500) { LostPages::Lost } else { LostPages::Kept };
         let skip = if chance(random, 500) { 0 } else { random.random_range(1..8) };
@@ -120,13 +120,13 @@ impl Files {
         self.armed = true;
     }
 
-    /// From now on there is room for a few bytes only.
+    /// Leaves only a few bytes of free space.
     pub fn fill(&mut self, random: &mut Random) {
         self.fs.set_capacity(Some(self.fs.used() + random.random_range(0..2000)));
         self.armed = true;
     }
 
-    /// Continues a hash with every name and byte of the disk.
+    /// Hashes every file name and byte of the disk into `hash`.
     #[must_use]
     pub fn fold(&self, hash: u64) -> u64 {
         self.fold_below(hash, Path::new(DATA))
@@ -140,10 +140,10 @@ impl Files {
         }
     }
 
-    /// Carries out a batch of writes. False when the disk failed, so that what is durable is unknown.
+    /// Writes a batch. Returns false if the disk failed, which leaves the durable state unknown.
     ///
     /// # Errors
-    /// The store refused although nothing was wrong with the disk.
+    /// If the store fails on a healthy disk.
     pub fn write(&mut self, batch: &[Write]) -> Result<bool, String> {
         let Some(open) = &mut self.open else { return Err("a write to a closed store".to_owned()) };
         match open.log.write(batch) {
@@ -153,10 +153,10 @@ impl Files {
         }
     }
 
-    /// Stores a snapshot. `None` when the disk failed.
+    /// Stores a snapshot. Returns `None` if the disk failed.
     ///
     /// # Errors
-    /// The store refused although nothing was wrong with the disk.
+    /// If the store fails on a healthy disk.
     pub fn store(&mut self, snapshot: &Snapshot) -> Result<Option<SnapshotMeta>, String> {
         let Some(open) = &self.open else { return Err("a snapshot for a closed store".to_owned()) };
         let stored = open.snapshots.create(&snapshot.meta).and_then(|mut sink| {
@@ -172,7 +172,7 @@ impl Files {
         }
     }
 
-    /// Removes a snapshot. False when the disk failed.
+    /// Removes a snapshot. Returns false if the disk failed.
     pub fn remove(&mut self, last: EntryId) -> bool {
         self.open.as_ref().is_some_and(|open| open.snapshots.remove(last).is_ok())
     }
@@ -180,9 +180,9 @@ impl Files {
     /// Reads a snapshot back; `None` if there is none at this entry.
     ///
     /// # Errors
-    /// It is there but cannot be read.
+    /// If the snapshot exists but cannot be read.
     pub fn read(&self, last: EntryId) -> Result<Option<Snapshot>, String> {
-        let Some(open) = &self.open else { return Err("a closed store is read".to_owned()) };
+        let Some(open) = &self.open else { return Err("a read from a closed store".to_owned()) };
         match read_snapshot(&open.snapshots, last) {
             Ok(snapshot) => Ok(Some(snapshot)),
             Err(StorageError::NoSnapshot { .. }) => Ok(None),
@@ -190,13 +190,13 @@ impl Files {
         }
     }
 
-    /// Stops the stores in the middle of a batch of writes or of a snapshot, at any operation. True if the batch was
-    /// durable nevertheless.
+    /// Interrupts a batch of writes or a snapshot at a random file operation. Returns true if the batch still became
+    /// durable.
     pub fn interrupt(&mut self, random: &mut Random, batch: &[Write], snapshot: Option<&Snapshot>) -> bool {
         if let Some(snapshot) = snapshot {
             self.fs.stop_after(Some(random.random_range(0..14)));
             self.armed = true;
-            // Whether it counts is for the next start to find out.
+            // The next start shows whether the snapshot survived.
             let _ = self.store(snapshot);
         }
         self.fs.stop_after(Some(random.random_range(0..9)));
@@ -204,7 +204,7 @@ impl Files {
         self.write(batch).is_ok_and(|durable| durable)
     }
 
-    /// The process dies; with `power`, the machine does, and what was not synced is kept in part.
+    /// Kills the process. With `power_loss`, part of the unsynced data is lost too.
     pub fn crash(&mut self, random: &mut Random, power: bool) {
         self.open = None;
         if power {
@@ -215,10 +215,10 @@ impl Files {
         self.armed = false;
     }
 
-    /// Starts on what is there. Some starts are interrupted themselves, and begin again.
+    /// Opens and recovers the stores. Some starts are themselves interrupted and repeated.
     ///
     /// # Errors
-    /// What a real server would refuse to start with.
+    /// If recovery fails, in which case a real server would refuse to start.
     pub fn start(&mut self, random: &mut Random, id: &ServerId) -> Result<Found, StorageError> {
         if chance(random, 100) {
             self.fs.stop_after(Some(random.random_range(0..12)));
@@ -226,7 +226,7 @@ impl Files {
             let power = chance(random, 700);
             self.crash(random, power);
             if interrupted {
-                // Once more, so that leftovers of the leftovers are met too.
+                // Interrupt again, to cover recovery from an interrupted recovery.
                 self.fs.stop_after(Some(random.random_range(0..12)));
                 let _ = self.read_all(id);
                 self.crash(random, true);
@@ -237,7 +237,7 @@ impl Files {
         found
     }
 
-    /// Starts on what is there if power fails and nothing is kept that was not synced.
+    /// Recovers the stores after a power failure that loses all unsynced data.
     ///
     /// # Errors
     /// As [`Files::start`].
@@ -253,7 +253,7 @@ impl Files {
         directory.bind_id(id)?;
         let mut options = LogOptions::default();
         options.segment_bytes = self.segment_bytes;
-        // Soon enough that every run has segments that were made ready.
+        // Low enough that every run uses preallocated segments.
         options.spare_after_writes = u32::try_from(self.segment_bytes / 10_000).unwrap_or(u32::MAX);
         let mut log = directory.log(options)?;
         let snapshots = directory.snapshots(RETAIN)?.with_clock(|| 1000);
@@ -265,8 +265,7 @@ impl Files {
         Ok(Found { recovered, snapshot })
     }
 
-    /// Damages bytes at rest that are known to be durable: the length of a record, a flipped bit, or a write for elsewhere that
-    /// landed here.
+    /// Corrupts data that is known to be durable: a record's length field, a flipped bit, or a misdirected write.
     pub fn rot(&mut self, random: &mut Random) -> Option<Damage> {
         if chance(random, 400)
             && let Some((path, offset)) = self.length_at_rest(random)
@@ -295,7 +294,7 @@ impl Files {
     /// Flips a bit in the log of a running server, and repairs it from `state`.
     ///
     /// # Errors
-    /// Scrubbing reports sound files or misses the damage, or the repair fails.
+    /// If scrubbing reports intact files or misses the corruption, or if the repair fails.
     pub fn damage_and_rewrite(&mut self, random: &mut Random, state: &Recovered) -> Result<(), String> {
         let Some((path, range)) = self.sealed_bytes(random) else { return Ok(()) };
         let Some(Open { log, scrubber, .. }) = &mut self.open else { return Ok(()) };
@@ -303,7 +302,7 @@ impl Files {
         let is_log = |file: &&StoredFile| file.kind != StoredKind::Snapshot;
         let scrub =
             || scrubber.files()?.iter().filter(is_log).try_for_each(|file| scrubber.check(file, |_| Ok(())));
-        scrub().map_err(|error| format!("scrubbing reports sound files: {error}"))?;
+        scrub().map_err(|error| format!("scrubbing reports intact files as damaged: {error}"))?;
         self.fs.flip(&path, random.random_range(0..range), 1 << random.random_range(0..8));
         if scrub().is_ok() {
             return Err(format!("scrubbing misses the damage in {}", path.display()));
@@ -325,10 +324,10 @@ impl Files {
 
     fn damaged(&mut self, path: &Path, offset: u64, length: bool) -> Damage {
         self.rotten = true;
-        Damage { place: format!("{} from byte {offset} on", path.display()), length }
+        Damage { place: format!("{} at offset {offset}", path.display()), length }
     }
 
-    /// Puts bytes in the place of others. False if they were the same.
+    /// Overwrites bytes in a file. Returns false if that changed nothing.
     fn put(&self, path: &Path, offset: u64, bytes: &[u8]) -> bool {
         let Ok(content) = self.fs.content(path) else { return false };
         let mut changed = false;
@@ -342,7 +341,7 @@ impl Files {
         changed
     }
 
-    /// Where the length of some record stands in a segment that is durable as a whole.
+    /// The location of a random record's length field in a fully durable segment.
     fn length_at_rest(&self, random: &mut Random) -> Option<(PathBuf, u64)> {
         let (path, range) = self.sealed_bytes(random)?;
         let content = self.fs.content(&path).ok()?;
@@ -354,7 +353,7 @@ impl Files {
         Some((path, *at as u64))
     }
 
-    /// The newest snapshot's state.
+    /// The path and length of the newest snapshot's state file.
     fn state_bytes(&self) -> Option<(PathBuf, u64)> {
         let directory = Path::new(DATA).join("snapshots");
         let name = self.fs.list(&directory).ok()?.pop()?;
@@ -363,14 +362,14 @@ impl Files {
         (length > 0).then_some((path, length))
     }
 
-    /// A segment of the log, as far as a later write proves it to be durable.
+    /// A random log segment, and the length of its prefix that a later write proves durable.
     fn sealed_bytes(&self, random: &mut Random) -> Option<(PathBuf, u64)> {
         let directory = Path::new(DATA).join("log");
         let mut names = self.fs.list(&directory).ok()?;
         names.retain(|name| name.ends_with(".log"));
         let last = names.pop()?;
         if names.is_empty() {
-            // The last segment has its name only since its start is durable.
+            // The last segment only gets its name once its header is durable.
             return Some((directory.join(last), 16));
         }
         let path = directory.join(names.swap_remove(random.random_range(0..names.len())));
@@ -387,7 +386,7 @@ fn read_snapshot(snapshots: &FileSnapshots, last: EntryId) -> Result<Snapshot, S
     let state = Machine::decode(&meta, &bytes).ok_or_else(|| StorageError::Corrupt {
         path: format!("the snapshot at {last}"),
         offset: 0,
-        detail: "no state machine's".to_owned(),
+        detail: "not a valid state machine encoding".to_owned(),
     })?;
     Ok(Snapshot { meta, state: Arc::new(state) })
 }

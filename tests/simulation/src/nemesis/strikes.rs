@@ -1,4 +1,4 @@
-//! Faults that take several steps: they look for the moments at which leases, reads and joint configurations go wrong.
+//! Multi-step faults that target the moments at which leases, reads and joint configurations are vulnerable.
 
 use std::time::Duration;
 
@@ -11,53 +11,53 @@ use crate::random::{between, chance};
 use crate::server::SimServer;
 use crate::world::{Event, World};
 
-/// A step of a fault that was begun before.
+/// A scheduled step of a multi-step fault.
 #[derive(Clone, Copy, Debug)]
 pub enum Strike {
-    /// Nothing reaches a server any more and, unless it is only deaf, nothing comes from it.
+    /// Drops the messages to a server, and usually those from it.
     CutOff {
-        /// Which.
+        /// The server.
         node: usize,
-        /// Whether what it says still arrives.
+        /// Whether its outgoing messages still arrive.
         deaf_only: bool,
     },
-    /// A follower and its leader hear each other no more.
+    /// Cuts the link between a follower and its leader.
     Deafen {
         /// The follower.
         deaf: usize,
         /// Its leader.
         leader: usize,
     },
-    /// A server crashes, starts again at once, and hears nothing of that leader from then on.
+    /// Restarts a server at once, and cuts its link to the leader.
     Reboot {
-        /// Which.
+        /// The server.
         node: usize,
-        /// Whom it hears no more.
+        /// The leader.
         leader: usize,
     },
-    /// A server is cut off from all but one, or from all.
+    /// Partitions a server from the rest, alone or with one other.
     Part {
-        /// Which.
+        /// The server.
         node: usize,
-        /// Who stays with it, if there is a server of that number.
+        /// The server on the same side. An index out of range means none.
         friend: usize,
     },
-    /// A server dies for some time.
+    /// Crashes a server and restarts it later.
     Kill {
-        /// Which.
+        /// The server.
         node: usize,
-        /// How long.
+        /// The downtime.
         lasts: Duration,
     },
-    /// A leader is deposed and does not hear of it.
+    /// Deposes a leader without it noticing.
     Depose {
-        /// Which.
+        /// The leader.
         leader: usize,
     },
 }
 
 impl World {
-    /// Takes the next step of a fault.
+    /// Performs one step of a multi-step fault.
     pub(crate) fn strike(&mut self, strike: Strike) {
         match strike {
             Strike::CutOff { node, deaf_only } => self.cut_off(node, deaf_only),
@@ -97,7 +97,7 @@ impl World {
         }
     }
 
-    /// Half of the time nobody writes for a while, so that everybody comes to hold what there is.
+    /// In half of the cases, suspends client writes so that all logs catch up. Returns how long to wait for that.
     fn sometimes_quiet(&mut self, lasts: Duration) -> Duration {
         if chance(&mut self.nemesis.random, 500) {
             return Duration::ZERO;
@@ -106,7 +106,7 @@ impl World {
         self.options.config.election_timeout / 2
     }
 
-    /// All others: who has a vote in this server's configuration, and who has not.
+    /// Splits the other servers into those that are voters in this server's configuration, and the rest.
     fn others_of(&self, node: usize) -> (Vec<usize>, Vec<usize>) {
         let core = self.servers[node].core.as_ref();
         let others = (0..self.servers.len()).filter(|other| *other != node);
@@ -115,8 +115,8 @@ impl World {
         })
     }
 
-    /// A follower hears nothing of the leader; shortly before it asks for votes all others forget that they hear it, and
-    /// hear it no more (E15, L06).
+    /// Cuts a follower off from the leader. Just before it campaigns, all other followers restart, which erases their
+    /// leader contact, and are cut off from the leader too (E15, L06).
     pub(super) fn restart_beside_a_cut(&mut self) {
         let Some(leader) = self.servers.iter().position(SimServer::leads) else { return };
         let (voters, _) = self.others_of(leader);
@@ -132,7 +132,7 @@ impl World {
         let server = &self.servers[deaf];
         let Some(core) = &server.core else { return };
         let asks = server.clock.global(core.next_wake()).max(self.now).since(self.now);
-        self.cover("restarts beside a cut");
+        self.cover("restarts during a partition");
         self.network.cut(leader, deaf);
         let timeout = self.options.config.election_timeout;
         let before = between(&mut self.nemesis.random, Duration::ZERO, timeout / 3);
@@ -142,22 +142,22 @@ impl World {
         self.schedule(asks + timeout * 2, Event::Mend);
     }
 
-    /// A leader is about to be deposed, mostly when everybody holds what it holds.
+    /// Schedules the deposal of the leader, often after all logs have caught up.
     pub(super) fn calm_and_depose(&mut self) {
         let Some(leader) = self.servers.iter().position(SimServer::leads) else { return };
         let quiet = self.sometimes_quiet(self.options.config.election_timeout / 2);
         self.schedule(quiet, Event::Strike(Strike::Depose { leader }));
     }
 
-    /// It hands over, and hears what the other voters say only late, answers from before among it: it goes on believing that
-    /// it leads while another one does and commits. Clients ask it for reads all the while (L05, L09, L10). Non-voters may
-    /// be with it and answer at once (M11).
+    /// Transfers leadership and delays all messages from the other voters to the old leader, including responses to
+    /// earlier requests. It keeps believing that it leads while its successor commits, and clients keep reading from it
+    /// (L05, L09, L10). Non-voters may stay on its side and respond at once (M11).
     fn depose(&mut self, leader: usize) {
         let (voters, rest) = self.others_of(leader);
         if voters.is_empty() || !self.servers[leader].leads() {
             return;
         }
-        self.cover("leaders deposed while they are asked");
+        self.cover("leaders deposed during reads");
         let timeout = self.options.config.election_timeout;
         let random = &mut self.nemesis.random;
         let late = between(random, timeout / 20, timeout / 2);
@@ -170,7 +170,7 @@ impl World {
         for voter in voters {
             self.network.slow.insert((voter, leader), late);
         }
-        // A round is under way when leadership moves.
+        // A read confirmation is in flight when leadership moves.
         self.read(leader);
         self.transfer(leader, Some(heir));
         let until = self.now + late + timeout;
@@ -178,7 +178,7 @@ impl World {
         self.schedule(timeout * 2, Event::Mend);
     }
 
-    /// Somebody writes at the new leader, and then reads at the old one.
+    /// Writes through the new leader, then reads from the old one.
     pub(crate) fn ask_deposed(&mut self, node: usize, until: Time) {
         if !self.has_faults() || self.now > until || !self.servers[node].leads() {
             return;
@@ -192,8 +192,8 @@ impl World {
         self.schedule(next, Event::AskDeposed { node, until });
     }
 
-    /// A leader that has just begun a joint configuration loses those who are on one side of it only, or hands over to
-    /// one who is about to lose its vote (M03).
+    /// Targets a leader that has just entered a joint configuration (M03). Either cuts it off from the voters that are
+    /// in only one of the two sets, or transfers leadership to an outgoing voter.
     pub(crate) fn strike_a_side(&mut self, leader: usize) {
         let Some(core) = &self.servers[leader].core else { return };
         let configuration = core.configuration();
@@ -223,8 +223,8 @@ impl World {
         self.schedule(lasts, Event::Mend);
     }
 
-    /// Where leases hurt: nobody hears the holder any more; or, once somebody asks for votes, whoever keeps the holder in
-    /// office is restarted and has forgotten it. False if nobody holds one.
+    /// Targets a lease holder: drops its outgoing messages or, if a server is campaigning, restarts the followers that
+    /// back the lease so that they forget it. Returns false if no server holds a lease.
     pub(super) fn challenge_lease(&mut self, lasts: Duration) -> bool {
         let servers = 0..self.servers.len();
         let holds = |world: &Self, node: usize| leases::holds(&world.servers[node], world.now);
@@ -235,7 +235,7 @@ impl World {
         };
         let keepers: Vec<usize> = others.iter().copied().filter(|node| !asks(node)).collect();
         if keepers.len() < others.len() {
-            self.cover("restarts of those who keep a lease");
+            self.cover("restarts of followers that back a lease");
             for node in keepers {
                 self.crash(node);
                 let epoch = self.servers[node].epoch;

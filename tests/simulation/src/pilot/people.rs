@@ -1,5 +1,5 @@
-//! People who give orders, and what they were promised: what a leader answered has to hold under every later one, too, once
-//! its ledger is replicated.
+//! Simulated operators, and the guarantees that autopilot gives them. Once a leader's ledger is replicated, its
+//! guarantees bind all later leaders too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,73 +12,73 @@ use raft::Time;
 
 use crate::random::{Random, stream};
 
-/// A ledger as the replicated state has it.
+/// A ledger in the replicated state, with context for the checkers.
 #[derive(Clone, Debug)]
 pub struct Kept {
     /// The ledger.
     pub ledger: Arc<Ledger>,
-    /// When it was made, in true time.
+    /// When it was exported, in true time.
     pub at: Time,
-    /// The run that made it.
+    /// The task that exported it.
     pub run: u64,
     /// Its term.
     pub term: Term,
-    /// Where the configuration stood that its run had seen last.
+    /// The latest configuration index that the task had seen.
     pub configuration: LogIndex,
-    /// How many promises had been given by then.
+    /// How many guarantees had been given by then.
     pub promises: usize,
-    /// How long each healthy member had been healthy in the eyes of the checkers.
+    /// How long each healthy member had been healthy, according to the checkers.
     pub healthy_for: BTreeMap<ServerId, Duration>,
-    /// The largest number of voters that was seen all stable.
+    /// The largest number of voters that were all stable at once.
     pub size: Option<usize>,
 }
 
-/// What was promised.
+/// What a guarantee requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Promised {
-    /// The server gets neither a vote nor leadership.
+    /// The server is neither promoted nor made leader.
     Cordoned(ServerId),
-    /// It loses both, and gets neither.
+    /// The server loses its vote and leadership, and regains neither.
     Drained(ServerId),
-    /// Nothing is changed without being asked.
+    /// Autopilot makes no automatic changes.
     Paused,
-    /// A server, or everything, is left alone.
+    /// A maintenance window for one server, or for all.
     Maintained(Option<ServerId>),
-    /// The server was taken out, in this of its lives; of `None` nobody can tell.
+    /// The server was removed in this process generation, if known.
     Buried(ServerId, Option<u64>),
-    /// The server may be stopped.
+    /// The server was approved as safe to stop.
     Released(ServerId),
-    /// A dead server was taken out, which counts against the budget.
+    /// A dead server was removed, which counts against the removal budget.
     Spent,
-    /// It was a voter: the next one waits.
+    /// A dead voter was removed, so the next removal has to wait.
     Cooling,
-    /// A step was taken, which counts against the rate.
+    /// A step was performed, which counts against the rate limit.
     Stepped,
 }
 
-/// A promise, and for whom it holds.
+/// A guarantee, with its origin and validity.
 #[derive(Clone, Debug)]
 pub struct Promise {
-    /// What.
+    /// What it requires.
     pub what: Promised,
-    /// By which run.
+    /// The task that gave it.
     pub run: u64,
-    /// In which term.
+    /// That task's term.
     pub term: Term,
-    /// When, in true time and by the clock of the server on which that run was.
+    /// When it was given, in true time and in that task's local time.
     pub given: (Time, Time),
-    /// From when to when after that it holds, by that clock.
+    /// The start and end of its validity, relative to that local time.
     pub holds: (Duration, Duration),
-    /// How many clocks had jumped before.
+    /// How many clock jumps had occurred before.
     pub jumps: u64,
-    /// Whether a ledger with it is known to be replicated: then it binds the leaders of later terms.
+    /// Whether a ledger that contains it is known to be replicated, so that it binds the leaders of later terms.
     pub kept: bool,
-    /// Somebody has asked for it to be lifted.
+    /// Whether an operator has asked to lift it.
     pub lifted: bool,
 }
 
 impl Promise {
-    /// Whether it binds this run now. Where no clock is shared, only what is certain on all of them.
+    /// Whether it binds this task now. For another task's guarantee, it must be valid under any clock skew and drift.
     #[must_use]
     pub fn binds(&self, run: u64, term: Term, now: (Time, Time), jumps: u64) -> bool {
         let (from, until) = self.holds;
@@ -93,39 +93,39 @@ impl Promise {
             return self.kept && term > self.term;
         }
         let passed = now.0.since(self.given.0);
-        // Each takeover may take the reading of two clocks for the same, and clocks differ by a fifth at most.
+        // Each failover can add the skew between two clocks, and clock rates differ by at most a fifth.
         let lost = SKEW * u32::try_from(run.abs_diff(self.run)).unwrap_or(u32::MAX);
         let certain = passed > from * 3 / 2 + lost && passed + lost < until * 3 / 4;
         self.kept && term > self.term && certain && jumps == self.jumps
     }
 }
 
-/// How far the clocks by which the age of a ledger is told may be apart.
+/// The maximum skew between the clocks that determine a ledger's age.
 pub const SKEW: Duration = Duration::from_millis(200);
 
-/// The people around one cluster.
+/// The operators of one cluster.
 #[derive(Debug)]
 pub struct People {
-    /// What they do is drawn from here.
+    /// The random stream for operator actions.
     pub random: Random,
     /// The ledgers, by the values of the commands that carry them.
     pub ledgers: BTreeMap<u64, Kept>,
-    /// The commands of which nobody knows yet whether they are committed.
+    /// The ledger commands that are not yet known to be committed.
     pub unsettled: BTreeSet<u64>,
-    /// Everything that was promised, in order.
+    /// All guarantees given so far, in order.
     pub promises: Vec<Promise>,
-    /// Removed servers that somebody wants back.
+    /// Removed servers that an operator wants readmitted.
     pub wanted_back: BTreeSet<usize>,
-    /// Orders that wait for a leader that is not busy.
+    /// Overrides that wait for an idle leader.
     pub waiting: Vec<OverrideRequest>,
-    /// The latest answer of safe-to-stop.
+    /// The latest safe-to-stop response.
     pub stop_answer: Option<bool>,
-    /// The incarnation that the leader knew when it first found each server safe to stop.
+    /// The process generation that the leader knew when it first approved stopping each server.
     pub released_in: BTreeMap<ServerId, Option<u64>>,
 }
 
 impl People {
-    /// Nobody has said anything yet.
+    /// Creates the operators for a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self {
@@ -140,35 +140,35 @@ impl People {
         }
     }
 
-    /// A ledger is replicated: what its run had promised by then binds later leaders.
+    /// Records that a ledger is replicated. The guarantees that its task had given by then now bind later leaders.
     pub fn is_kept(&mut self, value: u64) {
         self.unsettled.remove(&value);
         let Some(Kept { run, promises, .. }) = self.ledgers.get(&value) else { return };
         self.promises.iter_mut().take(*promises).filter(|p| p.run == *run).for_each(|p| p.kept = true);
     }
 
-    /// Takes back promises: somebody has asked for that, and whether it was heard is not always known.
+    /// Lifts the matching guarantees. It is enough that an operator asked, because the outcome may be unknown.
     pub fn lift(&mut self, which: impl Fn(&Promised) -> bool) {
         self.promises.iter_mut().filter(|promise| which(&promise.what)).for_each(|p| p.lifted = true);
     }
 }
 
-/// A falsehood, or the lack of an answer, of those who are asked whether they hear from others.
+/// A fault that makes a witness give the same report about every server.
 #[derive(Clone, Copy, Debug)]
 pub struct Lie {
-    /// Until when.
+    /// When the fault ends.
     pub until: Time,
-    /// What it says of everybody.
+    /// Whether it reports every server as dead, rather than alive.
     pub dead: bool,
 }
 
-/// What one server says about another that the leader does not hear from.
+/// A witness's report about a server that the leader suspects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Word {
-    /// Who says it.
+    /// The witness.
     pub by: ServerId,
-    /// Whether it calls it dead.
+    /// Whether it reports the server as dead.
     pub dead: bool,
-    /// Whether it lies.
+    /// Whether the witness is lying.
     pub lies: bool,
 }

@@ -1,4 +1,4 @@
-//! The policies that the simulator flies with.
+//! The promotion policies that the simulator runs autopilot with.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,16 +8,16 @@ use promoter_plugins::ReadReplicas;
 
 use super::ready_made::ReadyMade;
 
-/// Who should vote.
+/// The policy that selects voters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Policy {
-    /// Whoever is stable.
+    /// Every stable server votes.
     Stable,
-    /// Whoever is stable and no read replica: every fourth server is one.
+    /// Every stable server votes, except read replicas. Every fourth server is a read replica.
     ReadReplicas,
-    /// [`Wilful`].
+    /// See [`Reckless`].
     Wilful,
-    /// Those of `promoter_plugins`.
+    /// The built-in policies of `promoter_plugins`.
     ReadyMade(Arc<ReadyMade>),
 }
 
@@ -33,13 +33,13 @@ impl Policy {
         }
     }
 
-    /// The ready-made policies, if it is those.
+    /// The built-in policies, if they are in use.
     #[must_use]
     pub fn ready_made(&self) -> Option<&ReadyMade> {
         if let Self::ReadyMade(chosen) = self { Some(chosen) } else { None }
     }
 
-    /// What the server of this number says of itself.
+    /// Adds the metadata that the policy needs to a server.
     pub fn describe(&self, node: usize, server: &mut KnownServer) {
         match self {
             Self::ReadReplicas if self.is_replica(node) => {
@@ -50,7 +50,7 @@ impl Policy {
         }
     }
 
-    /// How many voters it wants when servers run in these slots; `None` for all of them.
+    /// The target number of voters when servers run in these slots; `None` if all should vote.
     #[must_use]
     pub fn voters(&self, slots: impl Iterator<Item = usize>) -> Option<usize> {
         let Some(chosen) = self.ready_made() else {
@@ -62,13 +62,13 @@ impl Policy {
         chosen.policies.target.or(zoned).or(spread).map(|voters| voters | 1)
     }
 
-    /// Whether it may want a healthy server without a vote that is no read replica.
+    /// Whether it may leave a healthy server other than a read replica as a non-voter.
     #[must_use]
     pub const fn is_choosy(&self) -> bool {
         matches!(self, Self::Wilful | Self::ReadyMade(_))
     }
 
-    /// Whether the server of this number is a read replica.
+    /// Whether this server is a read replica.
     #[must_use]
     pub fn is_replica(&self, node: usize) -> bool {
         match self {
@@ -79,19 +79,19 @@ impl Policy {
     }
 }
 
-/// Wants three voters, and the server with the smallest id as leader, fit or not: safety is what keeps it in check. To have
-/// fewer voters it would take the leader's vote first.
+/// A policy that proposes unsafe changes, which autopilot must block. It wants three voters, and the lowest id as
+/// leader regardless of health. To reduce the voters it demotes the leader first.
 #[derive(Clone, Copy, Debug)]
 pub struct Wilful;
 
 impl Wilful {
-    /// How many voters it wants.
+    /// The target number of voters.
     pub const VOTERS: usize = 3;
 }
 
 impl Promoter for Wilful {
     fn name(&self) -> &str {
-        "wilful"
+        "reckless"
     }
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
@@ -99,14 +99,14 @@ impl Promoter for Wilful {
         let state = input.state;
         let servers = || state.servers.values();
         if state.voters.len() < Self::VOTERS {
-            // Whoever comes first may be held back by an order; only one of them is taken.
+            // Propose all candidates, because an override may block the first. Only one is promoted.
             let fit = servers().filter(|server| server.is_promotable(input.now));
-            fit.for_each(|next| changes.promote(&next.id, "one more vote"));
+            fit.for_each(|next| changes.promote(&next.id, "too few voters"));
         }
         if state.voters.len() > Self::VOTERS {
             let leader = servers().find(|server| server.is_leader());
             let last = servers().rfind(|server| server.is_voter() && !server.is_leader());
-            leader.into_iter().chain(last).for_each(|server| changes.demote(&server.id, "one vote less"));
+            leader.into_iter().chain(last).for_each(|server| changes.demote(&server.id, "too many voters"));
         }
         if let Some(first) = servers().next().filter(|first: &&ServerState| !first.is_leader()) {
             changes.transfer_to(&first.id, "the smallest id leads");

@@ -1,4 +1,4 @@
-//! The ready-made policies of `promoter_plugins`, as a seed chooses them, and what the servers say of themselves to match.
+//! A random selection of the built-in policies of `promoter_plugins`, and the server metadata that they need.
 
 use std::time::Duration;
 
@@ -10,20 +10,20 @@ use rand::RngExt;
 
 use crate::random::{Random, between, chance, stream};
 
-/// The metadata that holds the version, where a policy looks for it there.
+/// The metadata key for the version, if the upgrade policy reads it from a tag.
 const RELEASE: &str = "release";
 
-/// Policies in force, and over how many zones the servers are spread.
+/// The active policies, and the number of zones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadyMade {
     /// The policies.
     pub policies: Policies,
-    /// Servers lie in the zones by their numbers.
+    /// The number of zones. Servers are assigned to them round-robin.
     pub zones: usize,
 }
 
 impl ReadyMade {
-    /// What a seed decides: one policy alone, or several together.
+    /// Draws a single policy or a combination from the seed.
     #[must_use]
     pub fn from_seed(seed: u64) -> Self {
         let r = &mut stream(seed, "ready-made policies");
@@ -40,19 +40,19 @@ impl ReadyMade {
         Self { policies, zones: [1, 2, 3, 3, 3, 4][r.random_range(0..6)] }
     }
 
-    /// Whether people bring new versions into the cluster.
+    /// The upgrade policy. If there is one, operators roll out a new version.
     #[must_use]
     pub fn upgrades(&self) -> Option<&Upgrade> {
         self.policies.upgrade.as_ref()
     }
 
-    /// Whether the server of this number is a read replica.
+    /// Whether this server is a read replica.
     #[must_use]
     pub const fn is_replica(&self, node: usize) -> bool {
         self.policies.read_replicas && node % 4 == 1
     }
 
-    /// What the server of this number says of itself.
+    /// Adds a server's location, role and version to its metadata.
     pub fn describe(&self, node: usize, server: &mut KnownServer) {
         let place = [("zone", node % self.zones), ("region", node % 3), ("rack", node / 3 % 2)];
         let mut meta: Vec<(&str, String)> = place.map(|(key, place)| (key, place.to_string())).to_vec();

@@ -74,7 +74,7 @@ impl Operator {
         self.recover();
     }
 
-    /// A random server that works.
+    /// Picks a random server without a fault.
     fn pick_working(&mut self) -> Option<usize> {
         let mut nodes = self.machines();
         nodes.retain(|node| self.fault.is_none_or(|(n, _)| n != *node));

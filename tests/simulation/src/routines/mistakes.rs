@@ -1,4 +1,4 @@
-//! An operator or an application that asks for the wrong thing.
+//! Mistakes by the operator or the application.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ impl Operator {
         self.world.rumour(None, node, Some(NodeStatus::Left), lasts);
         let has_leader = |this: &Self| this.machines().into_iter().any(|it| this.world.member(it).is_some());
         if self.wait_until(lasts, |this| has_leader(this) && this.world.member(node).is_none()) {
-            self.check("truth_members", Err(format!("s{node} was removed although it replicates")));
+            self.check("truth_members", Err(format!("s{node} was removed although it is still replicating")));
         }
         self.recover();
     }

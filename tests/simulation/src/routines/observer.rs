@@ -1,4 +1,4 @@
-//! Lets time pass, writes as a client, and checks the ground truth.
+//! Advances time, writes as a client, and checks the ground truth.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -40,7 +40,7 @@ impl Operator {
         self.wait_until(time, |_| false);
     }
 
-    /// Tries `done` once per tick. Returns false if the time runs out or an invariant breaks.
+    /// Evaluates `done` once per tick. Returns false on a timeout or an invariant violation.
     pub(super) fn wait_until(&mut self, limit: Duration, mut done: impl FnMut(&mut Self) -> bool) -> bool {
         let deadline = self.world.now + limit;
         while self.world.failure.is_none() && self.world.now < deadline {
@@ -103,9 +103,9 @@ impl Operator {
         truth::tolerance(self.world.core(ready_leader(&self.world.servers)?).configuration(), &working)
     }
 
-    /// Stops a server for which safe-to-stop said yes, and checks that the cluster still commits.
+    /// Stops a server that safe-to-stop approved, and checks that the cluster still commits.
     pub(super) fn stop_approved(&mut self, node: usize) {
-        self.note("routines: servers stopped after a yes");
+        self.note("routines: servers stopped after approval");
         self.world.crash(node);
         let writing = self.observer.writing;
         self.observer =

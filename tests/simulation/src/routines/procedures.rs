@@ -117,7 +117,7 @@ impl Operator {
         deployed
     }
 
-    /// Restarts a server of a calm cluster on the current version, as soon as that is safe.
+    /// Restarts a server of a healthy cluster on the current version, as soon as that is safe.
     fn restart(&mut self, node: usize) {
         let approved = self.wait_until(RECOVERY, |this| {
             if this.world.leads(node) {

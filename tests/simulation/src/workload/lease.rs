@@ -1,5 +1,5 @@
-//! Clients that read by lease: they are told an index and until when it may be relied on, take their time, read the state,
-//! and look at the server's clock last (catalogue L07).
+//! Lease reads (catalogue L07). The client gets an index and the lease's expiry, reads the state after a delay, and
+//! checks the server's clock last.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::server::{Reading, Seen};
 use crate::world::{Event, World};
 
 impl World {
-    /// A client reads by lease.
+    /// Sends a lease read to a server.
     pub fn lease_read(&mut self, node: usize) -> RequestId {
         let asked = self.asks_to_read();
         self.ask(node, asked, |request| Input::LeaseRead { request })
@@ -22,8 +22,8 @@ impl World {
         Asked::Read { floor: self.checks.reads.floor(), key: self.workload.key(), began: self.now }
     }
 
-    /// A client reads by lease, sometimes just when the process has looked at its clock and is stopped before it takes the
-    /// request: it then answers by a time long past.
+    /// Sends a lease read. Sometimes the process is paused between reading its clock and handling the request, so that
+    /// it works with a stale time.
     pub(super) fn random_lease_read(&mut self, node: usize) {
         let random = &mut self.workload.random;
         if !chance(random, 150) || self.servers[node].paused_until > self.now {
@@ -32,7 +32,7 @@ impl World {
         }
         let lasts = between(random, Duration::ZERO, self.options.config.election_timeout * 3);
         let (epoch, clock) = (self.servers[node].epoch, self.servers[node].clock.local(self.now));
-        self.cover("lease reads at a server that stopped after it looked at its clock");
+        self.cover("lease reads with a stale clock reading");
         self.servers[node].paused_until = self.now + lasts;
         self.schedule(lasts, Event::LateAsk { node, epoch, clock });
     }
@@ -43,7 +43,7 @@ impl World {
         }
     }
 
-    /// A read by lease reaches a server that goes by what its clock showed some time ago.
+    /// Delivers a lease read to a server whose clock reading is stale.
     pub fn late_lease_read(&mut self, node: usize, clock: Time) -> RequestId {
         let asked = self.asks_to_read();
         let request = self.workload.next_request();
@@ -60,7 +60,7 @@ impl World {
         self.judge("leases", verdict);
     }
 
-    /// A client was told that it may read by lease, and comes to it some time later.
+    /// Handles a confirmed lease read, which the client may act on only after a delay.
     pub(super) fn lease_told(&mut self, node: usize, told: Reading) {
         if !self.has_faults() || chance(&mut self.workload.random, 500) {
             return self.confirmed(node, told);
@@ -68,7 +68,7 @@ impl World {
         let random = &mut self.workload.random;
         let pause = between(random, Duration::ZERO, self.options.config.election_timeout);
         if chance(random, 300) {
-            // The whole server stands still meanwhile.
+            // Pause the whole server meanwhile.
             let until = self.now + pause;
             self.servers[node].paused_until = self.servers[node].paused_until.max(until);
         }

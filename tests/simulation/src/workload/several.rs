@@ -1,4 +1,4 @@
-//! Clients that change several members at once.
+//! Membership changes that affect several servers at once.
 
 use raft::core::{Input, RequestId};
 use raft::{ConfigurationChange, Suffrage};
@@ -10,15 +10,15 @@ use crate::random::chance;
 use crate::world::World;
 
 impl World {
-    /// Someone changes several members at once.
+    /// Requests several membership changes as one operation.
     pub fn change_several(&mut self, node: usize, changes: Vec<ConfigurationChange>) -> RequestId {
         self.ask(node, Asked::Change, |request| Input::ChangeMembership { request, changes, expected: None })
     }
 
-    /// Two or three changes: mostly such that a joint configuration comes of them, for which whoever joins as a voter must
-    /// be a member already.
+    /// Requests two or three random changes. Most lead to a joint configuration, which requires that new voters are
+    /// already members.
     pub(super) fn random_changes(&mut self, node: usize) {
-        // Nobody takes members away while one is lost.
+        // Do not remove members while a lost server is being replaced.
         if self.is_replacing() {
             return;
         }

@@ -1,5 +1,5 @@
-//! V5: a cluster that has settled stays settled. A live-lock looks fine at any moment: there is a leader, and commands
-//! commit; but leaders follow one another, or the same snapshot is sent again and again.
+//! V5: a cluster that has converged stays stable. This detects livelocks, which look healthy at any instant: there is a
+//! leader and commands commit, but leaders keep changing or the same snapshot is sent repeatedly.
 
 use raft::Term;
 
@@ -7,13 +7,14 @@ use super::World;
 use crate::check::liveness;
 use crate::mutant::Mutant;
 
-/// How many rounds of ten election timeouts.
+/// The number of observation periods, each ten election timeouts long.
 const ROUNDS: u32 = 10;
 
 impl World {
-    /// Watches the cluster for a hundred election timeouts, with a command in every tenth.
+    /// Observes the cluster for a hundred election timeouts, with one command per period.
     pub(super) fn aftermath(&mut self) {
-        // Who campaigned without asking first when it was healed may depose a leader yet, and the votes may split.
+        // A server that was campaigning without pre-vote at the time of healing may still depose the leader, and votes
+        // may split.
         self.run_until(self.options.config.election_timeout * 10, |_| false);
         let (term, elections) = (self.newest_term(), self.checks.election_safety.elections());
         self.snapshots_sent.clear();
@@ -26,7 +27,7 @@ impl World {
             }
             self.run_until(self.options.config.election_timeout * 10, |_| false);
         }
-        self.cover("clusters watched after they settled");
+        self.cover("stability checks");
         let grown = self.newest_term().0.saturating_sub(term.0);
         let changes = self.checks.election_safety.elections() - elections;
         let snapshots = self.snapshots_sent.values().max().copied().unwrap_or(0);
@@ -34,9 +35,10 @@ impl World {
         self.judge("liveness", verdict);
     }
 
-    /// The newest term among the members that are not broken; whoever was removed may go on asking in ever newer ones.
+    /// The highest term among the members that are not broken. Removed servers are ignored, because they may campaign
+    /// forever.
     ///
-    /// While no leader is ready, for example during a transfer, the most up-to-date log says who the members are.
+    /// While no leader is ready, for example during a transfer, the membership comes from the most up-to-date log.
     fn newest_term(&self) -> Term {
         let whole = self.servers.iter().enumerate().filter(|(node, _)| !self.broken.contains(node));
         let cores = whole.filter_map(|(_, server)| server.core.as_ref());

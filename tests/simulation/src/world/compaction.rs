@@ -1,6 +1,6 @@
 //! Compaction without a snapshot: entries that are only on disk, and checkpoints of a durable state machine.
 //!
-//! The disk stores a checkpoint like a snapshot, which stands for the database. The server can restart from it, but cannot
+//! The disk stores a checkpoint as a snapshot that represents the database. The server can restart from it, but cannot
 //! send it.
 
 use raft::core::{EntryKind, Input, Persisted, Prefix, SnapshotMeta};

@@ -1,4 +1,4 @@
-//! Requests to leave or to remove a member. Servers only leave calm clusters, so a leave has no probe.
+//! Requests to leave or to remove a member. Servers only leave healthy clusters, so a leave needs no probe.
 
 use autopilot::core::{Inputs, Performed};
 use autopilot::core::{Leave, Probe, Purpose, leave};
@@ -36,7 +36,7 @@ impl World {
         false
     }
 
-    /// Asks the leader to remove a member, whatever the consequences. Returns false if no leader takes the request.
+    /// Asks the leader to remove a member, whether or not that is safe. Returns false if no leader accepts the request.
     pub fn request_removal(&mut self, node: usize) -> bool {
         let Some(leader) = self.listener() else { return false };
         let Some((inputs, round)) = self.glance(leader) else { return false };

@@ -1,4 +1,4 @@
-//! What directed scenarios do to a world.
+//! Helpers for scripted scenarios.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use crate::server::Received;
 use crate::workload::Asked;
 
 impl World {
-    /// A calm cluster with a leader that can serve.
+    /// Creates a fault-free cluster and waits for a ready leader.
     ///
     /// # Panics
-    /// If there is none within a few election timeouts.
+    /// If no leader is ready within a few election timeouts.
     #[must_use]
     pub fn calm(voters: usize, spares: usize) -> Self {
         let mut world = Self::new(Options::calm(voters, spares));
@@ -24,7 +24,7 @@ impl World {
         world
     }
 
-    /// A calm cluster with autopilot, set up as `change` says.
+    /// Creates a fault-free cluster with autopilot, whose setup `configure` can adjust.
     ///
     /// # Panics
     /// If there is no leader within a few election timeouts.
@@ -38,13 +38,13 @@ impl World {
         world
     }
 
-    /// Whether the leader's configuration has this server as a voter; false without a leader.
+    /// Whether this server is a voter in the leader's configuration; false without a leader.
     #[must_use]
     pub fn votes(&self, node: usize) -> bool {
         self.member(node) == Some(Suffrage::Voter)
     }
 
-    /// What this server is in the leader's configuration.
+    /// This server's suffrage in the leader's configuration, if it is a member.
     #[must_use]
     pub fn member(&self, node: usize) -> Option<Suffrage> {
         let leader = liveness::ready_leader(&self.servers)?;
@@ -52,7 +52,7 @@ impl World {
         core.configuration().server(self.servers[node].id()).map(|server| server.suffrage)
     }
 
-    /// How often this was counted.
+    /// The value of a coverage counter.
     #[must_use]
     pub fn count(&self, what: &str) -> u64 {
         self.coverage.get(what).copied().unwrap_or_default()
@@ -61,7 +61,7 @@ impl World {
     /// The leader, waiting for one if there is none.
     ///
     /// # Panics
-    /// If there is none within the bound on liveness, or an invariant is broken.
+    /// If no leader is ready within the liveness bound, or an invariant is violated.
     #[track_caller]
     pub fn leader(&mut self) -> usize {
         let limit = liveness::patience(&self.options, &self.servers);
@@ -70,33 +70,33 @@ impl World {
         liveness::ready_leader(&self.servers).expect("just found")
     }
 
-    /// Lets this much time pass.
+    /// Runs the simulation for `time`.
     ///
     /// # Panics
-    /// If an invariant is broken meanwhile.
+    /// If an invariant is violated.
     #[track_caller]
     pub fn run_for(&mut self, time: Duration) {
         self.run_until(time, |_| false);
         self.sound();
     }
 
-    /// Lets events happen until this holds.
+    /// Runs the simulation until `condition` holds.
     ///
     /// # Panics
-    /// If it does not within four times the bound on liveness, for much that stories wait for has a delay of its own; or an invariant
-    /// is broken.
+    /// If an invariant is violated, or after four times the liveness bound. The factor allows for conditions that
+    /// involve delays of their own.
     #[track_caller]
     pub fn wait(&mut self, what: &str, holds: impl FnMut(&Self) -> bool) {
         let limit = liveness::patience(&self.options, &self.servers) * 4;
         let held = self.run_until(limit, holds);
         self.sound();
-        assert!(held, "waited in vain: {what}");
+        assert!(held, "timed out waiting for: {what}");
     }
 
-    /// Checks that no invariant is broken.
+    /// Asserts that no invariant has been violated.
     ///
     /// # Panics
-    /// If one is.
+    /// If a checker has failed.
     #[track_caller]
     pub fn sound(&self) {
         assert_eq!(self.failure, None);
@@ -111,27 +111,27 @@ impl World {
         self.servers[node].core.as_ref().expect("the server is up")
     }
 
-    /// Whether a server runs and leads.
+    /// Whether a server is running and is the leader.
     #[must_use]
     pub fn leads(&self, node: usize) -> bool {
         self.servers[node].core.as_ref().is_some_and(|core| core.role() == Role::Leader)
     }
 
-    /// Whether the client of this command knows that it is applied.
+    /// Whether this command was acknowledged to its client.
     #[must_use]
     pub fn acknowledged(&self, value: u64) -> bool {
         self.checks.clients.is_acknowledged(value)
     }
 
-    /// Hands a server a request that nobody sent, in the name of another.
+    /// Delivers a forged request that appears to come from `from`.
     pub fn inject(&mut self, from: usize, to: usize, request: Request) {
         self.inject_as(from, to, request, None);
     }
 
-    /// The same, from a server that says what it takes the receiver for.
+    /// Like [`World::inject`], with the identity that the sender expects the receiver to have.
     pub fn inject_as(&mut self, from: usize, to: usize, request: Request, regard: Option<ExpectedPeer>) {
         if !matches!(request, Request::TimeoutNow { .. }) {
-            // The specification knows only what servers say.
+            // The specification only models messages that servers really sent.
             self.specification.stop();
         }
         self.next_token += 1;
@@ -148,7 +148,7 @@ impl World {
         self.step(to, Input::Request { from, request, reply, regard });
     }
 
-    /// Lets everything arrive that was kept back, however old it is by now.
+    /// Delivers all messages that were held back, however old they are.
     pub fn release(&mut self) {
         (self.hold, self.hold_answers) = (None, None);
         for event in std::mem::take(&mut self.held) {
@@ -156,34 +156,34 @@ impl World {
         }
     }
 
-    /// A server's disk does nothing for this long.
+    /// Stalls a server's disk for `time`.
     pub fn stall(&mut self, node: usize, time: Duration) {
         let disk = &mut self.servers[node].disk;
         disk.busy_until = disk.busy_until.max(self.now + time);
     }
 
-    /// Someone gives a server a vote, once it has the log.
+    /// Asks `node` to make `target` a voter once it has caught up.
     pub fn add_voter(&mut self, node: usize, target: usize) -> RequestId {
         let peer = self.servers[target].peer.clone();
         let (id, address) = (peer.id, peer.address);
         self.ask(node, Asked::Change, |request| Input::AddVoter { request, id, address, expected: None })
     }
 
-    /// Gives one server other tunables than the rest has.
+    /// Changes the tunables of one server.
     ///
     /// # Panics
-    /// If it is down.
+    /// If the server is down.
     pub fn reload(&mut self, node: usize, config: &raft::Config) {
         self.servers[node].core.as_mut().expect("the server is up").reload(config);
     }
 
-    /// What [`World::settles`] prints first, so that a story which fails shows whether it failed before.
+    /// Printed first by [`World::assert_converges`], so that a failed scenario's output shows in which phase it failed.
     pub const SETTLES: &str = "the faults end";
 
-    /// Ends all faults and checks that the cluster settles.
+    /// Ends all faults and asserts that the cluster converges.
     ///
     /// # Panics
-    /// If it does not.
+    /// If it does not converge, or an invariant is violated.
     #[track_caller]
     pub fn settles(&mut self) {
         println!("{}", Self::SETTLES);

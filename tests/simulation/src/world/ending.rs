@@ -1,4 +1,4 @@
-//! The end of a run: the faults stop, and the cluster must settle.
+//! The end of a run: fault injection stops, and the cluster must converge.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,8 +13,8 @@ use crate::mutant::Mutant;
 use crate::random::{Random, stream};
 
 impl World {
-    /// Chooses what stays broken when the faults end: nothing; a voter, the leader if the others can do without it, which
-    /// stays dead; or as many as a quorum can do without, each of them dead, cut off, deaf or mute.
+    /// Chooses what stays broken after fault injection ends: nothing; one dead voter, preferably the leader; or as many
+    /// servers as the quorum can spare, each dead or partitioned in one or both directions.
     pub(super) fn choose_ending(&mut self) {
         self.note_mended();
         if self.options.autopilot.is_some() {
@@ -59,7 +59,7 @@ impl World {
             }
         }
         if !self.broken.is_empty() {
-            self.cover("endings with a quorum and nobody else");
+            self.cover("endings with a bare quorum");
         }
     }
 
@@ -70,9 +70,9 @@ impl World {
         (order, random)
     }
 
-    /// Ends all faults and starts whoever is down.
+    /// Ends all faults and restarts the servers that are down.
     pub fn heal(&mut self) {
-        self.trace(|| "all faults end".to_owned());
+        self.trace(|| "fault injection ends".to_owned());
         self.faults = false;
         self.network.heal();
         self.heal_fleet();
@@ -94,7 +94,7 @@ impl World {
         }
     }
 
-    /// After healing: a leader is found, a fresh command commits, and all members become equal.
+    /// Checks that after healing a leader is elected, a new command commits, and all members reach the same state.
     pub fn settle(&mut self) {
         let limit = liveness::patience(&self.options, &self.servers);
         let began = self.now;
@@ -120,7 +120,7 @@ impl World {
             }
         };
         if !self.checks.clients.is_acknowledged(value) {
-            return self.judge("liveness", Err(format!("no fresh command commits within {limit:?}")));
+            return self.judge("liveness", Err(format!("no new command commits within {limit:?}")));
         }
         let mut last = Ok(());
         let equal = self.run_until(limit, |world| {
@@ -128,12 +128,12 @@ impl World {
             last = liveness::converged(&world.servers, leader, &world.broken);
             last.is_ok() && world.workload.is_idle()
         });
-        self.longest("ms until all are equal after healing, at most", began);
+        self.longest("ms until convergence after healing, at most", began);
         if equal {
             self.settle_after_an_idle_restart(limit);
         } else {
             let sentence =
-                last.err().unwrap_or_else(|| format!("requests never end: {:?}", self.workload.pending()));
+                last.err().unwrap_or_else(|| format!("requests never complete: {:?}", self.workload.pending()));
             return self.judge("liveness", Err(sentence));
         }
         if self.failure.is_some() {
@@ -149,7 +149,7 @@ impl World {
         }
     }
 
-    /// A follower that restarts while nobody asks for anything learns what is committed (R15).
+    /// Checks that a follower that restarts in an idle cluster learns the commit index (R15).
     fn settle_after_an_idle_restart(&mut self, limit: Duration) {
         let leader = liveness::ready_leader(&self.servers);
         let follower = (0..self.servers.len())
@@ -169,21 +169,21 @@ impl World {
         }
     }
 
-    /// Judges what all clients saw.
+    /// Checks the client history for linearizability.
     pub(super) fn judge_history(&mut self) {
         match self.checks.linearizable.judged() {
             Ok(true) => {
-                self.cover("histories judged");
+                self.cover("histories checked");
                 let any = |names: &[&str]| names.iter().any(|name| self.count(name) > 0);
                 let sink = any(&["isolations", "partitions", "one-way cuts"])
                     && any(&["crashes"])
                     && any(&["pauses"])
-                    && any(&["changes of members committed"]);
+                    && any(&["membership changes committed"]);
                 if sink {
-                    self.cover("histories judged with cuts, kills, pauses and changes of members");
+                    self.cover("histories checked with partitions, crashes, pauses and membership changes");
                 }
             }
-            Ok(false) => self.cover("histories too hard to judge"),
+            Ok(false) => self.cover("histories too complex to check"),
             Err(sentence) => self.judge("linearizable", Err(sentence)),
         }
     }

@@ -10,7 +10,7 @@ use raft::core::{Outcome, Refusal, Role};
 use super::World;
 
 impl World {
-    /// What the engine of this server shows, as the adapter for `raft::Raft` shows it.
+    /// This server's view of the cluster, as the adapter for `raft::Raft` reports it.
     pub(super) fn view(&self, node: usize) -> Option<ClusterView> {
         let server = &self.servers[node];
         let core = server.core.as_ref().filter(|core| !core.storage_failed())?;
@@ -89,7 +89,7 @@ impl World {
     }
 }
 
-/// What an engine's answer means, as the adapter for `raft::Raft` has it; `None` for success.
+/// Maps an outcome to an error as the adapter for `raft::Raft` does; `None` for success.
 pub(super) fn failure(outcome: &Outcome) -> Option<ClusterError> {
     let Outcome::Refused(refusal) = outcome else { return None };
     Some(match refusal {

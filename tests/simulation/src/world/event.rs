@@ -1,4 +1,4 @@
-//! What can happen in a world, and when.
+//! The events of a simulation, and their order in the queue.
 
 use raft::core::{Input, Response, Sequence, WriteId};
 use raft::{ClusterId, EntryId, LogIndex, Time};
@@ -9,221 +9,220 @@ use crate::pilot::Flying;
 use crate::server::{Reading, Received};
 use crate::world::{Letter, Repair};
 
-/// Something that will happen.
+/// A simulation event.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// A timer of a core.
+    /// A core's timer fires.
     Wake {
-        /// Whose.
+        /// The server.
         node: usize,
-        /// Of which incarnation.
+        /// Its process generation.
         epoch: u64,
     },
     /// A request arrives.
     Deliver {
-        /// Where.
+        /// The server.
         node: usize,
-        /// From whom.
+        /// The request and its sender.
         received: Box<Received>,
-        /// The state that travels beside a snapshot.
+        /// The snapshot data of an InstallSnapshot request.
         snapshot: Option<Box<Snapshot>>,
     },
-    /// An answer arrives.
+    /// A response arrives.
     Answer {
-        /// Where.
+        /// The server.
         node: usize,
-        /// At which incarnation.
+        /// Its process generation.
         epoch: u64,
-        /// From whom.
+        /// The responder.
         from: usize,
-        /// Which request it answers.
+        /// The request's sequence number.
         sequence: Sequence,
-        /// The answer.
+        /// The response.
         response: Response,
     },
-    /// A sender has waited long enough for an answer, or was told that there will be none.
+    /// A request times out, or its connection fails.
     GiveUp {
-        /// Who.
+        /// The server.
         node: usize,
-        /// Of which incarnation.
+        /// Its process generation.
         epoch: u64,
-        /// For which request.
+        /// The request's sequence number.
         sequence: Sequence,
     },
     /// A sender learns that its request was refused because it carried no cluster id.
     Refused {
-        /// Who.
+        /// The server.
         node: usize,
-        /// Of which incarnation.
+        /// Its process generation.
         epoch: u64,
-        /// For which request.
+        /// The request's sequence number.
         sequence: Sequence,
         /// The cluster id of the server that refused.
         cluster: ClusterId,
     },
-    /// The disk says that writes are durable.
+    /// The disk completes writes.
     DiskDone {
-        /// Whose.
+        /// The server.
         node: usize,
-        /// Of which incarnation.
+        /// Its process generation.
         epoch: u64,
-        /// Up to which.
+        /// The last completed write.
         through: WriteId,
-        /// Whether the core is told. Only a planted defect keeps the two apart.
+        /// Whether to notify the core. Only a planted defect separates completion from notification.
         told: bool,
     },
-    /// The core hears, later than it could, that writes are durable.
+    /// A delayed write completion reaches the core.
     Persisted {
-        /// Whose.
+        /// The server.
         node: usize,
-        /// Of which incarnation.
+        /// Its process generation.
         epoch: u64,
-        /// Up to which.
+        /// The last completed write.
         through: WriteId,
     },
-    /// The state machine is done with what was queued.
+    /// The state machine finishes applying its queue.
     ApplyDone {
-        /// Whose.
+        /// The server.
         node: usize,
-        /// Of which incarnation.
+        /// Its process generation.
         epoch: u64,
     },
-    /// The state machine holds an installed snapshot.
+    /// The state machine finishes restoring a snapshot.
     Restored {
-        /// Whose.
+        /// The server.
         node: usize,
-        /// Of which incarnation.
+        /// Its process generation.
         epoch: u64,
         /// The snapshot's last entry.
         index: LogIndex,
     },
     /// A snapshot is durable.
     SnapshotDone {
-        /// Whose.
+        /// The server.
         node: usize,
-        /// Of which incarnation.
+        /// Its process generation.
         epoch: u64,
         /// The snapshot.
         snapshot: Box<Snapshot>,
     },
     /// A crashed server starts again.
     Restart {
-        /// Which.
+        /// The server.
         node: usize,
-        /// If it is still this incarnation.
+        /// Ignored unless the server is still in this process generation.
         epoch: u64,
     },
-    /// A server whose disk failed gets a working one and starts again.
+    /// A server's failed disk is fixed, and the server restarts.
     Replace {
-        /// Which.
+        /// The server.
         node: usize,
-        /// If it is still this incarnation.
+        /// Ignored unless the server is still in this process generation.
         epoch: u64,
     },
-    /// The operator looks after a server that is lost for good.
+    /// The operator takes the next step in replacing a lost server.
     Operate {
-        /// The lost one.
+        /// The lost server.
         lost: usize,
-        /// The one that takes its place, once there is one.
+        /// Its replacement, once started.
         fresh: Option<usize>,
     },
-    /// The operator looks whether the others know where a server is.
+    /// The operator checks whether the configuration has a moved server's new address.
     Moved {
-        /// Which.
+        /// The server.
         node: usize,
     },
     /// The operator takes a backup or restores one.
     Backup,
-    /// The operator looks for servers that a restore left behind.
-    /// A snapshot from outside is written.
+    /// A backup has been written to the leader's disk.
     OutsideStored {
-        /// Where.
+        /// The server.
         node: usize,
-        /// At which incarnation.
+        /// Its process generation.
         epoch: u64,
         /// The snapshot.
         snapshot: Box<Snapshot>,
     },
-    /// The core hears that it is.
+    /// The core is notified that a backup is stored.
     OutsideTold {
-        /// Where.
+        /// The server.
         node: usize,
-        /// At which incarnation.
+        /// Its process generation.
         epoch: u64,
-        /// Which snapshot.
+        /// The snapshot's last entry.
         last: EntryId,
         /// Its size.
         size: Option<u64>,
     },
-    /// A leader's snapshot that the core did not take goes from the disk.
+    /// A leader's snapshot that the core rejected is deleted.
     RefusedRemoved {
-        /// Where.
+        /// The server.
         node: usize,
-        /// At which incarnation.
+        /// Its process generation.
         epoch: u64,
-        /// Which snapshot.
+        /// The snapshot's last entry.
         last: EntryId,
     },
-    /// One that was not restored goes from the disk.
+    /// A backup that was not restored is deleted.
     OutsideRemoved {
-        /// Where.
+        /// The server.
         node: usize,
-        /// At which incarnation.
+        /// Its process generation.
         epoch: u64,
-        /// Which snapshot.
+        /// The snapshot's last entry.
         last: EntryId,
     },
-    /// A client's request reaches a server that stood still when it was sent.
+    /// A delayed client request reaches a server, for example after a pause.
     Ask {
-        /// Which.
+        /// The server.
         node: usize,
-        /// Of which incarnation.
+        /// Its process generation.
         epoch: u64,
         /// The request.
         input: Box<Input>,
     },
-    /// Something beside Raft: autopilot, its application, machines.
+    /// An event of autopilot, its application or the machines.
     Flying(Box<Flying>),
-    /// A read by lease reaches a server that looked at its clock some time ago.
+    /// A lease read reaches a server whose clock reading is stale.
     LateAsk {
-        /// Which.
+        /// The server.
         node: usize,
-        /// Of which incarnation.
+        /// Its process generation.
         epoch: u64,
-        /// What the clock showed.
+        /// The stale clock reading.
         clock: Time,
     },
-    /// A client that may read by lease reads.
+    /// A client acts on a confirmed lease read.
     LeaseLook {
-        /// Where.
+        /// The server.
         node: usize,
-        /// At which incarnation.
+        /// Its process generation.
         epoch: u64,
-        /// What it was told.
+        /// The confirmed read.
         told: Reading,
     },
-    /// Clients ask a leader that may be deposed.
+    /// Clients read from a leader that may be deposed.
     AskDeposed {
-        /// Which.
+        /// The server.
         node: usize,
-        /// Until when.
+        /// When they stop.
         until: Time,
     },
-    /// Something arrives from another cluster's server.
+    /// A message from the other cluster arrives.
     Letter(Box<Letter>),
-    /// Somebody mistakes one cluster's server for another's.
+    /// An operator confuses servers of the two clusters.
     Mistake,
-    /// The operator looks for members that are none of its servers.
+    /// The operator removes members that belong to the other cluster.
     PartWays,
     /// A step of the servers' self-repair.
     Repair(Repair),
-    /// A client does something.
+    /// A client sends a request.
     Client,
     /// A fault begins.
     Fault,
-    /// A fault that was begun takes its next step.
+    /// The next step of a multi-step fault.
     Strike(Strike),
-    /// Cuts and loss end.
+    /// Partitions and bursts of message loss end.
     Mend,
 }
 
@@ -256,7 +255,7 @@ impl Ord for Scheduled {
     }
 }
 
-/// The server whose process must run for this to happen.
+/// The server that handles this event. The event is postponed while that server is paused.
 pub(super) fn node_of(event: &Event) -> Option<usize> {
     match event {
         Event::Wake { node, .. }

@@ -1,5 +1,5 @@
-//! Machines, gossip and people around autopilot: servers that come, go for good, leave, restart one after the other and
-//! flap; applications that know late, in part and wrongly.
+//! The environment of autopilot: machines that join, leave, flap, reboot and are terminated, manual membership changes,
+//! and applications whose gossip is late, incomplete or wrong.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,15 +19,15 @@ use crate::pilot::{Flying, Ills, Policy, Rumour, Stage};
 use crate::random::{between, chance};
 use crate::workload::Asked;
 
-/// The most servers that one run starts.
+/// The maximum number of servers that one run starts.
 const SERVERS_MAX: usize = 14;
-/// How long a server that leaves waits to be taken out.
+/// How long a leaving server waits for its removal.
 const DEPARTURE: Duration = Duration::from_secs(4);
-/// How often it looks.
+/// How often a leaving server checks whether it was removed.
 const DEPARTURE_LOOK: Duration = Duration::from_millis(100);
 
 impl World {
-    /// Starts what stands beside Raft: the gossip of every server, and what happens to machines.
+    /// Schedules the first machine fault, operator request and upgrade.
     pub(super) fn start_fleet(&mut self) {
         let Some(flight) = self.options.autopilot.clone() else { return };
         if !flight.fleet_every.is_zero() {
@@ -39,7 +39,7 @@ impl World {
         self.plan_upgrade();
     }
 
-    /// A server has started: it knows itself, and its gossip begins.
+    /// Resets the gossip state of a server that has just started, and schedules its first exchange.
     pub(super) fn start_gossip(&mut self, node: usize) {
         if self.options.autopilot.is_none() {
             return;
@@ -53,7 +53,7 @@ impl World {
         self.schedule(Duration::ZERO, Event::Flying(Box::new(Flying::Gossip { node, epoch })));
     }
 
-    /// A server hears of the others, directly and through them.
+    /// Merges the gossip of all reachable servers into this server's state.
     pub(super) fn exchange_gossip(&mut self, node: usize, epoch: u64) {
         let Some(flight) = &self.options.autopilot else { return };
         if !self.servers[node].is_up() || self.servers[node].epoch != epoch {
@@ -104,15 +104,15 @@ impl World {
         (self.ills(node).no_config_until <= self.now).then_some(config)
     }
 
-    /// Whom the application of this server knows, as it answers now.
+    /// The servers that this server's application currently reports.
     ///
     /// # Errors
-    /// It does not answer.
+    /// If the application is unresponsive.
     pub fn known_servers(&self, node: usize) -> Result<Vec<KnownServer>, String> {
         let Some(flight) = &self.options.autopilot else { return Ok(Vec::new()) };
         let ills = self.ills(node);
         if ills.mute_until > self.now {
-            return Err("mute".to_owned());
+            return Err("the application does not respond".to_owned());
         }
         let Some(gossip) = self.fleet.gossip.get(&node).filter(|_| ills.blank_until <= self.now) else {
             return Ok(Vec::new());
@@ -145,7 +145,7 @@ impl World {
         Ok(known.collect())
     }
 
-    /// The application forgets a server that autopilot removed. Others may bring it up again.
+    /// Drops a server that autopilot removed from the local gossip state. Other servers may reintroduce it.
     pub(super) fn forget_in_gossip(&mut self, node: usize, id: &ServerId) {
         let about = self.servers.iter().position(|server| server.id() == id);
         if let (Some(gossip), Some(about)) = (self.fleet.gossip.get_mut(&node), about) {
@@ -155,7 +155,8 @@ impl World {
         }
     }
 
-    /// Lets the application of one server, or of all, say this about another for some time; `None`: it knows no such server.
+    /// Makes the application on server `at`, or on all servers, report `status` for server `about`. A status of `None`
+    /// omits that server.
     pub fn rumour(&mut self, at: Option<usize>, about: usize, status: Option<NodeStatus>, lasts: Duration) {
         let until = self.now + lasts;
         for node in (0..self.servers.len()).filter(|node| at.is_none_or(|at| at == *node)) {
@@ -163,20 +164,20 @@ impl World {
         }
     }
 
-    /// Starts a new machine with an empty disk; autopilot takes it in.
+    /// Starts a new machine with an empty disk, for autopilot to add.
     pub fn spawn(&mut self) -> usize {
         let node = self.servers.len();
         let server = self.new_server(node);
         self.servers.push(server);
-        self.cover("machines: new ones");
+        self.cover("machines: started");
         self.start(node);
         node
     }
 
-    /// A machine is gone for good.
+    /// Terminates a machine permanently.
     pub fn retire(&mut self, node: usize) {
-        self.cover("machines: gone for good");
-        self.trace(|| format!("{} is gone for good", self.servers[node].id()));
+        self.cover("machines: terminated");
+        self.trace(|| format!("{} is terminated", self.servers[node].id()));
         self.crash(node);
         let server = &mut self.servers[node];
         (server.lost, server.replaced) = (true, true);
@@ -184,7 +185,7 @@ impl World {
         self.fleet.gone.insert(node);
     }
 
-    /// A server says that it leaves, and waits to be taken out.
+    /// Makes a server announce that it is leaving and wait for its removal.
     pub fn leave(&mut self, node: usize) {
         self.cover("machines: leaving");
         self.fleet.leaving.insert(node);
@@ -200,12 +201,12 @@ impl World {
             let core = self.servers[leader].core.as_ref();
             core.is_some_and(|core| core.configuration().server(self.servers[node].id()).is_none())
         });
-        // Members may have changed since it said so: without its vote the others may be no quorum any more.
+        // The membership may have changed since the announcement, so that the quorum now needs this server.
         if out || (self.now >= patience && self.survives_without(&BTreeSet::from([node]))) {
-            self.cover(if out { "machines: left once they were out" } else { "machines: left too early" });
+            self.cover(if out { "machines: left after their removal" } else { "machines: left before their removal" });
             return self.retire(node);
         }
-        // Autopilot keeps a server that still replicates, so one that dare not stop asks for its removal.
+        // Autopilot keeps a server that still replicates, so one that cannot safely stop requests its removal.
         if self.now >= patience && !self.has_faults() {
             self.request_removal(node);
         }
@@ -213,7 +214,7 @@ impl World {
     }
 
     pub(super) fn go_down(&mut self, node: usize, lasts: Duration) {
-        // In a directed scenario only what it says happens, and there are no other faults.
+        // Scripted scenarios have no fault injection phase, but their own crashes must still happen.
         let directed = self.options.fault_every.is_zero();
         if (!self.faults && !directed) || !self.servers[node].is_up() {
             return;
@@ -223,9 +224,9 @@ impl World {
         self.schedule(lasts, Event::Restart { node, epoch });
     }
 
-    /// Whether the cluster can go on without these servers and without all that are gone or leaving already: in every
-    /// configuration that any server may come to use those left are a quorum, even if the lost ones had been promoted a
-    /// moment ago, and nobody who lost its disk still has to be taken in anew.
+    /// Whether the cluster stays available without these servers and those already terminated or leaving. The rest must
+    /// be a quorum in every configuration that any server may still use, even if the lost servers had just been
+    /// promoted. No server that lost its data may be waiting for readmission.
     fn survives_without(&self, lost: &BTreeSet<usize>) -> bool {
         let lost: BTreeSet<usize> =
             lost.iter().chain(&self.fleet.gone).chain(&self.fleet.leaving).copied().collect();
@@ -233,7 +234,7 @@ impl World {
             return false;
         }
         let lost: BTreeSet<&ServerId> = lost.iter().map(|node| self.servers[*node].id()).collect();
-        // Before anybody misses the lost ones, one who is to lose its vote may do so.
+        // A voter that is due for demotion may lose its vote before the loss is detected.
         let unwanted: BTreeSet<&ServerId> =
             (0..self.servers.len()).filter(|n| self.is_unwanted(*n)).map(|n| self.servers[n].id()).collect();
         let enough = |configuration: &Configuration| {
@@ -253,18 +254,18 @@ impl World {
                 EntryKind::Command | EntryKind::Noop | EntryKind::Barrier => true,
             }) && disk.newest().is_none_or(|snapshot| enough(&snapshot.meta.configuration))
         };
-        // What a crashed server holds may be stale, and counts all the same.
+        // The configurations on a crashed server may be stale, but they still count.
         let known = |node: usize| in_logs(&self.servers[node].disk);
         !self.checks.commit.is_empty()
             && (0..self.servers.len()).filter(|n| !self.fleet.gone.contains(n)).all(known)
     }
 
-    /// Whether this server may go for good now.
+    /// Whether this server can safely be terminated now.
     pub(super) fn may_go_for_good(&self, node: usize) -> bool {
         self.is_quiet() && self.survives_without(&BTreeSet::from([node]))
     }
 
-    /// Whether the policy, or an order, may take the vote of this server.
+    /// Whether the policy or an override may demote this server.
     fn is_unwanted(&self, node: usize) -> bool {
         let Some(flight) = &self.options.autopilot else { return false };
         let id = self.servers[node].id();
@@ -278,8 +279,8 @@ impl World {
             || people.promises.iter().any(|promise| promise.what == drained && !promise.lifted)
     }
 
-    /// Whether everybody who is left is up, reached and known to be, and no change is on its way: only then does anything
-    /// end for good, for the sake of runs that can be judged in the end.
+    /// Whether all remaining servers are up and in contact with the leader, and no change is in flight. Permanent
+    /// faults are only injected in this state, so that the run can still be expected to converge.
     pub(super) fn is_quiet(&self) -> bool {
         let changing = self.workload.pending().values().any(|(_, asked)| *asked == Asked::Change);
         let acting = self
@@ -298,7 +299,7 @@ impl World {
         };
         let fine = |node: usize| {
             let server = &self.servers[node];
-            // A voter without a log gives no vote yet.
+            // A voter with an empty log does not grant votes yet.
             let begun = core.configuration().server(server.id()).is_none()
                 || server.disk.log.last().index > raft::LogIndex::ZERO;
             let up = server.is_up() && server.paused_until <= self.now && !server.disk.failed;
@@ -355,7 +356,7 @@ impl World {
         if self.may_go_for_good(node) {
             self.retire(node);
             if chance(&mut self.fleet.random, 200) {
-                // Nobody's application can tell what became of it.
+                // No application knows its status.
                 self.rumour(None, node, Some(NodeStatus::Unknown), Duration::from_secs(10));
             }
             if self.servers.len() < SERVERS_MAX {
@@ -378,7 +379,7 @@ impl World {
         }
     }
 
-    /// A03: everybody is restarted, one after the other, faster or slower than anybody counts as stable.
+    /// A03: restarts all servers in turn, at an interval that may be shorter or longer than the stabilization time.
     fn reboot_one_after_the_other(&mut self, patience: Duration) {
         self.cover("machines: rolling reboots");
         let random = &mut self.fleet.random;
@@ -391,7 +392,7 @@ impl World {
         }
     }
 
-    /// A server comes and goes, each time for less than it takes to count as stable.
+    /// Restarts a server repeatedly, at an interval shorter than the stabilization time.
     fn flap(&mut self, node: usize, patience: Duration) {
         self.cover("machines: flapping");
         let random = &mut self.fleet.random;
@@ -402,7 +403,7 @@ impl World {
         }
     }
 
-    /// The whole cluster is suspended, as a laptop is; a cluster of one voter does not notice.
+    /// Suspends the whole cluster, as on a laptop. A single-voter cluster does not notice.
     fn suspend_everybody(&mut self, lasts: Duration) {
         self.cover("machines: all suspended at once");
         let until = self.now + lasts;
@@ -411,7 +412,7 @@ impl World {
         }
     }
 
-    /// A person demotes, removes or promotes a member, or hands leadership over, without asking autopilot.
+    /// An operator demotes, removes or promotes a member, or transfers leadership, bypassing autopilot.
     fn change_by_hand(&mut self, node: usize) {
         let Some(leader) = liveness::ready_leader(&self.servers) else { return };
         let dice = self.fleet.random.random_range(0..100);
@@ -435,11 +436,11 @@ impl World {
             Some(Suffrage::Nonvoter) if self.is_quiet() => ConfigurationChange::AddVoter { id, address },
             _ => return,
         };
-        self.cover("people: changes by hand");
+        self.cover("operators: manual changes");
         self.change(leader, change);
     }
 
-    /// A person adds or removes a member without a vote, just before autopilot takes this step.
+    /// An operator adds or removes a non-voter just before autopilot performs this step.
     pub(super) fn overtake_by_hand(&mut self, leader: usize, step: &autopilot::Step) {
         let Some(core) = &self.servers[leader].core else { return };
         let configuration = core.configuration();
@@ -455,7 +456,7 @@ impl World {
             }
         });
         let Some(change) = change else { return };
-        self.cover("people: changes just before a step");
+        self.cover("operators: changes just before a step");
         self.change(leader, change);
     }
 
@@ -476,15 +477,15 @@ impl World {
         let what = match dice {
             0..=9 => {
                 ills.mute_until = until;
-                "application: does not answer"
+                "application: unresponsive"
             }
             10..=17 => {
                 ills.blank_until = until;
-                "application: knows nobody"
+                "application: empty server list"
             }
             18..=29 => {
                 ills.deaf_until = until;
-                "application: hears no gossip"
+                "application: gossip dropped"
             }
             30..=39 => {
                 ills.frozen = (until, now);
@@ -492,24 +493,24 @@ impl World {
             }
             40..=47 => {
                 ills.no_config_until = until;
-                "application: gives no configuration"
+                "application: no configuration"
             }
             48..=61 => {
                 ills.blind_until = until;
-                "application: measures only some"
+                "application: partial stats"
             }
             _ => {
                 let status =
                     [None, Some(NodeStatus::Failed), Some(NodeStatus::Unknown), Some(NodeStatus::Alive)];
                 let status = status[self.fleet.random.random_range(0..4)];
                 self.rumour(Some(node), about, status, lasts * 2);
-                "application: wrong about a server"
+                "application: wrong status"
             }
         };
         self.cover(what);
     }
 
-    /// Ends what is wrong with machines and applications; whoever was about to leave is gone.
+    /// Ends all machine and application faults, and terminates the leaving servers.
     pub(super) fn heal_fleet(&mut self) {
         self.fleet.heal();
         self.fleet.people.wanted_back = (0..self.servers.len()).collect();
@@ -517,7 +518,7 @@ impl World {
             if self.survives_without(&BTreeSet::from([node])) {
                 self.retire(node);
             } else {
-                // Whoever is needed thinks better of it.
+                // A server that the quorum needs cancels its leave.
                 self.fleet.leaving.remove(&node);
                 for gossip in self.fleet.gossip.values_mut() {
                     gossip.left.remove(&node);
@@ -526,7 +527,7 @@ impl World {
         }
     }
 
-    /// All machines but a quorum are gone for good, all at once, as soon as everything is quiet.
+    /// Waits for a steady state, then terminates all machines except a quorum at once.
     pub(super) fn leave_a_quorum_of_machines(&mut self, order: &[usize]) {
         let limit = liveness::patience(&self.options, &self.servers);
         if !self.run_until(limit, Self::is_quiet) {
@@ -534,22 +535,23 @@ impl World {
         }
         for node in order {
             if !self.fleet.gone.contains(node) && self.survives_without(&BTreeSet::from([*node])) {
-                self.cover("machines: gone when the faults end");
+                self.cover("machines: terminated after the faults");
                 self.retire(*node);
             }
         }
     }
 
-    /// V4 and A15: the members become what the policy wants, and the report becomes true.
+    /// V4 and A15: checks that the membership converges to the policy's goal, and that the reported state becomes
+    /// accurate.
     pub fn settle_fleet(&mut self) {
         let Some(flight) = self.options.autopilot.clone() else { return };
         self.lift_some_orders();
         let election = liveness::patience(&self.options, &self.servers);
         let wait = flight.patience();
         let changes = u32::try_from(self.servers.len() * 2 + 4).unwrap_or(u32::MAX);
-        // Who was told that it may stop gets no vote until that has run out.
+        // A server that was approved to stop is not promoted until its hold expires.
         let released = if flight.people_every.is_zero() { Duration::ZERO } else { Overrides::LEAVING };
-        // A whole cluster may be replaced meanwhile.
+        // An upgrade may replace the whole cluster meanwhile.
         let upgrades = if flight.policy.ready_made().is_some() { 3 } else { 1 };
         let limit = (election * 2 + wait * changes) * upgrades + released;
         let began = self.now;
@@ -557,14 +559,14 @@ impl World {
         let mut looks = None;
         let settled = self.run_until(limit, |world| {
             let Some(leader) = liveness::ready_leader(&world.servers) else {
-                last = Err("nobody leads".to_owned());
+                last = Err("there is no leader".to_owned());
                 return false;
             };
             let Some(pilot) = world.pilot(leader).filter(|_| world.fleet.people.waiting.is_empty()) else {
-                last = Err("no autopilot runs that was told everything".to_owned());
+                last = Err("autopilot is not running, or overrides are still queued".to_owned());
                 return false;
             };
-            // What the policies want is long to judge, and another look decides on it.
+            // Checking the built-in policies is expensive, and the result only changes with a new round.
             let look = Some((leader, pilot.looks));
             if flight.policy.ready_made().is_some() && std::mem::replace(&mut looks, look) == look {
                 return false;
@@ -575,7 +577,7 @@ impl World {
             {
                 // The empty state before a new leader's first round would pass every check.
                 let upgraded = !seen.state.is_empty() && world.is_upgraded(&seen);
-                last = if upgraded { seen.at_rest() } else { Err("the upgrade is not over".to_owned()) };
+                last = if upgraded { seen.at_rest() } else { Err("the upgrade has not finished".to_owned()) };
             }
             last.is_ok()
         });
@@ -596,7 +598,7 @@ impl World {
             last.is_ok()
         });
         if !told && self.failure.is_none() {
-            let sentence = last.err().unwrap_or_else(|| "no autopilot runs".to_owned());
+            let sentence = last.err().unwrap_or_else(|| "autopilot is not running".to_owned());
             self.judge("a15_truth", Err(sentence));
         }
     }

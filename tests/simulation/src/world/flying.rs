@@ -26,12 +26,12 @@ use crate::pilot::{Flying, Pilot, Questions, Stage};
 use crate::random::{between, chance, fold_number};
 use crate::workload::Asked;
 
-/// By how much an update is postponed while a request is being answered.
+/// How long an update is postponed while a request is being handled.
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
-/// What the engine can do: everything.
+/// The simulated engine supports every operation.
 const CAPABILITIES: Capabilities =
     Capabilities { nonvoters: true, demotion: true, transfer: true, compare_and_set: true, atomic: true };
-/// How late a supervisor hears of leadership, at most.
+/// The maximum delay before a supervisor notices a leadership change.
 const SUPERVISOR_LAG: Duration = Duration::from_millis(3);
 
 impl World {
@@ -68,7 +68,7 @@ impl World {
         self.schedule(after, Event::Flying(Box::new(flying)));
     }
 
-    /// The run of autopilot on this server, if there is one.
+    /// The autopilot task on this server, if it is the leader and has one.
     #[must_use]
     pub fn pilot(&self, node: usize) -> Option<&Pilot> {
         let current = |pilot: &&Pilot| {
@@ -83,7 +83,7 @@ impl World {
         server.is_up() && self.fleet.pilots.get(&node).is_some_and(same)
     }
 
-    /// After a step of a core: its supervisor hears of leadership won and lost.
+    /// Notifies the supervisor if the last step gained or lost leadership.
     pub(super) fn follow_leadership(&mut self, node: usize) {
         if self.options.autopilot.is_none() {
             return;
@@ -111,11 +111,11 @@ impl World {
         }
         self.fleet.pilots.remove(&node);
         let Some(term) = leads else { return };
-        // Until it is, each of its steps asks again.
+        // Every later step of the core triggers this check again.
         if flight.ledgers && !self.has_caught_up(node) {
             return;
         }
-        self.cover("autopilot: runs");
+        self.cover("autopilot: tasks started");
         let local = self.servers[node].clock.local(self.now);
         self.fleet.next_pilot += 1;
         let number = self.fleet.next_pilot;
@@ -147,7 +147,7 @@ impl World {
         self.fly_after(Duration::ZERO, Flying::FirstRound { node, pilot: number });
     }
 
-    /// Whether everything that earlier leaders stored can be read on this leader, as the agent waits for with a barrier.
+    /// Whether this leader has applied everything that earlier leaders stored. The agent waits for that with a barrier.
     fn has_caught_up(&self, node: usize) -> bool {
         let server = &self.servers[node];
         server.core.as_ref().is_some_and(|c| c.is_ready() && server.machine.last.term == c.term())
@@ -196,7 +196,7 @@ impl World {
             Operation::Defer { refused: true, .. } => {
                 self.cover("autopilot: steps that a probe did not confirm");
             }
-            Operation::Defer { .. } => self.cover("autopilot: decisions that were too old"),
+            Operation::Defer { .. } => self.cover("autopilot: stale decisions"),
             Operation::StoreLedger => {
                 pilot.run.stored(local);
                 // This application skips some ledgers, but never the one before a transfer.
@@ -235,7 +235,8 @@ impl World {
         self.fly_after(takes, Flying::Decide { node, pilot: number, asked });
     }
 
-    /// One round on what was asked; `None` while a first look waits for answers, or if there was nobody to judge it for.
+    /// Runs one round on the query results. Returns `None` if the first round has to wait for more responses, there is
+    /// no task, or a checker fails.
     fn round(&mut self, node: usize, asked: Questions) -> Option<(Inputs, Round)> {
         let flight = self.options.autopilot.clone()?;
         let mutant = self.options.mutant;
@@ -282,7 +283,7 @@ impl World {
         self.failure.is_none().then_some((inputs, round))
     }
 
-    /// A look that somebody's question takes, between those that are due.
+    /// Runs an on-demand round for a request, outside the regular schedule.
     pub(super) fn glance(&mut self, node: usize) -> Option<(Inputs, Round)> {
         let at = self.servers[node].clock.local(self.now);
         let view = self.view(node)?;
@@ -308,7 +309,7 @@ impl World {
             self.overtake_by_hand(node, &planned.step);
         }
         if let Some(lasts) = self.fleet.freeze_next.take() {
-            self.cover("autopilot: leaders that stood still over a decision");
+            self.cover("autopilot: leaders paused between decision and step");
             self.servers[node].paused_until = self.now + lasts;
         }
         self.continue_after(takes, node, number, library::Outcome::Done);
@@ -331,12 +332,12 @@ impl World {
                 found.and_then(|()| Mutant::within(mutant, || decision::repeats(inputs, round, &*promoter)));
         }
         if pilot.looks % 16 == 5 {
-            // In an upgrade one half gets votes, and the other half loses them and is removed.
+            // In an upgrade, half of the servers are promoted, and the other half are demoted and then removed.
             let each = if flight.policy.ready_made().is_some() { 2 } else { 1 };
             found = found
                 .and_then(|()| Mutant::within(mutant, || decision::comes_to_rest(inputs, &*promoter, each)));
         }
-        // The checker of the policies takes the highest version for the target, which does not hold in a rollback.
+        // The policy checker assumes that the highest version is the target, which is not true in a rollback.
         let chosen = flight.policy.ready_made();
         let chosen = chosen.filter(|it| it.upgrades().is_none_or(|upgrade| upgrade.target_version.is_none()));
         if let (Some(planned), Some(chosen)) = (&round.plan.step, chosen) {
@@ -350,7 +351,7 @@ impl World {
         let refused: BTreeSet<_> = refused.collect();
         news.extend(refused.difference(&pilot.refused).map(|(_, _, code)| *code));
         pilot.refused = refused;
-        self.cover("autopilot: looks");
+        self.cover("autopilot: rounds");
         for code in news {
             self.cover(refusal(code));
         }
@@ -412,7 +413,7 @@ impl World {
         self.fly_after(flight.change, Flying::Deadline { node, pilot: number, request });
     }
 
-    /// A client of a core was told something: perhaps it is autopilot.
+    /// Passes a request's outcome to the autopilot task, if it is waiting for that request.
     pub(crate) fn hear_outcome(&mut self, node: usize, request: RequestId, outcome: &Outcome) {
         let waits = |pilot: &Pilot| match &pilot.stage {
             Stage::Changing { request: waiting, step } if *waiting == request => Some(step.clone()),
@@ -429,13 +430,13 @@ impl World {
         }
     }
 
-    /// Takes the outcome of a change in, and goes on.
+    /// Records the outcome of a change, and continues the update.
     fn finish(&mut self, node: usize, step: Option<&Step>, outcome: &Outcome) {
         let local = self.servers[node].clock.local(self.now);
         let mutant = self.options.mutant;
         let cool_down = self.options.autopilot.as_ref().map_or(Duration::ZERO, |flight| flight.reconcile * 2);
         let failure = failure(outcome);
-        self.trace(|| format!("{}: {step:?} ends: {outcome:?}", self.servers[node].id()));
+        self.trace(|| format!("{}: {step:?} finished: {outcome:?}", self.servers[node].id()));
         let Some(pilot) = self.fleet.pilots.get_mut(&node) else { return };
         let number = pilot.number;
         pilot.stage = Stage::Updating;
@@ -504,7 +505,7 @@ impl World {
             }
             (None, Step::Remove { .. }) => "autopilot: removals of stale servers",
             (None, Step::Swap { class: Some(_), .. }) => "autopilot: swaps for dead voters",
-            (None, Step::Swap { .. }) => "autopilot: swaps for voters that stay",
+            (None, Step::Swap { .. }) => "autopilot: swaps for live voters",
             (None, Step::Transfer { .. }) => "autopilot: transfers",
             (Some(ClusterError::OutcomeUnknown { .. }), _) => "autopilot: steps of unknown outcome",
             (Some(ClusterError::ConfigurationMoved { .. }), _) => {
@@ -514,7 +515,7 @@ impl World {
         });
     }
 
-    /// Waits for the time of the next look.
+    /// Schedules the next update.
     pub(super) fn idle(&mut self, node: usize, number: u64) {
         let Some(flight) = self.options.autopilot.clone() else { return };
         let (now, local) = (self.now, self.servers[node].clock.local(self.now));
@@ -529,12 +530,12 @@ impl World {
         let update = Flying::Update { node, pilot: number, timer: pilot.timer, trigger };
         self.fly_after(after, update);
         if keep {
-            // Not within a step of the core, whose outcome may have led here.
+            // Use a separate event, because this may be running inside a step of the core.
             self.fly_after(Duration::ZERO, Flying::Keep { node, pilot: number });
         }
     }
 
-    /// The leader's application asks for a live server that it knows and that is no member, if there is one.
+    /// Adds a server that the leader's application reports as alive and that is not a member, if there is one.
     fn admit(&mut self, node: usize, number: u64) {
         let joiner = self.joiner(node);
         let core = self.servers[node].core.as_ref().filter(|core| core.is_ready());
@@ -553,7 +554,7 @@ impl World {
         self.await_change(node, number, request, None);
     }
 
-    /// Somebody other than autopilot changes members, on whatever configuration is in force.
+    /// Requests a membership change that is conditional on the `expected` configuration index, if given.
     pub(crate) fn change_expecting(
         &mut self,
         node: usize,
@@ -568,7 +569,7 @@ impl World {
         self.fleet.refused.as_ref().is_some_and(|(refused, until)| refused == id && *until > self.now)
     }
 
-    /// What the application measures, if it does: what the engine shows, without those that it cannot reach.
+    /// The server stats that the application supplies, if any: those of the engine, minus some during a stats fault.
     fn measure(&mut self, node: usize) -> Option<BTreeMap<ServerId, ServerStats>> {
         let flight = self.options.autopilot.as_ref()?;
         if !flight.measures {
@@ -583,7 +584,8 @@ impl World {
         Some(stats)
     }
 
-    /// How often autopilot was wrong about who is alive. Nothing can make it right: what it knows is always old.
+    /// Counts steps that were based on wrong liveness information. These are unavoidable, because observations are
+    /// always somewhat stale.
     fn count_truth(&mut self, node: usize, step: &Step) {
         let up = |id: &ServerId| {
             self.servers.iter().position(|server| server.id() == id).is_some_and(|at| {
@@ -599,17 +601,17 @@ impl World {
         let quorum = alive >= configuration.quorum();
         let removed_alive = step.demoted_or_removed().is_some_and(up);
         if !quorum {
-            self.cover("autopilot: changes while fewer voters than a quorum were really up");
+            self.cover("autopilot: changes without a live quorum");
         }
         if removed_alive {
-            self.cover("autopilot: votes taken from servers that were up");
+            self.cover("autopilot: running servers demoted or removed");
         }
     }
 }
 
-/// The counter of refusals for this reason. There are as many as there are codes.
+/// The name of the coverage counter for a refusal code. Leaks one string per distinct code.
 fn refusal(code: &'static str) -> &'static str {
     static NAMES: Mutex<BTreeMap<&'static str, &'static str>> = Mutex::new(BTreeMap::new());
-    let mut names = NAMES.lock().expect("no thread panics while it looks a name up");
+    let mut names = NAMES.lock().expect("the lock is not poisoned");
     names.entry(code).or_insert_with(|| Box::leak(format!("autopilot refuses: {code}").into_boxed_str()))
 }

@@ -1,4 +1,4 @@
-//! Disks that come back empty or older than they were, and servers that move.
+//! Disks that are wiped or rolled back, and servers that change their address.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,20 +13,20 @@ use crate::disk::Disk;
 use crate::random::chance;
 use crate::server::{Past, SimServer};
 
-/// The one entry of a cluster that was just founded.
+/// The only entry of a freshly bootstrapped cluster.
 const FOUNDING: EntryId = EntryId::new(1, 1);
 
-/// So many crashes in a thousand end at another address.
+/// The share of crashes after which the server changes its address, per mille.
 const MOVES: u32 = 60;
-/// How often the operator looks where a server is that has moved.
+/// How often the operator checks the address of a moved server.
 const TELLS: Duration = Duration::from_millis(300);
 
 impl World {
-    /// Takes everything from a server's disk; it stays down until it is started.
+    /// Crashes a server and erases its disk. It stays down until it is started.
     pub fn wipe(&mut self, node: usize) {
         self.crash(node);
         self.trace(|| format!("{} loses its disk", self.servers[node].peer.id));
-        self.cover("disks that come back empty");
+        self.cover("disks wiped");
         let fresh = self.new_server(node).disk;
         let lost = &self.servers[node].disk;
         let blank = lost.hard_state == HardState::default()
@@ -37,7 +37,7 @@ impl World {
         self.put_disk(node, fresh);
     }
 
-    /// A copy of a server's disk as it is now; `None` where the real stores are at work on it.
+    /// Copies a server's disk. Returns `None` if the real stores are running on it.
     #[must_use]
     pub fn copy_disk(&mut self, node: usize) -> Option<Disk> {
         if self.servers[node].is_up() && self.servers[node].disk.files.is_some() {
@@ -47,11 +47,11 @@ impl World {
         Some(self.servers[node].disk.copy())
     }
 
-    /// Puts an older copy in the place of a server's disk; it stays down until it is started.
+    /// Crashes a server and replaces its disk with an older copy. It stays down until it is started.
     pub fn put_back(&mut self, node: usize, copy: Disk) {
         self.crash(node);
-        self.trace(|| format!("{} gets an older disk", self.servers[node].peer.id));
-        self.cover("disks that come back older");
+        self.trace(|| format!("the disk of {} is rolled back", self.servers[node].peer.id));
+        self.cover("disks rolled back");
         self.specification.put_back(node);
         self.put_disk(node, copy);
     }
@@ -66,35 +66,35 @@ impl World {
         server.disk = disk;
     }
 
-    /// Gives a server another address, as after a move; it must be down.
+    /// Changes the address of a stopped server.
     ///
     /// # Panics
-    /// If it is up.
+    /// If the server is running.
     pub fn readdress(&mut self, node: usize, address: &str) {
-        assert!(!self.servers[node].is_up(), "a server moves while it is down");
+        assert!(!self.servers[node].is_up(), "a server must be down to change its address");
         self.servers[node].peer.address = ServerAddress::from(address);
     }
 
-    /// Whether a server that is about to die comes back at another address: the others can do without it until somebody has told
-    /// them where it is (M12).
+    /// Decides whether a crashing server returns at another address (M12). The cluster must tolerate its absence until
+    /// the address is updated.
     pub(crate) fn is_to_move(&mut self, node: usize) -> bool {
         self.options.autopilot.is_none()
             && chance(&mut self.operator, MOVES)
             && self.can_lose(&BTreeSet::from([node]))
     }
 
-    /// A server that has just died comes back elsewhere.
+    /// Gives a server that has just crashed a new address.
     pub(crate) fn move_away(&mut self, node: usize) {
         let server = &self.servers[node];
         let address = self.address(&server.peer.id, server.epoch);
         self.readdress(node, address.as_str());
-        self.cover("servers that move");
+        self.cover("address changes");
         self.servers[node].moved = true;
         self.schedule(TELLS, Event::Moved { node });
     }
 
-    /// The operator looks whether the others know where a server is, and changes its address in place. It looks again and again, for
-    /// a change from before the move may still come into force.
+    /// The operator updates a moved server's address in the configuration. This repeats, because a change from before
+    /// the move may still take effect.
     pub(super) fn tell_address(&mut self, node: usize) {
         if self.servers[node].lost {
             return;
@@ -117,15 +117,15 @@ impl World {
         }
     }
 
-    /// Whether this server's disk may come back empty now: the others are able to work without it and without those that have
-    /// not been taken in anew yet, whatever becomes of them, and it could not be taken for a founder.
+    /// Whether this server's disk can safely be wiped now. The cluster must tolerate losing it together with all
+    /// servers that await readmission, and it must not be mistaken for an initial voter.
     pub(crate) fn can_wipe(&self, node: usize) -> bool {
         let forgot = (0..self.servers.len()).filter(|other| self.servers[*other].forgot);
         self.can_do_without(&forgot.chain([node]).collect()) && !self.could_found_with(node)
     }
 
-    /// Whether a founder that still holds nothing but the founding entry, or will be given it, may ask this server for its vote. If
-    /// it has no past then, it gives it, and counts as a founder from there on (decision 13).
+    /// Whether an initial voter that has at most the bootstrap entry could request this server's vote. A wiped server
+    /// would grant it, and count as an initial voter from then on (decision 13).
     fn could_found_with(&self, node: usize) -> bool {
         let ends = |server: &SimServer, at: EntryId| server.disk.log.last() == at || server.log.last() == at;
         let late = |(other, server): (usize, &SimServer)| {
@@ -136,11 +136,11 @@ impl World {
         self.servers.iter().enumerate().any(late)
     }
 
-    /// Whether the others can do without all that this server holds and promised, so that none of them can win an election, or
-    /// commit, by what it has forgotten: an old copy of a disk may not be found out (decision 13).
+    /// Whether this server's disk can safely be rolled back to `copy`. A rollback may go undetected (decision 13), so
+    /// the data that it loses must not let any server win an election or commit.
     ///
-    /// In every configuration that anybody may use, whoever lacks the end of its log, or is behind its term, makes no quorum
-    /// together with it.
+    /// In every configuration that may still be used, this server and those that lack its last entry or its term must
+    /// not form a quorum.
     pub(crate) fn can_age(&self, node: usize, copy: &Disk) -> bool {
         let (lost, term) = (self.servers[node].disk.log.last(), self.servers[node].promised);
         let holds = |disk: &Disk| {
@@ -169,7 +169,7 @@ impl World {
             && all.chain([copy]).all(in_logs)
     }
 
-    /// Notes which servers have been taken in anew, and which hold again what they had lost without anybody's having noticed.
+    /// Clears `lost_data` for servers that were readmitted, or that caught up after an undetected rollback.
     pub(crate) fn note_mended(&mut self) {
         let Some(leader) = liveness::ready_leader(&self.servers) else { return };
         let Some(core) = &self.servers[leader].core else { return };
@@ -190,7 +190,7 @@ impl World {
                     server.disk.newest().is_some_and(|snapshot| snapshot.meta.last >= past.log.last());
                 server.disk.hard_state.term >= past.term && (stored || server.disk.log.lists(past.log.last()))
             };
-            // A restored copy that was not found out is the same life.
+            // An undetected rollback keeps the same incarnation.
             if anew && server.disk.hard_state.term.0 > 0 && !server.past.iter().any(|past| past.life == life)
             {
                 server.forgot = false;
@@ -201,15 +201,15 @@ impl World {
             }
         }
         for _ in 0..unnoticed {
-            self.cover("old copies that nobody found out");
+            self.cover("undetected disk rollbacks");
         }
         for _ in 0..mended {
-            self.cover("servers taken in anew");
+            self.cover("servers readmitted");
         }
     }
 
-    /// Whether the voters besides these are a quorum of servers that count, and the configuration that says so is committed:
-    /// a founder that never held anything, or came after the first election, gives no vote until it is taken in anew.
+    /// Whether the configuration is committed, and the effective voters other than `nodes` form a quorum. An initial
+    /// voter that never stored anything, or started after the first election, does not vote until it is readmitted.
     pub(crate) fn others_count(&self, nodes: &BTreeSet<usize>) -> bool {
         let Some(leader) = liveness::ready_leader(&self.servers) else { return false };
         let Some(core) = &self.servers[leader].core else { return false };

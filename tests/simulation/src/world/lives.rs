@@ -1,4 +1,4 @@
-//! Processes begin and end, and what their disks hold is durable.
+//! Process starts and crashes, and the completion of disk writes.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ use crate::mutant::Mutant;
 use crate::random::{between, chance};
 use crate::server::Seen;
 
-/// One in so many ends of a write is followed by a look at what a crash would leave.
+/// A power failure is simulated on a copy of the disk after one in this many syncs.
 const LOOK: u64 = 50;
 
 impl World {
-    /// Starts a server from what its disk holds.
+    /// Starts a server from its disk.
     pub fn start(&mut self, node: usize) {
         if self.servers[node].lost {
             return;
@@ -139,8 +139,9 @@ impl World {
         }
     }
 
-    /// The core hears that everything up to a write is durable: mostly at once, and where reports are loose also late, once more
-    /// later, or only with the next write, so that older reports come after newer ones (R10). None says more than the disk holds.
+    /// Notifies the core that all writes up to `through` are durable. With `unordered_completions` the notification may
+    /// be late, repeated or merged with the next one, so that it can arrive out of order (R10). It never claims more
+    /// than the disk holds.
     fn report_durable(&mut self, node: usize, through: WriteId) {
         let epoch = self.servers[node].epoch;
         let random = &mut self.reports_random;
@@ -151,7 +152,7 @@ impl World {
         let late = Event::Persisted { node, epoch, through };
         match random.random_range(0..3) {
             0 if !self.servers[node].disk.queue.is_empty() => {
-                self.cover("finished writes reported with the next");
+                self.cover("write completions merged with the next");
             }
             0 | 1 => self.schedule(after, late),
             _ => {
@@ -167,13 +168,13 @@ impl World {
         }
         let unfinished = &self.servers[node].unfinished;
         if unfinished.front().is_none_or(|(oldest, _)| *oldest > through) {
-            self.cover("finished writes reported after later ones, or again");
+            self.cover("write completions reported out of order or twice");
         }
         self.step(node, Input::Persisted { through });
     }
 
-    /// S5, S12, M4: once all its writes are done, what is durable is what the server acts on; and every now and then, that the real
-    /// stores would find it if power failed at this moment.
+    /// S5, S12, M4: checks that a server without pending writes acts on its durable state. Periodically also checks
+    /// that the real stores would recover that state after a power failure.
     fn judge_durable(&mut self, node: usize) {
         let server = &self.servers[node];
         let verdict = configuration_in_force::durable(server);

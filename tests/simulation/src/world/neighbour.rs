@@ -1,8 +1,9 @@
-//! A second cluster on the same network: the servers of both have the same ids, and meet by mistakes of people (M16).
+//! A second cluster on the same network (M16). Both use the same server ids, and operator mistakes bring them into
+//! contact.
 //!
-//! Each cluster is a [`World`] of its own, with its own checkers. The first one owns the second, lets whichever event comes first
-//! happen, and carries letters between them. To a cluster a server is its disk: one whose disk is put into a machine of the other
-//! cluster is a server that has moved to that machine's address.
+//! Each cluster is a separate [`World`] with its own checkers. The first owns the second, runs whichever event is due
+//! first, and forwards messages between them. A server's identity is its disk, so moving a disk to a machine of the
+//! other cluster is modelled as an address change.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,62 +20,62 @@ use crate::random::between;
 use crate::server::Received;
 use crate::workload::Asked;
 
-/// Whoever asks is a server of the other cluster; its number there is what is above this one.
+/// Added to a sender's index to mark it as a server of the other cluster.
 const ABROAD: usize = 1 << 32;
-/// How often people make a mistake, on average.
+/// The mean time between mix-ups.
 const MISTAKES: Duration = Duration::from_millis(400);
-/// How often the operator looks for members that are none of its servers.
+/// How often the operator checks for foreign members and wrong addresses.
 const LOOKS: Duration = Duration::from_millis(700);
 
-/// What one cluster's server says to one of the other's.
+/// A message between servers of different clusters.
 #[derive(Clone, Debug)]
 pub enum Letter {
     /// A request.
     Request {
-        /// Who is meant.
+        /// The intended receiver.
         to: Peer,
-        /// Who asks.
+        /// The sender.
         from: Peer,
-        /// The asker's number in its own cluster, its incarnation, and its number for the request.
+        /// The sender's index in its own cluster, its process generation, and its sequence number.
         asker: (usize, u64, Sequence),
-        /// What is asked.
+        /// The request.
         request: Request,
-        /// What the asker takes the receiver for.
+        /// The identity that the sender expects the receiver to have.
         regard: ExpectedPeer,
-        /// The state that travels beside a snapshot.
+        /// The snapshot data of an InstallSnapshot request.
         snapshot: Option<Box<Snapshot>>,
     },
-    /// An answer.
+    /// A response.
     Answer {
-        /// Whose request it answers.
+        /// Identifies the request.
         asker: (usize, u64, Sequence),
-        /// Who answers.
+        /// The responder.
         from: ServerId,
-        /// The answer.
+        /// The response.
         response: Response,
     },
-    /// None came in time.
+    /// A request timed out.
     Silence {
-        /// Who asked.
+        /// Identifies the request.
         asker: (usize, u64, Sequence),
-        /// Whom.
+        /// The intended receiver.
         to: ServerId,
     },
 }
 
 impl World {
-    /// What happens between the two clusters.
+    /// Handles an event that involves both clusters.
     pub(super) fn meets(&mut self, event: Event) {
         match event {
             Event::Letter(letter) => self.read_letter(*letter),
             Event::Mistake if !self.faults => {}
             Event::Mistake => self.mistake(),
             Event::PartWays => self.part_ways(),
-            other => unreachable!("{other:?} is nothing between clusters"),
+            other => unreachable!("{other:?} is not a cross-cluster event"),
         }
     }
 
-    /// Founds the other cluster, if the run has one.
+    /// Creates the other cluster, if the run has one.
     pub(super) fn found_neighbour(&mut self) {
         let Some(shape) = self.options.neighbour.take() else { return };
         let Options { files, only, mutant, trace, exact, .. } = self.options;
@@ -88,19 +89,19 @@ impl World {
         }
     }
 
-    /// From now on the operator takes members out that are none of this cluster's servers.
+    /// Starts the operator's periodic removal of foreign members.
     pub(super) fn look_for_strangers(&mut self) {
         if self.is_beside_another() {
             self.schedule(LOOKS, Event::PartWays);
         }
     }
 
-    /// Whether there are two clusters, and this is one of them.
+    /// Whether the run has two clusters.
     const fn is_beside_another(&self) -> bool {
         self.neighbour.is_some() || self.options.cluster > 0
     }
 
-    /// Does something in the other cluster, to which this one is the neighbour meanwhile. Nothing without one.
+    /// Runs `action` on the other cluster, with this one as its neighbour. Does nothing if there is none.
     pub fn in_the_other(&mut self, act: impl FnOnce(&mut Self)) {
         if self.change_places() {
             act(self);
@@ -124,13 +125,13 @@ impl World {
         }
     }
 
-    /// When something happens next in either cluster.
+    /// The time of the next event in either cluster.
     pub(super) fn next_at(&self) -> Time {
         let theirs = self.neighbour.as_ref().map_or(Time::NEVER, |other| other.own_next_at());
         self.own_next_at().min(theirs)
     }
 
-    /// Lets something happen in the other cluster, if it is its turn.
+    /// Handles the other cluster's next event if it is due first. Returns whether it did.
     pub(super) fn neighbour_advances(&mut self) -> bool {
         let own = self.own_next_at();
         let Some(other) = self.neighbour.as_mut().filter(|other| other.own_next_at() < own) else {
@@ -144,7 +145,7 @@ impl World {
         true
     }
 
-    /// Takes what has been written to the other cluster there, and the other way round.
+    /// Moves each cluster's outgoing messages into the other's event queue.
     pub(super) fn carry_letters(&mut self) {
         let Some(mut other) = self.neighbour.take() else { return };
         for (at, letter) in std::mem::take(&mut self.letters) {
@@ -162,7 +163,7 @@ impl World {
         self.letters.push((self.now + takes, letter));
     }
 
-    /// Sends a request to an address at which none of this cluster's servers is. False if there is no other cluster.
+    /// Sends a request whose address belongs to no server of this cluster. Returns false if there is no other cluster.
     pub(super) fn sends_abroad(
         &mut self,
         node: usize,
@@ -191,10 +192,10 @@ impl World {
         true
     }
 
-    /// Sends an answer to the other cluster, if that is where the request came from.
+    /// Sends the response to the other cluster if the request came from there. Returns whether it did.
     pub(super) fn answers_abroad(&mut self, node: usize, received: &Received, response: &Response) -> bool {
         let Some(asker) = received.from.checked_sub(ABROAD) else { return false };
-        self.cover("clusters: answers to a stranger");
+        self.cover("clusters: responses to foreign requests");
         let (from, asker) = (self.servers[node].peer.id.clone(), (asker, received.epoch, received.sequence));
         self.post(Letter::Answer { asker, from, response: *response });
         true
@@ -218,16 +219,17 @@ impl World {
         match letter {
             Letter::Request { from, asker, request, regard, snapshot, .. } => {
                 let Some(core) = &self.servers[node].core else { return };
-                // Whoever is of no cluster yet may join any; that is nobody's loss.
+                // A server without a configuration may join any cluster, by design.
                 if core.configuration().is_empty() || self.servers[node].disk.failed {
                     return;
                 }
                 let heard = core.accepts_peer(&from, Some(regard));
-                // The same holds for a founder that has only the first entry: it follows the first leader with a member's id.
+                // So may an initial voter that has only the bootstrap entry: it follows the first leader with a
+                // member's id.
                 if core.commit_index() == LogIndex::ZERO && core.last().index == LogIndex(1) {
                     return;
                 }
-                self.cover("clusters: requests of a stranger");
+                self.cover("clusters: foreign requests");
                 let stored = snapshot.as_ref().map(|snapshot| snapshot.meta.last).filter(|_| heard);
                 if let Some(snapshot) = snapshot.filter(|_| heard)
                     && !self.stores(node, *snapshot)
@@ -258,14 +260,14 @@ impl World {
         }
     }
 
-    /// What a stranger says is nothing to the specification: it must change nothing.
+    /// Steps a core with a foreign input. The specification does not see the input, so it must change nothing.
     fn hear_stranger(&mut self, node: usize, input: Input) {
         self.stranger_speaks = true;
         self.step(node, input);
         self.stranger_speaks = false;
     }
 
-    /// The servers of the other cluster that run and have committed something.
+    /// The running servers of the other cluster that have committed an entry.
     fn strangers(&self) -> Vec<usize> {
         let Some(other) = &self.neighbour else { return Vec::new() };
         let founded = |node: &usize| {
@@ -275,7 +277,7 @@ impl World {
         (0..other.servers.len()).filter(founded).collect()
     }
 
-    /// Somebody takes one cluster's server for one of the other's.
+    /// An operator of either cluster confuses a server with one of the other cluster.
     fn mistake(&mut self) {
         let next = MISTAKES.mul_f64(self.people.random_range(0.1..2.0));
         self.schedule(next, Event::Mistake);
@@ -302,7 +304,7 @@ impl World {
             }
             2 => self.trade_places(stranger),
             _ => {
-                // A trial server is restarted again and again, and has a higher term each time.
+                // Restart a single-server cluster, which raises its term each time.
                 self.in_the_other(|other| {
                     if other.options.voters == 1 {
                         other.crash(stranger);
@@ -313,14 +315,14 @@ impl World {
         }
     }
 
-    /// Somebody makes a server of the other cluster a member of this one. If a member has its id, that one seems to have moved.
+    /// Adds a server of the other cluster to this one. If a member has the same id, this looks like an address change.
     ///
     /// # Panics
     /// If there is no other cluster.
     pub fn add_stranger(&mut self, leader: usize, stranger: usize, votes: bool) -> RequestId {
         let Peer { id, address } =
-            self.neighbour.as_ref().expect("another cluster").servers[stranger].peer.clone();
-        self.cover("clusters: servers of the other one added");
+            self.neighbour.as_ref().expect("the run has a second cluster").servers[stranger].peer.clone();
+        self.cover("clusters: foreign servers added");
         if let Some(server) = self.servers.get_mut(stranger).filter(|server| !server.moved) {
             server.moved = true;
             self.schedule(LOOKS, Event::Moved { node: stranger });
@@ -336,8 +338,8 @@ impl World {
         self.change(leader, ConfigurationChange::AddNonvoter { id, address })
     }
 
-    /// Two servers of the same id, one of each cluster, each get the other's address: as where the two machines were taken for
-    /// each other, or the two disks.
+    /// If both clusters can tolerate it, swaps the addresses of their servers with this id, as if the machines or disks
+    /// had been mixed up.
     fn trade_places(&mut self, node: usize) {
         let alone = BTreeSet::from([node]);
         let mut can = node < self.servers.len() && !self.servers[node].lost && self.can_lose(&alone);
@@ -353,12 +355,12 @@ impl World {
         }
     }
 
-    /// The servers of this id restart, each where the other one was.
+    /// Restarts the two servers with this id, each at the other's address.
     ///
     /// # Panics
     /// If there is no other cluster with a server of this id.
     pub fn swap_addresses(&mut self, node: usize) {
-        self.cover("clusters: servers in each other's place");
+        self.cover("clusters: addresses swapped");
         self.crash(node);
         let mine = self.servers[node].peer.address.clone();
         let mut theirs = None;
@@ -367,11 +369,11 @@ impl World {
             theirs = Some(std::mem::replace(&mut other.servers[node].peer.address, mine));
             other.start(node);
         });
-        self.servers[node].peer.address = theirs.expect("another cluster");
+        self.servers[node].peer.address = theirs.expect("the run has a second cluster");
         self.start(node);
     }
 
-    /// The operator takes members out that are none of this cluster's servers.
+    /// The operator removes a member that is not one of this cluster's servers.
     fn part_ways(&mut self) {
         self.schedule(LOOKS, Event::PartWays);
         let Some(leader) = liveness::ready_leader(&self.servers) else { return };

@@ -1,4 +1,4 @@
-//! The operator: a server that refuses its damaged disk is taken out of the cluster, and a new one takes its place.
+//! Server replacement: the operator removes a server that refuses to start on a corrupt disk, and adds a new one.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,20 +15,20 @@ use crate::disk::files::Files;
 use crate::server::SimServer;
 use crate::workload::Asked;
 
-/// How often the operator looks.
+/// How often the operator checks the progress of a replacement.
 const EVERY: Duration = Duration::from_millis(300);
 
 impl World {
-    /// A server found damage and stays down for good.
+    /// Marks a server that detected corruption as permanently down, and schedules its replacement.
     pub(super) fn lose(&mut self, node: usize, error: &StorageError) {
-        self.trace(|| format!("{} refuses its disk: {error}", self.servers[node].peer.id));
-        self.cover("servers lost to damage");
+        self.trace(|| format!("{} refuses to start: {error}", self.servers[node].peer.id));
+        self.cover("servers lost to corruption");
         self.servers[node].lost = true;
         self.schedule(EVERY, Event::Operate { lost: node, fresh: None });
     }
 
-    /// Whether a server that is lost, or will be at its next start, may still be a member somewhere, so that nothing else
-    /// should be taken away.
+    /// Whether a server that is lost, or will be at its next start, may still be a member. No other server may be
+    /// removed meanwhile.
     pub(crate) fn is_replacing(&self) -> bool {
         self.is_repairing() || self.servers.iter().any(|server| server.forgot)
     }
@@ -43,15 +43,15 @@ impl World {
                 .any(|server| (server.lost && !server.replaced) || (!server.lost && rotten(&server.disk)))
     }
 
-    /// Whether the cluster stays able to work if these servers never come back: in every configuration that any
-    /// server may come to use, the others are a quorum. Before anything is committed one server may be the only one that
-    /// was bootstrapped. A change that is still on its way could need the very server that is gone, and whoever is gone
-    /// already, or about to leave, is no help.
+    /// Whether the cluster stays available if these servers never return: the others must be a quorum in every
+    /// configuration that any server may still use. It is false before the first commit, when only one server may be
+    /// bootstrapped, and while a change is in flight, which could need a lost server. Terminated and leaving servers do
+    /// not count.
     pub(crate) fn can_lose(&self, nodes: &BTreeSet<usize>) -> bool {
         !self.is_replacing() && self.can_do_without(nodes)
     }
 
-    /// The same beside servers that have lost their past and are not taken in anew yet, if they are among these.
+    /// Like [`World::can_lose`], but allows servers that await readmission, provided that they are in `nodes`.
     pub(super) fn can_do_without(&self, nodes: &BTreeSet<usize>) -> bool {
         let nodes = nodes | &self.fleet.gone;
         let ids: BTreeSet<&ServerId> = nodes.iter().map(|node| &self.servers[*node].peer.id).collect();
@@ -76,7 +76,7 @@ impl World {
             && self.servers.iter().filter(|server| !server.lost).all(|s| in_logs(&s.disk))
     }
 
-    /// Removes the lost server, then brings a new one in.
+    /// Takes the next step of a replacement: removes the lost server, then adds a new one.
     pub(super) fn operate(&mut self, lost: usize, mut fresh: Option<usize>) {
         let Some(leader) = liveness::ready_leader(&self.servers) else {
             return self.schedule(EVERY, Event::Operate { lost, fresh });
@@ -104,12 +104,12 @@ impl World {
         self.schedule(EVERY, Event::Operate { lost, fresh });
     }
 
-    /// Where a server is after so many moves; each cluster has ports of its own.
+    /// A server's address after `moves` address changes. Each cluster has its own port range.
     pub(super) fn address(&self, id: &ServerId, moves: u64) -> ServerAddress {
         format!("{id}:{}", 7000 + 10_000 * self.options.cluster + moves).into()
     }
 
-    /// A server that was never started, with an empty disk.
+    /// Creates a server with an empty disk, without starting it.
     pub(super) fn new_server(&self, number: usize) -> SimServer {
         let mut server = SimServer::new(number);
         server.peer.address = self.address(&server.peer.id, 0);

@@ -1,5 +1,5 @@
-//! People who give autopilot orders and ask it questions, and what one leader leaves to the next: a ledger in the replicated
-//! state, as the agent keeps it.
+//! Operator overrides and queries, and the ledger that passes from one leader to the next through the replicated state,
+//! as in the agent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,15 +22,15 @@ use crate::pilot::people::{Kept, Lie, Promise, Promised, SKEW, Word};
 use crate::pilot::{Flying, Stage};
 use crate::random::{between, chance};
 
-/// How long people wait before they try a leader again that was busy, or was none.
+/// How long an operator waits before retrying when the leader is busy or missing.
 const AGAIN: Duration = Duration::from_millis(20);
-/// After how long nobody waits any more to hear that a ledger is committed.
+/// How long to wait for a ledger to commit, or for a safe-to-stop response.
 const STALE: Duration = Duration::from_secs(10);
-/// The most orders that wait.
+/// The maximum number of queued overrides.
 const WAITING_MAX: usize = 8;
 
 impl World {
-    /// Somebody gives an order, or asks something.
+    /// Performs a random operator action, and schedules the next.
     pub(super) fn be_people(&mut self) {
         let Some(flight) = self.options.autopilot.clone() else { return };
         if !self.has_faults() || flight.people_every.is_zero() {
@@ -44,7 +44,7 @@ impl World {
         let (lasts, starts_in) = (between(random, ms(200), ms(4000)), between(random, ms(0), ms(800)));
         let everything = chance(random, 300);
         let about = (!everything).then(|| server.clone());
-        let why = "people".to_owned();
+        let why = "operator".to_owned();
         let dice = random.random_range(0..100);
         self.fly_after(next, Flying::People);
         match dice {
@@ -67,19 +67,19 @@ impl World {
         }
     }
 
-    /// Whether the cluster can do with one vote less: not while somebody was lost for good whom nobody has missed yet.
+    /// Whether the cluster can spare a voter. It cannot while a terminated server is still a voter.
     fn may_demote(&self) -> bool {
         self.fleet.gone.iter().all(|gone| !self.any_voter(self.servers[*gone].id()))
     }
 
-    /// One of those who are asked whether they hear from others says the same of all for a while.
+    /// Makes a witness give the same report about every server for `duration`.
     fn tell_lies(&mut self, node: usize, lasts: Duration) {
         let dead = chance(&mut self.fleet.people.random, 700);
         self.fleet.lies.insert(node, Lie { until: self.now + lasts, dead });
         self.cover("witnesses: lies");
     }
 
-    /// Gives an order to whoever leads, as soon as it listens.
+    /// Queues an override, which is submitted as soon as a leader is idle.
     pub fn order(&mut self, instruction: OverrideRequest) {
         if self.fleet.people.waiting.len() < WAITING_MAX {
             self.fleet.people.waiting.push(instruction);
@@ -87,8 +87,8 @@ impl World {
         }
     }
 
-    /// Once the faults are over people lift half of what stands and leave the rest; all of it where policies are judged by where
-    /// they put the votes.
+    /// Lifts about half of the active cordons and drains after fault injection ends. With the built-in policies it
+    /// lifts all, because their voter placement is checked.
     pub(super) fn lift_some_orders(&mut self) {
         let standing = self.fleet.people.promises.iter().filter(|promise| !promise.lifted);
         let lifts = standing.filter_map(|promise| match promise.what.clone() {
@@ -106,7 +106,7 @@ impl World {
         self.give_orders();
     }
 
-    /// The leader that would take a request now: its task waits for its next look.
+    /// The leader, if its autopilot task is idle and can accept a request.
     pub(super) fn listener(&self) -> Option<usize> {
         let leader = liveness::ready_leader(&self.servers)?;
         let pilot = self.pilot(leader).filter(|p| p.stage == Stage::Idle && p.looks > 0)?;
@@ -126,27 +126,27 @@ impl World {
         }
     }
 
-    /// This leader follows an order, and stores what stands.
+    /// Applies an override on the leader, and stores the ledger.
     fn instruct(&mut self, node: usize, instruction: &OverrideRequest) {
         let local = self.servers[node].clock.local(self.now);
-        self.trace(|| format!("{} is told: {instruction:?}", self.servers[node].id()));
+        self.trace(|| format!("{} applies override {instruction:?}", self.servers[node].id()));
         let Some(pilot) = self.fleet.pilots.get_mut(&node) else { return };
         let stood = pilot.hand.clone();
-        let changed = pilot.hand.apply(instruction.clone(), &Actor::named("people"), local);
+        let changed = pilot.hand.apply(instruction.clone(), &Actor::named("operator"), local);
         if !matches!(changed, Ok(true)) {
             return;
         }
         pilot.run.reconcile_soon(local);
         self.note_order(node, instruction, &stood);
         self.cover(match instruction {
-            OverrideRequest::Cordon { .. } => "people: cordons",
-            OverrideRequest::Uncordon { .. } => "people: cordons lifted",
-            OverrideRequest::Drain { .. } => "people: drains",
-            OverrideRequest::Undrain { .. } => "people: drains lifted",
-            OverrideRequest::Pause { .. } => "people: pauses",
-            OverrideRequest::Resume => "people: pauses ended",
-            OverrideRequest::Schedule { .. } => "people: maintenance windows",
-            _ => "people: maintenance windows taken back",
+            OverrideRequest::Cordon { .. } => "operators: cordons",
+            OverrideRequest::Uncordon { .. } => "operators: cordons lifted",
+            OverrideRequest::Drain { .. } => "operators: drains",
+            OverrideRequest::Undrain { .. } => "operators: drains lifted",
+            OverrideRequest::Pause { .. } => "operators: pauses",
+            OverrideRequest::Resume => "operators: pauses ended",
+            OverrideRequest::Schedule { .. } => "operators: maintenance windows",
+            _ => "operators: maintenance windows cancelled",
         });
         self.keep_ledger(node);
     }
@@ -185,7 +185,7 @@ impl World {
         }
     }
 
-    /// Notes what the run on this server has promised.
+    /// Records a guarantee given by this server's task.
     pub(super) fn note_promise(&mut self, node: usize, what: Promised, holds: (Duration, Duration)) {
         let local = self.servers[node].clock.local(self.now);
         let jumps = self.count(JUMPS);
@@ -195,7 +195,7 @@ impl World {
         self.fleet.people.promises.push(promise);
     }
 
-    /// The promises that bind the run on this server at this moment of its clock.
+    /// The guarantees that bind this server's task at the given local time.
     pub(super) fn binding(&self, node: usize, local: Time) -> Vec<Promise> {
         let Some(pilot) = self.fleet.pilots.get(&node) else { return Vec::new() };
         let (run, term, jumps) = (pilot.number, pilot.run.term(), self.count(JUMPS));
@@ -203,18 +203,18 @@ impl World {
         self.fleet.people.promises.iter().filter(binds).cloned().collect()
     }
 
-    /// Takes in which of the ledgers are committed by now.
+    /// Marks the ledgers whose commands have been acknowledged as replicated.
     pub(super) fn settle_ledgers(&mut self) {
         let done = |value: &&u64| self.checks.clients.is_acknowledged(**value);
         let kept: Vec<u64> = self.fleet.people.unsettled.iter().filter(done).copied().collect();
         kept.into_iter().for_each(|value| self.fleet.people.is_kept(value));
-        // Nobody hears any more of what takes so long.
+        // Stop tracking commands that are too old to still be acknowledged.
         let people = &mut self.fleet.people;
         let recent = |value: &u64| people.ledgers.get(value).is_some_and(|k| self.now.since(k.at) < STALE);
         people.unsettled.retain(recent);
     }
 
-    /// The leader has what it knows replicated.
+    /// Exports the leader's ledger and proposes it.
     pub(super) fn keep_ledger(&mut self, node: usize) {
         let Some(flight) = self.options.autopilot.clone() else { return };
         let mutant = self.options.mutant;
@@ -245,7 +245,7 @@ impl World {
         self.fleet.people.unsettled.insert(value);
     }
 
-    /// The ledger that the state of this server holds, with the age that its application tells.
+    /// The latest ledger in this server's state machine, with the age that its application reports.
     pub(super) fn stored_ledger(&mut self, node: usize) -> Option<(Kept, Duration)> {
         let ledgers = &self.fleet.people.ledgers;
         let values = self.servers[node].machine.values.iter().rev();
@@ -254,7 +254,7 @@ impl World {
         Some((kept, age))
     }
 
-    /// What a run that begins takes over: changes its inputs, and returns the orders that stand.
+    /// Imports the previous leader's ledger into a new task and the inputs of its first round.
     pub(super) fn take_over(&mut self, node: usize, inputs: &mut Inputs) {
         let mutant = self.options.mutant;
         let keeps = self.options.autopilot.as_ref().is_some_and(|flight| flight.ledgers);
@@ -268,7 +268,7 @@ impl World {
                 (inputs.memory, inputs.hand) = (memory, hand.clone());
                 pilot.hand = hand;
                 pilot.run.imported(inputs);
-                refused.map_or("ledgers: taken over", |_| "ledgers: taken over without history")
+                refused.map_or("ledgers: imported", |_| "ledgers: imported without history")
             }
             Err(_) => "ledgers: refused",
         };
@@ -281,7 +281,7 @@ impl World {
         self.cover(what);
     }
 
-    /// Asks whether this server is safe to stop, and waits for the answer; `None` if no leader answers.
+    /// Asks whether this server is safe to stop, and waits for the response; `None` if no leader responds.
     pub fn wants_to_stop(&mut self, node: usize) -> Option<bool> {
         self.fleet.people.stop_answer = None;
         let leader = self.ask_to_stop(node)?;
@@ -289,7 +289,7 @@ impl World {
         self.fleet.people.stop_answer
     }
 
-    /// Asks without waiting. Returns the leader that took the request.
+    /// Sends a safe-to-stop request without waiting. Returns the leader that accepted it.
     fn ask_to_stop(&mut self, node: usize) -> Option<usize> {
         let leader = self.listener()?;
         let (inputs, round) = self.glance(leader)?;
@@ -329,7 +329,7 @@ impl World {
         }
     }
 
-    /// Answers safe-to-stop from the round with these inputs. After a yes, the caller may stop the server.
+    /// Decides safe-to-stop from the round with these inputs. After an approval, the caller may stop the server.
     pub(super) fn answer_stop(
         &mut self,
         leader: usize,
@@ -348,10 +348,10 @@ impl World {
         });
         self.fleet.people.stop_answer = Some(answer.safe);
         let reasons: Vec<&str> = answer.reasons.iter().map(autopilot::Reason::code).collect();
-        let said = format!("answers whether {server} may stop: {reasons:?}");
+        let said = format!("responds to safe-to-stop for {server}: {reasons:?}");
         if !answer.safe {
             self.trace(|| format!("{} {said}", self.servers[leader].id()));
-            self.cover("people: told not to stop a server");
+            self.cover("operators: stops denied");
             return;
         }
         if pilot.hand.leaving.len() < Overrides::OVERRIDES_MAX {
@@ -366,7 +366,7 @@ impl World {
         self.end_holds(leader);
         self.note_promise(leader, Promised::Released(server.clone()), (Duration::ZERO, Overrides::LEAVING));
         self.keep_ledger(leader);
-        self.cover("people: told that a server may stop");
+        self.cover("operators: stops approved");
         if self.options.routines.is_none() {
             self.stop_as_told(node, &released);
         }
@@ -381,13 +381,14 @@ impl World {
         released.collect()
     }
 
-    /// Where everybody is up and reached, what was answered is the truth: stopping it leaves a quorum.
+    /// Sometimes stops an approved server. In a steady cluster the approval must be accurate, so this also checks that
+    /// a quorum remains.
     fn stop_as_told(&mut self, node: usize, released: &BTreeSet<ServerId>) {
-        // Who was lost a moment ago nobody has missed yet.
+        // The leader may not have detected a recent termination yet.
         let lost = self.fleet.gone.iter().map(|gone| self.servers[*gone].id());
         let quiet = self.is_quiet() && lost.into_iter().all(|id| !self.any_voter(id));
         if chance(&mut self.fleet.people.random, 500) {
-            self.cover("people: servers stopped as told");
+            self.cover("operators: servers stopped after approval");
             let lasts = between(&mut self.fleet.people.random, AGAIN, Duration::from_secs(2));
             self.go_down(node, lasts);
         }
@@ -404,24 +405,24 @@ impl World {
         let left = configuration.voters().filter(|voter| stays(&voter.id)).count();
         let verdict = match voted && left < quorum {
             true => Err(format!(
-                "{} may stop, they said, and {left} stay of {configuration:?}",
+                "{} was approved to stop, which leaves only {left} voters of {configuration:?}",
                 self.servers[node].id()
             )),
             false => Ok(()),
         };
-        self.cover("people: told that a server may stop while all were well");
+        self.cover("operators: stops approved in a steady cluster");
         self.judge("a_safe_to_stop", verdict);
     }
 
-    /// Whether the newest leader's configuration has this server as a voter.
+    /// Whether this server is a voter in the current leader's configuration.
     fn any_voter(&self, id: &ServerId) -> bool {
         let leader = liveness::ready_leader(&self.servers);
         let core = leader.and_then(|leader| self.servers[leader].core.as_ref());
         core.is_some_and(|core| core.configuration().is_voter(id))
     }
 
-    /// What other servers say about those that this leader's application does not call alive, and about a leader that
-    /// they cannot connect to.
+    /// Collects witness reports about the members that the leader's application does not report as alive, and about a
+    /// leader that accepts no connections.
     pub(super) fn hear_witnesses(&mut self, node: usize, config: &Config) -> BTreeMap<ServerId, Witnesses> {
         let mut words: BTreeMap<ServerId, Vec<Word>> = BTreeMap::new();
         let known = self.known_servers(node).unwrap_or_default();
@@ -470,7 +471,7 @@ impl World {
         others.filter(member).filter(reached).map(says).collect()
     }
 
-    /// Judges a step by everything that people were promised.
+    /// Checks a step against all binding guarantees.
     pub(super) fn judge_promises(&mut self, node: usize, inputs: &Inputs, step: &Step) {
         let binding = self.binding(node, inputs.now);
         let Some(pilot) = self.fleet.pilots.get(&node) else { return };
@@ -481,8 +482,8 @@ impl World {
         }
     }
 
-    /// The first server that the leader's application knows to be alive and that is no member. Who was taken out stays out
-    /// until it has started again, or somebody wants it back.
+    /// The first non-member that the leader's application reports as alive. A removed server is skipped until it
+    /// restarts or an operator readmits it.
     pub(super) fn joiner(&mut self, node: usize) -> Option<usize> {
         let known = self.known_servers(node).ok()?;
         let configuration = self.servers[node].core.as_ref()?.configuration();
@@ -498,19 +499,19 @@ impl World {
             (!held || wanted) && !self.fleet.kept_out.contains(candidate)
         });
         if refused {
-            self.cover("autopilot: admissions refused, they were taken out");
+            self.cover("autopilot: admissions blocked by a tombstone");
         }
         found
     }
 
-    /// Judges that a server is asked for, and takes note: from here on it is no return any more.
+    /// Checks that adding this server does not violate a tombstone, then lifts the tombstone guarantee.
     pub(super) fn judge_admission(&mut self, node: usize, joiner: usize) {
         let id = self.servers[joiner].id().clone();
         let known = self.known_servers(node).unwrap_or_default();
         let life = known.iter().find(|known| known.id == id).and_then(|known| known.incarnation);
         let local = self.servers[node].clock.local(self.now);
         if self.fleet.people.wanted_back.contains(&joiner) {
-            self.cover("people: servers wanted back");
+            self.cover("operators: servers readmitted");
         } else {
             let verdict = orders::admitted(&self.binding(node, local), &id, life);
             self.judge("a_tombstones", verdict);
@@ -518,7 +519,7 @@ impl World {
         self.fleet.people.lift(|what| matches!(what, Promised::Buried(buried, _) if *buried == id));
     }
 
-    /// A server that was asked for is a member: nothing is held against it any more.
+    /// Clears the tombstone of a server that has been added.
     pub(super) fn welcome(&mut self, node: usize, joiner: &ServerId) {
         if let Some(pilot) = self.fleet.pilots.get_mut(&node) {
             pilot.run.memory.readmitted(joiner);
@@ -529,7 +530,7 @@ impl World {
         }
     }
 
-    /// Notes what a step that was taken uses up, and whom it buries.
+    /// Records the guarantees that follow from a performed step: rate limit, removal budget, cool-down and tombstone.
     pub(super) fn note_step(&mut self, node: usize, step: &Step, life: Option<u64>) {
         let Some(flight) = self.options.autopilot.clone() else { return };
         let window = |window| (Duration::ZERO, window);
@@ -549,5 +550,5 @@ impl World {
     }
 }
 
-/// What counts the jumps of clocks.
-const JUMPS: &str = "clocks that jump";
+/// The coverage counter for clock jumps.
+const JUMPS: &str = "clock jumps";

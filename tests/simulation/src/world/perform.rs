@@ -1,4 +1,4 @@
-//! What a driver does with a core's effects.
+//! Performs a core's effects, as the real driver does.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ impl World {
             Effect::Send { to, sequence, request, regard } => self.send(node, &to, sequence, request, regard),
             Effect::Respond { reply, response } => self.respond(node, before, reply, response),
             Effect::Ignore { reply } => {
-                // The asker hears nothing and gives up in its own time.
+                // The sender gets no response and times out.
                 self.servers[node].received.remove(&reply);
                 self.cover("requests ignored");
             }
@@ -62,8 +62,8 @@ impl World {
         let (epoch, through) = (server.epoch, write.id);
         server.disk.queue.push_back(write);
         server.unfinished.push_back((through, server.clock.local(now)));
-        // Writes are done in order, as in any log; those that wait behind one another share a sync. `report_durable` says in which
-        // order the core hears of them.
+        // Writes complete in order, and queued writes share a sync. `report_durable` decides in which order the core is
+        // notified.
         let mut done = server.disk.busy_until.max(now + takes + server.disk.sync_delay);
         let sync = self.options.conditions.sync(node);
         if !sync.is_zero() {
@@ -137,7 +137,7 @@ impl World {
         let timeout = self.options.request_timeout;
         self.schedule(timeout, Event::GiveUp { node, epoch, sequence });
         if matches!(request, Request::InstallSnapshot { .. }) && snapshot.is_none() {
-            self.cover("snapshots gone before they were sent");
+            self.cover("snapshots deleted before they were sent");
             return;
         }
         if self.network.undialable == Some(target) {
@@ -169,10 +169,11 @@ impl World {
         }
     }
 
-    /// Nobody of that id is at that address: whoever is there refuses, or nobody answers (M12).
+    /// Handles a request to an address where its receiver no longer is. Another server there refuses it; otherwise it
+    /// times out (M12).
     fn miss(&mut self, node: usize, to: &Peer, sequence: raft::core::Sequence) {
         let Some(meant) = self.servers.iter().position(|server| server.peer.id == to.id) else {
-            return self.judge("addresses", Err(format!("{} sends to {to:?}", self.servers[node].peer.id)));
+            return self.judge("addresses", Err(format!("{} sends to unknown server {to:?}", self.servers[node].peer.id)));
         };
         let taken = self.servers.iter().position(|server| server.peer.address == to.address);
         self.cover(if taken.is_some() {
@@ -210,7 +211,7 @@ impl World {
     fn respond(&mut self, node: usize, before: Seen, reply: ReplyToken, response: Response) {
         let Some(received) = self.servers[node].received.remove(&reply) else {
             return self
-                .judge("answers", Err(format!("{} answers {reply:?} twice", self.servers[node].peer.id)));
+                .judge("answers", Err(format!("{} responds to {reply:?} twice", self.servers[node].peer.id)));
         };
         if let Some(term) = response.term() {
             self.promise(node, term);
@@ -350,7 +351,7 @@ impl World {
         }
     }
 
-    /// Somebody can only be helped by a snapshot, and nothing may be applied that leads to one.
+    /// Takes a snapshot if a follower needs one, because there may be no further entries to trigger it.
     pub(super) fn snapshot_if_wanted(&mut self, node: usize) {
         let server = &self.servers[node];
         let wanted = server.core.as_ref().is_some_and(raft::core::RaftCore::wants_snapshot);
@@ -419,7 +420,7 @@ impl World {
         let epoch = server.epoch;
         self.note_rescue(before, &snapshot.state);
         self.judge_going_back(node, (before, applied), index);
-        // What was confirmed is not to be read from another state.
+        // A confirmed read must not be served from a different state.
         if !self.servers[node].reading.is_empty() {
             self.cover("reads overtaken by a snapshot");
         }
@@ -437,7 +438,7 @@ impl World {
         self.schedule(takes, Event::Restored { node, epoch, index });
     }
 
-    /// A snapshot is in place, and what follows it may be applied.
+    /// Finishes a snapshot restore, and resumes applying entries.
     pub(super) fn restored(&mut self, node: usize, epoch: u64, index: LogIndex) {
         if !self.is_current(node, epoch) {
             return;

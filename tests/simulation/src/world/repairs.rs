@@ -1,7 +1,7 @@
 //! Self-repair: damaged files and diverged states, and what a node does about them.
 //!
-//! The other invariants keep holding meanwhile, so no acknowledged write is lost. This adds one: no sound server is
-//! rebuilt while the sound ones are a majority.
+//! All other invariants still apply, so no acknowledged write may be lost. In addition, no correct server may be
+//! rebuilt while the correct servers are a majority.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -97,7 +97,7 @@ impl World {
         match dice {
             0 => self.rot(node, INTERVAL),
             1 | 2 => self.damage_running_log(node),
-            // Equal flaws can form a majority.
+            // Servers with the same divergence can form a majority.
             3..=6 if flawed == 0 || dice == 3 => {
                 self.servers[node].machine.flaw = self.repairs_random.random_range(1..3);
                 self.cover("states diverged");
@@ -123,7 +123,7 @@ impl World {
         {
             return;
         }
-        // This stands for the linearizable read before the snapshot.
+        // This models the linearizable read that precedes the snapshot.
         let is_current = |leader: &usize| {
             let server = &self.servers[*leader];
             server.core.as_ref().is_some_and(|core| core.commit_index() == server.machine.last.index)
@@ -189,14 +189,15 @@ impl World {
         let nodes: Vec<usize> = diverged.iter().filter_map(position).collect();
         if let Some(sound) = diverged.iter().find(|id| is_sound(id)).filter(|_| are_flaws_a_minority) {
             return self
-                .judge("repair", Err(format!("{sound} is rebuilt although its state at {at} is sound")));
+                .judge("repair", Err(format!("{sound} is rebuilt although its state at {at} is correct")));
         }
         for (node, source) in nodes.into_iter().filter_map(|node| Some((node, source?))) {
             self.repair(Repair::Rebuild { node, source, attempts: REBUILD_ATTEMPTS });
         }
     }
 
-    /// Does what the driver does with a replacement, and returns whether the snapshot met its conditions.
+    /// Replaces a server's state with a snapshot from `source`, as the driver does. Returns whether the snapshot was
+    /// usable.
     fn rebuild(&mut self, node: usize, source: usize) -> bool {
         let (server, snapshot) = (&self.servers[node], self.servers[source].machine.snapshot());
         let (Some(core), last) = (&server.core, snapshot.meta.last) else { return false };

@@ -1,38 +1,38 @@
-//! What a run came to.
+//! The result of a run.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft::Time;
 
-/// What went wrong.
+/// An invariant violation or a panic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// Which checker found it.
+    /// The checker that reported it.
     pub check: &'static str,
-    /// What it says.
+    /// The description.
     pub sentence: String,
-    /// When.
+    /// When it occurred, in true time.
     pub at: Time,
 }
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     /// The seed.
     pub seed: u64,
-    /// Events that happened.
+    /// The number of events handled.
     pub events: u64,
-    /// Virtual time that passed.
+    /// The elapsed virtual time.
     pub time: Duration,
-    /// Stands for everything that happened, in order.
+    /// A hash of the whole run, for determinism checks.
     pub hash: u64,
-    /// How often each interesting thing happened.
+    /// The coverage counters.
     pub coverage: BTreeMap<&'static str, u64>,
     /// How often each region of the catalogue was entered.
     pub regions: BTreeMap<&'static str, u64>,
-    /// Faults that were begun, those included that were left out.
+    /// The number of faults started, including skipped ones.
     pub faults: u64,
-    /// What went wrong, if anything.
+    /// The first failure, if any.
     pub failure: Option<Failure>,
 }

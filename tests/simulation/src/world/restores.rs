@@ -1,5 +1,5 @@
-//! The operator keeps backups, and now and then puts one into the running cluster. Nobody helps servers that a restore leaves
-//! behind.
+//! The operator takes backups and occasionally restores one into the running cluster. Servers that miss a restore have
+//! to recover without help.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::random::{between, chance};
 use crate::server::{SimServer, Storing};
 use crate::workload::Asked;
 
-/// How many backups are kept beside the empty one.
+/// The maximum number of backups, besides the empty state.
 const BACKUPS: usize = 6;
 
 impl World {
@@ -35,11 +35,11 @@ impl World {
             Event::OutsideTold { node, epoch, last, size } => self.outside_told(node, epoch, last, size),
             Event::OutsideRemoved { node, epoch, last } => self.outside_removed(node, epoch, last),
             Event::RefusedRemoved { node, epoch, last } => self.refused_removed(node, epoch, last),
-            other => unreachable!("{other:?} is no part of a restore"),
+            other => unreachable!("{other:?} is not a restore event"),
         }
     }
 
-    /// The operator takes a backup, or puts one back.
+    /// Takes a backup or restores one, and schedules the next.
     fn backup_or_restore(&mut self) {
         let next = self.options.restore_every.mul_f64(self.operator.random_range(0.2..2.0));
         self.schedule(next, Event::Backup);
@@ -55,7 +55,7 @@ impl World {
             }
             return;
         }
-        // Hardly anybody restores where nobody leads.
+        // Restores are rarely sent to a non-leader.
         let leaders: Vec<usize> = up.into_iter().filter(|node| self.servers[*node].leads()).collect();
         let leader = leaders.get(self.operator.random_range(0..leaders.len().max(1))).copied();
         let node = leader.filter(|_| chance(&mut self.operator, 950)).unwrap_or(node);
@@ -70,15 +70,15 @@ impl World {
         }
     }
 
-    /// Sometimes a follower's state machine stands still from before the restore until about when the snapshot comes, and clients read
-    /// there meanwhile: what is confirmed for them waits for the last write of a state that goes.
+    /// Sometimes stalls a follower's state machine from before the restore until about when the snapshot arrives, and
+    /// sends reads to it. These reads then wait for the last write of a state that is being replaced.
     fn idle_follower(&mut self, leader: usize) {
         let others: Vec<usize> =
             (0..self.servers.len()).filter(|node| *node != leader && self.servers[*node].is_up()).collect();
         if others.is_empty() || !self.servers[leader].leads() || !chance(&mut self.operator, 300) {
             return;
         }
-        self.cover("restores beside a state machine that stands still");
+        self.cover("restores with a stalled follower");
         let node = others[self.operator.random_range(0..others.len())];
         let longest = self.options.config.election_timeout + self.options.disk.1 * 40;
         let lasts = between(&mut self.operator, Duration::ZERO, longest);
@@ -90,38 +90,38 @@ impl World {
         }
     }
 
-    /// Asks a server to put a backup into the cluster, above this index.
+    /// Asks a server to restore a backup at an index greater than `above`.
     pub fn restore_backup(&mut self, node: usize, number: usize, above: LogIndex) -> RequestId {
         self.ask(node, Asked::Restore(number), |request| Input::BeginRestore { request, above })
     }
 
-    /// Whether somebody copies the disk of a server that has just crashed.
+    /// Decides whether the operator copies the disk of a server that has just crashed.
     pub(crate) fn operator_copies(&mut self) -> bool {
         chance(&mut self.operator, 200)
     }
 
-    /// Keeps the present state of a server; says under which number.
+    /// Backs up a server's current state, and returns the backup's number.
     pub fn back_up(&mut self, node: usize) -> usize {
         self.backups.push(Arc::new(self.servers[node].machine.clone()));
         self.backups.len() - 1
     }
 
-    /// Whether a restore is under way, or has left a server with a state that is not the cluster's.
+    /// Whether a restore is in progress, or has left a server with a state that the cluster has not adopted.
     pub(crate) fn is_restoring(&self) -> bool {
         let astray = |of: EntryId| !self.checks.commit.is_decided(of);
         let unsettled = |server: &SimServer| {
             let stored = server.disk.newest().map(|snapshot| snapshot.state.restored);
             server.storing.is_some() || astray(server.machine.restored) || stored.is_some_and(astray)
         };
-        let asked = self.workload.pending().values().any(|(_, asked)| matches!(asked, Asked::Restore(_)));
+        let asked = self.workload.pending().values().any(|(_, operation)| matches!(operation, Asked::Restore(_)));
         asked || self.servers.iter().any(|server| !server.lost && unsettled(server))
     }
 
-    /// A leader has said under which identity the backup is to be stored.
+    /// Starts writing a backup to the leader's disk, under the metadata that the leader assigned.
     pub(crate) fn store_outside(&mut self, node: usize, meta: SnapshotMeta, number: usize) {
         let backup = Arc::clone(&self.backups[number]);
         if backup.configuration.0 < meta.configuration_index {
-            self.cover("restores of a backup that knows other members");
+            self.cover("restores of a backup with another membership");
         }
         let last = meta.last;
         let state = backup.restored_as(&meta);
@@ -141,12 +141,13 @@ impl World {
         self.strike_restorer(node);
     }
 
-    /// Sometimes the leader that restores is cut off, alone or with one other, or dies: others go on without it.
+    /// Sometimes crashes the restoring leader, or partitions it alone or with one other server, so that the rest
+    /// continue without it.
     fn strike_restorer(&mut self, node: usize) {
         if !self.faults || !chance(&mut self.operator, 400) {
             return;
         }
-        self.cover("leaders struck while they restore");
+        self.cover("leaders disrupted during a restore");
         let timeout = self.options.config.election_timeout;
         let after = between(&mut self.operator, Duration::ZERO, self.options.delay.1);
         let lasts = between(&mut self.operator, timeout, timeout * 5);
@@ -158,7 +159,7 @@ impl World {
         self.schedule(after + lasts, Event::Mend);
     }
 
-    /// The last byte of a backup is written, unless nobody wants it any more.
+    /// Finishes writing a backup, unless the restore is cancelled.
     fn outside_stored(&mut self, node: usize, epoch: u64, snapshot: Snapshot) {
         let last = snapshot.meta.last;
         if !self.is_storing(node, epoch, last) {
@@ -167,10 +168,10 @@ impl World {
         let server = &mut self.servers[node];
         server.disk.writing.take_if(|writing| writing.meta.last == last);
         let leads = server.core.as_ref().is_some_and(|c| c.role() == Role::Leader && c.term() == last.term);
-        // Whoever stores it and whoever gives it up may be equally fast.
+        // The write races with its cancellation.
         let given_up = chance(&mut self.operator, if leads { 50 } else { 500 });
         if given_up {
-            self.cover("restores given up");
+            self.cover("restores cancelled");
             return self.tell_of_outside(node, last, None);
         }
         match self.servers[node].disk.store(snapshot) {
@@ -199,7 +200,7 @@ impl World {
     }
 
     fn fail_disk(&mut self, node: usize) {
-        self.cover("restores that the disk fails");
+        self.cover("disk failures during a restore");
         self.servers[node].disk.failed = true;
         self.step(node, Input::StorageFailed);
     }
@@ -224,7 +225,7 @@ impl World {
             server.core.as_ref().and_then(|core| core.snapshot()).is_some_and(|meta| meta.last == last);
         if taken {
             server.storing = None;
-            self.cover("restores taken over by a leader");
+            self.cover("restores adopted by a leader");
             self.strike_restorer(node);
         } else if size.is_some() {
             let (epoch, after) = (self.servers[node].epoch, self.some_disk_delay());
@@ -232,7 +233,7 @@ impl World {
         }
     }
 
-    /// A leader's snapshot that the core did not take is removed, at once or a little later.
+    /// Deletes a leader's snapshot that the core rejected, at once or after a delay.
     pub(super) fn remove_refused(&mut self, node: usize, last: EntryId) {
         if self.rests_on(node, last) {
             return;
@@ -246,8 +247,8 @@ impl World {
         self.schedule(after, Event::RefusedRemoved { node, epoch, last });
     }
 
-    /// Whether what a server holds rests on a snapshot, now or after a restart, or it is not for now to say. One that ends at or
-    /// before the commit index was not needed, and stays.
+    /// Whether a snapshot must not be deleted: the server depends on it now or after a restart, or that cannot be
+    /// decided yet. A snapshot at or below the commit index is redundant, but is kept.
     fn rests_on(&self, node: usize, last: EntryId) -> bool {
         let server = &self.servers[node];
         let taken = server.core.as_ref().is_none_or(|core| {
@@ -272,7 +273,7 @@ impl World {
         }
     }
 
-    /// S11: only what was never decided is given up for a state that ends earlier.
+    /// S11: checks that a server only moves back to an earlier index if it abandons a restore that never committed.
     pub(super) fn judge_going_back(
         &mut self,
         node: usize,
@@ -282,15 +283,15 @@ impl World {
         if to >= applied {
             return;
         }
-        self.cover("restores given up for the leader's shorter state");
+        self.cover("restores abandoned for the leader's shorter state");
         if self.checks.commit.is_decided(history) {
             let id = &self.servers[node].peer.id;
-            let sentence = format!("{id} goes back from {applied} to {to}, although {history} is decided");
+            let sentence = format!("{id} moves back from {applied} to {to}, although the restore at {history} is committed");
             self.judge("monotonic", Err(sentence));
         }
     }
 
-    /// A backup that came too late to be restored goes from the disk again.
+    /// Deletes a backup that was stored too late to be restored.
     fn outside_removed(&mut self, node: usize, epoch: u64, last: EntryId) {
         if !self.is_storing(node, epoch, last) {
             return;
@@ -305,10 +306,10 @@ impl World {
         }
     }
 
-    /// Notes that a snapshot of the others has replaced a state that a restore left behind.
+    /// Counts the cases in which a snapshot replaces the state of an uncommitted restore.
     pub(super) fn note_rescue(&mut self, from: EntryId, to: &Machine) {
         if !self.checks.commit.is_decided(from) && self.checks.commit.is_decided(to.restored) {
-            self.cover("servers left behind by a restore and brought back by a snapshot");
+            self.cover("uncommitted restores replaced by a snapshot");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! People who bring a new version into the cluster, as the policy for upgrades tells them to: they add servers of that version
-//! beside the old ones and take those out in the end, or restart the same servers one after the other.
+//! Operators who roll out a new version as the upgrade policy directs. They either add new servers and then remove the
+//! old ones, or restart the servers one at a time.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use crate::mutant::Mutant;
 use crate::pilot::{Flying, Pilot};
 use crate::random::{between, chance};
 
-/// The version with which a cluster is founded.
+/// The version that a cluster is bootstrapped with.
 const FIRST: u32 = 1;
-/// How long people wait until they look again.
+/// How often the operator checks the upgrade's progress.
 const AGAIN: Duration = Duration::from_millis(500);
 /// How long gossip shows a server as left after it was forced out.
 const FORCED_OUT: Duration = Duration::from_secs(60);
-/// The most servers that an upgrade begun while things go wrong brings in before they end.
+/// While faults are being injected, an upgrade adds no servers beyond this total.
 const SERVERS_MAX: usize = 12;
 
 impl World {
@@ -35,7 +35,7 @@ impl World {
         }
     }
 
-    /// A server starts, perhaps on another version than before.
+    /// Chooses the version of a server that is starting.
     pub(super) fn install(&mut self, node: usize) {
         if self.upgrade_mode().is_none() {
             return;
@@ -46,7 +46,7 @@ impl World {
         self.fleet.versions.insert(node, version);
     }
 
-    /// People look how far the upgrade is, and do what it waits for.
+    /// Checks the upgrade's progress, and takes the action that it is waiting for.
     pub(super) fn go_on_with_upgrade(&mut self) {
         let Some(mode) = self.upgrade_mode() else { return };
         self.fly_after(AGAIN, Flying::Upgrade);
@@ -63,7 +63,7 @@ impl World {
         self.trace(|| {
             format!("upgrade: {}", self.seen(pilot).map(|seen| seen.summary()).unwrap_or_default())
         });
-        // The operator forces out a canary that is gone for good, which resumes the upgrade.
+        // The operator forces out a terminated canary, which resumes the upgrade.
         let lost = self
             .fleet
             .gone
@@ -84,7 +84,7 @@ impl World {
         Mutant::within(self.options.mutant, || policies.upgrade(&pilot.state))
     }
 
-    /// What the last look of this run showed of the policies.
+    /// The policy checker's view of this task's latest round.
     pub(super) fn seen<'a>(&'a self, pilot: &'a Pilot) -> Option<Seen<'a>> {
         let flight = self.options.autopilot.as_ref()?;
         let policies = &flight.policy.ready_made()?.policies;
@@ -96,7 +96,7 @@ impl World {
         let may_restart = |node: &usize| seen.may_restart(self.servers[*node].id());
         let node = match &info.next {
             Some(id) => self.servers.iter().position(|server| server.id() == id),
-            // Nobody runs the new version yet, so the policy does not know of it.
+            // No server runs the new version yet, so the policy does not know about it.
             None if info.status == UpgradeStatus::Idle => {
                 self.living().find(|node| self.is_old(*node) && may_restart(node).is_ok())
             }
@@ -108,7 +108,7 @@ impl World {
         if !self.servers[node].is_up() {
             return;
         }
-        self.cover("upgrades: servers restarted in their turn");
+        self.cover("upgrades: rolling restarts");
         self.fleet.updating.insert(node);
         self.crash(node);
         let epoch = self.servers[node].epoch;
@@ -120,20 +120,20 @@ impl World {
         self.fleet.versions.get(&node).is_some_and(|version| *version < self.fleet.newest)
     }
 
-    /// Who is neither gone for good nor kept out.
+    /// The servers that are neither terminated nor excluded.
     fn living(&self) -> impl Iterator<Item = usize> {
         let fleet = &self.fleet;
         (0..self.servers.len()).filter(|node| !fleet.gone.contains(node) && !fleet.kept_out.contains(node))
     }
 
-    /// Whether no server of an old version is left, or the policies rightly wait. Where autopilot removes no servers, the old
-    /// ones must have lost their votes.
+    /// Whether no old server remains, or the policies are right to wait. If autopilot does not remove servers, the old
+    /// ones must at least be non-voters.
     pub(super) fn is_upgraded(&self, seen: &Seen<'_>) -> bool {
         let cleans = self.options.autopilot.as_ref().is_some_and(|flight| flight.config.cleanup_dead_servers);
         let blue_green = self.upgrade_mode() == Some(UpgradeMode::BlueGreen);
         let remains =
             |node: usize| cleans || (blue_green && seen.state.voters.contains(self.servers[node].id()));
-        // An upgrade that waits for a restarted server goes on soon.
+        // An upgrade that is waiting for a restarted server will continue soon.
         let recovers = |node: usize| {
             seen.state.server(self.servers[node].id()).is_some_and(|server| !server.health.healthy)
         };
@@ -141,8 +141,8 @@ impl World {
             || !self.living().any(|node| self.is_old(node) && remains(node))
     }
 
-    /// Starts another server of the new version while there are fewer than old ones, the dead among the members included, or
-    /// they lie in fewer places.
+    /// Starts a server on the new version while the new servers are fewer than the old ones, including dead members, or
+    /// cover fewer locations.
     fn bring_a_new_one(&mut self, leader: usize) {
         let Some(flight) = &self.options.autopilot else { return };
         let Some(seen) = self.pilot(leader).and_then(|pilot| self.seen(pilot)) else { return };
@@ -154,7 +154,7 @@ impl World {
         let replicas = |nodes: &[usize]| nodes.iter().filter(|node| flight.policy.is_replica(**node)).count();
         let (old_replicas, new_replicas) = (replicas(&old), replicas(&new));
         let as_many = new.len() - new_replicas >= old.len() - old_replicas && new_replicas >= old_replicas;
-        // Whoever started a moment ago is no healthy member yet.
+        // A server that has just started is not a healthy member yet.
         let is_healthy = |node: &usize| {
             seen.state.server(self.servers[*node].id()).is_some_and(|server| server.health.healthy)
         };
@@ -170,9 +170,9 @@ impl World {
 
     fn take_out_an_old_one(&mut self) {
         let old = self.living().find(|node| self.is_old(*node)).filter(|_| self.fleet.leaving.is_empty());
-        // It goes once it is out, so that only a fault could make somebody miss it.
+        // It only shuts down after its removal, so without faults the quorum cannot need it.
         if let Some(old) = old.filter(|old| !self.has_faults() || self.may_go_for_good(*old)) {
-            self.cover("upgrades: old servers taken out");
+            self.cover("upgrades: old servers removed");
             self.leave(old);
         }
     }

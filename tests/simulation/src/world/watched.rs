@@ -1,4 +1,4 @@
-//! What looks at every step beside the checkers: the specification, and the regions of the catalogue.
+//! Feeds every step to the specification and to the coverage regions.
 
 use raft::core::{Effect, Input};
 
@@ -15,8 +15,8 @@ impl World {
         regions.steps(&Moment { now, node, before, input, core, effects, servers, network, options });
     }
 
-    /// Judges by the specification what a core has just done. Whoever asks names the verdict after all others: they say more
-    /// exactly what is wrong.
+    /// Checks a core's step against the specification. Callers record this verdict last, because the other checkers
+    /// give more precise messages.
     pub(super) fn specify(&mut self, node: usize, told: Option<&Input>, effects: &[Effect]) -> Verdict {
         let SimServer { core: Some(core), received, .. } = &self.servers[node] else { return Ok(()) };
         self.specification.stepped(told, &Made { node, core, effects, received })

@@ -292,7 +292,7 @@ fn a12_a_decision_does_not_outlive_its_leader() {
     world.wait("it stands still over a decision", |world| world.servers[old].paused_until > world.now);
     world.wait("another one leads", |world| (0..3).any(|node| node != old && world.leads(node)));
     world.run_for(seconds(3));
-    assert!(world.count("autopilot: decisions that were too old") + world.count("autopilot: runs") >= 2);
+    assert!(world.count("autopilot: stale decisions") + world.count("autopilot: tasks started") >= 2);
     assert_eq!(world.count("autopilot: promotions"), u64::from(world.votes(3)));
     world.wait("the joiner votes", |world| world.votes(3));
     world.settles();
@@ -305,7 +305,7 @@ fn a12_a_decision_on_another_configuration_is_refused() {
     world.fleet.kept_out.insert(4);
     world.fleet.rival_next = true;
     world.wait("the joiner votes", |world| world.count("autopilot: promotions") == 1);
-    assert_eq!(world.count("people: changes just before a step"), 1);
+    assert_eq!(world.count("operators: changes just before a step"), 1);
     assert_eq!(world.count("autopilot: steps decided on another configuration"), 1);
     assert!(world.votes(3));
     world.settles();
@@ -344,7 +344,7 @@ fn a13_nobody_is_taken_out_while_a_backup_is_restored() {
         assert_eq!(*world.core(leader).configuration(), members);
     }
     assert!(world.count("autopilot: steps refused by the engine") > 0, "it was due");
-    assert_eq!(world.count("restores taken over by a leader"), 1);
+    assert_eq!(world.count("restores adopted by a leader"), 1);
     world.wait("it is out", |world| removals(world) == 1);
     assert_eq!((world.member(dead), voters(&world)), (None, 4));
     world.settles();

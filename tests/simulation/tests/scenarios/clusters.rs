@@ -47,7 +47,7 @@ fn their_terms(world: &World) -> Vec<Term> {
 
 fn requests_of_strangers(world: &World) -> u64 {
     let other = world.neighbour.as_ref().expect("another cluster");
-    other.count("clusters: requests of a stranger") + world.count("clusters: requests of a stranger")
+    other.count("clusters: foreign requests") + world.count("clusters: foreign requests")
 }
 
 /// Ends all mistakes: both clusters have everything that they acknowledged, and nothing else.

@@ -405,7 +405,7 @@ fn d15_a_server_that_a_restore_left_behind_neither_acknowledges_nor_serves() {
     world.isolate(leader);
     let above = LogIndex(world.core(leader).last().index.0 + 20);
     world.restore_backup(leader, number, above);
-    world.wait("it takes the backup over", |world| world.count("restores taken over by a leader") > 0);
+    world.wait("it takes the backup over", |world| world.count("restores adopted by a leader") > 0);
     world.run_for(seconds(5));
     let next = other_than(&world, &[leader]);
     let next = if world.leads(next) { next } else { other_than(&world, &[leader, next]) };

@@ -208,7 +208,7 @@ fn l07_a_pause_outlives_the_lease() {
     };
     let asked_at = world.servers[leader].clock.local(world.now);
     world.servers[leader].paused_until = world.now + timeout() * 5;
-    let late = |world: &World| world.coverage.get("leases over before the answer").copied().unwrap_or(0);
+    let late = |world: &World| world.coverage.get("leases expired before the response").copied().unwrap_or(0);
     world.wait("the others elect", |world| (0..3).any(|node| node != leader && world.leads(node)));
     let heir = (0..3).find(|node| *node != leader && world.leads(*node)).expect("just seen");
     world.wait("it can serve", |world| world.core(heir).is_ready());

@@ -250,7 +250,7 @@ fn who_was_taken_out_stays_out_until_it_starts_again_or_is_wanted() {
         world.network.cuts.clear();
         world.run_for(seconds(6));
         assert_eq!(world.member(node), None, "nobody wants it back, under {now}");
-        assert!(world.count("autopilot: admissions refused, they were taken out") > 0);
+        assert!(world.count("autopilot: admissions blocked by a tombstone") > 0);
         if restarts {
             world.crash(node);
             world.start(node);

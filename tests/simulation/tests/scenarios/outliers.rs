@@ -13,7 +13,7 @@ use crate::{other_than, seconds};
 
 const SLOW: Duration = Duration::from_millis(200);
 const TRANSFERS: &str = "autopilot: transfers";
-const SWAPS: &str = "autopilot: swaps for voters that stay";
+const SWAPS: &str = "autopilot: swaps for live voters";
 
 /// Three voters and some standbys, after they have settled.
 fn idle_cluster(standbys: usize) -> World {

@@ -37,7 +37,7 @@ fn l07_a_pause_between_the_lease_and_the_state_gives_no_stale_read() {
     // It wakes up, and first finds what it was about to do.
     world.run_for(seconds(6));
     world.settles();
-    let given_up = world.coverage.get("leases over before the answer").copied().unwrap_or(0);
+    let given_up = world.coverage.get("leases expired before the response").copied().unwrap_or(0);
     assert!(given_up > 0, "some read had the lease and lost it");
     assert_eq!(world.checks.linearizable.judged(), Ok(true));
 }

@@ -18,7 +18,7 @@ struct Undecided {
     at: LogIndex,
 }
 
-const LEFT: &str = "restores given up for the leader's shorter state";
+const LEFT: &str = "restores abandoned for the leader's shorter state";
 
 /// Of three servers, a leader restores alone; another is elected and tells nobody of its first entry; the restoring one comes back,
 /// leads again, and gives the third the restore, but nothing after it. Then it is cut off for good.
@@ -33,7 +33,7 @@ fn undecided(behind: u64) -> Undecided {
     world.isolate(leader);
     let at = LogIndex(world.core(leader).last().index.0 + 20);
     world.restore_backup(leader, number, at);
-    world.wait("it takes the backup over", |world| world.count("restores taken over by a leader") > 0);
+    world.wait("it takes the backup over", |world| world.count("restores adopted by a leader") > 0);
     let at = world.core(leader).last().index.previous();
     no_appends(&mut world);
     world.wait("another leads", |world| others.iter().any(|node| world.leads(*node)));
@@ -138,7 +138,7 @@ fn d15_who_has_left_a_restore_elects_nobody_that_lacks_what_it_acknowledged_befo
     world.isolate(restorer);
     assert!(world.core(holder).last().index == committed && world.core(holder).commit_index() < committed);
     world.restore_backup(restorer, number, LogIndex(committed.0 + 20));
-    world.wait("it takes the backup over", |world| world.count("restores taken over by a leader") > 0);
+    world.wait("it takes the backup over", |world| world.count("restores adopted by a leader") > 0);
     world.network.heal();
     world.isolate(restorer);
     world.filter =
