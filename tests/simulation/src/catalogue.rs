@@ -23,7 +23,7 @@ fn path() -> PathBuf {
 /// # Panics
 /// If the catalogue cannot be read.
 #[must_use]
-pub fn sentences() -> BTreeMap<String, String> {
+pub fn descriptions() -> BTreeMap<String, String> {
     let document = fs::read_to_string(path()).expect("the catalogue is readable");
     let items = document.split("\n### ").skip(1);
     items
@@ -36,30 +36,30 @@ pub fn sentences() -> BTreeMap<String, String> {
 ///
 /// # Panics
 /// If a line is outdated or missing.
-pub fn check(mark: &str, facts: &BTreeMap<String, String>) {
+pub fn check(mark: &str, expected: &BTreeMap<String, String>) {
     let document = fs::read_to_string(path()).expect("the catalogue");
-    let mut without: BTreeSet<&str> = facts.keys().map(String::as_str).collect();
-    let (mut id, mut behind, mut written) = ("", Vec::new(), String::new());
+    let mut missing: BTreeSet<&str> = expected.keys().map(String::as_str).collect();
+    let (mut id, mut outdated, mut updated) = ("", Vec::new(), String::new());
     for line in document.lines() {
         id = line.strip_prefix("### ").unwrap_or(id);
-        let Some(present) = line.strip_prefix(mark) else {
-            written.push_str(&format!("{line}\n"));
+        let Some(actual) = line.strip_prefix(mark) else {
+            updated.push_str(&format!("{line}\n"));
             continue;
         };
-        let fact = facts.get(id).unwrap_or_else(|| panic!("{id} is not a catalogue item"));
-        without.remove(id);
-        if present.trim() != fact {
-            behind.push(id);
+        let expected_text = expected.get(id).unwrap_or_else(|| panic!("{id} is not a catalogue item"));
+        missing.remove(id);
+        if actual.trim() != expected_text {
+            outdated.push(id);
         }
-        written.push_str(&format!("{mark} {fact}\n"));
+        updated.push_str(&format!("{mark} {expected_text}\n"));
     }
-    assert!(without.is_empty(), "tests/simulation/catalogue.md has no line {mark:?} for {without:?}");
+    assert!(missing.is_empty(), "tests/simulation/catalogue.md has no line {mark:?} for {missing:?}");
     if std::env::var_os("UPDATE_DOCS").is_none() {
         assert!(
-            behind.is_empty(),
-            "tests/simulation/catalogue.md is outdated for {behind:?}: run with UPDATE_DOCS=1"
+            outdated.is_empty(),
+            "tests/simulation/catalogue.md is outdated for {outdated:?}: run with UPDATE_DOCS=1"
         );
-    } else if written != document {
-        fs::write(path(), written).expect("the catalogue is writable");
+    } else if updated != document {
+        fs::write(path(), updated).expect("the catalogue is writable");
     }
 }

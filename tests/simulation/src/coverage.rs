@@ -16,7 +16,7 @@ use crate::server::SimServer;
 
 /// The state of a core before a step.
 #[derive(Clone, Debug)]
-pub struct Before {
+pub struct StateBefore {
     role: Role,
     term: Term,
     voted_for: Option<ServerId>,
@@ -31,7 +31,7 @@ pub struct Before {
     voters: usize,
 }
 
-impl Before {
+impl StateBefore {
     /// Captures the state of a core.
     #[must_use]
     pub fn of(core: &RaftCore) -> Self {
@@ -58,13 +58,13 @@ impl Before {
 
 /// One step of a core, before the simulator has performed its effects.
 #[derive(Debug)]
-pub struct Moment<'a> {
+pub struct ObservedStep<'a> {
     /// True time.
     pub now: Time,
     /// The server that made the step.
     pub node: usize,
     /// The state of its core before the step.
-    pub before: Before,
+    pub before: StateBefore,
     /// The step's input.
     pub input: &'a Input,
     /// The core after the step.
@@ -79,7 +79,7 @@ pub struct Moment<'a> {
     pub options: &'a Options,
 }
 
-impl<'a> Moment<'a> {
+impl<'a> ObservedStep<'a> {
     fn server(&self) -> &'a SimServer {
         &self.servers[self.node]
     }
@@ -92,11 +92,11 @@ impl<'a> Moment<'a> {
         self.core.role() == Role::Leader
     }
 
-    fn begins_to_lead(&self) -> bool {
+    fn became_leader(&self) -> bool {
         self.leads() && !(self.before.leads() && self.before.term == self.core.term())
     }
 
-    fn commits(&self) -> Option<LogIndex> {
+    fn committed_through(&self) -> Option<LogIndex> {
         self.effects.iter().rev().find_map(|effect| match effect {
             Effect::Commit { through } => Some(*through),
             _ => None,
@@ -109,7 +109,7 @@ impl<'a> Moment<'a> {
 pub struct Regions {
     entered: BTreeMap<&'static str, u64>,
     /// The term in which each server last started.
-    started: BTreeMap<usize, Term>,
+    start_terms: BTreeMap<usize, Term>,
     /// Servers that lost leadership while they had unsynced entries.
     unsynced: BTreeSet<usize>,
     /// The vote grants received so far.
@@ -117,15 +117,15 @@ pub struct Regions {
     /// The leader and the receiver of each snapshot sent.
     snapshots: BTreeSet<(usize, ServerId)>,
     /// Leaders that sent a TimeoutNow, with the term.
-    told: BTreeSet<(usize, Term)>,
+    timeout_now_sent: BTreeSet<(usize, Term)>,
     /// Servers that were removed from the configuration.
     removed: BTreeSet<ServerId>,
     /// Leadership transfers in progress, with their requests.
-    handing_over: BTreeSet<(usize, RequestId)>,
+    transfers: BTreeSet<(usize, RequestId)>,
     /// The expiry of each server's latest lease, in local time.
     leases: BTreeMap<usize, Time>,
     /// The number of pending reads at each leader.
-    reads: BTreeMap<usize, u32>,
+    pending_reads: BTreeMap<usize, u32>,
 }
 
 impl Regions {
@@ -146,9 +146,9 @@ impl Regions {
     }
 
     /// Enters the regions that are tied to this coverage counter.
-    pub fn counts(&mut self, what: &str) {
-        for (region, counted) in regions::COUNTED {
-            self.enter_if(region, *counted == what);
+    pub fn on_counter(&mut self, counter: &str) {
+        for (region, name) in regions::COUNTED {
+            self.enter_if(region, *name == counter);
         }
     }
 }

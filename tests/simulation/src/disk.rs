@@ -55,13 +55,13 @@ impl LogImage {
 
     /// Whether the log contains this entry or has compacted its index.
     #[must_use]
-    pub fn holds(&self, id: EntryId) -> bool {
+    pub fn covers(&self, id: EntryId) -> bool {
         id.index < self.base.index || self.term_at(id.index) == Some(id.term)
     }
 
     /// Whether the log contains this entry.
     #[must_use]
-    pub fn lists(&self, id: EntryId) -> bool {
+    pub fn contains(&self, id: EntryId) -> bool {
         self.get(id.index).is_some_and(|entry| entry.id == id)
     }
 
@@ -141,20 +141,20 @@ pub struct Disk {
     /// The real stores; `None` if this model acts as the disk.
     pub files: Option<Files>,
     /// A snapshot that is being written.
-    pub writing: Option<Snapshot>,
+    pub snapshot_in_progress: Option<Snapshot>,
     /// An interrupted batch. Either all or none of its writes reached the disk.
-    doubtful: Vec<Write>,
+    uncertain_writes: Vec<Write>,
     /// Snapshots that may or may not be on the disk.
-    doubtful_snapshots: Vec<Snapshot>,
+    uncertain_snapshots: Vec<Snapshot>,
 }
 
 /// The result of opening a disk.
 #[derive(Debug)]
-pub enum Start {
+pub enum StartOutcome {
     /// The recovered state matches the model.
-    Sound,
+    Recovered,
     /// The store detected corruption.
-    Refused(StorageError),
+    Corrupt(StorageError),
 }
 
 impl Disk {
@@ -167,44 +167,44 @@ impl Disk {
             snapshots: self.snapshots.clone(),
             checkpoint: self.checkpoint,
             files: self.files.as_ref().map(Files::image),
-            doubtful: self.doubtful.clone(),
-            doubtful_snapshots: self.doubtful_snapshots.clone(),
+            uncertain_writes: self.uncertain_writes.clone(),
+            uncertain_snapshots: self.uncertain_snapshots.clone(),
             ..Self::default()
         }
     }
 
     /// The newest snapshot.
     #[must_use]
-    pub fn newest(&self) -> Option<&Snapshot> {
+    pub fn newest_snapshot(&self) -> Option<&Snapshot> {
         self.snapshots.last()
     }
 
     /// Whether the disk has failed or its next write may fail.
     #[must_use]
-    pub fn is_doomed(&self) -> bool {
-        self.failed || self.files.as_ref().is_some_and(Files::is_armed)
+    pub fn is_failing(&self) -> bool {
+        self.failed || self.files.as_ref().is_some_and(Files::has_fault)
     }
 
     /// Stores a snapshot durably, retaining at most three. Returns `None` if the disk failed.
     ///
     /// # Errors
     /// If the store fails on a healthy disk.
-    pub fn store(&mut self, mut snapshot: Snapshot) -> Result<Option<SnapshotMeta>, String> {
+    pub fn store_snapshot(&mut self, mut snapshot: Snapshot) -> Result<Option<SnapshotMeta>, String> {
         if let Some(files) = &mut self.files {
             let Some(meta) = files.store(&snapshot)? else {
-                self.doubtful_snapshots.push(snapshot);
+                self.uncertain_snapshots.push(snapshot);
                 return Ok(None);
             };
             snapshot.meta = meta;
         }
         let meta = snapshot.meta.clone();
-        self.keep(snapshot);
+        self.retain_snapshot(snapshot);
         Ok(Some(meta))
     }
 
-    fn keep(&mut self, snapshot: Snapshot) {
+    fn retain_snapshot(&mut self, snapshot: Snapshot) {
         let stored = snapshot.meta.last;
-        self.snapshots.retain(|known| known.meta.last != stored);
+        self.snapshots.retain(|existing| existing.meta.last != stored);
         self.snapshots.push(snapshot);
         self.snapshots.sort_by_key(|snapshot| snapshot.meta.last);
         if self.snapshots.len() > files::RETAIN {
@@ -214,21 +214,21 @@ impl Disk {
     }
 
     /// Removes a snapshot durably. Returns false if the disk failed, in which case the snapshot may still exist.
-    pub fn remove(&mut self, last: EntryId) -> bool {
+    pub fn remove_snapshot(&mut self, last: EntryId) -> bool {
         let removed = self.files.as_mut().is_none_or(|files| files.remove(last));
-        let (gone, kept) =
+        let (deleted, kept) =
             std::mem::take(&mut self.snapshots).into_iter().partition(|snapshot| snapshot.meta.last == last);
         self.snapshots = kept;
         if !removed {
-            self.doubtful_snapshots.extend::<Vec<Snapshot>>(gone);
+            self.uncertain_snapshots.extend::<Vec<Snapshot>>(deleted);
         }
         removed
     }
 
     /// Snapshots that may or may not be on the disk.
     #[must_use]
-    pub fn doubtful_snapshots(&self) -> &[Snapshot] {
-        &self.doubtful_snapshots
+    pub fn uncertain_snapshots(&self) -> &[Snapshot] {
+        &self.uncertain_snapshots
     }
 
     /// Reads a snapshot; `None` if there is none at this entry.
@@ -252,7 +252,7 @@ impl Disk {
         if let Some(files) = &mut self.files
             && !files.write(&batch)?
         {
-            self.doubtful = batch;
+            self.uncertain_writes = batch;
             self.failed = true;
             return Ok(false);
         }
@@ -275,23 +275,23 @@ impl Disk {
     pub fn crash(&mut self, random: &mut Random) -> Result<bool, String> {
         let torn = if self.files.is_some() { self.crash_files(random)? } else { self.crash_model(random)? };
         self.queue.clear();
-        self.writing = None;
+        self.snapshot_in_progress = None;
         (self.busy_until, self.slow_until, self.failed) = (Time::ZERO, Time::ZERO, false);
         Ok(torn)
     }
 
     fn crash_model(&mut self, random: &mut Random) -> Result<bool, String> {
-        let whole = random.random_range(0..=self.queue.len());
+        let complete = random.random_range(0..=self.queue.len());
         let mut torn = false;
         for (position, mut write) in std::mem::take(&mut self.queue).into_iter().enumerate() {
-            if position == whole && !write.entries.is_empty() && chance(random, 500) {
+            if position == complete && !write.entries.is_empty() && chance(random, 500) {
                 let kept = random.random_range(0..write.entries.len());
                 write.entries.truncate(kept);
                 (write.compact_through, write.commit) = (None, None);
                 self.make_durable(&write)?;
                 torn = true;
             }
-            if position >= whole {
+            if position >= complete {
                 break;
             }
             self.make_durable(&write)?;
@@ -304,9 +304,9 @@ impl Disk {
         let count = random.random_range(0..=self.queue.len());
         let batch: Vec<Write> = self.queue.drain(..count).collect();
         let mut torn = false;
-        if !self.failed && (!batch.is_empty() || self.writing.is_some()) {
-            let durable = files.interrupt(random, &batch, self.writing.as_ref());
-            self.doubtful_snapshots.extend(self.writing.take());
+        if !self.failed && (!batch.is_empty() || self.snapshot_in_progress.is_some()) {
+            let durable = files.interrupt(random, &batch, self.snapshot_in_progress.as_ref());
+            self.uncertain_snapshots.extend(self.snapshot_in_progress.take());
             torn = !durable;
             if durable {
                 batch.iter().try_for_each(|write| {
@@ -316,11 +316,11 @@ impl Disk {
                     self.log.apply(write)
                 })?;
             } else {
-                self.doubtful = batch;
+                self.uncertain_writes = batch;
             }
         }
-        let power = chance(random, 700);
-        files.crash(random, power);
+        let power_loss = chance(random, 700);
+        files.crash(random, power_loss);
         Ok(torn)
     }
 
@@ -328,83 +328,88 @@ impl Disk {
     ///
     /// # Errors
     /// If the recovered state differs from the acknowledged one.
-    pub fn start(&mut self, random: &mut Random, id: &ServerId) -> Result<Start, String> {
+    pub fn start(&mut self, random: &mut Random, id: &ServerId) -> Result<StartOutcome, String> {
         let Some(files) = &mut self.files else {
-            self.drop_refuted();
-            return Ok(Start::Sound);
+            self.drop_superseded_snapshots();
+            return Ok(StartOutcome::Recovered);
         };
-        let rotten = files.is_rotten();
-        let found = match files.start(random, id) {
-            Ok(found) => found,
-            Err(error @ (StorageError::Corrupt { .. } | StorageError::Foreign { .. })) if rotten => {
-                return Ok(Start::Refused(error));
+        let corrupted = files.is_corrupted();
+        let state = match files.start(random, id) {
+            Ok(state) => state,
+            Err(error @ (StorageError::Corrupt { .. } | StorageError::Foreign { .. })) if corrupted => {
+                return Ok(StartOutcome::Corrupt(error));
             }
             Err(error) => return Err(format!("{id} fails to start: {error}")),
         };
-        self.adopt_log(id, &found.recovered)?;
-        self.drop_refuted();
-        self.adopt_snapshot(id, found.snapshot)?;
-        Ok(Start::Sound)
+        self.verify_log(id, &state.recovered)?;
+        self.drop_superseded_snapshots();
+        self.verify_snapshot(id, state.snapshot)?;
+        Ok(StartOutcome::Recovered)
     }
 
     /// Drops snapshots that the log supersedes with entries of a newer term, as recovery does.
-    fn drop_refuted(&mut self) {
+    fn drop_superseded_snapshots(&mut self) {
         let end = self.log.last().index;
-        let refuted = |snapshot: &Snapshot| {
+        let is_superseded = |snapshot: &Snapshot| {
             let last = snapshot.meta.last;
             self.log.term_at(last.index.min(end)).is_some_and(|term| term > last.term)
         };
-        while self.snapshots.last().is_some_and(refuted) {
+        while self.snapshots.last().is_some_and(is_superseded) {
             self.snapshots.pop();
         }
     }
 
-    fn adopt_log(&mut self, id: &ServerId, found: &raft::storage::Recovered) -> Result<(), String> {
-        let doubtful = std::mem::take(&mut self.doubtful);
-        if self.is(found) {
+    fn verify_log(&mut self, id: &ServerId, recovered: &raft::storage::Recovered) -> Result<(), String> {
+        let uncertain = std::mem::take(&mut self.uncertain_writes);
+        if self.matches(recovered) {
             return Ok(());
         }
-        let promised = format!("{:?}, log {}..{}", self.hard_state, self.log.base, self.log.last());
-        doubtful.iter().try_for_each(|write| self.make_durable(write))?;
-        if self.is(found) {
+        let expected = format!("{:?}, log {}..{}", self.hard_state, self.log.base, self.log.last());
+        uncertain.iter().try_for_each(|write| self.make_durable(write))?;
+        if self.matches(recovered) {
             return Ok(());
         }
-        let last = found.entries.last().map_or(found.base, |entry| entry.id);
+        let last = recovered.entries.last().map_or(recovered.base, |entry| entry.id);
         Err(format!(
-            "{id} recovered {:?}, log {}..{last}; expected {promised}, with {} writes in flight",
-            found.hard_state,
-            found.base,
-            doubtful.len()
+            "{id} recovered {:?}, log {}..{last}; expected {expected}, with {} writes in flight",
+            recovered.hard_state,
+            recovered.base,
+            uncertain.len()
         ))
     }
 
-    fn is(&self, found: &raft::storage::Recovered) -> bool {
-        self.hard_state == found.hard_state
-            && self.log.base == found.base
-            && self.log.commit == found.commit
-            && self.log.entries.iter().eq(&found.entries)
+    fn matches(&self, recovered: &raft::storage::Recovered) -> bool {
+        self.hard_state == recovered.hard_state
+            && self.log.base == recovered.base
+            && self.log.commit == recovered.commit
+            && self.log.entries.iter().eq(&recovered.entries)
     }
 
-    fn adopt_snapshot(&mut self, id: &ServerId, found: Option<Snapshot>) -> Result<(), String> {
+    fn verify_snapshot(&mut self, id: &ServerId, recovered: Option<Snapshot>) -> Result<(), String> {
         let last = |snapshot: &Snapshot| snapshot.meta.last;
-        let (newest, at) = (self.newest().map(last), found.as_ref().map(last));
+        let (newest, at) = (self.newest_snapshot().map(last), recovered.as_ref().map(last));
         if at < newest {
             return Err(format!("{id} recovered a snapshot at {at:?}; expected {newest:?}"));
         }
-        if let Some(found) = found {
-            let same = |known: &&Snapshot| {
-                known.meta.last == found.meta.last
-                    && known.state.hash == found.state.hash
-                    && known.state.values == found.state.values
-                    && known.meta.configuration == found.meta.configuration
+        if let Some(recovered) = recovered {
+            let is_same = |existing: &&Snapshot| {
+                existing.meta.last == recovered.meta.last
+                    && existing.state.hash == recovered.state.hash
+                    && existing.state.values == recovered.state.values
+                    && existing.meta.configuration == recovered.meta.configuration
             };
-            if !self.newest().iter().chain(&self.doubtful_snapshots.iter().collect::<Vec<_>>()).any(same) {
+            if !self
+                .newest_snapshot()
+                .iter()
+                .chain(&self.uncertain_snapshots.iter().collect::<Vec<_>>())
+                .any(is_same)
+            {
                 return Err(format!("{id} recovered a snapshot at {at:?} that it never stored"));
             }
-            self.keep(found);
+            self.retain_snapshot(recovered);
         }
         // A snapshot that is missing now may reappear, because its removal may not be durable.
-        self.doubtful_snapshots.retain(|snapshot| Some(snapshot.meta.last) > at);
+        self.uncertain_snapshots.retain(|snapshot| Some(snapshot.meta.last) > at);
         Ok(())
     }
 
@@ -413,31 +418,32 @@ impl Disk {
     ///
     /// # Errors
     /// As [`Disk::start`].
-    pub fn would_survive(&self, id: &ServerId) -> Result<(), String> {
+    pub fn check_power_failure(&self, id: &ServerId) -> Result<(), String> {
         let mut copy = self.copy();
-        let Some(files) = copy.files.as_mut().filter(|files| !files.is_rotten()) else { return Ok(()) };
-        let found =
+        let Some(files) = copy.files.as_mut().filter(|files| !files.is_corrupted()) else { return Ok(()) };
+        let state =
             files.after_power_failure(id).map_err(|error| format!("{id} would fail to start: {error}"))?;
-        copy.adopt_log(id, &found.recovered)?;
-        copy.drop_refuted();
-        copy.adopt_snapshot(id, found.snapshot)
+        copy.verify_log(id, &state.recovered)?;
+        copy.drop_superseded_snapshots();
+        copy.verify_snapshot(id, state.snapshot)
     }
 
     /// Applies a planted defect to the disk at a restart.
-    pub fn spoil(&mut self, mutant: Mutant) {
-        let kept = self.newest().map_or(LogIndex::ZERO, |snapshot| snapshot.meta.last.index);
+    pub fn apply_mutant(&mut self, mutant: Mutant) {
+        let snapshot_index =
+            self.newest_snapshot().map_or(LogIndex::ZERO, |snapshot| snapshot.meta.last.index);
         match mutant {
             Mutant::VoteForgotten => self.hard_state.voted_for = None,
             Mutant::TermForgotten => self.hard_state = HardState::default(),
             Mutant::TailForgotten => {
                 for _ in 0..3 {
-                    if self.log.last().index > kept {
+                    if self.log.last().index > snapshot_index {
                         self.log.entries.pop_back();
                     }
                 }
             }
             Mutant::OldDisk => {
-                while self.log.last().index > kept {
+                while self.log.last().index > snapshot_index {
                     self.log.entries.pop_back();
                 }
                 self.hard_state = HardState { term: self.log.last().term, ..HardState::default() };
@@ -469,8 +475,9 @@ impl LogImage {
     #[must_use]
     pub fn clone_without_entries_of(&self, write: &Write) -> Self {
         let mut copy = self.clone();
-        let only = Write { reset_to: write.reset_to, truncate_from: write.truncate_from, ..Write::default() };
-        copy.apply(&only).expect("the write is consistent with the log");
+        let truncation =
+            Write { reset_to: write.reset_to, truncate_from: write.truncate_from, ..Write::default() };
+        copy.apply(&truncation).expect("the write is consistent with the log");
         copy
     }
 }

@@ -12,7 +12,7 @@ use crate::register::{Registers, decode};
 
 /// One server's state machine.
 #[derive(Clone, Debug, Default)]
-pub struct Machine {
+pub struct StateMachine {
     /// The last entry applied.
     pub last: EntryId,
     /// A hash of all applied entries, in order.
@@ -26,7 +26,7 @@ pub struct Machine {
     /// The id of the latest restored backup, which started a new history. Zero if there was none.
     pub restored: EntryId,
     /// An injected divergence, or zero. Snapshots preserve it, and only the digest reveals it.
-    pub flaw: u64,
+    pub divergence: u64,
 }
 
 /// A stored snapshot.
@@ -35,10 +35,10 @@ pub struct Snapshot {
     /// The metadata.
     pub meta: SnapshotMeta,
     /// The state.
-    pub state: Arc<Machine>,
+    pub state: Arc<StateMachine>,
 }
 
-impl Machine {
+impl StateMachine {
     /// Applies the next entry. For a command, returns the client's response.
     pub fn apply(&mut self, entry: &Entry) -> Option<Answer> {
         self.last = entry.id;
@@ -60,13 +60,13 @@ impl Machine {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let (last, restored) = (self.last, self.restored);
-        let head = [last.term.0, last.index.0, restored.term.0, restored.index.0, self.hash];
-        let head = head.into_iter().chain([self.values.len() as u64]);
+        let header = [last.term.0, last.index.0, restored.term.0, restored.index.0, self.hash];
+        let header = header.into_iter().chain([self.values.len() as u64]);
         let registers = self.registers.iter().flat_map(|(key, value)| [u64::from(key), value]);
-        let numbers = head
+        let numbers = header
             .chain(self.values.iter().copied())
             .chain(registers)
-            .chain((self.flaw != 0).then_some(self.flaw));
+            .chain((self.divergence != 0).then_some(self.divergence));
         numbers.flat_map(u64::to_le_bytes).collect()
     }
 
@@ -81,16 +81,16 @@ impl Machine {
         let count = usize::try_from(numbers.next()?).ok()?;
         let values: Vec<u64> = numbers.by_ref().take(count).collect();
         let numbers: Vec<u64> = numbers.collect();
-        let (pairs, flaw) = numbers.as_chunks::<2>();
+        let (pairs, divergence) = numbers.as_chunks::<2>();
         let registers = pairs
             .iter()
             .map(|[key, value]| Some(((*key).try_into().ok()?, *value)))
             .collect::<Option<_>>()?;
-        let flaw = flaw.first().copied().unwrap_or(0);
-        let whole = rest.is_empty() && values.len() == count;
+        let divergence = divergence.first().copied().unwrap_or(0);
+        let is_valid = rest.is_empty() && values.len() == count;
 
         let configuration = (meta.configuration_index, meta.configuration.clone());
-        whole.then_some(Self { last, hash, values, registers, configuration, restored, flaw })
+        is_valid.then_some(Self { last, hash, values, registers, configuration, restored, divergence })
     }
 
     /// Returns this state as a backup that is restored under `meta`.
@@ -110,8 +110,9 @@ impl Machine {
             configuration: self.configuration.1.clone(),
             configuration_index: self.configuration.0,
             size: 8
-                * (6 + self.values.len() + 2 * self.registers.iter().count() + usize::from(self.flaw != 0))
-                    as u64,
+                * (6 + self.values.len()
+                    + 2 * self.registers.iter().count()
+                    + usize::from(self.divergence != 0)) as u64,
         };
         Snapshot { meta, state: Arc::new(self.clone()) }
     }
@@ -133,9 +134,9 @@ pub fn fingerprint(entry: &Entry) -> u64 {
         EntryKind::Noop => fold_number(hash, 2),
         EntryKind::Barrier => fold_number(hash, 3),
         EntryKind::Configuration(configuration) => {
-            let both = configuration.servers().iter().chain(configuration.outgoing());
+            let servers = configuration.servers().iter().chain(configuration.outgoing());
             let hash = fold_number(hash, configuration.servers().len() as u64);
-            both.fold(hash, |hash, server| {
+            servers.fold(hash, |hash, server| {
                 let hash =
                     fold(fold(hash, server.id.as_str().as_bytes()), server.address.as_str().as_bytes());
                 fold_number(hash, server.suffrage as u64 + 4)

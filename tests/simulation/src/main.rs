@@ -8,12 +8,12 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use simulation::coverage::regions::REGIONS;
-use simulation::defects::Found;
+use simulation::defects::Detection;
 use simulation::mutant::Mutant;
 use simulation::options::Options;
 use simulation::plant;
-use simulation::shrink::{Less, Shrunk, shrink};
-use simulation::swarm::{Totals, hunt_all, run, swarm_of};
+use simulation::shrink::{Reduction, Shrunk, shrink};
+use simulation::swarm::{Totals, detect_all, run, swarm_with};
 use simulation::switch::PLANTED;
 use simulation::world::Report;
 
@@ -51,11 +51,11 @@ options of explore:
                     one-server-at-a-time, newer-log-wins";
 
 /// The default number of events before fault injection stops.
-const EVENTS: u64 = 6000;
+const DEFAULT_EVENTS: u64 = 6000;
 
 /// The kind of simulation to run.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum Mode {
     /// Raft on the real stores.
     Files,
     /// Raft on a model of the stores.
@@ -68,9 +68,9 @@ enum Kind {
     Routines,
 }
 
-impl Kind {
+impl Mode {
     /// The mode that can detect this defect.
-    const fn of(mutant: Option<Mutant>) -> Self {
+    const fn for_mutant(mutant: Option<Mutant>) -> Self {
         match mutant {
             Some(Mutant::Autopilot(_)) => Self::Autopilot,
             Some(Mutant::Policy(_)) => Self::Policies,
@@ -81,9 +81,9 @@ impl Kind {
 
     fn options(self, seed: u64, events: u64) -> Options {
         match self {
-            Self::Autopilot => Options::flown(seed, events),
-            Self::Policies => Options::governed(seed, events),
-            Self::Routines => Options::operated(seed),
+            Self::Autopilot => Options::with_autopilot(seed, events),
+            Self::Policies => Options::with_policies(seed, events),
+            Self::Routines => Options::with_routines(seed),
             _ => Options { files: self == Self::Files, ..Options::from_seed(seed, events) },
         }
     }
@@ -116,32 +116,32 @@ impl Arguments {
         self.text("--only").map(|name| &*name.to_owned().leak())
     }
 
-    fn kind(&self) -> Kind {
-        let kinds = [
-            ("--routines", Kind::Routines),
-            ("--policies", Kind::Policies),
-            ("--autopilot", Kind::Autopilot),
-            ("--model", Kind::Model),
+    fn mode(&self) -> Mode {
+        let modes = [
+            ("--routines", Mode::Routines),
+            ("--policies", Mode::Policies),
+            ("--autopilot", Mode::Autopilot),
+            ("--model", Mode::Model),
         ];
-        kinds.iter().find(|(name, _)| self.text(name).is_some()).map_or(Kind::Files, |(_, kind)| *kind)
+        modes.iter().find(|(name, _)| self.text(name).is_some()).map_or(Mode::Files, |(_, mode)| *mode)
     }
 
-    fn known(&self, names: &[&str]) -> Result<(), String> {
-        let strange = self.0.iter().find(|a| a.starts_with("--") && !names.contains(&a.as_str()));
-        strange.map_or(Ok(()), |argument| Err(format!("unknown argument {argument}")))
+    fn reject_unknown(&self, names: &[&str]) -> Result<(), String> {
+        let unknown = self.0.iter().find(|a| a.starts_with("--") && !names.contains(&a.as_str()));
+        unknown.map_or(Ok(()), |argument| Err(format!("unknown argument {argument}")))
     }
 }
 
 fn main() -> ExitCode {
     let mut words = std::env::args().skip(1);
-    let verb = words.next().unwrap_or_default();
+    let subcommand = words.next().unwrap_or_default();
     let arguments = Arguments(words.collect());
-    let outcome = match verb.as_str() {
+    let outcome = match subcommand.as_str() {
         "swarm" => run_swarm(&arguments),
         "replay" => replay(&arguments),
         "mutants" => mutants(&arguments),
         "planted" => plant::cargo(&arguments.0),
-        "explore" => search::explore_within(&arguments),
+        "explore" => search::run_explore(&arguments),
         _ => Err(USAGE.to_owned()),
     };
     match outcome {
@@ -154,13 +154,13 @@ fn main() -> ExitCode {
     }
 }
 
-fn quiet_panics() {
+fn silence_panics() {
     // A panic is reported as a failure of its seed, so the default panic message would only be noise.
     std::panic::set_hook(Box::new(|_| {}));
 }
 
 fn run_swarm(arguments: &Arguments) -> Result<bool, String> {
-    arguments.known(&[
+    arguments.reject_unknown(&[
         "--seeds",
         "--start",
         "--events",
@@ -173,50 +173,51 @@ fn run_swarm(arguments: &Arguments) -> Result<bool, String> {
     ])?;
     let seeds = arguments.number("--seeds", 200)?;
     let start = arguments.number("--start", 0)?;
-    let events = arguments.number("--events", EVENTS)?;
+    let events = arguments.number("--events", DEFAULT_EVENTS)?;
     let processors = std::thread::available_parallelism().map_or(1, std::num::NonZeroUsize::get) as u64;
     let threads = arguments.number("--threads", processors)?;
-    quiet_panics();
-    let began = Instant::now();
+    silence_panics();
+    let started = Instant::now();
     let terminal = std::io::stderr().is_terminal();
     let threads = usize::try_from(threads).unwrap_or(1);
-    let kind = arguments.kind();
+    let mode = arguments.mode();
     let only = arguments.only();
-    let shape = |seed| Options { only, ..kind.options(seed, events) };
-    let totals = swarm_of(start..start.saturating_add(seeds), threads, shape, |report| {
+    let options_for = |seed| Options { only_checker: only, ..mode.options(seed, events) };
+    let totals = swarm_with(start..start.saturating_add(seeds), threads, options_for, |report| {
         if let Some(failure) = &report.failure {
             println!(
                 "seed {} failed at {}: {}: {}",
-                report.seed, failure.at, failure.check, failure.sentence
+                report.seed, failure.at, failure.checker, failure.message
             );
-            println!("  replay: {}", replay_command(report.seed, events, None, kind));
+            println!("  replay: {}", replay_command(report.seed, events, None, mode));
         } else if terminal {
             eprint!("\rseed {} ", report.seed);
         }
     });
-    for report in totals.failed.iter().take(SHRUNK).filter(|_| kind != Kind::Routines) {
-        if let Some(small) = shrink(&kind.options(report.seed, events)) {
-            print_smaller(&small, None, kind);
+    for report in totals.failed.iter().take(SHRINK_MAX).filter(|_| mode != Mode::Routines) {
+        if let Some(shrunk) = shrink(&mode.options(report.seed, events)) {
+            print_shrunk(&shrunk, None, mode);
         }
     }
-    print_totals(&totals, began.elapsed().as_secs_f64());
+    print_totals(&totals, started.elapsed().as_secs_f64());
     println!("{} passed, {} failed", totals.passed, totals.failed.len());
     Ok(totals.failed.is_empty())
 }
 
 /// How many of a swarm's failures are shrunk.
-const SHRUNK: usize = 3;
+const SHRINK_MAX: usize = 3;
 
-fn print_smaller(small: &Shrunk, mutant: Option<Mutant>, kind: Kind) {
-    let Report { seed, events, faults, failure, .. } = &small.report;
-    let left = faults - small.less.skip.as_ref().map_or(0, |skip| skip.range(..faults).count() as u64);
-    let what = failure.as_ref().map_or("", |failure| failure.check);
+fn print_shrunk(shrunk: &Shrunk, mutant: Option<Mutant>, mode: Mode) {
+    let Report { seed, events, faults, failure, .. } = &shrunk.report;
+    let remaining =
+        faults - shrunk.reduction.skip.as_ref().map_or(0, |skip| skip.range(..faults).count() as u64);
+    let checker = failure.as_ref().map_or("", |failure| failure.checker);
     println!(
-        "seed {seed}: {what} fails after {events} events with {left} faults, found in {} runs",
-        small.runs
+        "seed {seed}: {checker} fails after {events} events with {remaining} faults, found in {} runs",
+        shrunk.runs
     );
-    let command = replay_command(*seed, EVENTS, mutant, kind);
-    println!("  replay: {command} --stop {}{}", small.events, small.less.arguments());
+    let command = replay_command(*seed, DEFAULT_EVENTS, mutant, mode);
+    println!("  replay: {command} --stop {}{}", shrunk.events, shrunk.reduction.arguments());
 }
 
 fn print_totals(totals: &Totals, seconds: f64) {
@@ -226,11 +227,11 @@ fn print_totals(totals: &Totals, seconds: f64) {
     }
     println!("\nseeds that enter each region of the fault catalogue:");
     let seeds = |region| totals.regions.get(region).copied().unwrap_or(0);
-    for (region, what) in REGIONS {
-        println!("{:>12}  {region} {what}", seeds(region));
+    for (region, description) in REGIONS {
+        println!("{:>12}  {region} {description}", seeds(region));
     }
-    for (region, what) in REGIONS.iter().filter(|(region, _)| seeds(region) == 0) {
-        println!("never entered: {region} {what}");
+    for (region, description) in REGIONS.iter().filter(|(region, _)| seeds(region) == 0) {
+        println!("never entered: {region} {description}");
     }
     let events = totals.events;
     let virtual_seconds = totals.time.as_secs_f64();
@@ -243,15 +244,15 @@ fn print_totals(totals: &Totals, seconds: f64) {
     );
 }
 
-fn replay_command(seed: u64, events: u64, mutant: Option<Mutant>, kind: Kind) -> String {
-    let events = if events == EVENTS { String::new() } else { format!(" --events {events}") };
-    let kind = kind.argument();
+fn replay_command(seed: u64, events: u64, mutant: Option<Mutant>, mode: Mode) -> String {
+    let events = if events == DEFAULT_EVENTS { String::new() } else { format!(" --events {events}") };
+    let mode = mode.argument();
     let mutant = mutant.map_or_else(String::new, |mutant| format!(" --mutant {}", mutant.name()));
-    format!("cargo run --release -p simulation -- replay --seed {seed}{events}{mutant}{kind}")
+    format!("cargo run --release -p simulation -- replay --seed {seed}{events}{mutant}{mode}")
 }
 
 fn replay(arguments: &Arguments) -> Result<bool, String> {
-    arguments.known(&[
+    arguments.reject_unknown(&[
         "--seed",
         "--events",
         "--mutant",
@@ -269,30 +270,30 @@ fn replay(arguments: &Arguments) -> Result<bool, String> {
     if seed == u64::MAX {
         return Err("replay needs --seed".to_owned());
     }
-    let events = arguments.number("--events", EVENTS)?;
+    let events = arguments.number("--events", DEFAULT_EVENTS)?;
     let mutant = match arguments.text("--mutant") {
-        Some(name) => Some(Mutant::named(name).ok_or_else(|| format!("unknown mutant {name:?}"))?),
+        Some(name) => Some(Mutant::from_name(name).ok_or_else(|| format!("unknown mutant {name:?}"))?),
         None => None,
     };
-    if mutant.is_some_and(|mutant| !mutant.is_here()) {
-        return again_where_planted("replay", arguments);
+    if mutant.is_some_and(|mutant| !mutant.is_available()) {
+        return rerun_in_planted_copy("replay", arguments);
     }
-    let kind = arguments.kind();
-    let less = Less::from_arguments(arguments.text("--without"), arguments.text("--skip"))?;
+    let mode = arguments.mode();
+    let reduction = Reduction::from_arguments(arguments.text("--without"), arguments.text("--skip"))?;
     if arguments.text("--shrink").is_some() {
-        if kind == Kind::Routines {
+        if mode == Mode::Routines {
             return Err("--shrink does not work with --routines".to_owned());
         }
-        quiet_panics();
-        let found = shrink(&Options { mutant, ..kind.options(seed, events) });
-        match &found {
-            Some(small) => print_smaller(small, mutant, kind),
+        silence_panics();
+        let smallest = shrink(&Options { mutant, ..mode.options(seed, events) });
+        match &smallest {
+            Some(shrunk) => print_shrunk(shrunk, mutant, mode),
             None => println!("seed {seed} does not fail"),
         }
-        return Ok(found.is_none());
+        return Ok(smallest.is_none());
     }
     let trace = arguments.text("--quiet").is_none();
-    let mut options = less.of(Options { mutant, trace, ..kind.options(seed, events) });
+    let mut options = reduction.apply(Options { mutant, trace, ..mode.options(seed, events) });
     options.events = arguments.number("--stop", options.events)?;
     if trace {
         println!("{options:#?}");
@@ -304,66 +305,76 @@ fn replay(arguments: &Arguments) -> Result<bool, String> {
     println!("seed {seed}: {} events, {:?}, hash {:016x}", report.events, report.time, report.hash);
     match &report.failure {
         None => println!("1 passed, 0 failed"),
-        Some(failure) => println!("{}: {}\n0 passed, 1 failed", failure.check, failure.sentence),
+        Some(failure) => println!("{}: {}\n0 passed, 1 failed", failure.checker, failure.message),
     }
     Ok(report.failure.is_none())
 }
 
 /// Reruns the subcommand in the copy of the repository that contains the planted defects.
-fn again_where_planted(verb: &str, arguments: &Arguments) -> Result<bool, String> {
-    let run = ["run", "--release", "-q", "-p", "simulation", "--", verb].map(str::to_owned);
+fn rerun_in_planted_copy(subcommand: &str, arguments: &Arguments) -> Result<bool, String> {
+    let run = ["run", "--release", "-q", "-p", "simulation", "--", subcommand].map(str::to_owned);
     plant::cargo(&[run.to_vec(), arguments.0.clone()].concat())
 }
 
 fn mutants(arguments: &Arguments) -> Result<bool, String> {
-    arguments.known(&["--seeds", "--start", "--events", "--table", "--only", "--autopilot", "--policies"])?;
+    arguments.reject_unknown(&[
+        "--seeds",
+        "--start",
+        "--events",
+        "--table",
+        "--only",
+        "--autopilot",
+        "--policies",
+    ])?;
     if !PLANTED {
-        return again_where_planted("mutants", arguments);
+        return rerun_in_planted_copy("mutants", arguments);
     }
     let table = arguments.text("--table").is_some();
     let only = arguments.only();
     let seeds = arguments.number("--seeds", 1000)?;
     let start = arguments.number("--start", 0)?;
-    let events = arguments.number("--events", EVENTS)?;
-    quiet_panics();
+    let events = arguments.number("--events", DEFAULT_EVENTS)?;
+    silence_panics();
     let threads = std::thread::available_parallelism().map_or(1, std::num::NonZeroUsize::get);
-    let kind = arguments.kind();
+    let mode = arguments.mode();
     // Rare defects take many seeds and are covered by scenarios, so only `--table` searches for them.
-    let (told, all): (Vec<Mutant>, Vec<Mutant>) = Mutant::all()
-        .filter(|m| match Kind::of(Some(*m)) {
+    let (skipped, searched): (Vec<Mutant>, Vec<Mutant>) = Mutant::all()
+        .filter(|m| match Mode::for_mutant(Some(*m)) {
             // These runs are slow, so they need an explicit `--policies`.
-            Kind::Policies => kind == Kind::Policies,
-            of => kind == Kind::Files || kind == of,
+            Mode::Policies => mode == Mode::Policies,
+            required => mode == Mode::Files || mode == required,
         })
-        .partition(|m| m.found() == Found::ByStories || (m.found() == Found::Seldom && !table));
-    let hunts = hunt_all(&all, start..start.saturating_add(seeds), events, threads, only);
+        .partition(|m| {
+            m.detection() == Detection::ByStories || (m.detection() == Detection::Seldom && !table)
+        });
+    let results = detect_all(&searched, start..start.saturating_add(seeds), events, threads, only);
     let (mut found, mut rare) = (0, 0);
-    for (mutant, hunted) in all.iter().zip(hunts) {
+    for (mutant, result) in searched.iter().zip(results) {
         let name = mutant.name();
-        match hunted {
+        match result {
             Some((seed, failure)) => {
                 found += 1;
                 let count = seed - start + 1;
                 if table {
-                    println!("| `{name}` | `{}` | {count} |", failure.check);
+                    println!("| `{name}` | `{}` | {count} |", failure.checker);
                     continue;
                 }
-                println!("{name}: found by {} after {count} seeds: {}", failure.check, failure.sentence);
+                println!("{name}: found by {} after {count} seeds: {}", failure.checker, failure.message);
                 println!(
                     "  replay: {}",
-                    replay_command(seed, events, Some(*mutant), Kind::of(Some(*mutant)))
+                    replay_command(seed, events, Some(*mutant), Mode::for_mutant(Some(*mutant)))
                 );
             }
-            None if mutant.found() == Found::Seldom => {
+            None if mutant.detection() == Detection::Seldom => {
                 rare += 1;
                 println!("{name}: not found in {seeds} seeds (allowed, because it is marked as rare)");
             }
             None => println!("{name}: NOT FOUND in {seeds} seeds"),
         }
     }
-    for mutant in told {
+    for mutant in skipped {
         println!("{}: skipped, covered by scenarios", mutant.name());
     }
-    println!("found {found} of {}", all.len());
-    Ok(only.is_some() || found + rare == all.len())
+    println!("found {found} of {}", searched.len());
+    Ok(only.is_some() || found + rare == searched.len())
 }

@@ -6,7 +6,7 @@
 
 use std::sync::OnceLock;
 
-use crate::defects::{self, Defect, Found};
+use crate::defects::{self, Defect, Detection};
 use crate::switch::{PLANTED, switch};
 
 /// One defect.
@@ -76,7 +76,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// The defects in the core's environment.
-    pub const AROUND: [Self; 27] = [
+    pub const ENVIRONMENT: [Self; 27] = [
         Self::DiskLies,
         Self::VoteForgotten,
         Self::TermForgotten,
@@ -108,29 +108,29 @@ impl Mutant {
 
     /// All defects.
     pub fn all() -> impl Iterator<Item = Self> {
-        let core = defects::of_raft().map(|(name, _)| Self::Core(name));
-        let autopilot = defects::of_autopilot().map(|(name, _)| Self::Autopilot(name));
-        let policies = defects::of_policies().map(|(name, _)| Self::Policy(name));
-        Self::AROUND.into_iter().chain(core).chain(autopilot).chain(policies)
+        let core = defects::in_raft().map(|(name, _)| Self::Core(name));
+        let autopilot = defects::in_autopilot().map(|(name, _)| Self::Autopilot(name));
+        let policies = defects::in_policies().map(|(name, _)| Self::Policy(name));
+        Self::ENVIRONMENT.into_iter().chain(core).chain(autopilot).chain(policies)
     }
 
     /// Whether this build contains the defect.
     #[must_use]
-    pub const fn is_here(self) -> bool {
+    pub const fn is_available(self) -> bool {
         PLANTED || !matches!(self, Self::Core(_) | Self::Autopilot(_) | Self::Policy(_))
     }
 
     /// What is expected to detect the defect. A late restore is rare, and covered by
     /// `tests/simulation/tests/scenarios/restores.rs`.
     #[must_use]
-    pub fn found(self) -> Found {
+    pub fn detection(self) -> Detection {
         match self {
-            Self::RestoreLeftLying => Found::Seldom,
+            Self::RestoreLeftLying => Detection::Seldom,
             Self::Core(name) | Self::Autopilot(name) | Self::Policy(name) => {
-                let is_this = |(known, _): &(&str, &Defect)| *known == name;
-                defects::all().find(is_this).map_or(Found::Always, |(_, defect)| defect.found)
+                let has_name = |(candidate, _): &(&str, &Defect)| *candidate == name;
+                defects::all().find(has_name).map_or(Detection::Always, |(_, defect)| defect.found)
             }
-            _ => Found::Always,
+            _ => Detection::Always,
         }
     }
 
@@ -140,13 +140,13 @@ impl Mutant {
     /// # Panics
     /// If the defect is unknown or missing from this build.
     #[must_use]
-    pub fn planted() -> Option<Self> {
+    pub fn from_env() -> Option<Self> {
         static PLANTED: OnceLock<Option<Mutant>> = OnceLock::new();
         *PLANTED.get_or_init(|| {
             let name = std::env::var("PLANT").ok()?;
-            let defect = Self::named(&name).unwrap_or_else(|| panic!("unknown defect {name:?}"));
+            let defect = Self::from_name(&name).unwrap_or_else(|| panic!("unknown defect {name:?}"));
             assert!(
-                defect.is_here(),
+                defect.is_available(),
                 "{name} exists only in the planted copy: run `cargo sim planted test`"
             );
             Some(defect)
@@ -154,25 +154,25 @@ impl Mutant {
     }
 
     /// Enables a Raft core defect for all cores on this thread. Any other value disables the current one.
-    pub fn plant(defect: Option<Self>) {
-        let _before = switch(match defect {
+    pub fn enable_in_core(defect: Option<Self>) {
+        let _previous = switch(match defect {
             Some(Self::Core(name)) => defects::number(name),
             _ => 0,
         });
     }
 
     /// Runs `work` with the defect enabled, if it is a defect of autopilot or of a policy.
-    pub fn within<T>(defect: Option<Self>, work: impl FnOnce() -> T) -> T {
+    pub fn with_enabled<T>(defect: Option<Self>, work: impl FnOnce() -> T) -> T {
         let Some(Self::Autopilot(name) | Self::Policy(name)) = defect else { return work() };
-        let before = switch(defects::number(name));
-        let done = work();
-        let _this = switch(before);
-        done
+        let previous = switch(defects::number(name));
+        let result = work();
+        let _enabled = switch(previous);
+        result
     }
 
     /// Whether the defect alters the recovered state, which requires the disk model.
     #[must_use]
-    pub const fn spoils_disk(self) -> bool {
+    pub const fn alters_disk(self) -> bool {
         matches!(
             self,
             Self::VoteForgotten
@@ -221,7 +221,7 @@ impl Mutant {
 
     /// Looks up a defect by name.
     #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::all().find(|mutant| mutant.name() == name)
     }
 }

@@ -13,27 +13,27 @@ use crate::options::Options;
 use crate::random::{Random, between, chance, stream};
 use crate::world::{Event, World};
 
-pub use strikes::Strike;
+pub use strikes::FaultStep;
 
 /// The source of random faults.
 #[derive(Debug)]
 pub struct Nemesis {
     random: Random,
     /// The number of faults started, including skipped ones.
-    pub begun: u64,
+    pub faults_started: u64,
 }
 
 impl Nemesis {
     /// Creates the nemesis for a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        Self { random: stream(seed, "faults"), begun: 0 }
+        Self { random: stream(seed, "faults"), faults_started: 0 }
     }
 
     /// Counts a fault and returns whether to skip it. With a skip list, each fault gets its own random stream.
-    fn begins(&mut self, options: &Options) -> bool {
-        let number = self.begun;
-        self.begun += 1;
+    fn skip_next_fault(&mut self, options: &Options) -> bool {
+        let number = self.faults_started;
+        self.faults_started += 1;
         let Some(skip) = &options.skip else { return false };
         self.random = stream(options.seed, &format!("fault {number}"));
         skip.contains(&number)
@@ -41,11 +41,11 @@ impl Nemesis {
 }
 
 impl World {
-    pub(crate) fn fault(&mut self) {
-        let skipped = self.nemesis.begins(&self.options);
-        let every = self.options.fault_every;
-        self.note_mended();
-        let next = every.mul_f64(self.nemesis.random.random_range(0.1..2.0));
+    pub(crate) fn inject_fault(&mut self) {
+        let skipped = self.nemesis.skip_next_fault(&self.options);
+        let interval = self.options.fault_every;
+        self.update_readmissions();
+        let next = interval.mul_f64(self.nemesis.random.random_range(0.1..2.0));
         self.schedule(next, Event::Fault);
         if skipped {
             return;
@@ -59,104 +59,105 @@ impl World {
             node = leader;
         }
         match random.random_range(0..1000) {
-            0..=59 => return self.freeze_leader(),
-            60..=119 => return self.restart_beside_a_cut(),
-            120..=169 => return self.stray_timeout_now(),
-            170..=229 => return self.calm_and_depose(),
+            0..=59 => return self.pause_leader(),
+            60..=119 => return self.restart_during_partition(),
+            120..=169 => return self.inject_stray_timeout_now(),
+            170..=229 => return self.schedule_depose(),
             _ => {}
         }
         let random = &mut self.nemesis.random;
-        let leased = self.options.config.lease_reads && chance(random, 300);
-        let dice = random.random_range(0..100);
-        let lasts = between(random, Duration::from_millis(5), Duration::from_millis(2500));
-        if leased && self.challenge_lease(lasts) {
+        let target_lease = self.options.config.lease_reads && chance(random, 300);
+        let roll = random.random_range(0..100);
+        let duration = between(random, Duration::from_millis(5), Duration::from_millis(2500));
+        if target_lease && self.challenge_lease(duration) {
             return;
         }
-        match dice {
-            0..=29 => self.crash_for(node, lasts),
-            30..=33 => (0..self.servers.len()).for_each(|node| self.crash_for(node, lasts / 4)),
-            34..=49 => self.isolate_for(node, lasts),
-            50..=61 => self.split_for(lasts),
-            62..=64 => self.hand_over_and_cut_for(lasts),
-            65..=76 => self.cut_some_ways_for(lasts),
-            77..=81 => self.pause(node, lasts / 2),
-            82..=84 => self.disturb_clock(node, lasts / 4),
+        match roll {
+            0..=29 => self.crash_for(node, duration),
+            30..=33 => (0..self.servers.len()).for_each(|node| self.crash_for(node, duration / 4)),
+            34..=49 => self.isolate_for(node, duration),
+            50..=61 => self.partition_for(duration),
+            62..=64 => self.transfer_and_isolate_for(duration),
+            65..=76 => self.cut_one_way_links_for(duration),
+            77..=81 => self.pause(node, duration / 2),
+            82..=84 => self.disturb_clock(node, duration / 4),
             85..=88 => {
                 self.cover("slow disks");
-                self.servers[node].disk.slow_until = self.now + lasts;
+                self.servers[node].disk.slow_until = self.now + duration;
             }
             89..=90 => {
                 self.cover("stalled disks");
                 let disk = &mut self.servers[node].disk;
-                disk.busy_until = disk.busy_until.max(self.now + lasts);
+                disk.busy_until = disk.busy_until.max(self.now + duration);
             }
-            91 => self.fail_disk_for(node, lasts),
-            92..=93 => self.doom_disk_for(node, lasts),
-            94 => self.rot(node, lasts),
-            95 => self.wipe_for(node, lasts),
+            91 => self.fail_disk_for(node, duration),
+            92..=93 => self.degrade_disk_for(node, duration),
+            94 => self.corrupt_disk(node, duration),
+            95 => self.wipe_for(node, duration),
             _ => {
                 self.cover("bursts of loss");
                 self.network.loss = 400;
-                self.schedule(lasts, Event::Mend);
+                self.schedule(duration, Event::HealNetwork);
             }
         }
     }
 
     /// Instead of a plain crash, sometimes restarts the server from an older copy of its disk (D12). That requires a
     /// copy, and that the other servers hold what it lacks. Returns whether it did.
-    fn ages_for(&mut self, node: usize, lasts: Duration) -> bool {
-        let Some(copy) = self.servers[node].copy.take_if(|_| chance(&mut self.nemesis.random, 300)) else {
+    fn maybe_roll_back_disk(&mut self, node: usize, duration: Duration) -> bool {
+        let Some(copy) = self.servers[node].disk_copy.take_if(|_| chance(&mut self.nemesis.random, 300))
+        else {
             return false;
         };
-        let ages = !self.servers[node].lost && self.can_age(node, &copy);
-        if ages {
-            self.put_back(node, copy);
-            self.come_back(node, lasts);
+        let rolls_back = !self.servers[node].lost && self.can_roll_back(node, &copy);
+        if rolls_back {
+            self.roll_back_disk(node, copy);
+            self.schedule_late_restart(node, duration);
         }
-        ages
+        rolls_back
     }
 
     /// Schedules a restart late enough that all messages to the old process have expired.
-    fn come_back(&mut self, node: usize, lasts: Duration) {
-        let epoch = self.servers[node].epoch;
-        self.schedule(lasts.max(Duration::from_millis(1200)), Event::Restart { node, epoch });
+    fn schedule_late_restart(&mut self, node: usize, duration: Duration) {
+        let generation = self.servers[node].generation;
+        self.schedule(duration.max(Duration::from_millis(1200)), Event::Restart { node, generation });
     }
 
     /// Restarts a server with the same id and an empty disk (D12).
-    fn wipe_for(&mut self, node: usize, lasts: Duration) {
+    fn wipe_for(&mut self, node: usize, duration: Duration) {
         if self.servers[node].lost || !self.can_wipe(node) {
             return;
         }
         self.wipe(node);
-        self.come_back(node, lasts);
+        self.schedule_late_restart(node, duration);
     }
 
-    fn crash_for(&mut self, node: usize, lasts: Duration) {
-        if self.ages_for(node, lasts) {
+    fn crash_for(&mut self, node: usize, duration: Duration) {
+        if self.maybe_roll_back_disk(node, duration) {
             return;
         }
         let was_up = self.servers[node].is_up();
-        let moves = was_up && self.is_to_move(node);
+        let moves = was_up && self.should_move(node);
         self.crash(node);
         if moves {
-            self.move_away(node);
+            self.move_server(node);
         }
-        if was_up && self.operator_copies() {
-            self.servers[node].copy = self.copy_disk(node);
+        if was_up && self.should_copy_disk() {
+            self.servers[node].disk_copy = self.copy_disk(node);
         }
-        let epoch = self.servers[node].epoch;
+        let generation = self.servers[node].generation;
         // Often restart almost at once, so that messages in flight reach the next process.
-        let lasts = if chance(&mut self.nemesis.random, 300) { lasts / 100 } else { lasts };
-        self.schedule(lasts, Event::Restart { node, epoch });
+        let duration = if chance(&mut self.nemesis.random, 300) { duration / 100 } else { duration };
+        self.schedule(duration, Event::Restart { node, generation });
     }
 
-    fn isolate_for(&mut self, node: usize, lasts: Duration) {
+    fn isolate_for(&mut self, node: usize, duration: Duration) {
         self.cover("isolations");
         self.isolate(node);
-        self.schedule(lasts, Event::Mend);
+        self.schedule(duration, Event::HealNetwork);
     }
 
-    fn split_for(&mut self, lasts: Duration) {
+    fn partition_for(&mut self, duration: Duration) {
         self.cover("partitions");
         let sides: u32 = self.nemesis.random.random();
         for a in 0..self.servers.len() {
@@ -166,10 +167,10 @@ impl World {
                 }
             }
         }
-        self.schedule(lasts, Event::Mend);
+        self.schedule(duration, Event::HealNetwork);
     }
 
-    fn cut_some_ways_for(&mut self, lasts: Duration) {
+    fn cut_one_way_links_for(&mut self, duration: Duration) {
         self.cover("one-way cuts");
         for from in 0..self.servers.len() {
             for to in 0..self.servers.len() {
@@ -178,55 +179,56 @@ impl World {
                 }
             }
         }
-        self.schedule(lasts, Event::Mend);
+        self.schedule(duration, Event::HealNetwork);
     }
 
     /// Starts a leadership transfer and then isolates the old leader, which keeps believing that it leads.
-    fn hand_over_and_cut_for(&mut self, lasts: Duration) {
+    fn transfer_and_isolate_for(&mut self, duration: Duration) {
         let Some(leader) = self.servers.iter().position(crate::server::SimServer::leads) else { return };
         self.cover("leaders isolated during a transfer");
-        let deaf_only = chance(&mut self.nemesis.random, 500);
-        self.transfer(leader, None);
+        let inbound_only = chance(&mut self.nemesis.random, 500);
+        self.transfer_leadership(leader, None);
         let after = between(&mut self.nemesis.random, Duration::ZERO, self.options.delay.1 * 2);
-        self.schedule(after, Event::Strike(Strike::CutOff { node: leader, deaf_only }));
-        self.schedule(after + lasts, Event::Mend);
+        self.schedule(after, Event::FaultStep(FaultStep::Isolate { node: leader, inbound_only }));
+        self.schedule(after + duration, Event::HealNetwork);
     }
 
     /// Pauses the leader for about as long as the others need to elect a new one (L07).
-    fn freeze_leader(&mut self) {
+    fn pause_leader(&mut self) {
         let Some(leader) = self.servers.iter().position(crate::server::SimServer::leads) else { return };
         let timeout = self.options.config.election_timeout;
-        let lasts = between(&mut self.nemesis.random, timeout, timeout * 2);
-        self.pause(leader, lasts);
+        let duration = between(&mut self.nemesis.random, timeout, timeout * 2);
+        self.pause(leader, duration);
     }
 
     /// Delivers a TimeoutNow that is stale or not from the leader (E18).
-    fn stray_timeout_now(&mut self) {
+    fn inject_stray_timeout_now(&mut self) {
         let random = &mut self.nemesis.random;
         let (from, to) =
             (random.random_range(0..self.servers.len()), random.random_range(0..self.servers.len()));
-        let older = random.random_range(0..3);
-        let Some(core) = self.servers[to].core.as_ref().filter(|core| from != to && core.term().0 > older)
+        let terms_behind = random.random_range(0..3);
+        let Some(core) =
+            self.servers[to].core.as_ref().filter(|core| from != to && core.term().0 > terms_behind)
         else {
             return;
         };
-        let rightful = core.leader().is_some_and(|leader| leader.id == self.servers[from].peer.id);
-        if (rightful && older == 0) || self.servers[to].disk.is_doomed() {
+        let from_leader = core.leader().is_some_and(|leader| leader.id == self.servers[from].peer.id);
+        if (from_leader && terms_behind == 0) || self.servers[to].disk.is_failing() {
             return;
         }
-        let term = raft::Term(core.term().0 - older);
+        let term = raft::Term(core.term().0 - terms_behind);
         self.cover("stray TimeoutNow");
         self.inject(from, to, raft::core::Request::TimeoutNow { term: Some(term) });
-        self.said.clear();
+        self.injected_responses.clear();
     }
 
-    fn pause(&mut self, node: usize, lasts: Duration) {
+    fn pause(&mut self, node: usize, duration: Duration) {
         self.cover("pauses");
-        self.regions.pauses(&self.servers[node], self.options.config.lease_reads);
-        self.servers[node].paused_until = self.now + lasts;
+        self.regions.on_pause(&self.servers[node], self.options.config.lease_reads);
+        self.servers[node].paused_until = self.now + duration;
     }
 
-    fn fail_disk_for(&mut self, node: usize, lasts: Duration) {
+    fn fail_disk_for(&mut self, node: usize, duration: Duration) {
         if !self.servers[node].is_up() || self.servers[node].disk.failed {
             return;
         }
@@ -234,32 +236,32 @@ impl World {
         self.servers[node].disk.failed = true;
         self.step(node, Input::StorageFailed);
         // The operator restarts the server later, unless it has restarted by then.
-        let epoch = self.servers[node].epoch;
-        self.schedule(lasts, Event::Replace { node, epoch });
+        let generation = self.servers[node].generation;
+        self.schedule(duration, Event::ReplaceDisk { node, generation });
     }
 
     /// Makes the disk's syncs fail, or fills the disk. The operator replaces it after `duration`.
-    fn doom_disk_for(&mut self, node: usize, lasts: Duration) {
+    fn degrade_disk_for(&mut self, node: usize, duration: Duration) {
         let server = &mut self.servers[node];
-        if server.core.is_none() || server.disk.is_doomed() {
+        if server.core.is_none() || server.disk.is_failing() {
             return;
         }
-        let Some(files) = &mut server.disk.files else { return self.fail_disk_for(node, lasts) };
+        let Some(files) = &mut server.disk.files else { return self.fail_disk_for(node, duration) };
         let random = &mut self.nemesis.random;
-        let what = if chance(random, 500) {
+        let counter = if chance(random, 500) {
             files.fail_syncs(random);
             "disks that fail to sync"
         } else {
             files.fill(random);
             "full disks"
         };
-        let epoch = server.epoch;
-        self.cover(what);
-        self.schedule(lasts, Event::Replace { node, epoch });
+        let generation = server.generation;
+        self.cover(counter);
+        self.schedule(duration, Event::ReplaceDisk { node, generation });
     }
 
     /// Corrupts a server's stored data, if the cluster can tolerate losing that server permanently.
-    pub(crate) fn rot(&mut self, node: usize, lasts: Duration) {
+    pub(crate) fn corrupt_disk(&mut self, node: usize, duration: Duration) {
         if self.servers[node].lost
             || self.servers[node].disk.files.is_none()
             || !self.can_lose(&BTreeSet::from([node]))
@@ -269,15 +271,15 @@ impl World {
         self.crash(node);
         let server = &mut self.servers[node];
         let Some(files) = &mut server.disk.files else { return };
-        if let Some(damage) = files.rot(&mut self.nemesis.random) {
-            self.trace(|| format!("{node}: damage at {}", damage.place));
+        if let Some(damage) = files.corrupt(&mut self.nemesis.random) {
+            self.trace(|| format!("{node}: damage at {}", damage.location));
             self.cover("disk corruptions");
-            if damage.length {
+            if damage.in_length_field {
                 self.cover("corrupted record lengths");
             }
         }
-        let epoch = self.servers[node].epoch;
-        self.schedule(lasts / 4, Event::Restart { node, epoch });
+        let generation = self.servers[node].generation;
+        self.schedule(duration / 4, Event::Restart { node, generation });
     }
 
     fn disturb_clock(&mut self, node: usize, by: Duration) {
@@ -286,22 +288,22 @@ impl World {
         // Leases assume bounded drift. A forward jump ends the holder's own lease early, which is safe, but it also
         // ends a follower's promise not to vote early. So only a leader's clock may jump, and not in runs with
         // restores, where a new leader has to wait out its predecessor's lease.
-        let evenly = self.options.config.lease_reads;
-        let restores = !self.options.restore_every.is_zero();
-        let may_jump = !evenly || (self.servers[node].leads() && !restores);
+        let has_leases = self.options.config.lease_reads;
+        let has_restores = !self.options.restore_every.is_zero();
+        let may_jump = !has_leases || (self.servers[node].leads() && !has_restores);
         if drift > 0 && (!may_jump || chance(random, 500)) {
             let drift = crate::random::drift(random, drift);
             self.servers[node].clock.set_drift(now, drift);
             self.cover("clock rate changes");
-        } else if !evenly && self.options.autopilot.is_none() && chance(random, 300) {
-            self.servers[node].clock.stand_still(now, by);
+        } else if !has_leases && self.options.autopilot.is_none() && chance(random, 300) {
+            self.servers[node].clock.suspend(now, by);
             self.servers[node].paused_until = now + by;
             self.cover("clock suspensions");
         } else if may_jump {
             self.servers[node].clock.jump(by);
             self.cover("clock jumps");
         }
-        self.plan_wake(node);
+        self.schedule_wake(node);
     }
 
     /// Drops all messages to and from a server.

@@ -14,7 +14,7 @@ pub struct Network {
     /// Directed links (from, to) that drop all messages.
     pub cuts: BTreeSet<(usize, usize)>,
     /// Like `cuts`, but not healed when fault injection ends.
-    pub lasting: BTreeSet<(usize, usize)>,
+    pub permanent_cuts: BTreeSet<(usize, usize)>,
     /// Directed links (from, to) with a fixed delay.
     pub slow: BTreeMap<(usize, usize), Duration>,
     /// A server that receives no requests, but does receive responses to its own.
@@ -34,7 +34,7 @@ impl Network {
         Self {
             random: stream(options.seed, "network"),
             cuts: BTreeSet::new(),
-            lasting: BTreeSet::new(),
+            permanent_cuts: BTreeSet::new(),
             slow: BTreeMap::new(),
             undialable: None,
             loss: options.loss,
@@ -49,7 +49,7 @@ impl Network {
     pub fn route(&mut self, from: usize, to: usize) -> Vec<Duration> {
         let lost = chance(&mut self.random, self.loss);
         let copies = if chance(&mut self.random, self.duplicates) { 2 } else { 1 };
-        if lost || self.cuts.contains(&(from, to)) || self.lasting.contains(&(from, to)) {
+        if lost || self.cuts.contains(&(from, to)) || self.permanent_cuts.contains(&(from, to)) {
             return Vec::new();
         }
         let slow = self.slow.get(&(from, to)).copied();

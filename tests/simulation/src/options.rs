@@ -7,7 +7,7 @@ use rand::RngExt;
 
 use crate::conditions::Conditions;
 use crate::mutant::Mutant;
-use crate::pilot::{Flight, Policy, ReadyMade};
+use crate::pilot::{AutopilotSettings, BuiltinPolicies, Policy};
 use crate::random::{between, chance, stream};
 
 /// The parameters of one run.
@@ -24,7 +24,7 @@ pub struct Options {
     /// Whether every voter is bootstrapped, or only the first.
     pub bootstrap_all: bool,
     /// Whether each initial voter generates its own cluster id, so that all must adopt that of the first leader.
-    pub own_ids: bool,
+    pub distinct_cluster_ids: bool,
     /// Every server's tunables.
     pub config: raft::Config,
     /// Servers whose pre-vote setting is the opposite of `config.pre_vote`.
@@ -40,13 +40,13 @@ pub struct Options {
     /// How long a sender waits for a response.
     pub request_timeout: Duration,
     /// The minimum and maximum duration of a write.
-    pub disk: (Duration, Duration),
+    pub write_time: (Duration, Duration),
     /// The permanent sync times and round trips.
     pub conditions: Conditions,
     /// The rate of write completions that are reported late, twice, or only with a later one, per mille.
-    pub loose_reports: u32,
+    pub unordered_completions: u32,
     /// The maximum time to apply a batch.
-    pub apply: Duration,
+    pub apply_time: Duration,
     /// Entries between snapshots.
     pub snapshot_every: u64,
     /// Mean time between client requests; zero for no clients.
@@ -56,11 +56,11 @@ pub struct Options {
     /// Mean time between the operator's backups and restores; zero for none.
     pub restore_every: Duration,
     /// Whether clients change the membership and transfer leadership.
-    pub changes: bool,
+    pub membership_changes: bool,
     /// The maximum clock drift, in parts per million.
     pub drift: i64,
     /// Whether to check that the cluster stays stable after it has converged.
-    pub aftermath: bool,
+    pub check_stability: bool,
     /// Whether to run the real stores on a simulated file system instead of a disk model.
     pub files: bool,
     /// Whether servers repair damage and divergence themselves. Otherwise the operator replaces a damaged server.
@@ -74,21 +74,21 @@ pub struct Options {
     /// The index of this cluster: 0 for the first or only one, 1 for the neighbour.
     pub cluster: u64,
     /// Whether the cluster was bootstrapped by an older version, without a cluster id.
-    pub older: bool,
+    pub legacy_bootstrap: bool,
     /// The autopilot setup; `None` for a run without autopilot.
-    pub autopilot: Option<Flight>,
+    pub autopilot: Option<AutopilotSettings>,
     /// For how long an operator runs [routines](crate::routines), in place of random faults.
     pub routines: Option<Duration>,
     /// The numbers of the faults to skip. If set, each fault uses its own random stream.
     pub skip: Option<std::collections::BTreeSet<u64>>,
     /// If set, the failures of all other checkers are ignored.
-    pub only: Option<&'static str>,
+    pub only_checker: Option<&'static str>,
     /// The planted defect.
     pub mutant: Option<Mutant>,
     /// Whether to print every event.
     pub trace: bool,
     /// Whether the run's hash covers every effect and every byte on disk, which is slow.
-    pub exact: bool,
+    pub full_hash: bool,
 }
 
 /// How servers compact their logs.
@@ -107,29 +107,32 @@ impl Options {
     #[must_use]
     pub fn from_seed(seed: u64, events: u64) -> Self {
         let r = &mut stream(seed, "clusters");
-        let alone = Self::alone(seed, events);
+        let base = Self::single_cluster(seed, events);
         match r.random_range(0..100) {
-            0..=11 => Self { neighbour: Some(Box::new(Self::beside(seed, events, chance(r, 400)))), ..alone },
-            12..=21 => Self { older: true, ..alone },
-            22..=41 => Self { repairs: true, ..alone },
-            42..=56 => Self { compaction: Compaction::Eviction, ..alone },
-            57..=71 => Self { compaction: Compaction::Checkpoints, ..alone },
-            _ => alone,
+            0..=11 => Self {
+                neighbour: Some(Box::new(Self::neighbour_cluster(seed, events, chance(r, 400)))),
+                ..base
+            },
+            12..=21 => Self { legacy_bootstrap: true, ..base },
+            22..=41 => Self { repairs: true, ..base },
+            42..=56 => Self { compaction: Compaction::Eviction, ..base },
+            57..=71 => Self { compaction: Compaction::Checkpoints, ..base },
+            _ => base,
         }
     }
 
     /// The second cluster. With `single_server`, it is a test server that was bootstrapped on its own.
-    fn beside(seed: u64, events: u64, trial: bool) -> Self {
-        let other = Self::alone(seed.wrapping_add(1 << 40), events);
-        if trial { Self { voters: 1, spares: 0, changes: false, ..other } } else { other }
+    fn neighbour_cluster(seed: u64, events: u64, single_server: bool) -> Self {
+        let other = Self::single_cluster(seed.wrapping_add(1 << 40), events);
+        if single_server { Self { voters: 1, spares: 0, membership_changes: false, ..other } } else { other }
     }
 
     /// A cluster without a neighbour.
-    fn alone(seed: u64, events: u64) -> Self {
+    fn single_cluster(seed: u64, events: u64) -> Self {
         let mut random = stream(seed, "options");
         let r = &mut random;
         let ms = Duration::from_millis;
-        let mut config = Self::calm(1, 0).config;
+        let mut config = Self::fault_free(1, 0).config;
         config.pre_vote = !chance(r, 250);
         config.heartbeat_interval = [ms(50), ms(50), ms(130)][stream(seed, "heartbeats").random_range(0..3)];
         config.append_entries_max = [1, 2, 8, 64][r.random_range(0..4)];
@@ -146,7 +149,7 @@ impl Options {
             voters: [1, 2, 3, 3, 3, 4, 5, 5][r.random_range(0..8)],
             spares: r.random_range(0..=3),
             bootstrap_all: chance(r, 500),
-            own_ids: true,
+            distinct_cluster_ids: true,
             config,
             mixed_pre_vote: {
                 let r = &mut stream(seed, "mixed pre-vote");
@@ -158,10 +161,10 @@ impl Options {
             late: [0, 5, 30][r.random_range(0..3)],
             delay: (Duration::from_micros(100), between(r, ms(1), if slow { ms(60) } else { ms(10) })),
             request_timeout: between(r, ms(100), ms(1000)),
-            disk: (Duration::from_micros(20), between(r, ms(1), if slow { ms(80) } else { ms(8) })),
+            write_time: (Duration::from_micros(20), between(r, ms(1), if slow { ms(80) } else { ms(8) })),
             conditions: Conditions::default(),
-            loose_reports: [0, 100, 600][stream(seed, "loose reports").random_range(0..3)],
-            apply: between(r, ms(0), ms(10)),
+            unordered_completions: [0, 100, 600][stream(seed, "loose reports").random_range(0..3)],
+            apply_time: between(r, ms(0), ms(10)),
             snapshot_every: [5, 20, 60, 200][r.random_range(0..4)],
             client_every: between(r, ms(1), ms(30)),
             fault_every: between(r, ms(50), ms(1500)),
@@ -169,23 +172,23 @@ impl Options {
                 let r = &mut stream(seed, "restores");
                 if chance(r, 250) { between(r, ms(200), ms(4000)) } else { Duration::ZERO }
             },
-            changes: chance(r, 700),
+            membership_changes: chance(r, 700),
             drift: [0, 0, 2_000, 20_000][r.random_range(0..4)],
-            aftermath: chance(&mut stream(seed, "aftermath"), 200),
+            check_stability: chance(&mut stream(seed, "aftermath"), 200),
             files: true,
             repairs: false,
             compaction: Compaction::Snapshots,
             segment_bytes: [200, 2_000, 20_000, 1 << 20][r.random_range(0..4)],
             neighbour: None,
             cluster: 0,
-            older: false,
+            legacy_bootstrap: false,
             autopilot: None,
             routines: None,
             skip: None,
-            only: None,
+            only_checker: None,
             mutant: None,
             trace: false,
-            exact: false,
+            full_hash: false,
         }
         .with_limits()
     }
@@ -200,15 +203,16 @@ impl Options {
             self.drift = i64::from(config.clock_drift_permille) * 1000;
         }
         // Little more than the entries that stay in memory between snapshots.
-        let room = (usize::try_from(self.snapshot_every + config.trailing_logs).unwrap_or(0) + 5) * 1200;
-        config.log_bytes_max = [room, 512 << 20][r.random_range(0..2)];
+        let tight_limit =
+            (usize::try_from(self.snapshot_every + config.trailing_logs).unwrap_or(0) + 5) * 1200;
+        config.log_bytes_max = [tight_limit, 512 << 20][r.random_range(0..2)];
         self
     }
 
     /// The options for this seed with autopilot. Client requests and faults are rarer, so that a run covers more time.
     /// Only autopilot and operators change the membership.
     #[must_use]
-    pub fn flown(seed: u64, events: u64) -> Self {
+    pub fn with_autopilot(seed: u64, events: u64) -> Self {
         let base = Self::from_seed(seed, events);
         let mut random = stream(seed, "flown");
         let r = &mut random;
@@ -219,13 +223,13 @@ impl Options {
             events: events * 3,
             client_every: between(r, ms(20), ms(150)),
             fault_every: between(r, ms(800), ms(8000)),
-            changes: false,
+            membership_changes: false,
             restore_every: Duration::ZERO,
             // Corrupt files would need an operator to replace the server, which these runs do not test.
             files: false,
-            autopilot: Some(Flight::from_seed(seed, base.config.heartbeat_interval, base.delay.1)),
+            autopilot: Some(AutopilotSettings::from_seed(seed, base.config.heartbeat_interval, base.delay.1)),
             neighbour: None,
-            older: false,
+            legacy_bootstrap: false,
             repairs: false,
             compaction: Compaction::Snapshots,
             ..base
@@ -235,44 +239,44 @@ impl Options {
 
     /// Like [`Options::with_autopilot`], with the built-in policies in every seed.
     #[must_use]
-    pub fn governed(seed: u64, events: u64) -> Self {
-        let mut options = Self::flown(seed, events);
-        if let Some(flight) = &mut options.autopilot {
-            flight.policy = Policy::ReadyMade(Arc::new(ReadyMade::from_seed(seed)));
+    pub fn with_policies(seed: u64, events: u64) -> Self {
+        let mut options = Self::with_autopilot(seed, events);
+        if let Some(settings) = &mut options.autopilot {
+            settings.policy = Policy::Builtin(Arc::new(BuiltinPolicies::from_seed(seed)));
         }
         options.with_standbys()
     }
 
     /// Operator routines under the default limits and intervals: for ten minutes, and in one seed of 32 for two hours.
     #[must_use]
-    pub fn operated(seed: u64) -> Self {
+    pub fn with_routines(seed: u64) -> Self {
         let r = &mut stream(seed, "operated");
-        let flight = Flight::with_defaults(seed);
+        let settings = AutopilotSettings::with_defaults(seed);
         // At least three servers may vote.
-        let spares = r.random_range(usize::from(flight.policy.is_replica(1))..=3);
+        let spares = r.random_range(usize::from(settings.policy.is_replica(1))..=3);
         let ms = Duration::from_millis;
         Self {
             seed,
             config: raft::Config { trailing_logs: 50, ..raft::Config::default() },
             delay: (Duration::from_micros(100), between(r, ms(1), ms(10))),
-            disk: (Duration::from_micros(100), between(r, ms(1), ms(8))),
+            write_time: (Duration::from_micros(100), between(r, ms(1), ms(8))),
             request_timeout: ms(4000),
             conditions: Conditions::from_seed(seed),
             snapshot_every: 100,
             files: false,
-            autopilot: Some(flight),
+            autopilot: Some(settings),
             routines: Some(Duration::from_secs(if seed.is_multiple_of(32) { 7200 } else { 600 })),
-            ..Self::calm(3, spares)
+            ..Self::fault_free(3, spares)
         }
     }
 
     /// Adds standbys for the built-in policies to select from. Upgrades double the cluster, so they get fewer.
     fn with_standbys(mut self) -> Self {
-        let Some(chosen) = self.autopilot.as_ref().and_then(|flight| flight.policy.ready_made()) else {
+        let Some(builtin) = self.autopilot.as_ref().and_then(|settings| settings.policy.builtin()) else {
             return self;
         };
-        let most = if chosen.upgrades().is_some() { 6 - self.voters.min(5) } else { 5 };
-        self.spares = stream(self.seed, "standbys").random_range(0..=most);
+        let spares_max = if builtin.upgrades().is_some() { 6 - self.voters.min(5) } else { 5 };
+        self.spares = stream(self.seed, "standbys").random_range(0..=spares_max);
         self
     }
 
@@ -281,8 +285,8 @@ impl Options {
     #[must_use]
     pub fn for_mutant(mutant: Mutant, seed: u64, events: u64) -> Self {
         match mutant {
-            Mutant::Autopilot(_) => Self::flown(seed, events),
-            Mutant::Policy(_) => Self::governed(seed, events),
+            Mutant::Autopilot(_) => Self::with_autopilot(seed, events),
+            Mutant::Policy(_) => Self::with_policies(seed, events),
             Mutant::Core(_) => Self { files: false, repairs: false, ..Self::from_seed(seed, events) },
             _ => Self::from_seed(seed, events),
         }
@@ -293,17 +297,17 @@ impl Options {
     /// The defect from [`Mutant::from_env`] is planted, if any. If `SILENT` is set, all checkers are disabled and only
     /// the scenario's own assertions can fail.
     #[must_use]
-    pub fn calm(voters: usize, spares: usize) -> Self {
+    pub fn fault_free(voters: usize, spares: usize) -> Self {
         let ms = Duration::from_millis(1);
         let write = Duration::from_micros(100);
-        let mutant = Mutant::planted();
+        let mutant = Mutant::from_env();
         Self {
             seed: 1,
             events: u64::MAX,
             voters,
             spares,
             bootstrap_all: true,
-            own_ids: false,
+            distinct_cluster_ids: false,
             config: raft::Config::default(),
             mixed_pre_vote: std::collections::BTreeSet::new(),
             loss: 0,
@@ -311,31 +315,31 @@ impl Options {
             late: 0,
             delay: (ms, ms),
             request_timeout: Duration::from_millis(200),
-            disk: (write, write),
+            write_time: (write, write),
             conditions: Conditions::default(),
-            loose_reports: 0,
-            apply: Duration::ZERO,
+            unordered_completions: 0,
+            apply_time: Duration::ZERO,
             snapshot_every: u64::MAX,
             client_every: Duration::ZERO,
             fault_every: Duration::ZERO,
-            changes: false,
+            membership_changes: false,
             restore_every: Duration::ZERO,
             drift: 0,
-            aftermath: false,
-            files: !mutant.is_some_and(Mutant::spoils_disk),
+            check_stability: false,
+            files: !mutant.is_some_and(Mutant::alters_disk),
             repairs: false,
             compaction: Compaction::Snapshots,
             segment_bytes: 4096,
             neighbour: None,
             cluster: 0,
-            older: false,
+            legacy_bootstrap: false,
             autopilot: None,
             routines: None,
             skip: None,
-            only: std::env::var_os("SILENT").map(|_| "nothing"),
+            only_checker: std::env::var_os("SILENT").map(|_| "nothing"),
             mutant,
             trace: false,
-            exact: false,
+            full_hash: false,
         }
     }
 }

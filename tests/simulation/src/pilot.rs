@@ -23,50 +23,50 @@ use rand::RngExt;
 
 use crate::check::autopilot::Watch;
 use crate::random::{Random, between, chance, stream};
-use people::Lie;
-pub use people::People;
+pub use people::Operators;
+use people::WitnessLie;
 pub use policy::Policy;
-pub use ready_made::ReadyMade;
+pub use ready_made::BuiltinPolicies;
 
 /// The share of runs that use the built-in policies, per mille.
-const READY_MADE: u32 = 300;
+const BUILTIN_PER_MILLE: u32 = 300;
 
 /// The autopilot setup of one run.
 #[derive(Clone, Debug)]
-pub struct Flight {
+pub struct AutopilotSettings {
     /// The configuration that the application supplies.
     pub config: Config,
     /// How often the state is computed.
-    pub update: Duration,
+    pub update_interval: Duration,
     /// How often the membership is reconciled.
-    pub reconcile: Duration,
+    pub reconcile_interval: Duration,
     /// The maximum duration of a query to the application.
-    pub query: Duration,
+    pub query_time: Duration,
     /// How long a change may take before its outcome counts as unknown.
-    pub change: Duration,
+    pub change_timeout: Duration,
     /// How often gossip is exchanged.
-    pub gossip: Duration,
+    pub gossip_interval: Duration,
     /// How long without gossip before a server is reported as failed.
-    pub suspicion: Duration,
+    pub suspicion_timeout: Duration,
     /// Whether the application supplies server stats itself.
-    pub measures: bool,
+    pub supplies_stats: bool,
     /// The policy.
     pub policy: Policy,
     /// Mean time between machine and application faults and manual changes; zero for none.
     pub fleet_every: Duration,
     /// Whether the application stores ledgers in the replicated state. If so, a new leader starts autopilot only after
     /// it has applied all earlier entries.
-    pub ledgers: bool,
+    pub stores_ledgers: bool,
     /// The minimum time between two stored ledgers. New overrides are stored at once; other ledgers may be skipped.
     pub ledger_every: Duration,
     /// Mean time between operator requests; zero for none.
-    pub people_every: Duration,
+    pub operator_every: Duration,
 }
 
-impl Flight {
+impl AutopilotSettings {
     /// The setup for scripted scenarios: no random events, and queries return at once.
     #[must_use]
-    pub fn calm() -> Self {
+    pub fn fault_free() -> Self {
         let ms = Duration::from_millis;
         Self {
             config: Config {
@@ -74,18 +74,18 @@ impl Flight {
                 server_stabilization_time: Duration::from_secs(2),
                 ..Config::reference()
             },
-            update: ms(200),
-            reconcile: ms(1000),
-            query: Duration::ZERO,
-            change: ms(2000),
-            gossip: ms(100),
-            suspicion: ms(500),
-            measures: false,
+            update_interval: ms(200),
+            reconcile_interval: ms(1000),
+            query_time: Duration::ZERO,
+            change_timeout: ms(2000),
+            gossip_interval: ms(100),
+            suspicion_timeout: ms(500),
+            supplies_stats: false,
             policy: Policy::Stable,
             fleet_every: Duration::ZERO,
-            ledgers: false,
+            stores_ledgers: false,
             ledger_every: Duration::ZERO,
-            people_every: Duration::ZERO,
+            operator_every: Duration::ZERO,
         }
     }
 
@@ -93,42 +93,48 @@ impl Flight {
     #[must_use]
     pub fn with_defaults(seed: u64) -> Self {
         let r = &mut stream(seed, "defaults");
-        let mut chosen = ReadyMade::from_seed(seed);
+        let mut builtin = BuiltinPolicies::from_seed(seed);
         // A single voter survives no failure.
-        chosen.policies.target = chosen.policies.target.map(|target| target.max(3));
+        builtin.policies.target = builtin.policies.target.map(|target| target.max(3));
         let seconds = Duration::from_secs;
         Self {
             config: Config::default(),
-            update: seconds(2),
-            reconcile: seconds(10),
-            query: Duration::from_millis(10),
-            change: seconds(5),
-            gossip: seconds(1),
-            suspicion: between(r, seconds(2), seconds(5)),
+            update_interval: seconds(2),
+            reconcile_interval: seconds(10),
+            query_time: Duration::from_millis(10),
+            change_timeout: seconds(5),
+            gossip_interval: seconds(1),
+            suspicion_timeout: between(r, seconds(2), seconds(5)),
             policy: match r.random_range(0..10) {
                 0 => Policy::Stable,
                 1 => Policy::ReadReplicas,
-                _ => Policy::ReadyMade(Arc::new(chosen)),
+                _ => Policy::Builtin(Arc::new(builtin)),
             },
-            ledgers: !chance(r, 200),
+            stores_ledgers: !chance(r, 200),
             ledger_every: seconds(r.random_range(0..=30)),
-            ..Self::calm()
+            ..Self::fault_free()
         }
     }
 
     /// An upper bound on how long the configured limits can delay one change.
     #[must_use]
-    pub fn patience(&self) -> Duration {
+    pub fn change_delay_max(&self) -> Duration {
         let Config { health, removal, changes, server_stabilization_time, .. } = &self.config;
-        let dead = removal.voter_after.max(removal.nonvoter_after).unwrap_or_default();
-        let slow = health.suspension + health.joining + removal.cool_down + dead;
+        let grace = removal.voter_after.max(removal.nonvoter_after).unwrap_or_default();
+        let delays = health.suspension + health.joining + removal.cool_down + grace;
         let windows = [(removal.budget, removal.window), (changes.max, changes.window)];
         let limits = windows.iter().filter(|(max, _)| *max > 0).map(|(_, window)| *window);
         let flaps = if health.flap_limit > 0 { health.flap_half_life * 6 } else { Duration::ZERO };
         let limits: Duration = limits.sum();
         // Covers the longest pause and the latest maintenance window.
-        let orders = if self.people_every.is_zero() { Duration::ZERO } else { Duration::from_secs(5) };
-        *server_stabilization_time * 2 + self.reconcile * 3 + self.suspicion + slow + limits + flaps + orders
+        let overrides = if self.operator_every.is_zero() { Duration::ZERO } else { Duration::from_secs(5) };
+        *server_stabilization_time * 2
+            + self.reconcile_interval * 3
+            + self.suspicion_timeout
+            + delays
+            + limits
+            + flaps
+            + overrides
     }
 
     /// Draws a setup from the seed. `heartbeat` and `delay` are the run's heartbeat interval and maximum network delay.
@@ -145,42 +151,42 @@ impl Flight {
                 max_trailing_logs: [3, 10, 50, 250][r.random_range(0..4)],
                 min_quorum: [0, 0, 0, 2, 3, 4][r.random_range(0..6)],
                 server_stabilization_time: between(r, ms(600), ms(3000)),
-                health: health(seed),
-                removal: removal(seed),
-                changes: changes(seed),
+                health: random_health_policy(seed),
+                removal: random_removal_policy(seed),
+                changes: random_change_policy(seed),
             },
-            update,
-            reconcile: update * r.random_range(1..5),
-            query: between(r, Duration::ZERO, update / 2),
-            change: ms(2000),
-            gossip,
-            suspicion: gossip * r.random_range(3..8),
-            measures: chance(r, 400),
-            policy: policy(seed, r.random_range(0..4)),
+            update_interval: update,
+            reconcile_interval: update * r.random_range(1..5),
+            query_time: between(r, Duration::ZERO, update / 2),
+            change_timeout: ms(2000),
+            gossip_interval: gossip,
+            suspicion_timeout: gossip * r.random_range(3..8),
+            supplies_stats: chance(r, 400),
+            policy: random_policy(seed, r.random_range(0..4)),
             fleet_every: between(r, ms(500), ms(5000)),
-            ledgers: !chance(&mut stream(seed, "ledgers"), 300),
+            stores_ledgers: !chance(&mut stream(seed, "ledgers"), 300),
             ledger_every: between(&mut stream(seed, "ledger every"), ms(300), ms(4000)),
-            people_every: people_every(seed),
+            operator_every: operator_every(seed),
         }
     }
 }
 
-fn policy(seed: u64, simple: usize) -> Policy {
-    let chosen = ReadyMade::from_seed(seed);
+fn random_policy(seed: u64, simple: usize) -> Policy {
+    let builtin = BuiltinPolicies::from_seed(seed);
     // Upgrades are slow, so only `--policies` runs them.
-    if chance(&mut stream(seed, "policy"), READY_MADE) && chosen.upgrades().is_none() {
-        return Policy::ReadyMade(Arc::new(chosen));
+    if chance(&mut stream(seed, "policy"), BUILTIN_PER_MILLE) && builtin.upgrades().is_none() {
+        return Policy::Builtin(Arc::new(builtin));
     }
-    [Policy::Stable, Policy::Stable, Policy::ReadReplicas, Policy::Wilful][simple].clone()
+    [Policy::Stable, Policy::Stable, Policy::ReadReplicas, Policy::Reckless][simple].clone()
 }
 
-fn people_every(seed: u64) -> Duration {
+fn operator_every(seed: u64) -> Duration {
     let r = &mut stream(seed, "people every");
     let ms = Duration::from_millis;
     if chance(r, 400) { Duration::ZERO } else { between(r, ms(300), ms(4000)) }
 }
 
-fn health(seed: u64) -> HealthPolicy {
+fn random_health_policy(seed: u64) -> HealthPolicy {
     let r = &mut stream(seed, "health");
     let witnesses = [0, 0, 0, 1, 2][stream(seed, "witnesses").random_range(0..5)];
     if chance(r, 500) {
@@ -197,7 +203,7 @@ fn health(seed: u64) -> HealthPolicy {
     }
 }
 
-fn removal(seed: u64) -> RemovalPolicy {
+fn random_removal_policy(seed: u64) -> RemovalPolicy {
     let r = &mut stream(seed, "removal");
     if chance(r, 400) {
         return RemovalPolicy::reference();
@@ -217,7 +223,7 @@ fn removal(seed: u64) -> RemovalPolicy {
     }
 }
 
-fn changes(seed: u64) -> ChangePolicy {
+fn random_change_policy(seed: u64) -> ChangePolicy {
     let r = &mut stream(seed, "changes");
     let max = [0, 2, 30][r.random_range(0..3)];
     ChangePolicy { max, window: between(r, Duration::from_millis(1000), Duration::from_secs(8)) }
@@ -229,7 +235,7 @@ pub enum Stage {
     /// The next update.
     Idle,
     /// The application's responses.
-    Asking,
+    Querying,
     /// The next operation of the update in progress.
     Updating,
     /// A probe that a step or a response depends on.
@@ -245,11 +251,11 @@ pub enum Stage {
 
 /// The autopilot task of one leader in one term.
 #[derive(Debug)]
-pub struct Pilot {
+pub struct AutopilotTask {
     /// Unique within the simulation.
-    pub number: u64,
+    pub id: u64,
     /// The server's process generation.
-    pub epoch: u64,
+    pub generation: u64,
     /// The library's state between rounds.
     pub run: Run,
     /// The latest state; empty until the first round has finished.
@@ -267,7 +273,7 @@ pub struct Pilot {
     /// The alarms and slow disks.
     pub conditions: Conditions,
     /// The number of published rounds.
-    pub looks: u64,
+    pub rounds: u64,
     /// How long the first round waits for responses, in local time.
     pub first_deadline: Time,
     /// When the update interval next ends, in true time.
@@ -275,17 +281,17 @@ pub struct Pilot {
     /// Identifies the pending timer; earlier ones are ignored.
     pub timer: u64,
     /// The refusals of the last round, so that each is counted only once.
-    pub refused: BTreeSet<(ServerId, Action, &'static str)>,
+    pub refusals: BTreeSet<(ServerId, Action, &'static str)>,
     /// The server that the task last asked the engine to add.
     pub admitting: Option<ServerId>,
     /// The active operator overrides.
-    pub hand: Overrides,
+    pub overrides: Overrides,
     /// Whether the task has asked the application for the previous leader's ledger.
-    pub took_over: bool,
+    pub ledger_loaded: bool,
     /// Whether to store the ledger at the end of this round.
-    pub keep_due: bool,
+    pub ledger_due: bool,
     /// When the ledger was last stored, in true time.
-    pub kept_at: Time,
+    pub ledger_stored_at: Time,
     /// The checkers' state for this task.
     pub watch: Watch,
 }
@@ -294,22 +300,22 @@ pub struct Pilot {
 #[derive(Clone, Debug, Default)]
 pub struct Gossip {
     /// The process generation that this state belongs to.
-    pub epoch: u64,
+    pub generation: u64,
     /// The last contact with each server, direct or relayed.
-    pub heard: BTreeMap<usize, Time>,
+    pub last_contact: BTreeMap<usize, Time>,
     /// When each server was first seen.
-    pub met: BTreeMap<usize, Time>,
+    pub first_contact: BTreeMap<usize, Time>,
     /// The servers that have announced that they are leaving.
     pub left: BTreeSet<usize>,
     /// The last direct contact with each server.
-    pub direct: BTreeMap<usize, Time>,
+    pub last_direct_contact: BTreeMap<usize, Time>,
     /// The latest known process generation of each server.
-    pub lives: BTreeMap<usize, u64>,
+    pub generations: BTreeMap<usize, u64>,
 }
 
 /// A wrong status that one server's application reports for another server.
 #[derive(Clone, Copy, Debug)]
-pub struct Rumour {
+pub struct FalseStatus {
     /// When the fault ends.
     pub until: Time,
     /// The reported status; `None` omits the server.
@@ -318,19 +324,19 @@ pub struct Rumour {
 
 /// The faults of one server's application, each with its end time.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Ills {
+pub struct ApplicationFaults {
     /// Queries for the known servers fail.
-    pub mute_until: Time,
+    pub unresponsive_until: Time,
     /// The list of known servers is empty.
-    pub blank_until: Time,
+    pub empty_until: Time,
     /// Incoming gossip is dropped.
-    pub deaf_until: Time,
+    pub no_gossip_until: Time,
     /// Until the first time, it reports the statuses as of the second.
     pub frozen: (Time, Time),
     /// It supplies no configuration.
     pub no_config_until: Time,
     /// It supplies stats for only some servers, or none.
-    pub blind_until: Time,
+    pub partial_stats_until: Time,
 }
 
 /// All machines, and everything that runs on them besides Raft.
@@ -339,44 +345,44 @@ pub struct Fleet {
     /// The random stream for machine and application events.
     pub random: Random,
     /// The autopilot task of each server.
-    pub pilots: BTreeMap<usize, Pilot>,
+    pub tasks: BTreeMap<usize, AutopilotTask>,
     /// The gossip state of each server.
     pub gossip: BTreeMap<usize, Gossip>,
     /// Wrong statuses, by reporting server and subject.
-    pub rumours: BTreeMap<(usize, usize), Rumour>,
+    pub false_statuses: BTreeMap<(usize, usize), FalseStatus>,
     /// The application faults of each server.
-    pub ills: BTreeMap<usize, Ills>,
+    pub application_faults: BTreeMap<usize, ApplicationFaults>,
     /// Servers that are leaving gracefully.
     pub leaving: BTreeSet<usize>,
     /// Servers that are permanently terminated.
-    pub gone: BTreeSet<usize>,
+    pub terminated: BTreeSet<usize>,
     /// Servers that an operator removed and that must not be readmitted.
-    pub kept_out: BTreeSet<usize>,
+    pub excluded: BTreeSet<usize>,
     /// The software version of each server, known to every application.
     pub versions: BTreeMap<usize, u32>,
     /// The slots of servers that replace others, see [`Fleet::slot`].
     pub slots: BTreeMap<usize, usize>,
     /// The latest released version.
-    pub newest: u32,
+    pub latest_version: u32,
     /// Servers that run the latest version after their next start.
-    pub updating: BTreeSet<usize>,
+    pub upgrading: BTreeSet<usize>,
     /// The random stream for upgrades.
-    pub releases: Random,
+    pub upgrade_random: Random,
     /// The operators.
-    pub people: People,
+    pub operators: Operators,
     /// The witnesses that currently lie.
-    pub lies: BTreeMap<usize, Lie>,
+    pub lying_witnesses: BTreeMap<usize, WitnessLie>,
     /// The share of members that still get stats during a stats fault, per mille.
-    pub measured_by_chance: u32,
+    pub partial_stats_per_mille: u32,
     /// The server for which the engine rejects every change, and until when.
-    pub refused: Option<(ServerId, Time)>,
+    pub rejected_server: Option<(ServerId, Time)>,
     /// Reconciliation is disabled until this time.
-    pub switched_off_until: Time,
+    pub disabled_until: Time,
     /// Whether an operator changes the membership between the next decision and its step.
-    pub rival_next: bool,
+    pub race_next_step: bool,
     /// How long the leader is paused between the next decision and its step.
-    pub freeze_next: Option<Duration>,
-    pub(crate) next_pilot: u64,
+    pub pause_before_next_step: Option<Duration>,
+    pub(crate) last_task_id: u64,
 }
 
 impl Fleet {
@@ -385,26 +391,26 @@ impl Fleet {
     pub fn new(seed: u64) -> Self {
         Self {
             random: stream(seed, "fleet"),
-            pilots: BTreeMap::new(),
+            tasks: BTreeMap::new(),
             gossip: BTreeMap::new(),
-            rumours: BTreeMap::new(),
-            ills: BTreeMap::new(),
+            false_statuses: BTreeMap::new(),
+            application_faults: BTreeMap::new(),
             leaving: BTreeSet::new(),
-            gone: BTreeSet::new(),
-            kept_out: BTreeSet::new(),
+            terminated: BTreeSet::new(),
+            excluded: BTreeSet::new(),
             versions: BTreeMap::new(),
             slots: BTreeMap::new(),
-            newest: 1,
-            updating: BTreeSet::new(),
-            releases: stream(seed, "releases"),
-            people: People::new(seed),
-            lies: BTreeMap::new(),
-            measured_by_chance: 300,
-            refused: None,
-            switched_off_until: Time::ZERO,
-            rival_next: false,
-            freeze_next: None,
-            next_pilot: 0,
+            latest_version: 1,
+            upgrading: BTreeSet::new(),
+            upgrade_random: stream(seed, "releases"),
+            operators: Operators::new(seed),
+            lying_witnesses: BTreeMap::new(),
+            partial_stats_per_mille: 300,
+            rejected_server: None,
+            disabled_until: Time::ZERO,
+            race_next_step: false,
+            pause_before_next_step: None,
+            last_task_id: 0,
         }
     }
 
@@ -416,40 +422,40 @@ impl Fleet {
 
     /// Ends all faults of applications, engines and operators.
     pub fn heal(&mut self) {
-        self.rumours.clear();
-        self.ills.clear();
-        self.lies.clear();
-        self.people.waiting.clear();
-        self.refused = None;
-        self.switched_off_until = Time::ZERO;
-        self.rival_next = false;
-        self.freeze_next = None;
+        self.false_statuses.clear();
+        self.application_faults.clear();
+        self.lying_witnesses.clear();
+        self.operators.queued_overrides.clear();
+        self.rejected_server = None;
+        self.disabled_until = Time::ZERO;
+        self.race_next_step = false;
+        self.pause_before_next_step = None;
     }
 }
 
 /// An event outside Raft: autopilot, gossip, machines or operators.
 #[derive(Clone, Debug)]
-pub enum Flying {
+pub enum ControlEvent {
     /// A server's supervisor checks whether it is the leader.
     Supervise {
         /// The server.
         node: usize,
         /// Its process generation.
-        epoch: u64,
+        generation: u64,
     },
     /// The first round begins, or is repeated.
     FirstRound {
         /// The server.
         node: usize,
         /// Its autopilot task.
-        pilot: u64,
+        task_id: u64,
     },
     /// An update is due.
     Update {
         /// The server.
         node: usize,
         /// Its autopilot task.
-        pilot: u64,
+        task_id: u64,
         /// Identifies the timer.
         timer: u64,
         /// Why it is due.
@@ -460,34 +466,34 @@ pub enum Flying {
         /// The server.
         node: usize,
         /// Its autopilot task.
-        pilot: u64,
+        task_id: u64,
         /// The query results.
-        asked: Box<Questions>,
+        results: Box<QueryResults>,
     },
     /// An operation of the update has ended.
     Continue {
         /// The server.
         node: usize,
         /// Its autopilot task.
-        pilot: u64,
+        task_id: u64,
         /// Its outcome.
         outcome: Box<Outcome>,
     },
     /// A probe polls the engine.
-    Poll {
+    PollProbe {
         /// The server.
         node: usize,
         /// Its autopilot task.
-        pilot: u64,
+        task_id: u64,
         /// Identifies the probe.
         began: Time,
     },
     /// A membership change times out.
-    Deadline {
+    ChangeTimeout {
         /// The server.
         node: usize,
         /// Its autopilot task.
-        pilot: u64,
+        task_id: u64,
         /// The change's request.
         request: RequestId,
     },
@@ -496,44 +502,44 @@ pub enum Flying {
         /// The server.
         node: usize,
         /// Its process generation.
-        epoch: u64,
+        generation: u64,
     },
     /// A random machine, application or operator fault occurs.
-    Fleet,
+    FleetFault,
     /// A server crashes and restarts later.
-    Down {
+    Crash {
         /// The server.
         node: usize,
         /// The downtime.
-        lasts: Duration,
+        duration: Duration,
     },
     /// A leaving server checks whether it can shut down.
     Depart {
         /// The server.
         node: usize,
         /// When it stops waiting for its removal.
-        patience: Time,
+        deadline: Time,
     },
     /// A new machine is started.
     Spawn,
     /// A task stores its ledger.
-    Keep {
+    StoreLedger {
         /// The server.
         node: usize,
         /// Its autopilot task.
-        pilot: u64,
+        task_id: u64,
     },
     /// An operator sends a random request.
-    People,
+    OperatorRequest,
     /// Queued overrides are submitted to the leader.
-    Orders,
+    SubmitOverrides,
     /// The operator checks the progress of an upgrade.
-    Upgrade,
+    PollUpgrade,
 }
 
 /// The results of a round's queries, except for the stats.
 #[derive(Clone, Debug)]
-pub struct Questions {
+pub struct QueryResults {
     /// When the queries were made, in local time.
     pub at: Time,
     /// What the round is for.
@@ -546,7 +552,7 @@ pub struct Questions {
     pub known: Result<Vec<KnownServer>, String>,
 }
 
-impl Flying {
+impl ControlEvent {
     /// The server that handles this event. The event is postponed while that server is paused.
     #[must_use]
     pub const fn node(&self) -> Option<usize> {
@@ -555,18 +561,18 @@ impl Flying {
             | Self::FirstRound { node, .. }
             | Self::Update { node, .. }
             | Self::Decide { node, .. }
-            | Self::Poll { node, .. }
+            | Self::PollProbe { node, .. }
             | Self::Continue { node, .. }
-            | Self::Deadline { node, .. }
-            | Self::Keep { node, .. }
+            | Self::ChangeTimeout { node, .. }
+            | Self::StoreLedger { node, .. }
             | Self::Gossip { node, .. } => Some(*node),
-            Self::Fleet
-            | Self::Down { .. }
+            Self::FleetFault
+            | Self::Crash { .. }
             | Self::Depart { .. }
             | Self::Spawn
-            | Self::People
-            | Self::Orders
-            | Self::Upgrade => None,
+            | Self::OperatorRequest
+            | Self::SubmitOverrides
+            | Self::PollUpgrade => None,
         }
     }
 }

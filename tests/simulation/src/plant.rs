@@ -11,7 +11,7 @@ use crate::defects;
 
 /// Text appended to files of the copy. The switch is in `raft-types`, which both cores depend on; the policies reach it
 /// through autopilot.
-const ADDED: [(&str, &str); 4] = [
+const APPENDED: [(&str, &str); 4] = [
     (
         "raft/types/src/lib.rs",
         "
@@ -44,7 +44,11 @@ const REPLACED: (&str, &str) =
     ("tests/simulation/src/switch.rs", "pub const PLANTED: bool = true;\npub use raft::planted::switch;\n");
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the package is two levels below the repository root").to_path_buf()
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .ancestors()
+        .nth(2)
+        .expect("the package is two levels below the repository root")
+        .to_path_buf()
 }
 
 /// Creates or updates the copy and runs cargo in it. Returns whether cargo succeeded.
@@ -61,7 +65,7 @@ pub fn cargo(arguments: &[String]) -> Result<bool, String> {
     for entry in entries(&root)? {
         let name = entry.file_name().unwrap_or_default().to_string_lossy().into_owned();
         if name != "target" && name != ".git" {
-            renew(&entry, &copy.join(&name), &name)?;
+            mirror(&entry, &copy.join(&name), &name)?;
         }
     }
     let flags = std::env::var("RUSTFLAGS").unwrap_or_default() + " -Awarnings";
@@ -75,30 +79,30 @@ pub fn cargo(arguments: &[String]) -> Result<bool, String> {
     status.map(|status| status.success()).map_err(|error| format!("cannot run cargo: {error}"))
 }
 
-fn entries(folder: &Path) -> Result<Vec<PathBuf>, String> {
-    let said = |error| format!("{}: {error}", folder.display());
-    let all = fs::read_dir(folder).map_err(said)?.map(|entry| entry.map(|entry| entry.path()));
-    all.collect::<Result<_, _>>().map_err(said)
+fn entries(dir: &Path) -> Result<Vec<PathBuf>, String> {
+    let with_path = |error| format!("{}: {error}", dir.display());
+    let paths = fs::read_dir(dir).map_err(with_path)?.map(|entry| entry.map(|entry| entry.path()));
+    paths.collect::<Result<_, _>>().map_err(with_path)
 }
 
 /// Mirrors the file or directory with the repository path `name`, planting its defects and deleting stale files.
-fn renew(from: &Path, to: &Path, name: &str) -> Result<(), String> {
-    let said = |error| format!("{}: {error}", from.display());
+fn mirror(from: &Path, to: &Path, name: &str) -> Result<(), String> {
+    let with_path = |error| format!("{}: {error}", from.display());
     if !from.is_dir() {
-        let content = fs::read(from).map_err(said)?;
+        let content = fs::read(from).map_err(with_path)?;
         let planted = std::str::from_utf8(&content).ok().map(|text| with_defects(name, text)).transpose()?;
-        return write(to, planted.map_or(content, String::into_bytes).as_slice());
+        return write_if_changed(to, planted.map_or(content, String::into_bytes).as_slice());
     }
-    let wanted = entries(from)?;
+    let sources = entries(from)?;
     for old in if to.is_dir() { entries(to)? } else { Vec::new() } {
-        if !wanted.iter().any(|entry| entry.file_name() == old.file_name()) {
+        if !sources.iter().any(|entry| entry.file_name() == old.file_name()) {
             let removed = if old.is_dir() { fs::remove_dir_all(&old) } else { fs::remove_file(&old) };
-            removed.map_err(said)?;
+            removed.map_err(with_path)?;
         }
     }
-    wanted.iter().try_for_each(|entry| {
-        let part = entry.file_name().unwrap_or_default();
-        renew(entry, &to.join(part), &format!("{name}/{}", part.to_string_lossy()))
+    sources.iter().try_for_each(|entry| {
+        let file_name = entry.file_name().unwrap_or_default();
+        mirror(entry, &to.join(file_name), &format!("{name}/{}", file_name.to_string_lossy()))
     })
 }
 
@@ -107,17 +111,17 @@ fn with_defects(name: &str, text: &str) -> Result<String, String> {
         return Ok(REPLACED.1.to_owned());
     }
     let mut planted = defects::plant(name, text)?;
-    planted.extend(ADDED.iter().filter(|(file, _)| *file == name).map(|(_, line)| *line));
+    planted.extend(APPENDED.iter().filter(|(file, _)| *file == name).map(|(_, line)| *line));
     Ok(planted)
 }
 
 /// Writes a file only if its content differs, because cargo rebuilds by modification time.
-fn write(path: &Path, content: &[u8]) -> Result<(), String> {
-    if fs::read(path).is_ok_and(|present| present == content) {
+fn write_if_changed(path: &Path, content: &[u8]) -> Result<(), String> {
+    if fs::read(path).is_ok_and(|existing| existing == content) {
         return Ok(());
     }
-    let folder = path.parent().unwrap_or(path);
-    fs::create_dir_all(folder)
+    let dir = path.parent().unwrap_or(path);
+    fs::create_dir_all(dir)
         .and_then(|()| fs::write(path, content))
         .map_err(|error| format!("{}: {error}", path.display()))
 }

@@ -26,11 +26,11 @@ pub fn between(random: &mut Random, low: Duration, high: Duration) -> Duration {
 }
 
 /// Draws a clock drift of at most `max` in either direction. Half of the draws are at the limit.
-pub fn drift(random: &mut Random, most: i64) -> i64 {
+pub fn drift(random: &mut Random, max: i64) -> i64 {
     if chance(random, 500) {
-        return [-most, most][random.random_range(0..2)];
+        return [-max, max][random.random_range(0..2)];
     }
-    random.random_range(-most..=most)
+    random.random_range(-max..=max)
 }
 
 /// Extends a 64-bit FNV-1a hash. It is implemented here because results must be stable across machines and releases.
@@ -43,18 +43,18 @@ pub fn fold(hash: u64, bytes: &[u8]) -> u64 {
 
 /// Extends a hash with a value's `Debug` output.
 #[must_use]
-pub fn fold_shown(hash: u64, value: &impl std::fmt::Debug) -> u64 {
-    struct Folder(u64);
-    impl std::fmt::Write for Folder {
+pub fn fold_debug(hash: u64, value: &impl std::fmt::Debug) -> u64 {
+    struct HashWriter(u64);
+    impl std::fmt::Write for HashWriter {
         fn write_str(&mut self, text: &str) -> std::fmt::Result {
             self.0 = fold(self.0, text.as_bytes());
             Ok(())
         }
     }
-    let mut folder = Folder(hash);
+    let mut writer = HashWriter(hash);
     // Writing to the hasher cannot fail.
-    let _ = std::fmt::Write::write_fmt(&mut folder, format_args!("{value:?}"));
-    folder.0
+    let _ = std::fmt::Write::write_fmt(&mut writer, format_args!("{value:?}"));
+    writer.0
 }
 
 /// Extends a hash with a number.

@@ -12,8 +12,8 @@ use crate::linearizable::{Action, Answer, Key, Value};
 pub struct Registers(BTreeMap<Key, Value>);
 
 impl FromIterator<(Key, Value)> for Registers {
-    fn from_iter<I: IntoIterator<Item = (Key, Value)>>(held: I) -> Self {
-        Self(held.into_iter().collect())
+    fn from_iter<I: IntoIterator<Item = (Key, Value)>>(values: I) -> Self {
+        Self(values.into_iter().collect())
     }
 }
 
@@ -31,14 +31,14 @@ impl Registers {
 
     /// Applies an action and returns the client's response.
     pub fn apply(&mut self, key: Key, action: Action) -> Answer {
-        let held = self.get(key);
-        match after(action, held) {
+        let current = self.get(key);
+        match after(action, current) {
             Some(value) => self.0.insert(key, value),
             None => self.0.remove(&key),
         };
-        let possible = [Answer::Done, Answer::Found(held), Answer::Held(true), Answer::Held(false)];
-        let told = possible.into_iter().find(|answer| explains(action, held, *answer));
-        told.expect("every action has a response")
+        let possible = [Answer::Done, Answer::Found(current), Answer::Held(true), Answer::Held(false)];
+        let response = possible.into_iter().find(|candidate| explains(action, current, *candidate));
+        response.expect("every action has a response")
     }
 }
 
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn actions_survive_their_way_through_the_log() {
+    fn actions_round_trip_through_encoding() {
         for action in [
             Action::Put(7),
             Action::CompareAndSet(Some(3), 7),
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn registers_do_what_they_are_told() {
+    fn registers_apply_put_cas_and_delete() {
         let mut registers = Registers::default();
         assert_eq!(registers.apply(1, Action::CompareAndSet(None, 2)), Answer::Held(true));
         assert_eq!(registers.apply(1, Action::CompareAndSet(None, 3)), Answer::Held(false));

@@ -1,8 +1,8 @@
 //! An operator who runs a cluster for up to hours, with autopilot's default limits and intervals.
 //!
-//! Unlike the [nemesis](crate::nemesis), the operator causes one failure at a time, so the cluster has to stay available
-//! throughout. `observer` advances time and checks the [ground truth](crate::check::truth), `procedures` replaces and
-//! upgrades servers, `faults` breaks disks and links, and `mistakes` makes wrong requests.
+//! Unlike the [nemesis](crate::nemesis), the operator causes one failure at a time, so the cluster has to stay
+//! available throughout. `observer` advances time and checks the [ground truth](crate::check::truth), `procedures`
+//! replaces and upgrades servers, `faults` breaks disks and links, and `mistakes` makes wrong requests.
 
 mod faults;
 mod mistakes;
@@ -59,9 +59,9 @@ impl Operator {
             5 => ("routines: blue-green upgrades", Self::blue_green),
             6 => ("routines: rollbacks", Self::roll_back),
             7..=8 => ("routines: resizes", Self::resize),
-            9..=10 => ("routines: faults of a joining server", Self::break_newcomer),
-            11..=12 => ("routines: mistaken removals", Self::remove_the_wrong_voter),
-            13 => ("routines: false departures", Self::report_a_false_departure),
+            9..=10 => ("routines: faults of a joining server", Self::break_new_server),
+            11..=12 => ("routines: mistaken removals", Self::remove_wrong_voter),
+            13 => ("routines: false departures", Self::report_false_departure),
             14 => ("routines: crash loops", Self::crash_loop),
             _ => ("routines: faults of a member", Self::break_member),
         };
@@ -76,20 +76,21 @@ impl Operator {
         self.remove_terminated();
     }
 
-    fn note(&mut self, what: &'static str) {
-        self.world.trace(|| what.to_owned());
-        self.world.cover(what);
+    fn note(&mut self, counter: &'static str) {
+        self.world.trace(|| counter.to_owned());
+        self.world.cover(counter);
     }
 
     /// The servers that have not been terminated, oldest first.
     fn machines(&self) -> Vec<usize> {
-        (0..self.world.servers.len()).filter(|node| !self.world.fleet.gone.contains(node)).collect()
+        (0..self.world.servers.len()).filter(|node| !self.world.fleet.terminated.contains(node)).collect()
     }
 
     /// The running machines that the policy allows to vote.
     fn eligible(&self) -> Vec<usize> {
-        let flight = self.world.options.autopilot.as_ref();
-        let replica = |node: usize| flight.is_some_and(|f| f.policy.is_replica(self.world.fleet.slot(node)));
+        let settings = self.world.options.autopilot.as_ref();
+        let replica =
+            |node: usize| settings.is_some_and(|f| f.policy.is_replica(self.world.fleet.slot(node)));
         self.machines().into_iter().filter(|node| !replica(*node)).collect()
     }
 }

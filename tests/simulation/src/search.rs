@@ -9,8 +9,8 @@ use simulation::spec::explore::{Bounds, Progress, Violation, explore};
 use super::Arguments;
 
 /// Runs the model checker, and prints its progress and any violation.
-pub(crate) fn explore_within(arguments: &Arguments) -> Result<bool, String> {
-    arguments.known(&[
+pub(crate) fn run_explore(arguments: &Arguments) -> Result<bool, String> {
+    arguments.reject_unknown(&[
         "--servers",
         "--changes",
         "--terms",
@@ -26,30 +26,33 @@ pub(crate) fn explore_within(arguments: &Arguments) -> Result<bool, String> {
         Some(name) => Rules::default().without(name).ok_or_else(|| format!("unknown rule {name:?}"))?,
         None => Rules::default(),
     };
-    let within = |name, default, most: u64| {
+    let bounded = |name, default, max: u64| {
         count(name, default).and_then(|n| {
-            if (1..=most).contains(&n) { Ok(n) } else { Err(format!("{name} must be from 1 to {most}, not {n}")) }
+            if (1..=max).contains(&n) {
+                Ok(n)
+            } else {
+                Err(format!("{name} must be from 1 to {max}, not {n}"))
+            }
         })
     };
     let bounds = Bounds {
-        servers: usize::try_from(within("--servers", 3, 6)?).unwrap_or(6),
+        servers: usize::try_from(bounded("--servers", 3, 6)?).unwrap_or(6),
         changes: u8::try_from(count("--changes", 2)?.min(100)).unwrap_or(100),
-        terms: within("--terms", 3, 60)?,
-        log: usize::try_from(within("--log", 4, 60)?).unwrap_or(60),
+        terms: bounded("--terms", 3, 60)?,
+        log: usize::try_from(bounded("--log", 4, 60)?).unwrap_or(60),
         joint: arguments.text("--single").is_none(),
         rules,
         states: count("--states", 400_000_000)?,
         threads: usize::try_from(count("--threads", processors)?).unwrap_or(1),
     };
     println!("{bounds:#?}");
-    let began = Instant::now();
-    let outcome = explore(&bounds, |progress| print_progress(progress, began.elapsed().as_secs_f64()));
+    let started = Instant::now();
+    let outcome = explore(&bounds, |progress| print_progress(progress, started.elapsed().as_secs_f64()));
     if let Some(violation) = &outcome.violation {
         print_violation(violation);
     }
-    let said =
-        if outcome.exhausted { "search complete within the bounds" } else { "search incomplete" };
-    println!("{} states, {said}", outcome.progress.states);
+    let summary = if outcome.exhausted { "search complete within the bounds" } else { "search incomplete" };
+    println!("{} states, {summary}", outcome.progress.states);
     Ok(outcome.violation.is_none() && outcome.exhausted)
 }
 

@@ -10,11 +10,11 @@ use raft::{EntryId, Incarnation, LogIndex, ServerId, Term, Time};
 use crate::clock::Clock;
 use crate::disk::{Disk, LogImage};
 use crate::linearizable::Key;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 
 /// A summary of a core's state, captured before or after a step.
 #[derive(Clone, Copy, Debug)]
-pub struct Seen {
+pub struct CoreState {
     /// Its role.
     pub role: Role,
     /// Its term.
@@ -29,7 +29,7 @@ pub struct Seen {
     pub configuration: LogIndex,
 }
 
-impl Seen {
+impl CoreState {
     /// Captures the state of a core.
     #[must_use]
     pub fn of(core: &RaftCore) -> Self {
@@ -46,22 +46,22 @@ impl Seen {
 
 /// A received request that has no response yet.
 #[derive(Clone, Debug)]
-pub struct Received {
+pub struct ReceivedRequest {
     /// The sender.
     pub from: usize,
     /// The sender's process generation.
-    pub epoch: u64,
+    pub generation: u64,
     /// The sender's sequence number.
     pub sequence: Sequence,
     /// The request.
     pub request: Request,
     /// The identity that the sender expects the receiver to have.
-    pub regard: Option<ExpectedPeer>,
+    pub expected_peer: Option<ExpectedPeer>,
 }
 
 /// An appended proposal that a client is waiting for.
 #[derive(Clone, Copy, Debug)]
-pub struct Waiting {
+pub struct PendingProposal {
     /// The term in which it was proposed.
     pub term: Term,
     /// The client's request.
@@ -72,11 +72,11 @@ pub struct Waiting {
 
 /// A confirmed read that waits for its index to be applied.
 #[derive(Clone, Copy, Debug)]
-pub struct Reading {
+pub struct PendingRead {
     /// The index that must be applied first.
     pub index: LogIndex,
     /// The lowest index that the read must reflect.
-    pub floor: LogIndex,
+    pub min_index: LogIndex,
     /// The register to read.
     pub key: Key,
     /// When the client sent it.
@@ -87,7 +87,7 @@ pub struct Reading {
 
 /// A backup that is being stored for a restore.
 #[derive(Clone, Copy, Debug)]
-pub struct Storing {
+pub struct PendingRestore {
     /// The request that waits for the restore to finish.
     pub request: RequestId,
     /// The entry id assigned to the backup.
@@ -96,9 +96,9 @@ pub struct Storing {
 
 /// The contents of a disk that was lost or rolled back. Its acknowledgements may still count towards a quorum.
 #[derive(Clone, Debug)]
-pub struct Past {
+pub struct LostDisk {
     /// The disk's incarnation.
-    pub life: Incarnation,
+    pub incarnation: Incarnation,
     /// The durable term.
     pub term: Term,
     /// The durable log.
@@ -107,22 +107,22 @@ pub struct Past {
     pub snapshot: EntryId,
 }
 
-impl Past {
+impl LostDisk {
     /// Captures the current contents of a disk.
     #[must_use]
     pub fn of(disk: &Disk) -> Self {
         Self {
-            life: disk.hard_state.incarnation,
+            incarnation: disk.hard_state.incarnation,
             term: disk.hard_state.term,
             log: disk.log.clone(),
-            snapshot: disk.newest().map_or_else(EntryId::default, |snapshot| snapshot.meta.last),
+            snapshot: disk.newest_snapshot().map_or_else(EntryId::default, |snapshot| snapshot.meta.last),
         }
     }
 
     /// Whether the disk contained this entry, in its log or snapshot.
     #[must_use]
-    pub fn held(&self, id: EntryId) -> bool {
-        self.snapshot >= id || self.log.lists(id)
+    pub fn contained(&self, id: EntryId) -> bool {
+        self.snapshot >= id || self.log.contains(id)
     }
 }
 
@@ -134,15 +134,15 @@ pub struct SimServer {
     /// The core; `None` while the server is down.
     pub core: Option<RaftCore>,
     /// The process generation, incremented by every start and crash.
-    pub epoch: u64,
+    pub generation: u64,
     /// The durable state and the pending writes.
     pub disk: Disk,
     /// The log as the core holds it, rebuilt from its writes.
     pub log: LogImage,
     /// The writes whose completion the core has not seen yet, with the local time at which it issued them.
-    pub unfinished: VecDeque<(WriteId, Time)>,
+    pub unconfirmed_writes: VecDeque<(WriteId, Time)>,
     /// The state machine.
-    pub machine: Machine,
+    pub machine: StateMachine,
     /// The state's hash and divergence after each recently applied entry.
     pub states: BTreeMap<EntryId, (u64, u64)>,
     /// Committed entries that are not applied yet.
@@ -156,17 +156,17 @@ pub struct SimServer {
     /// Whether a snapshot is being written.
     pub snapshotting: bool,
     /// The backup that is being stored, or deleted after a failed restore.
-    pub storing: Option<Storing>,
+    pub pending_restore: Option<PendingRestore>,
     /// Received requests that have no response yet.
-    pub received: BTreeMap<ReplyToken, Received>,
+    pub received: BTreeMap<ReplyToken, ReceivedRequest>,
     /// Sent requests that have no response yet, with their receivers.
     pub sent: BTreeMap<Sequence, usize>,
     /// Appended proposals that clients are waiting for.
-    pub waiting: BTreeMap<LogIndex, Waiting>,
+    pub pending_proposals: BTreeMap<LogIndex, PendingProposal>,
     /// Confirmed reads that have not been served yet.
-    pub reading: Vec<Reading>,
+    pub pending_reads: Vec<PendingRead>,
     /// The next wake-up that is in the event queue.
-    pub wake: Option<Time>,
+    pub next_wake: Option<Time>,
     /// The process is paused until this time.
     pub paused_until: Time,
     /// Its clock.
@@ -178,17 +178,17 @@ pub struct SimServer {
     /// Whether it was lost and has been replaced.
     pub replaced: bool,
     /// Whether it lost data and has not been readmitted yet.
-    pub forgot: bool,
+    pub lost_data: bool,
     /// Whether a non-empty disk of this server was ever wiped.
-    pub emptied: bool,
+    pub wiped: bool,
     /// The contents of its disk before each wipe or rollback.
-    pub past: Vec<Past>,
+    pub lost_disks: Vec<LostDisk>,
     /// An older copy of its disk.
-    pub copy: Option<Disk>,
+    pub disk_copy: Option<Disk>,
     /// The highest term that it has reached, across restarts.
     pub highest_term: Term,
     /// The highest term that it has sent in a message. No crash may take it below this term (S3).
-    pub promised: Term,
+    pub announced_term: Term,
 }
 
 impl SimServer {
@@ -199,34 +199,34 @@ impl SimServer {
         Self {
             peer: Peer { address: format!("{id}:7000").into(), id: id.into() },
             core: None,
-            epoch: 0,
+            generation: 0,
             disk: Disk::default(),
             log: LogImage::default(),
-            unfinished: VecDeque::new(),
-            machine: Machine::default(),
+            unconfirmed_writes: VecDeque::new(),
+            machine: StateMachine::default(),
             states: BTreeMap::new(),
             to_apply: VecDeque::new(),
             applying: false,
             idle_until: Time::ZERO,
             restoring: 0,
             snapshotting: false,
-            storing: None,
+            pending_restore: None,
             received: BTreeMap::new(),
             sent: BTreeMap::new(),
-            waiting: BTreeMap::new(),
-            reading: Vec::new(),
-            wake: None,
+            pending_proposals: BTreeMap::new(),
+            pending_reads: Vec::new(),
+            next_wake: None,
             paused_until: Time::ZERO,
             clock: Clock::default(),
             lost: false,
             moved: false,
             replaced: false,
-            forgot: false,
-            emptied: false,
-            past: Vec::new(),
-            copy: None,
+            lost_data: false,
+            wiped: false,
+            lost_disks: Vec::new(),
+            disk_copy: None,
             highest_term: Term(0),
-            promised: Term(0),
+            announced_term: Term(0),
         }
     }
 
@@ -249,20 +249,20 @@ impl SimServer {
     }
 
     /// Discards all volatile state, as a crash does.
-    pub fn forget(&mut self) {
+    pub fn reset_volatile_state(&mut self) {
         self.core = None;
-        self.epoch += 1;
-        self.machine = Machine::default();
+        self.generation += 1;
+        self.machine = StateMachine::default();
         self.states.clear();
         self.log = LogImage::default();
-        self.unfinished.clear();
+        self.unconfirmed_writes.clear();
         self.to_apply.clear();
         self.received.clear();
         self.sent.clear();
-        self.waiting.clear();
-        self.reading.clear();
+        self.pending_proposals.clear();
+        self.pending_reads.clear();
         (self.applying, self.snapshotting, self.restoring) = (false, false, 0);
-        (self.storing, self.wake) = (None, None);
+        (self.pending_restore, self.next_wake) = (None, None);
         (self.paused_until, self.idle_until) = (Time::ZERO, Time::ZERO);
     }
 }

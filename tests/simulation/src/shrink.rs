@@ -90,24 +90,24 @@ impl Part {
 
     /// Looks up a part by name.
     #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|part| part.name() == name)
     }
 
-    fn leave_out(self, options: &mut Options) {
-        let little = |range: (Duration, Duration)| (range.0, range.1.min(Duration::from_millis(1)));
+    fn disable(self, options: &mut Options) {
+        let shorten = |range: (Duration, Duration)| (range.0, range.1.min(Duration::from_millis(1)));
         match self {
             Self::Neighbour => options.neighbour = None,
             Self::Faults => options.fault_every = Duration::ZERO,
             Self::Clients => options.client_every = Duration::ZERO,
-            Self::Changes => options.changes = false,
+            Self::Changes => options.membership_changes = false,
             Self::Loss => options.loss = 0,
             Self::Duplicates => options.duplicates = 0,
             Self::Late => options.late = 0,
-            Self::Delay => options.delay = little(options.delay),
-            Self::Disks => options.disk = little(options.disk),
-            Self::Reports => options.loose_reports = 0,
-            Self::Apply => options.apply = Duration::ZERO,
+            Self::Delay => options.delay = shorten(options.delay),
+            Self::Disks => options.write_time = shorten(options.write_time),
+            Self::Reports => options.unordered_completions = 0,
+            Self::Apply => options.apply_time = Duration::ZERO,
             Self::Snapshots => options.snapshot_every = u64::MAX,
             Self::Drift => options.drift = 0,
             Self::Leases => options.config.lease_reads = false,
@@ -118,7 +118,7 @@ impl Part {
 
 /// What is removed from the run that a seed describes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Less {
+pub struct Reduction {
     /// The disabled parts.
     pub without: BTreeSet<Part>,
     /// The zero-based numbers of the faults to skip. If set, each fault uses its own random stream, so that skipping
@@ -126,16 +126,16 @@ pub struct Less {
     pub skip: Option<BTreeSet<u64>>,
 }
 
-impl Less {
+impl Reduction {
     /// Parses the output of [`Reduction::arguments`].
     ///
     /// # Errors
     /// If a part is unknown or a number is malformed.
     pub fn from_arguments(without: Option<&str>, skip: Option<&str>) -> Result<Self, String> {
         let parts = without.unwrap_or("").split(',').filter(|name| !name.is_empty());
-        let known = |name| Part::named(name).ok_or_else(|| format!("unknown part {name:?}"));
-        let without = parts.map(known).collect::<Result<_, String>>()?;
-        let skip = skip.map(|text| text.split(',').filter(|word| *word != "none").map(range).collect());
+        let parse_part = |name| Part::from_name(name).ok_or_else(|| format!("unknown part {name:?}"));
+        let without = parts.map(parse_part).collect::<Result<_, String>>()?;
+        let skip = skip.map(|text| text.split(',').filter(|word| *word != "none").map(parse_range).collect());
         let skip = skip.map(|all: Result<Vec<_>, String>| all.map(|all| all.into_iter().flatten().collect()));
         Ok(Self { without, skip: skip.transpose()? })
     }
@@ -146,26 +146,27 @@ impl Less {
         let names: Vec<&str> = self.without.iter().map(|part| part.name()).collect();
         let without =
             if names.is_empty() { String::new() } else { format!(" --without {}", names.join(",")) };
-        let skip = self.skip.as_ref().map_or_else(String::new, |skip| format!(" --skip {}", ranges(skip)));
+        let skip =
+            self.skip.as_ref().map_or_else(String::new, |skip| format!(" --skip {}", format_ranges(skip)));
         without + &skip
     }
 
     /// Applies the reduction to a run's options.
     #[must_use]
-    pub fn of(&self, mut options: Options) -> Options {
-        self.without.iter().for_each(|part| part.leave_out(&mut options));
+    pub fn apply(&self, mut options: Options) -> Options {
+        self.without.iter().for_each(|part| part.disable(&mut options));
         options.skip.clone_from(&self.skip);
         options
     }
 }
 
-fn range(text: &str) -> Result<std::ops::RangeInclusive<u64>, String> {
+fn parse_range(text: &str) -> Result<std::ops::RangeInclusive<u64>, String> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let number = |text: &str| text.parse().map_err(|_| format!("{text:?} is not a fault number"));
     Ok(number(first)?..=number(last)?)
 }
 
-fn ranges(numbers: &BTreeSet<u64>) -> String {
+fn format_ranges(numbers: &BTreeSet<u64>) -> String {
     let mut ranges: Vec<(u64, u64)> = Vec::new();
     for number in numbers {
         match ranges.last_mut() {
@@ -186,7 +187,7 @@ pub struct Shrunk {
     /// The number of events before fault injection stops.
     pub events: u64,
     /// What was removed.
-    pub less: Less,
+    pub reduction: Reduction,
     /// The result of the run.
     pub report: Report,
     /// How many runs the search took.
@@ -194,93 +195,93 @@ pub struct Shrunk {
 }
 
 /// The maximum number of runs per search.
-const RUNS: u32 = 300;
+const RUNS_MAX: u32 = 300;
 
 /// Searches for a smaller run in which the same checker fails. Returns `None` if the given run passes.
 #[must_use]
 pub fn shrink(options: &Options) -> Option<Shrunk> {
     let report = run(Options { trace: false, ..options.clone() });
-    let check = report.failure.as_ref()?.check;
-    let small = Shrunk { events: options.events, less: Less::default(), report, runs: 1 };
-    let mut search = Search { options, check, small };
+    let checker = report.failure.as_ref()?.checker;
+    let shrunk = Shrunk { events: options.events, reduction: Reduction::default(), report, runs: 1 };
+    let mut search = Search { options, checker, best: shrunk };
     // Events after the failure are irrelevant. A panic reports no event count, hence the clamp.
-    let until = search.small.report.events.clamp(1, options.events);
-    search.fails(until, &Less::default());
-    search.fewer_events();
-    search.fewer_parts();
-    search.fewer_faults();
-    search.fewer_events();
-    Some(search.small)
+    let until = search.best.report.events.clamp(1, options.events);
+    search.try_candidate(until, &Reduction::default());
+    search.reduce_events();
+    search.reduce_parts();
+    search.reduce_faults();
+    search.reduce_events();
+    Some(search.best)
 }
 
 struct Search<'a> {
     options: &'a Options,
-    check: &'static str,
-    small: Shrunk,
+    checker: &'static str,
+    best: Shrunk,
 }
 
 impl Search<'_> {
     /// Runs a candidate. It becomes the best one if the same checker fails after no more events in total, including
     /// those after fault injection.
-    fn fails(&mut self, events: u64, less: &Less) -> bool {
-        if self.small.runs >= RUNS {
+    fn try_candidate(&mut self, events: u64, reduction: &Reduction) -> bool {
+        if self.best.runs >= RUNS_MAX {
             return false;
         }
-        self.small.runs += 1;
-        let report = run(less.of(Options { trace: false, events, ..self.options.clone() }));
-        let fails = report.failure.as_ref().is_some_and(|failure| failure.check == self.check)
-            && report.events <= self.small.report.events;
+        self.best.runs += 1;
+        let report = run(reduction.apply(Options { trace: false, events, ..self.options.clone() }));
+        let fails = report.failure.as_ref().is_some_and(|failure| failure.checker == self.checker)
+            && report.events <= self.best.report.events;
         if fails {
-            self.small.events = events;
-            self.small.less = less.clone();
-            self.small.report = report;
+            self.best.events = events;
+            self.best.reduction = reduction.clone();
+            self.best.report = report;
         }
         fails
     }
 
-    fn fewer_events(&mut self) {
-        let (mut low, less) = (0, self.small.less.clone());
-        while low < self.small.events {
-            let middle = low.midpoint(self.small.events);
-            if !self.fails(middle, &less) {
+    fn reduce_events(&mut self) {
+        let (mut low, reduction) = (0, self.best.reduction.clone());
+        while low < self.best.events {
+            let middle = low.midpoint(self.best.events);
+            if !self.try_candidate(middle, &reduction) {
                 low = middle + 1;
             }
         }
     }
 
-    fn fewer_parts(&mut self) {
+    fn reduce_parts(&mut self) {
         for part in Part::ALL {
-            let mut less = self.small.less.clone();
-            less.without.insert(part);
-            let shape = |less: &Less| format!("{:?}", less.of(self.options.clone()));
-            if shape(&less) == shape(&self.small.less) {
+            let mut reduction = self.best.reduction.clone();
+            reduction.without.insert(part);
+            let describe = |reduction: &Reduction| format!("{:?}", reduction.apply(self.options.clone()));
+            if describe(&reduction) == describe(&self.best.reduction) {
                 continue;
             }
-            self.fails(self.small.events, &less);
+            self.try_candidate(self.best.events, &reduction);
         }
     }
 
     /// Skips ranges of faults of decreasing size, starting with the latest faults.
-    fn fewer_faults(&mut self) {
-        let apart = Less { skip: Some(BTreeSet::new()), ..self.small.less.clone() };
-        if self.small.report.faults == 0 || !self.fails(self.small.events, &apart) {
+    fn reduce_faults(&mut self) {
+        let separate_streams = Reduction { skip: Some(BTreeSet::new()), ..self.best.reduction.clone() };
+        if self.best.report.faults == 0 || !self.try_candidate(self.best.events, &separate_streams) {
             return;
         }
-        let mut portion = self.small.report.faults.next_power_of_two();
-        while portion > 0 {
-            let mut end = self.small.report.faults;
+        let mut chunk = self.best.report.faults.next_power_of_two();
+        while chunk > 0 {
+            let mut end = self.best.report.faults;
             while end > 0 {
-                let begin = end.saturating_sub(portion);
-                let mut less = self.small.less.clone();
-                let skip = less.skip.get_or_insert_default();
-                let known = skip.len();
+                let begin = end.saturating_sub(chunk);
+                let mut reduction = self.best.reduction.clone();
+                let skip = reduction.skip.get_or_insert_default();
+                let skipped_before = skip.len();
                 skip.extend(begin..end);
-                if skip.len() > known {
-                    self.fails(self.small.events, &less);
+                if skip.len() > skipped_before {
+                    self.try_candidate(self.best.events, &reduction);
                 }
                 end = begin;
             }
-            portion /= 2;
+            chunk /= 2;
         }
     }
 }
@@ -291,42 +292,44 @@ mod tests {
     use crate::mutant::Mutant;
 
     #[test]
-    fn a_smaller_run_fails_by_the_same_checker() {
+    fn shrunk_run_fails_the_same_checker() {
         let mutant = Mutant::AckForged;
         let planted = |seed| Options { mutant: Some(mutant), ..Options::for_mutant(mutant, seed, 2500) };
         let (options, first) = (0..20)
             .map(|seed| (planted(seed), run(planted(seed))))
             .find(|(_, report)| report.failure.is_some() && report.faults > 3)
             .expect("one of 20 seeds detects the defect");
-        let small = shrink(&options).expect("the run fails");
-        let check = |report: &Report| report.failure.as_ref().map(|failure| failure.check);
-        assert_eq!(check(&small.report), check(&first));
-        assert!(small.report.events < first.events, "{} of {}", small.report.events, first.events);
-        let left = small.report.faults - small.less.skip.as_ref().map_or(0, |skip| skip.len() as u64);
-        assert!(left < first.faults, "{left} of {}", first.faults);
+        let shrunk = shrink(&options).expect("the run fails");
+        let checker = |report: &Report| report.failure.as_ref().map(|failure| failure.checker);
+        assert_eq!(checker(&shrunk.report), checker(&first));
+        assert!(shrunk.report.events < first.events, "{} of {}", shrunk.report.events, first.events);
+        let remaining =
+            shrunk.report.faults - shrunk.reduction.skip.as_ref().map_or(0, |skip| skip.len() as u64);
+        assert!(remaining < first.faults, "{remaining} of {}", first.faults);
         // The printed arguments reproduce the shrunk run.
-        let arguments = small.less.arguments();
+        let arguments = shrunk.reduction.arguments();
         let after =
             |name: &str| arguments.split_once(name).map(|(_, rest)| rest.split(' ').next().unwrap_or(""));
-        let read = Less::from_arguments(after("--without "), after("--skip ")).expect("the arguments parse");
-        assert_eq!(read, small.less);
-        let again = run(read.of(Options { events: small.events, ..options }));
-        assert_eq!((again.events, check(&again)), (small.report.events, check(&small.report)));
+        let parsed =
+            Reduction::from_arguments(after("--without "), after("--skip ")).expect("the arguments parse");
+        assert_eq!(parsed, shrunk.reduction);
+        let replayed = run(parsed.apply(Options { events: shrunk.events, ..options }));
+        assert_eq!((replayed.events, checker(&replayed)), (shrunk.report.events, checker(&shrunk.report)));
     }
 
     #[test]
-    fn a_run_that_passes_is_not_shrunk() {
+    fn passing_run_is_not_shrunk() {
         assert!(shrink(&Options::from_seed(3, 500)).is_none());
     }
 
     #[test]
-    fn ranges_are_read_as_they_are_written() {
+    fn skip_ranges_round_trip() {
         for (text, numbers) in [("none", vec![]), ("3", vec![3]), ("0-2,5,7-8", vec![0, 1, 2, 5, 7, 8])] {
-            let less = Less::from_arguments(None, Some(text)).expect("the ranges parse");
-            assert_eq!(less.skip, Some(numbers.into_iter().collect()));
-            assert_eq!(less.arguments(), format!(" --skip {text}"));
+            let reduction = Reduction::from_arguments(None, Some(text)).expect("the ranges parse");
+            assert_eq!(reduction.skip, Some(numbers.into_iter().collect()));
+            assert_eq!(reduction.arguments(), format!(" --skip {text}"));
         }
-        assert!(Less::from_arguments(Some("gremlins"), None).is_err());
-        assert!(Less::from_arguments(None, Some("1-x")).is_err());
+        assert!(Reduction::from_arguments(Some("gremlins"), None).is_err());
+        assert!(Reduction::from_arguments(None, Some("1-x")).is_err());
     }
 }

@@ -21,16 +21,16 @@ pub fn run(options: Options) -> Report {
     attempt.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-        let sentence = text.unwrap_or_else(|| "a panic without a message".to_owned());
-        let failure = Failure { check: "panic", sentence, at: raft::Time::ZERO };
+        let message = text.unwrap_or_else(|| "a panic without a message".to_owned());
+        let failure = Failure { checker: "panic", message, at: raft::Time::ZERO };
         Report { seed, failure: Some(failure), ..Report::default() }
     })
 }
 
 /// How many of `full` seeds a test should run: all with `THOROUGH=1`, as in `.ci/run`, and otherwise one in a hundred.
 #[must_use]
-pub fn some_of(usual: u64) -> u64 {
-    if is_thorough() { usual } else { usual.div_ceil(100) }
+pub fn seed_count(full: u64) -> u64 {
+    if is_thorough() { full } else { full.div_ceil(100) }
 }
 
 /// Whether tests run all their seeds.
@@ -61,8 +61,8 @@ impl Totals {
         self.events += report.events;
         self.time += report.time;
         for (name, count) in &report.coverage {
-            let known = self.coverage.entry(name).or_default();
-            *known = if name.ends_with("at most") { (*known).max(*count) } else { *known + count };
+            let total = self.coverage.entry(name).or_default();
+            *total = if name.ends_with("at most") { (*total).max(*count) } else { *total + count };
         }
         for region in report.regions.keys() {
             *self.regions.entry(region).or_default() += 1;
@@ -87,7 +87,7 @@ pub fn swarm(
     threads: usize,
     progress: impl Fn(&Report) + Sync,
 ) -> Totals {
-    swarm_of(seeds, threads, |seed| Options::from_seed(seed, events), progress)
+    swarm_with(seeds, threads, |seed| Options::from_seed(seed, events), progress)
 }
 
 /// Like [`swarm`], with custom options for each seed.
@@ -95,7 +95,7 @@ pub fn swarm(
 /// # Panics
 /// If `progress` panics.
 #[must_use]
-pub fn swarm_of(
+pub fn swarm_with(
     seeds: std::ops::Range<u64>,
     threads: usize,
     options: impl Fn(u64) -> Options + Sync,
@@ -123,20 +123,21 @@ pub fn swarm_of(
 
 /// Returns the first seed that detects a planted defect, with the failure.
 #[must_use]
-pub fn hunt(mutant: Mutant, seeds: std::ops::Range<u64>, events: u64) -> Option<(u64, Failure)> {
-    hunt_by(mutant, seeds, events, None)
+pub fn detect(mutant: Mutant, seeds: std::ops::Range<u64>, events: u64) -> Option<(u64, Failure)> {
+    detect_with(mutant, seeds, events, None)
 }
 
 /// Like [`detect`], optionally with a single checker.
 #[must_use]
-pub fn hunt_by(
+pub fn detect_with(
     mutant: Mutant,
     seeds: std::ops::Range<u64>,
     events: u64,
-    only: Option<&'static str>,
+    only_checker: Option<&'static str>,
 ) -> Option<(u64, Failure)> {
     seeds.into_iter().find_map(|seed| {
-        let options = Options { mutant: Some(mutant), only, ..Options::for_mutant(mutant, seed, events) };
+        let options =
+            Options { mutant: Some(mutant), only_checker, ..Options::for_mutant(mutant, seed, events) };
         caused_by_defect(options).map(|failure| (seed, failure))
     })
 }
@@ -145,8 +146,9 @@ pub fn hunt_by(
 #[must_use]
 pub fn caused_by_defect(options: Options) -> Option<Failure> {
     let failure = run(options.clone()).failure?;
-    let counts = options.only.is_none_or(|only| only == failure.check);
-    (counts && run(Options { mutant: None, only: None, ..options }).failure.is_none()).then_some(failure)
+    let is_relevant = options.only_checker.is_none_or(|only_checker| only_checker == failure.checker);
+    (is_relevant && run(Options { mutant: None, only_checker: None, ..options }).failure.is_none())
+        .then_some(failure)
 }
 
 /// Runs [`detect_with`] for several defects on `threads` threads. The results are in the order of `mutants`.
@@ -154,15 +156,15 @@ pub fn caused_by_defect(options: Options) -> Option<Failure> {
 /// # Panics
 /// Never: a panic in a run is reported as a failure.
 #[must_use]
-pub fn hunt_all(
+pub fn detect_all(
     mutants: &[Mutant],
     seeds: std::ops::Range<u64>,
     events: u64,
     threads: usize,
-    only: Option<&'static str>,
+    only_checker: Option<&'static str>,
 ) -> Vec<Option<(u64, Failure)>> {
     let next = AtomicU64::new(0);
-    let found = Mutex::new(vec![None; mutants.len()]);
+    let results = Mutex::new(vec![None; mutants.len()]);
     std::thread::scope(|scope| {
         for _ in 0..threads.max(1) {
             scope.spawn(|| {
@@ -170,11 +172,11 @@ pub fn hunt_all(
                     let position =
                         usize::try_from(next.fetch_add(1, Ordering::Relaxed)).unwrap_or(usize::MAX);
                     let Some(mutant) = mutants.get(position) else { return };
-                    let hunted = hunt_by(*mutant, seeds.clone(), events, only);
-                    found.lock().expect("the lock is not poisoned")[position] = hunted;
+                    let result = detect_with(*mutant, seeds.clone(), events, only_checker);
+                    results.lock().expect("the lock is not poisoned")[position] = result;
                 }
             });
         }
     });
-    found.into_inner().expect("the lock is not poisoned")
+    results.into_inner().expect("the lock is not poisoned")
 }

@@ -18,7 +18,7 @@ use crate::linearizable::{Action, Answer, Key, Value};
 use crate::mutant::Mutant;
 use crate::random::{Random, chance, stream};
 use crate::register;
-use crate::server::{Reading, Seen, SimServer, Waiting};
+use crate::server::{CoreState, PendingProposal, PendingRead, SimServer};
 use crate::world::{Event, World};
 
 /// The number of shared registers. It is small, so that clients conflict.
@@ -26,7 +26,7 @@ const KEYS: Key = 3;
 
 /// A pending client request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum ClientRequest {
     /// A batch of commands, identified by their values.
     Commands(Vec<u64>),
     /// A read through the log: an empty entry, after which the register is read.
@@ -39,7 +39,7 @@ pub enum Asked {
     /// A read.
     Read {
         /// The lowest index that the read must reflect.
-        floor: LogIndex,
+        min_index: LogIndex,
         /// The register to read.
         key: Key,
         /// When the client sent it.
@@ -50,75 +50,75 @@ pub enum Asked {
     /// A leadership transfer.
     Transfer,
     /// The first phase of restoring this backup: permission to store it.
-    Restore(usize),
+    BeginRestore(usize),
     /// The second phase of a restore: its completion.
-    Restored,
+    FinishRestore,
 }
 
 /// All clients.
 #[derive(Debug)]
 pub struct Workload {
     random: Random,
-    registers: Random,
+    register_random: Random,
     /// The last value read from each register, used as the expected value in compare-and-set.
-    seen: BTreeMap<Key, Option<Value>>,
-    next: u64,
-    next_value: u64,
-    pending: BTreeMap<RequestId, (usize, Asked)>,
+    last_read: BTreeMap<Key, Option<Value>>,
+    last_request: u64,
+    last_value: u64,
+    pending: BTreeMap<RequestId, (usize, ClientRequest)>,
     outcomes: BTreeMap<RequestId, Outcome>,
     /// Clients only read until this time.
-    pub(crate) quiet_until: Time,
+    pub(crate) read_only_until: Time,
 }
 
 impl Workload {
     /// Creates idle clients, whose command values start above `value_base`.
     #[must_use]
-    pub fn new(seed: u64, before: u64) -> Self {
+    pub fn new(seed: u64, value_base: u64) -> Self {
         Self {
             random: stream(seed, "clients"),
-            registers: stream(seed, "registers"),
-            seen: BTreeMap::new(),
-            next: 0,
-            next_value: before,
+            register_random: stream(seed, "registers"),
+            last_read: BTreeMap::new(),
+            last_request: 0,
+            last_value: value_base,
             pending: BTreeMap::new(),
             outcomes: BTreeMap::new(),
-            quiet_until: Time::ZERO,
+            read_only_until: Time::ZERO,
         }
     }
 
     /// Allocates a request id.
     pub const fn next_request(&mut self) -> RequestId {
-        self.next += 1;
-        RequestId(self.next)
+        self.last_request += 1;
+        RequestId(self.last_request)
     }
 
     /// Registers a pending request without submitting it, and returns its id.
-    pub(crate) fn wait(&mut self, node: usize, asked: Asked) -> RequestId {
+    pub(crate) fn register_pending(&mut self, node: usize, operation: ClientRequest) -> RequestId {
         let request = self.next_request();
-        self.pending.insert(request, (node, asked));
+        self.pending.insert(request, (node, operation));
         request
     }
 
     /// Picks a random register.
-    fn key(&mut self) -> Key {
-        self.registers.random_range(0..KEYS)
+    fn random_key(&mut self) -> Key {
+        self.register_random.random_range(0..KEYS)
     }
 
     /// Picks an action for a new value. A compare-and-set usually expects the last value read.
-    fn action(&mut self, value: Value) -> (Key, Action) {
-        let key = self.key();
-        let seen = self.seen.get(&key).copied().flatten();
-        let action = match self.registers.random_range(0..100) {
+    fn random_action(&mut self, value: Value) -> (Key, Action) {
+        let key = self.random_key();
+        let last_read = self.last_read.get(&key).copied().flatten();
+        let action = match self.register_random.random_range(0..100) {
             0..=54 => Action::Put(value),
-            55..=84 => Action::CompareAndSet(seen, value),
-            85..=89 => Action::CompareAndSet(Some(self.registers.random_range(1..=value)), value),
+            55..=84 => Action::CompareAndSet(last_read, value),
+            85..=89 => Action::CompareAndSet(Some(self.register_random.random_range(1..=value)), value),
             _ => Action::Delete,
         };
         (key, action)
     }
 
     /// Cancels a membership change that has not reached a server yet. Returns false for any other input.
-    pub(crate) fn withdraws(&mut self, input: &Input) -> bool {
+    pub(crate) fn cancel_change(&mut self, input: &Input) -> bool {
         let (Input::Change { request, .. }
         | Input::AddVoter { request, .. }
         | Input::ChangeMembership { request, .. }) = input
@@ -137,7 +137,7 @@ impl Workload {
 
     /// The pending requests, each with its server.
     #[must_use]
-    pub const fn pending(&self) -> &BTreeMap<RequestId, (usize, Asked)> {
+    pub const fn pending(&self) -> &BTreeMap<RequestId, (usize, ClientRequest)> {
         &self.pending
     }
 
@@ -154,9 +154,9 @@ fn address_of(servers: &[SimServer], node: usize) -> (ServerId, raft::ServerAddr
 }
 
 impl World {
-    pub(crate) fn client(&mut self) {
-        let every = self.options.client_every;
-        let next = every.mul_f64(self.workload.random.random_range(0.0..2.0));
+    pub(crate) fn run_client(&mut self) {
+        let interval = self.options.client_every;
+        let next = interval.mul_f64(self.workload.random.random_range(0.0..2.0));
         self.schedule(next.max(Duration::from_micros(10)), Event::Client);
         let up: Vec<usize> = (0..self.servers.len()).filter(|node| self.servers[*node].is_up()).collect();
         if up.is_empty() {
@@ -169,7 +169,7 @@ impl World {
         if !leaders.is_empty() && chance(random, 850) {
             node = leaders[random.random_range(0..leaders.len())];
         }
-        if self.now < self.workload.quiet_until {
+        if self.now < self.workload.read_only_until {
             self.read(node);
             return;
         }
@@ -183,44 +183,46 @@ impl World {
         }
         // A paused leader may be deposed meanwhile, and must not serve a stale read when it resumes (L07).
         let now = self.now;
-        let frozen = leaders.iter().copied().find(|node| self.servers[*node].paused_until > now);
-        if let Some(frozen) = frozen.filter(|_| chance(random, 500)) {
-            self.read(frozen);
+        let paused = leaders.iter().copied().find(|node| self.servers[*node].paused_until > now);
+        if let Some(paused) = paused.filter(|_| chance(random, 500)) {
+            self.read(paused);
             return;
         }
         // A server must not expose a restored state that no quorum has.
-        let astray = up.iter().copied().find(|node| {
+        let undecided = up.iter().copied().find(|node| {
             let server = &self.servers[*node];
             !server.leads() && !self.checks.commit.is_decided(server.machine.restored)
         });
-        if let Some(astray) = astray.filter(|_| chance(&mut self.workload.registers, 300)) {
+        if let Some(undecided) = undecided.filter(|_| chance(&mut self.workload.register_random, 300)) {
             self.cover("reads at a server with an uncommitted restore");
-            self.read(astray);
+            self.read(undecided);
             return;
         }
         // Leases only matter for reads, so runs with leases read more often.
-        if self.options.config.lease_reads && chance(&mut self.workload.registers, 400) {
+        if self.options.config.lease_reads && chance(&mut self.workload.register_random, 400) {
             self.read(node);
             return;
         }
         let random = &mut self.workload.random;
-        let dice = random.random_range(0..100);
-        let change = dice >= 90 && self.options.changes;
-        match dice {
-            _ if change && dice >= 97 => self.random_transfer(node),
-            _ if change && chance(random, 400) => self.random_changes(node),
+        let roll = random.random_range(0..100);
+        let change = roll >= 90 && self.options.membership_changes;
+        match roll {
+            _ if change && roll >= 97 => self.random_transfer(node),
+            _ if change && chance(random, 400) => self.random_change_batch(node),
             _ if change => self.random_change(node),
             0..=6 if self.options.config.lease_reads => self.random_lease_read(node),
             0..=9 => {
                 // Followers serve reads too.
-                let anywhere = chance(&mut self.workload.registers, 500);
+                let anywhere = chance(&mut self.workload.register_random, 500);
                 let reader =
-                    if anywhere { up[self.workload.registers.random_range(0..up.len())] } else { node };
+                    if anywhere { up[self.workload.register_random.random_range(0..up.len())] } else { node };
                 self.read(reader);
             }
             10..=12 => {
-                let (key, began) = (self.workload.key(), self.now);
-                self.ask(node, Asked::Barrier { key, began }, |request| Input::Barrier { request });
+                let (key, began) = (self.workload.random_key(), self.now);
+                self.submit(node, ClientRequest::Barrier { key, began }, |request| Input::Barrier {
+                    request,
+                });
             }
             _ => {
                 let count = 1 + self.workload.random.random_range(0..4) / 3 * 3;
@@ -229,18 +231,18 @@ impl World {
         }
     }
 
-    pub(crate) fn ask(
+    pub(crate) fn submit(
         &mut self,
         node: usize,
-        asked: Asked,
+        operation: ClientRequest,
         input: impl FnOnce(RequestId) -> Input,
     ) -> RequestId {
         let request = self.workload.next_request();
-        self.workload.pending.insert(request, (node, asked));
+        self.workload.pending.insert(request, (node, operation));
         if self.servers[node].paused_until > self.now {
             // The request waits in the socket, and may be the first input after the server resumes.
-            let (epoch, input) = (self.servers[node].epoch, Box::new(input(request)));
-            self.schedule(Duration::ZERO, Event::Ask { node, epoch, input });
+            let (generation, input) = (self.servers[node].generation, Box::new(input(request)));
+            self.schedule(Duration::ZERO, Event::ClientInput { node, generation, input });
         } else if self.servers[node].is_up() {
             self.step(node, input(request));
         } else {
@@ -251,18 +253,21 @@ impl World {
 
     /// Proposes `count` commands at a server, and returns their values.
     pub fn propose_batch(&mut self, node: usize, count: u64) -> Vec<u64> {
-        let first = self.workload.next_value + 1;
-        self.workload.next_value += count;
+        let first = self.workload.last_value + 1;
+        self.workload.last_value += count;
         let values: Vec<u64> = (first..first + count).collect();
         let padding = self.workload.random.random_range(0..64);
         let mut commands = Vec::new();
         for value in &values {
-            let (key, action) = self.workload.action(*value);
+            let (key, action) = self.workload.random_action(*value);
             commands.push((register::encode(*value, key, action, padding), Bytes::new()));
             self.checks.clients.proposes(*value);
             self.checks.linearizable.writes(node, *value, key, action, self.now);
         }
-        self.ask(node, Asked::Commands(values.clone()), |request| Input::Propose { request, commands });
+        self.submit(node, ClientRequest::Commands(values.clone()), |request| Input::Propose {
+            request,
+            commands,
+        });
         values
     }
 
@@ -273,39 +278,39 @@ impl World {
 
     /// Sends a linearizable read to a server.
     pub fn read(&mut self, node: usize) -> RequestId {
-        let (floor, key, began) = (self.checks.reads.floor(), self.workload.key(), self.now);
+        let (min_index, key, began) = (self.checks.reads.floor(), self.workload.random_key(), self.now);
         if self.options.mutant == Some(Mutant::UnconfirmedReads) && self.servers[node].leads() {
             self.serve_read(node, key, began);
             return self.workload.next_request();
         }
-        if self.options.config.lease_reads && chance(&mut self.workload.registers, 500) {
+        if self.options.config.lease_reads && chance(&mut self.workload.register_random, 500) {
             return self.lease_read(node);
         }
-        self.ask(node, Asked::Read { floor, key, began }, |request| Input::Read { request })
+        self.submit(node, ClientRequest::Read { min_index, key, began }, |request| Input::Read { request })
     }
 
     /// Sends a read that arrives after a delay.
     pub(crate) fn read_later(&mut self, node: usize, after: Duration) {
-        let (floor, key, began) = (self.checks.reads.floor(), self.workload.key(), self.now);
-        let request = self.workload.wait(node, Asked::Read { floor, key, began });
-        let (epoch, input) = (self.servers[node].epoch, Box::new(Input::Read { request }));
-        self.schedule(after, Event::Ask { node, epoch, input });
+        let (min_index, key, began) = (self.checks.reads.floor(), self.workload.random_key(), self.now);
+        let request = self.workload.register_pending(node, ClientRequest::Read { min_index, key, began });
+        let (generation, input) = (self.servers[node].generation, Box::new(Input::Read { request }));
+        self.schedule(after, Event::ClientInput { node, generation, input });
     }
 
     /// Requests a membership change.
-    pub fn change(&mut self, node: usize, change: ConfigurationChange) -> RequestId {
-        self.ask(node, Asked::Change, |request| Input::Change { request, change, expected: None })
+    pub fn change_membership(&mut self, node: usize, change: ConfigurationChange) -> RequestId {
+        self.submit(node, ClientRequest::Change, |request| Input::Change { request, change, expected: None })
     }
 
     /// Requests a leadership transfer.
-    pub fn transfer(&mut self, node: usize, to: Option<usize>) -> RequestId {
+    pub fn transfer_leadership(&mut self, node: usize, to: Option<usize>) -> RequestId {
         let to = to.map(|to| self.servers[to].peer.id.clone());
-        self.ask(node, Asked::Transfer, |request| Input::Transfer { request, to })
+        self.submit(node, ClientRequest::Transfer, |request| Input::Transfer { request, to })
     }
 
     fn random_transfer(&mut self, node: usize) {
         let to = self.workload.random.random_range(0..=self.servers.len());
-        self.transfer(node, Some(to).filter(|to| *to < self.servers.len()));
+        self.transfer_leadership(node, Some(to).filter(|to| *to < self.servers.len()));
     }
 
     fn random_change(&mut self, node: usize) {
@@ -316,102 +321,111 @@ impl World {
         }
         let (id, address) = address_of(&self.servers, target);
         let Some(core) = &self.servers[node].core else { return };
-        let dice = self.workload.random.random_range(0..100);
+        let roll = self.workload.random.random_range(0..100);
         let change = match core.configuration().server(&id).map(|server| server.suffrage) {
-            None if dice < 70 => ConfigurationChange::AddNonvoter { id, address },
+            None if roll < 70 => ConfigurationChange::AddNonvoter { id, address },
             None => ConfigurationChange::AddVoter { id, address },
-            Some(Suffrage::Nonvoter) if dice < 80 => ConfigurationChange::AddVoter { id, address },
-            Some(Suffrage::Voter) if dice < 40 => ConfigurationChange::DemoteVoter { id },
+            Some(Suffrage::Nonvoter) if roll < 80 => ConfigurationChange::AddVoter { id, address },
+            Some(Suffrage::Voter) if roll < 40 => ConfigurationChange::DemoteVoter { id },
             Some(Suffrage::Nonvoter | Suffrage::Voter) => ConfigurationChange::RemoveServer { id },
         };
         let index = core.configuration_index();
         let expected = [None, Some(index), Some(index.previous())][self.workload.random.random_range(0..3)];
         match change {
             ConfigurationChange::AddVoter { id, address } => {
-                self.ask(node, Asked::Change, |request| Input::AddVoter { request, id, address, expected });
+                self.submit(node, ClientRequest::Change, |request| Input::AddVoter {
+                    request,
+                    id,
+                    address,
+                    expected,
+                });
             }
             change => {
-                self.ask(node, Asked::Change, |request| Input::Change { request, change, expected });
+                self.submit(node, ClientRequest::Change, |request| Input::Change {
+                    request,
+                    change,
+                    expected,
+                });
             }
         }
     }
 
-    pub(crate) fn resolve(&mut self, node: usize, before: Seen, request: RequestId, outcome: Outcome) {
-        self.cover(kind(&outcome));
+    pub(crate) fn resolve(&mut self, node: usize, before: CoreState, request: RequestId, outcome: Outcome) {
+        self.cover(outcome_counter(&outcome));
         let pending = self.workload.pending.remove(&request);
         self.checks.transfers.answered(request);
         let values = match &pending {
-            Some((_, Asked::Commands(values))) => values.clone(),
+            Some((_, ClientRequest::Commands(values))) => values.clone(),
             _ => Vec::new(),
         };
         match &outcome {
             Outcome::Proposed { first, count } => {
-                self.proposed(node, request, *first, *count, pending, &values);
+                self.on_proposed(node, request, *first, *count, pending, &values);
             }
             Outcome::Refused(refusal) => {
                 let fate = if *refusal == Refusal::LeadershipLost { Fate::Unknown } else { Fate::Refused };
-                values.iter().for_each(|value| self.learn(*value, fate));
+                values.iter().for_each(|value| self.record_fate(*value, fate));
             }
             Outcome::Read { index } | Outcome::LeaseRead { index, .. } => {
                 if !self.servers[node].leads() {
                     self.cover("reads confirmed for followers");
                 }
-                if let Some((_, Asked::Read { floor, key, began })) = pending {
+                if let Some((_, ClientRequest::Read { min_index, key, began })) = pending {
                     let lease = (Time::ZERO, Time::NEVER);
-                    let reading = Reading { index: *index, floor, key, began, lease };
+                    let read = PendingRead { index: *index, min_index, key, began, lease };
                     if let Outcome::LeaseRead { since, until, .. } = outcome {
-                        self.judge_lease(node, before, until);
-                        self.lease_told(node, Reading { lease: (since, until), ..reading });
+                        self.check_lease(node, before, until);
+                        self.on_lease_confirmed(node, PendingRead { lease: (since, until), ..read });
                     } else {
-                        self.judge_confirmed(node, before, request);
-                        self.judge_read(node, &reading);
-                        self.confirmed(node, reading);
+                        self.check_read_confirmation(node, before, request);
+                        self.check_read(node, &read);
+                        self.on_read_confirmed(node, read);
                     }
                 }
             }
             Outcome::Changed { index } => {
                 if let Some(core) = &self.servers[node].core {
                     let verdict = self.checks.changes.done(core, request, *index);
-                    self.judge("changes", verdict);
+                    self.check("changes", verdict);
                 }
             }
             Outcome::RestoreBegun { meta } => {
-                if let Some((_, Asked::Restore(number))) = pending {
-                    self.store_outside(node, meta.clone(), number);
+                if let Some((_, ClientRequest::BeginRestore(backup))) = pending {
+                    self.store_backup(node, meta.clone(), backup);
                 }
             }
             Outcome::Restored { last } => self.checks.commit.promises(*last),
             Outcome::Bootstrapped | Outcome::Transferred => {}
         }
-        self.hear_outcome(node, request, &outcome);
+        self.notify_autopilot(node, request, &outcome);
         self.workload.outcomes.insert(request, outcome);
     }
 
-    fn proposed(
+    fn on_proposed(
         &mut self,
         node: usize,
         request: RequestId,
         first: EntryId,
         count: u64,
-        pending: Option<(usize, Asked)>,
+        pending: Option<(usize, ClientRequest)>,
         values: &[u64],
     ) {
         if let Some(core) = &self.servers[node].core {
-            let hands_over = self.checks.transfers.hands_over(node);
-            let most = self.options.config.uncommitted_bytes_max;
-            let verdict = proposals::taken(core, (first, count), hands_over, most);
-            self.judge("proposals", verdict);
+            let transferring = self.checks.transfers.hands_over(node);
+            let bytes_max = self.options.config.uncommitted_bytes_max;
+            let verdict = proposals::taken(core, (first, count), transferring, bytes_max);
+            self.check("proposals", verdict);
         }
         if let Some(pending) = pending {
             self.workload.pending.insert(request, pending);
         }
         if self.options.mutant == Some(Mutant::RefusalLies) && chance(&mut self.workload.random, 50) {
-            values.iter().for_each(|value| self.learn(*value, Fate::Refused));
+            values.iter().for_each(|value| self.record_fate(*value, Fate::Refused));
             self.workload.pending.remove(&request);
             return;
         }
         if self.options.mutant == Some(Mutant::EarlyAnswer) && chance(&mut self.workload.random, 50) {
-            values.iter().for_each(|value| self.learn(*value, Fate::Acknowledged));
+            values.iter().for_each(|value| self.record_fate(*value, Fate::Acknowledged));
             self.workload.pending.remove(&request);
             return;
         }
@@ -420,28 +434,30 @@ impl World {
         for offset in 0..count {
             let value = values.get(usize::try_from(offset).unwrap_or(usize::MAX)).copied();
             let index = LogIndex(first.index.0 + offset);
-            self.servers[node].waiting.insert(index, Waiting { term: first.term, request, value });
+            self.servers[node]
+                .pending_proposals
+                .insert(index, PendingProposal { term: first.term, request, value });
         }
     }
 
-    fn judge_confirmed(&mut self, node: usize, before: Seen, request: RequestId) {
+    fn check_read_confirmation(&mut self, node: usize, before: CoreState, request: RequestId) {
         let Some(core) = &self.servers[node].core else { return };
         let verdict = self.checks.contact.confirmed((node, before), core, &self.servers, request);
-        self.judge("reads", verdict);
+        self.check("reads", verdict);
     }
 
-    fn judge_read(&mut self, node: usize, reading: &Reading) {
-        let who = self.servers[node].peer.id.clone();
-        let verdict = self.checks.reads.read(who.as_str(), reading.floor, reading.index);
-        self.judge("reads", verdict);
-        self.checks.reads.saw(reading.index);
+    fn check_read(&mut self, node: usize, read: &PendingRead) {
+        let id = self.servers[node].peer.id.clone();
+        let verdict = self.checks.reads.read(id.as_str(), read.min_index, read.index);
+        self.check("reads", verdict);
+        self.checks.reads.saw(read.index);
     }
 
-    fn confirmed(&mut self, node: usize, reading: Reading) {
+    fn on_read_confirmed(&mut self, node: usize, read: PendingRead) {
         if self.options.mutant == Some(Mutant::EarlyReads) {
-            self.serve_read(node, reading.key, reading.began);
+            self.serve_read(node, read.key, read.began);
         } else {
-            self.servers[node].reading.push(reading);
+            self.servers[node].pending_reads.push(read);
             self.serve_reads(node);
         }
     }
@@ -449,15 +465,15 @@ impl World {
     /// Serves the confirmed reads whose index the server has applied.
     pub(crate) fn serve_reads(&mut self, node: usize) {
         let applied = self.servers[node].machine.last.index;
-        let reading = std::mem::take(&mut self.servers[node].reading);
-        let (due, later): (Vec<Reading>, _) = reading.into_iter().partition(|r| r.index <= applied);
-        self.servers[node].reading = later;
-        for reading in due {
-            let Reading { key, began, lease: (since, until), .. } = reading;
+        let pending = std::mem::take(&mut self.servers[node].pending_reads);
+        let (due, later): (Vec<PendingRead>, _) = pending.into_iter().partition(|r| r.index <= applied);
+        self.servers[node].pending_reads = later;
+        for pending in due {
+            let PendingRead { key, began, lease: (since, until), .. } = pending;
             // Read the clock last: the server may have been paused since the lease was confirmed (L07).
             let ignored = self.options.mutant == Some(Mutant::LeaseEndIgnored);
             if ignored || (since..until).contains(&self.servers[node].clock.local(self.now)) {
-                self.judge_read(node, &reading);
+                self.check_read(node, &pending);
                 self.serve_read(node, key, began);
             } else {
                 self.cover("leases expired before the response");
@@ -467,90 +483,95 @@ impl World {
 
     fn serve_read(&mut self, node: usize, key: Key, began: Time) {
         let server = &self.servers[node];
-        self.workload.seen.insert(key, server.machine.registers.get(key));
+        self.workload.last_read.insert(key, server.machine.registers.get(key));
         self.checks.linearizable.read(node, key, began, &server.machine, self.now);
-        let (who, restored) = (server.peer.id.as_str(), server.machine.restored);
-        let verdict = Reads::served(who, restored, began, &self.checks.commit);
-        let owned = self.checks.clusters.holds(who, &server.machine);
-        self.judge("reads", verdict);
-        self.judge("clusters", owned);
+        let (id, restored) = (server.peer.id.as_str(), server.machine.restored);
+        let verdict = Reads::served(id, restored, began, &self.checks.commit);
+        let same_cluster = self.checks.clusters.holds(id, &server.machine);
+        self.check("reads", verdict);
+        self.check("clusters", same_cluster);
         self.cover("reads served");
     }
 
-    fn learn(&mut self, value: u64, fate: Fate) {
+    fn record_fate(&mut self, value: u64, fate: Fate) {
         if fate == Fate::Refused {
             self.checks.linearizable.refused(value);
         }
         let verdict = self.checks.clients.learns(value, fate);
-        self.judge("clients", verdict);
+        self.check("clients", verdict);
     }
 
     /// Responds to the client that is waiting for this applied entry, if any.
-    pub(crate) fn answer_proposal(&mut self, node: usize, entry: &Entry, answer: Option<Answer>) {
-        let Some(waiting) = self.servers[node].waiting.remove(&entry.id.index) else { return };
-        if waiting.term != entry.id.term {
-            let sentence =
+    pub(crate) fn respond_to_proposal(&mut self, node: usize, entry: &Entry, response: Option<Answer>) {
+        let Some(proposal) = self.servers[node].pending_proposals.remove(&entry.id.index) else { return };
+        if proposal.term != entry.id.term {
+            let message =
                 format!("the client waiting for {} was not notified that its entry was lost", entry.id.index);
-            return self.judge("clients", Err(sentence));
+            return self.check("clients", Err(message));
         }
         self.checks.reads.saw(entry.id.index);
-        let asked = self.workload.pending.remove(&waiting.request);
-        if let Some((_, Asked::Barrier { key, began })) = asked {
+        let operation = self.workload.pending.remove(&proposal.request);
+        if let Some((_, ClientRequest::Barrier { key, began })) = operation {
             self.cover("reads by log");
             self.serve_read(node, key, began);
         }
-        if let Some(value) = waiting.value {
-            self.learn(value, Fate::Acknowledged);
-            if let Some(answer) = answer {
-                self.cover(if answer == Answer::Held(false) {
+        if let Some(value) = proposal.value {
+            self.record_fate(value, Fate::Acknowledged);
+            if let Some(response) = response {
+                self.cover(if response == Answer::Held(false) {
                     "compare-and-set mismatches"
                 } else {
                     "writes acknowledged"
                 });
-                self.checks.linearizable.answered(value, answer, self.now);
+                self.checks.linearizable.answered(value, response, self.now);
             }
         }
     }
 
-    pub(crate) fn abandon(&mut self, node: usize, from: LogIndex) {
-        let lost = self.servers[node].waiting.split_off(&from);
-        self.forget_waiting(lost);
+    pub(crate) fn abandon_from(&mut self, node: usize, from: LogIndex) {
+        let lost = self.servers[node].pending_proposals.split_off(&from);
+        self.abandon_proposals(lost);
     }
 
     /// Abandons the proposals that a snapshot covers. As in the driver, their outcome is unknown, because this server
     /// never applies them.
-    pub(crate) fn overtake(&mut self, node: usize, through: LogIndex) {
-        let waiting = &mut self.servers[node].waiting;
-        let later = waiting.split_off(&through.next());
-        let lost = std::mem::replace(waiting, later);
-        self.forget_waiting(lost);
+    pub(crate) fn abandon_through(&mut self, node: usize, through: LogIndex) {
+        let proposals = &mut self.servers[node].pending_proposals;
+        let later = proposals.split_off(&through.next());
+        let lost = std::mem::replace(proposals, later);
+        self.abandon_proposals(lost);
     }
 
-    fn forget_waiting(&mut self, lost: BTreeMap<LogIndex, Waiting>) {
-        for waiting in lost.into_values() {
-            self.workload.pending.remove(&waiting.request);
-            if let Some(value) = waiting.value {
-                self.learn(value, Fate::Unknown);
+    fn abandon_proposals(&mut self, lost: BTreeMap<LogIndex, PendingProposal>) {
+        for proposal in lost.into_values() {
+            self.workload.pending.remove(&proposal.request);
+            if let Some(value) = proposal.value {
+                self.record_fate(value, Fate::Unknown);
             }
         }
     }
 
     pub(crate) fn abandon_clients_of(&mut self, node: usize) {
-        let lost = std::mem::take(&mut self.servers[node].waiting);
-        self.forget_waiting(lost);
+        let lost = std::mem::take(&mut self.servers[node].pending_proposals);
+        self.abandon_proposals(lost);
         self.checks.transfers.dies(node);
-        let mine = |pending: &(usize, Asked)| pending.0 == node;
-        let gone: Vec<RequestId> =
-            self.workload.pending.iter().filter(|(_, pending)| mine(pending)).map(|(id, _)| *id).collect();
-        for request in gone {
-            if let Some((_, Asked::Commands(values))) = self.workload.pending.remove(&request) {
-                values.iter().for_each(|value| self.learn(*value, Fate::Unknown));
+        let is_at_node = |pending: &(usize, ClientRequest)| pending.0 == node;
+        let abandoned: Vec<RequestId> = self
+            .workload
+            .pending
+            .iter()
+            .filter(|(_, pending)| is_at_node(pending))
+            .map(|(id, _)| *id)
+            .collect();
+        for request in abandoned {
+            if let Some((_, ClientRequest::Commands(values))) = self.workload.pending.remove(&request) {
+                values.iter().for_each(|value| self.record_fate(*value, Fate::Unknown));
             }
         }
     }
 }
 
-const fn kind(outcome: &Outcome) -> &'static str {
+const fn outcome_counter(outcome: &Outcome) -> &'static str {
     match outcome {
         Outcome::Proposed { .. } => "proposals in a log",
         Outcome::Read { .. } => "reads confirmed",

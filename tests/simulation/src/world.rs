@@ -36,21 +36,21 @@ use rand::RngExt;
 use crate::check::clusters::Clusters;
 use crate::check::{Checks, Step, Verdict, memory, stability, stalled};
 use crate::clock::Clock;
-use crate::coverage::{Before, Regions};
-use crate::machine::{Machine, Snapshot};
+use crate::coverage::{Regions, StateBefore};
+use crate::machine::{Snapshot, StateMachine};
 use crate::mutant::Mutant;
 use crate::nemesis::Nemesis;
 use crate::network::Network;
 use crate::options::Options;
 use crate::pilot::Fleet;
-use crate::random::{Random, between, drift, fold_number, fold_shown, stream};
-use crate::server::{Received, Seen, SimServer};
+use crate::random::{Random, between, drift, fold_debug, fold_number, stream};
+use crate::server::{CoreState, ReceivedRequest, SimServer};
 use crate::spec::trace::Trace;
 use crate::workload::Workload;
 
 pub use event::Event;
 use event::{Scheduled, node_of};
-pub use neighbour::Letter;
+pub use neighbour::ForeignMessage;
 pub use repairs::Repair;
 pub use report::{Failure, Report};
 
@@ -84,38 +84,38 @@ pub struct World {
     /// Holds back the requests for which it returns true, until [`World::release`].
     pub hold: Option<Filter>,
     /// Holds back the responses on this link (from, to), until [`World::release`].
-    pub hold_answers: Option<(usize, usize)>,
+    pub hold_responses: Option<(usize, usize)>,
     /// The responses to injected requests, with their senders.
-    pub said: Vec<(usize, Response)>,
+    pub injected_responses: Vec<(usize, Response)>,
     held: Vec<Event>,
     /// Another cluster on the same network.
     pub neighbour: Option<Box<Self>>,
     /// Messages for the other cluster, with their arrival times.
-    letters: Vec<(Time, Letter)>,
+    foreign_outbox: Vec<(Time, ForeignMessage)>,
     /// Whether the input being handled comes from the other cluster.
-    stranger_speaks: bool,
+    input_is_foreign: bool,
     /// The random stream for mix-ups and messages between the clusters.
-    people: Random,
+    neighbour_random: Random,
     /// Machines, applications and autopilot tasks, in runs with autopilot.
     pub fleet: Fleet,
     pub(crate) nemesis: Nemesis,
     pub(crate) disk_random: Random,
     /// The random stream that reorders write completions.
-    reports_random: Random,
-    operator: Random,
+    completion_random: Random,
+    operator_random: Random,
     repairs_random: Random,
     compaction_random: Random,
     /// The operator's backups. The first is the empty state.
-    backups: Vec<Arc<Machine>>,
+    backups: Vec<Arc<StateMachine>>,
     pause_random: Random,
     queue: BinaryHeap<Reverse<Scheduled>>,
-    order: u64,
+    scheduled_count: u64,
     events: u64,
     hash: u64,
     next_token: u64,
     /// The number of completed syncs.
-    looks: u64,
-    faults: bool,
+    sync_count: u64,
+    faults_enabled: bool,
     /// Servers that stay down or partitioned after fault injection ends.
     broken: BTreeSet<usize>,
     snapshots_sent: BTreeMap<usize, u64>,
@@ -138,7 +138,7 @@ impl World {
             options.drift = 400_000;
         }
         let mut clocks = stream(options.seed, "clocks");
-        let clusters = Clusters::of(options.cluster, options.older);
+        let clusters = Clusters::of(options.cluster, options.legacy_bootstrap);
         let mut world = Self {
             now: Time::from_millis(1),
             network: Network::new(&options),
@@ -152,29 +152,29 @@ impl World {
             coverage: BTreeMap::new(),
             filter: None,
             hold: None,
-            hold_answers: None,
-            said: Vec::new(),
+            hold_responses: None,
+            injected_responses: Vec::new(),
             held: Vec::new(),
             neighbour: None,
-            letters: Vec::new(),
-            stranger_speaks: false,
-            people: stream(options.seed, "two clusters"),
+            foreign_outbox: Vec::new(),
+            input_is_foreign: false,
+            neighbour_random: stream(options.seed, "two clusters"),
             disk_random: stream(options.seed, "disk"),
-            reports_random: stream(options.seed, "reports"),
-            operator: stream(options.seed, "operator"),
+            completion_random: stream(options.seed, "reports"),
+            operator_random: stream(options.seed, "operator"),
             repairs_random: stream(options.seed, "repairs"),
             compaction_random: stream(options.seed, "compaction"),
             backups: vec![Arc::default()],
             pause_random: stream(options.seed, "pauses"),
             queue: BinaryHeap::new(),
-            order: 0,
+            scheduled_count: 0,
             events: 0,
             hash: options.seed,
             next_token: 0,
-            looks: 0,
+            sync_count: 0,
             broken: BTreeSet::new(),
             snapshots_sent: BTreeMap::new(),
-            faults: !options.fault_every.is_zero(),
+            faults_enabled: !options.fault_every.is_zero(),
             servers: Vec::new(),
             options,
         };
@@ -191,13 +191,13 @@ impl World {
         if !world.options.client_every.is_zero() {
             world.schedule(world.options.client_every, Event::Client);
         }
-        if world.faults {
+        if world.faults_enabled {
             world.schedule(world.options.fault_every, Event::Fault);
         }
-        world.start_operator();
+        world.start_backups();
         world.start_repairs();
         world.start_fleet();
-        world.found_neighbour();
+        world.start_neighbour();
         world
     }
 
@@ -207,24 +207,25 @@ impl World {
             members.map(|s| Server::voter(s.peer.id.clone(), s.peer.address.clone())).collect(),
         );
         let id = ClusterId::bootstrapped((1 + self.options.cluster) << 16).0;
-        let drawn = self.options.own_ids || self.options.older;
-        let configuration = if drawn { configuration } else { configuration.with_raw_cluster_id(id) };
+        let without_shared_id = self.options.distinct_cluster_ids || self.options.legacy_bootstrap;
+        let configuration =
+            if without_shared_id { configuration } else { configuration.with_raw_cluster_id(id) };
         let count = if self.options.bootstrap_all { self.options.voters } else { 1 };
         for node in 0..count {
             let request = self.workload.next_request();
             self.step(node, Input::Bootstrap { request, configuration: configuration.clone() });
         }
-        if self.options.older {
-            (0..count).for_each(|node| self.upgrade(node));
+        if self.options.legacy_bootstrap {
+            (0..count).for_each(|node| self.restart_without_cluster_id(node));
         }
         // Wait until the bootstrap is durable, because nothing would repeat it after a crash.
-        let begun = |world: &Self| world.servers[0].disk.log.last().index > LogIndex::ZERO;
-        self.run_until(Duration::from_secs(1), begun);
+        let is_durable = |world: &Self| world.servers[0].disk.log.last().index > LogIndex::ZERO;
+        self.run_until(Duration::from_secs(1), is_durable);
     }
 
     /// Restarts a freshly bootstrapped server with what an older version would have written: a configuration without a
     /// cluster id.
-    fn upgrade(&mut self, node: usize) {
+    fn restart_without_cluster_id(&mut self, node: usize) {
         let disk = &mut self.servers[node].disk;
         for entry in disk.queue.iter_mut().flat_map(|write| &mut write.entries) {
             if let EntryKind::Configuration(configuration) = &mut entry.kind {
@@ -233,7 +234,7 @@ impl World {
         }
         let written = disk.queue.back().map(|write| write.id).unwrap_or_default();
         let verdict = disk.complete(written).map(|_| ());
-        self.judge("disk", verdict);
+        self.check("disk", verdict);
         self.crash(node);
         self.start(node);
     }
@@ -246,20 +247,20 @@ impl World {
         if self.failure.is_none() {
             self.choose_ending();
             self.heal();
-            self.in_the_other(|other| {
+            self.in_neighbour(|other| {
                 other.choose_ending();
                 other.heal();
             });
-            self.settle();
-            self.in_the_other(Self::settle);
+            self.check_convergence();
+            self.in_neighbour(Self::check_convergence);
         }
         if self.failure.is_none() {
-            self.judge_history();
-            self.in_the_other(Self::judge_history);
+            self.check_history();
+            self.in_neighbour(Self::check_history);
         }
-        if self.options.exact {
+        if self.options.full_hash {
             for files in self.servers.iter().filter_map(|server| server.disk.files.as_ref()) {
-                self.hash = files.fold(self.hash);
+                self.hash = files.hash_contents(self.hash);
             }
         }
         self.report()
@@ -281,8 +282,8 @@ impl World {
             let report = other.report();
             self.hash = fold_number(self.hash, report.hash);
             for (name, count) in report.coverage {
-                let known = self.coverage.entry(name).or_default();
-                *known = if name.ends_with("at most") { (*known).max(count) } else { *known + count };
+                let total = self.coverage.entry(name).or_default();
+                *total = if name.ends_with("at most") { (*total).max(count) } else { *total + count };
             }
         }
         Report {
@@ -292,34 +293,34 @@ impl World {
             hash: self.hash,
             coverage: self.coverage.clone(),
             regions: self.regions.entered().clone(),
-            faults: self.nemesis.begun,
+            faults: self.nemesis.faults_started,
             failure: self.failure.clone(),
         }
     }
 
     /// Increments a coverage counter.
-    pub fn cover(&mut self, what: &'static str) {
-        self.regions.counts(what);
-        *self.coverage.entry(what).or_default() += 1;
+    pub fn cover(&mut self, counter: &'static str) {
+        self.regions.on_counter(counter);
+        *self.coverage.entry(counter).or_default() += 1;
     }
 
     /// Prints a trace line, if tracing is enabled.
     pub fn trace(&self, line: impl FnOnce() -> String) {
         if self.options.trace {
-            let whose = if self.options.cluster > 0 { "(the other cluster) " } else { "" };
-            println!("{} {whose}{}", self.now, line());
+            let prefix = if self.options.cluster > 0 { "(the other cluster) " } else { "" };
+            println!("{} {prefix}{}", self.now, line());
         }
     }
 
     /// Records a checker's verdict. Only the first failure is kept.
-    pub fn judge(&mut self, check: &'static str, verdict: Verdict) {
-        if let Err(sentence) = verdict
+    pub fn check(&mut self, checker: &'static str, verdict: Verdict) {
+        if let Err(message) = verdict
             && self.failure.is_none()
             // Always report stuck timers, because the run would otherwise never end.
-            && self.options.only.is_none_or(|only| only == check || check == "timers")
+            && self.options.only_checker.is_none_or(|only| only == checker || checker == "timers")
         {
-            self.trace(|| format!("FAILED {check}: {sentence}"));
-            self.failure = Some(Failure { check, sentence, at: self.now });
+            self.trace(|| format!("FAILED {checker}: {message}"));
+            self.failure = Some(Failure { checker, message, at: self.now });
         }
     }
 
@@ -329,13 +330,13 @@ impl World {
     }
 
     fn schedule_at(&mut self, at: Time, event: Event) {
-        self.order += 1;
-        self.queue.push(Reverse(Scheduled { at, order: self.order, event: Box::new(event) }));
+        self.scheduled_count += 1;
+        self.queue.push(Reverse(Scheduled { at, order: self.scheduled_count, event: Box::new(event) }));
     }
 
     /// Handles the next event. Returns false if the queue is empty.
     pub fn advance(&mut self) -> bool {
-        if self.neighbour_advances() {
+        if self.advance_neighbour() {
             return true;
         }
         let Some(Reverse(Scheduled { at, event, .. })) = self.queue.pop() else { return false };
@@ -350,85 +351,99 @@ impl World {
             return true;
         }
         self.events += 1;
-        self.happen(*event);
-        self.carry_letters();
+        self.handle_event(*event);
+        self.forward_foreign_messages();
         true
     }
 
     /// The time of this cluster's next event.
-    fn own_next_at(&self) -> Time {
+    fn next_own_event_at(&self) -> Time {
         self.queue.peek().map_or(Time::NEVER, |Reverse(scheduled)| scheduled.at)
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
-            Event::Wake { node, epoch } => self.wake(node, epoch),
-            Event::Deliver { node, received, snapshot } => {
-                self.deliver(node, *received, snapshot.map(|s| *s));
+            Event::Wake { node, generation } => self.wake(node, generation),
+            Event::Request { node, received, snapshot } => {
+                self.deliver_request(node, *received, snapshot.map(|s| *s));
             }
-            Event::Answer { node, epoch, from, sequence, response } => {
-                self.answer(node, epoch, from, sequence, response);
+            Event::Response { node, generation, from, sequence, response } => {
+                self.deliver_response(node, generation, from, sequence, response);
             }
-            Event::GiveUp { node, epoch, sequence } => self.give_up(node, epoch, sequence),
-            Event::Refused { node, epoch, sequence, cluster } => self.refused(node, epoch, sequence, cluster),
-            Event::DiskDone { node, epoch, through, told } => self.disk_done(node, epoch, through, told),
-            Event::Persisted { node, epoch, through } => self.persisted(node, epoch, through),
-            Event::ApplyDone { node, epoch } => self.apply_done(node, epoch),
-            Event::SnapshotDone { node, epoch, snapshot } => self.snapshot_done(node, epoch, *snapshot),
-            Event::Restored { node, epoch, index } => self.restored(node, epoch, index),
-            Event::Restart { node, epoch } => {
-                let dead = self.servers[node].epoch == epoch && !self.servers[node].is_up();
+            Event::RequestFailed { node, generation, sequence } => {
+                self.fail_request(node, generation, sequence);
+            }
+            Event::RequestRefused { node, generation, sequence, cluster } => {
+                self.on_request_refused(node, generation, sequence, cluster);
+            }
+            Event::DiskDone { node, generation, through, notify } => {
+                self.disk_done(node, generation, through, notify);
+            }
+            Event::Persisted { node, generation, through } => self.persisted(node, generation, through),
+            Event::ApplyDone { node, generation } => self.apply_done(node, generation),
+            Event::SnapshotDone { node, generation, snapshot } => {
+                self.snapshot_done(node, generation, *snapshot);
+            }
+            Event::Restored { node, generation, index } => self.restored(node, generation, index),
+            Event::Restart { node, generation } => {
+                let dead = self.servers[node].generation == generation && !self.servers[node].is_up();
                 if dead && !self.broken.contains(&node) {
                     self.start(node);
                 }
             }
-            Event::Replace { node, epoch } => {
-                if self.is_current(node, epoch) && self.servers[node].disk.is_doomed() {
+            Event::ReplaceDisk { node, generation } => {
+                if self.is_current(node, generation) && self.servers[node].disk.is_failing() {
                     self.crash(node);
                     self.start(node);
                 }
             }
-            Event::Operate { lost, fresh } => self.operate(lost, fresh),
+            Event::ReplaceServer { lost, replacement } => self.replace_server(lost, replacement),
             Event::Repair(step) => self.repair(step),
-            Event::Moved { node } => self.tell_address(node),
-            event @ (Event::Letter(_) | Event::Mistake | Event::PartWays) => self.meets(event),
+            Event::UpdateAddress { node } => self.update_address(node),
+            event @ (Event::Foreign(_) | Event::MixUpClusters | Event::RemoveForeignMembers) => {
+                self.handle_neighbour_event(event);
+            }
             event @ (Event::Backup
-            | Event::OutsideStored { .. }
-            | Event::OutsideTold { .. }
-            | Event::OutsideRemoved { .. }
-            | Event::RefusedRemoved { .. }) => self.restores(event),
-            Event::Flying(flying) => self.fly(*flying),
-            Event::Ask { node, epoch, input } => {
+            | Event::BackupStored { .. }
+            | Event::ReportBackupStored { .. }
+            | Event::DeleteUnusedBackup { .. }
+            | Event::DeleteRejectedSnapshot { .. }) => self.handle_restore_event(event),
+            Event::Control(control) => self.handle_control_event(*control),
+            Event::ClientInput { node, generation, input } => {
                 // Cancel a membership change if a server was lost while it waited in the socket: it could add that
                 // server.
                 let too_late =
-                    self.servers.iter().any(|server| server.lost) && self.workload.withdraws(&input);
-                if self.is_current(node, epoch) && !too_late {
+                    self.servers.iter().any(|server| server.lost) && self.workload.cancel_change(&input);
+                if self.is_current(node, generation) && !too_late {
                     self.step(node, *input);
                 }
             }
-            Event::LateAsk { node, epoch, clock } => self.late_ask(node, epoch, clock),
-            Event::LeaseLook { node, epoch, told } => self.lease_look(node, epoch, told),
+            Event::StaleClockRead { node, generation, clock } => {
+                self.on_stale_clock_read(node, generation, clock);
+            }
+            Event::LeaseReadDue { node, generation, read } => {
+                self.on_lease_read_due(node, generation, read);
+            }
             Event::Client => {
-                if self.faults {
-                    self.client();
+                if self.faults_enabled {
+                    self.run_client();
                 }
             }
             Event::Fault => {
-                if self.faults {
-                    self.fault();
+                if self.faults_enabled {
+                    self.inject_fault();
                 }
             }
-            Event::Strike(strike) => {
-                if self.faults {
-                    self.strike(strike);
+            Event::FaultStep(step) => {
+                if self.faults_enabled {
+                    self.run_fault_step(step);
                 }
             }
-            Event::AskDeposed { node, until } => self.ask_deposed(node, until),
-            Event::Mend => {
+            Event::ReadAtDeposedLeader { node, until } => self.read_at_deposed_leader(node, until),
+            Event::HealNetwork => {
                 self.network.cuts.clear();
                 self.network.slow.clear();
-                self.network.loss = if self.faults { self.options.loss } else { 0 };
+                self.network.loss = if self.faults_enabled { self.options.loss } else { 0 };
                 self.trace(|| "network healed".to_owned());
             }
         }
@@ -436,23 +451,23 @@ impl World {
 
     /// Whether fault injection and the clients are still active.
     pub(crate) const fn has_faults(&self) -> bool {
-        self.faults
+        self.faults_enabled
     }
 
-    pub(crate) fn is_current(&self, node: usize, epoch: u64) -> bool {
-        self.servers[node].is_up() && self.servers[node].epoch == epoch
+    pub(crate) fn is_current(&self, node: usize, generation: u64) -> bool {
+        self.servers[node].is_up() && self.servers[node].generation == generation
     }
 
-    fn wake(&mut self, node: usize, epoch: u64) {
-        if !self.is_current(node, epoch) {
+    fn wake(&mut self, node: usize, generation: u64) {
+        if !self.is_current(node, generation) {
             return;
         }
-        // A superseded wake-up would schedule another one, and over hours they would fill the queue. Short runs keep them:
-        // their length, and with it what each seed does, is counted in events.
-        if self.options.routines.is_some() && self.servers[node].wake.is_none_or(|at| at > self.now) {
+        // A superseded wake-up would schedule another one, and over hours they would fill the queue. Short runs keep
+        // them: their length, and with it what each seed does, is counted in events.
+        if self.options.routines.is_some() && self.servers[node].next_wake.is_none_or(|at| at > self.now) {
             return;
         }
-        self.servers[node].wake = None;
+        self.servers[node].next_wake = None;
         let local = self.servers[node].clock.local(self.now);
         let due = self.servers[node].core.as_ref().is_some_and(|core| core.next_wake() <= local);
         if due {
@@ -460,34 +475,37 @@ impl World {
             let server = &self.servers[node];
             let stuck = server.core.as_ref().is_some_and(|core| core.next_wake() <= local);
             if stuck {
-                let sentence = format!("{} requests a wake-up in the past", server.peer.id);
-                self.judge("timers", Err(sentence));
+                let message = format!("{} requests a wake-up in the past", server.peer.id);
+                self.check("timers", Err(message));
             }
         } else {
-            self.plan_wake(node);
+            self.schedule_wake(node);
         }
     }
 
-    pub(crate) fn plan_wake(&mut self, node: usize) {
+    pub(crate) fn schedule_wake(&mut self, node: usize) {
         let server = &self.servers[node];
         let Some(core) = &server.core else { return };
-        if self.options.mutant == Some(Mutant::TimersStop) && server.epoch > 1 {
+        if self.options.mutant == Some(Mutant::TimersStop) && server.generation > 1 {
             return;
         }
         let at = server.clock.global(core.next_wake()).max(self.now + Duration::from_nanos(1));
-        if at == Time::NEVER || server.wake.is_some_and(|planned| planned <= at) {
+        if at == Time::NEVER || server.next_wake.is_some_and(|planned| planned <= at) {
             return;
         }
-        let epoch = server.epoch;
-        self.servers[node].wake = Some(at);
-        self.schedule_at(at, Event::Wake { node, epoch });
+        let generation = server.generation;
+        self.servers[node].next_wake = Some(at);
+        self.schedule_at(at, Event::Wake { node, generation });
     }
 
-    fn deliver(&mut self, node: usize, received: Received, snapshot: Option<Snapshot>) {
-        let asker = (received.from, received.epoch, received.sequence);
+    fn deliver_request(&mut self, node: usize, received: ReceivedRequest, snapshot: Option<Snapshot>) {
+        let sender = (received.from, received.generation, received.sequence);
         if !self.servers[node].is_up() || self.servers[node].disk.failed {
             let after = self.options.delay.1;
-            self.schedule(after, Event::GiveUp { node: asker.0, epoch: asker.1, sequence: asker.2 });
+            self.schedule(
+                after,
+                Event::RequestFailed { node: sender.0, generation: sender.1, sequence: sender.2 },
+            );
             return;
         }
         let stored = snapshot.as_ref().map(|snapshot| snapshot.meta.last);
@@ -497,57 +515,64 @@ impl World {
             {
                 snapshot.state = older.state.clone();
             }
-            if !self.stores(node, snapshot) {
+            if !self.store_received_snapshot(node, snapshot) {
                 let after = self.options.delay.1;
-                let (node, epoch, sequence) = asker;
-                return self.schedule(after, Event::GiveUp { node, epoch, sequence });
+                let (node, generation, sequence) = sender;
+                return self.schedule(after, Event::RequestFailed { node, generation, sequence });
             }
         }
         self.next_token += 1;
         let reply = ReplyToken(self.next_token);
         let from = self.servers[received.from].peer.clone();
-        let (request, regard) = (received.request.clone(), received.regard);
+        let (request, expected_peer) = (received.request.clone(), received.expected_peer);
         if request == Request::ReadIndex {
             self.checks.contact.read_index(reply, self.now);
         }
         self.report_cluster_id(node, &received);
         self.servers[node].received.insert(reply, received);
-        self.step(node, Input::Request { from, request, reply, regard });
+        self.step(node, Input::Request { from, request, reply, regard: expected_peer });
         if let Some(last) = stored {
-            self.remove_refused(node, last);
+            self.discard_if_rejected(node, last);
         }
     }
 
     /// Stores a received snapshot. Returns false if the disk failed.
-    fn stores(&mut self, node: usize, snapshot: Snapshot) -> bool {
-        self.judge_stored(node, &snapshot);
-        match self.servers[node].disk.store(snapshot) {
+    fn store_received_snapshot(&mut self, node: usize, snapshot: Snapshot) -> bool {
+        self.check_snapshot(node, &snapshot);
+        match self.servers[node].disk.store_snapshot(snapshot) {
             Ok(Some(meta)) => {
                 let verdict = self.specification.stored(node, &meta);
-                self.judge("specification", verdict);
+                self.check("specification", verdict);
             }
             Ok(None) => {
                 self.cover("snapshots that could not be stored");
                 return false;
             }
-            Err(sentence) => self.judge("disk", Err(sentence)),
+            Err(message) => self.check("disk", Err(message)),
         }
         true
     }
 
-    fn judge_stored(&mut self, node: usize, snapshot: &Snapshot) {
-        let who = self.servers[node].peer.id.as_str();
-        let verdict = self.checks.state_machine_safety.stored(who, snapshot);
-        let owned = self.checks.clusters.holds(who, &snapshot.state);
-        self.judge("state_machine_safety", verdict);
-        self.judge("clusters", owned);
+    fn check_snapshot(&mut self, node: usize, snapshot: &Snapshot) {
+        let id = self.servers[node].peer.id.as_str();
+        let verdict = self.checks.state_machine_safety.stored(id, snapshot);
+        let same_cluster = self.checks.clusters.holds(id, &snapshot.state);
+        self.check("state_machine_safety", verdict);
+        self.check("clusters", same_cluster);
     }
 
-    fn answer(&mut self, node: usize, epoch: u64, from: usize, sequence: Sequence, response: Response) {
-        if !self.is_current(node, epoch) {
+    fn deliver_response(
+        &mut self,
+        node: usize,
+        generation: u64,
+        from: usize,
+        sequence: Sequence,
+        response: Response,
+    ) {
+        if !self.is_current(node, generation) {
             return self.cover("responses to an earlier process generation");
         }
-        self.checks.contact.answered(node, epoch, sequence, self.servers[node].clock.local(self.now));
+        self.checks.contact.answered(node, generation, sequence, self.servers[node].clock.local(self.now));
         if self.servers[node].sent.remove(&sequence).is_none() {
             self.cover("responses after a timeout");
         }
@@ -562,12 +587,12 @@ impl World {
         self.step(node, Input::Response { from, sequence, response });
     }
 
-    fn give_up(&mut self, node: usize, epoch: u64, sequence: Sequence) {
-        if !self.is_current(node, epoch) {
+    fn fail_request(&mut self, node: usize, generation: u64, sequence: Sequence) {
+        if !self.is_current(node, generation) {
             return;
         }
         if let Some(to) = self.servers[node].sent.remove(&sequence) {
-            self.checks.contact.gives_up(node, epoch, sequence);
+            self.checks.contact.gives_up(node, generation, sequence);
             let to = self.servers[to].peer.id.clone();
             self.step(node, Input::SendFailed { to, sequence });
         }
@@ -585,9 +610,11 @@ impl World {
             return;
         }
         self.trace(|| format!("{} <- {input:?}", self.servers[node].peer.id));
-        let SimServer { core: Some(core), unfinished, .. } = &mut self.servers[node] else { return };
+        let SimServer { core: Some(core), unconfirmed_writes, .. } = &mut self.servers[node] else {
+            return;
+        };
         if let Input::Persisted { through } = &input {
-            unfinished.retain(|(write, _)| write > through);
+            unconfirmed_writes.retain(|(write, _)| write > through);
         }
         self.checks.changes.asked(core, &input);
         if let Input::Transfer { request, .. } = &input {
@@ -599,38 +626,41 @@ impl World {
         {
             self.checks.contact.reads(*request, self.now);
         }
-        let (before, shown, told) = (Seen::of(core), Before::of(core), input.clone());
-        let asked = stability::Asked::of(core, &input, local, self.options.config.election_timeout);
+        let (before, coverage_before, input_copy) =
+            (CoreState::of(core), StateBefore::of(core), input.clone());
+        let stability_check = stability::Asked::of(core, &input, local, self.options.config.election_timeout);
         let mut effects = Vec::new();
         core.step(local, input, &mut effects);
-        if let Some(Err(sentence)) = asked.map(|asked| asked.judge(core, &effects)) {
-            self.judge("stability", Err(sentence));
+        if let Some(Err(message)) = stability_check.map(|check| check.judge(core, &effects)) {
+            self.check("stability", Err(message));
         }
-        if !self.stranger_speaks {
-            self.enter_regions(node, shown, &told, &effects);
+        if !self.input_is_foreign {
+            self.enter_regions(node, coverage_before, &input_copy, &effects);
         }
-        let specified = self.specify(node, Some(&told).filter(|_| !self.stranger_speaks), &effects);
-        self.take_in(node, before, effects);
-        self.snapshot_if_wanted(node);
+        let spec_verdict =
+            self.check_specification(node, Some(&input_copy).filter(|_| !self.input_is_foreign), &effects);
+        self.perform_effects(node, before, effects);
+        self.snapshot_on_demand(node);
         // With a stale clock reading, a server cannot know how long it has been without contact.
         if local == self.servers[node].clock.local(self.now) && self.servers[node].is_up() {
-            self.judge_by_clock(node, before, local);
-            if matches!(told, Input::Tick) {
-                self.judge_timers(node, local);
+            self.check_time_bounds(node, before, local);
+            if matches!(input_copy, Input::Tick) {
+                self.check_timers(node, local);
             }
         }
-        self.judge("specification", specified);
+        self.check("specification", spec_verdict);
     }
 
     /// Checks the deadlines that a server must have met when it handles a tick.
-    fn judge_timers(&mut self, node: usize, local: Time) {
+    fn check_timers(&mut self, node: usize, local: Time) {
         let (Some(core), config) = (&self.servers[node].core, &self.options.config) else { return };
-        let step = self.checks.contact.slowest_response(node);
-        let verdict = self.checks.transfers.ticked(node, core, local, config.election_timeout, step);
-        self.judge("transfer", verdict);
+        let slowest_response = self.checks.contact.slowest_response(node);
+        let verdict =
+            self.checks.transfers.ticked(node, core, local, config.election_timeout, slowest_response);
+        self.check("transfer", verdict);
     }
 
-    fn judge_by_clock(&mut self, node: usize, before: Seen, local: Time) {
+    fn check_time_bounds(&mut self, node: usize, before: CoreState, local: Time) {
         let step = Step { node, now: self.now, before, commits: Vec::new(), servers: &self.servers };
         let config = &self.options.config;
         // A leader checks its quorum contact once per heartbeat interval.
@@ -639,51 +669,56 @@ impl World {
             ("stalled", stalled::stepped(&step, local, config)),
             ("memory", memory::stepped(&step, config)),
             ("lease_void", {
-                let hands_over = self.checks.transfers.hands_over(node);
-                self.checks.lease_void.stepped(&step, local, hands_over, config)
+                let transferring = self.checks.transfers.hands_over(node);
+                self.checks.lease_void.stepped(&step, local, transferring, config)
             }),
             ("contact", self.checks.contact.stepped(&step, local, bound, config.election_timeout)),
         ];
-        verdicts.into_iter().for_each(|(check, verdict)| self.judge(check, verdict));
+        verdicts.into_iter().for_each(|(checker, verdict)| self.check(checker, verdict));
     }
 
-    fn take_in(&mut self, node: usize, before: Seen, effects: Vec<Effect>) {
+    fn perform_effects(&mut self, node: usize, before: CoreState, effects: Vec<Effect>) {
         let commits = Step::commits_of(before, &effects);
         for effect in effects {
             if self.failure.is_some() {
                 return;
             }
             self.trace(|| format!("{}    -> {effect:?}", self.servers[node].peer.id));
-            if self.options.exact {
-                self.hash = fold_shown(self.hash, &effect);
+            if self.options.full_hash {
+                self.hash = fold_debug(self.hash, &effect);
             }
             self.perform(node, before, effect);
         }
         let step = Step { node, now: self.now, before, commits, servers: &self.servers };
         let verdict = self.checks.stepped(&step);
-        if let Err((check, sentence)) = verdict {
-            self.judge(check, Err(sentence));
+        if let Err((checker, message)) = verdict {
+            self.check(checker, Err(message));
         }
         let Some(core) = &self.servers[node].core else { return };
-        let now = Seen::of(core);
-        for number in
-            [self.now.as_nanos(), node as u64, now.term.0, now.last.index.0, now.commit.0, now.applied.0]
-        {
+        let after = CoreState::of(core);
+        for number in [
+            self.now.as_nanos(),
+            node as u64,
+            after.term.0,
+            after.last.index.0,
+            after.commit.0,
+            after.applied.0,
+        ] {
             self.hash = fold_number(self.hash, number);
         }
-        self.servers[node].highest_term = self.servers[node].highest_term.max(now.term);
-        self.plan_wake(node);
+        self.servers[node].highest_term = self.servers[node].highest_term.max(after.term);
+        self.schedule_wake(node);
         self.follow_leadership(node);
     }
 
     /// Handles events until `condition` holds. Returns false on a timeout or an invariant violation.
-    pub fn run_until(&mut self, limit: Duration, mut holds: impl FnMut(&Self) -> bool) -> bool {
+    pub fn run_until(&mut self, limit: Duration, mut condition: impl FnMut(&Self) -> bool) -> bool {
         let deadline = self.now + limit;
         while self.failure.is_none() {
-            if holds(self) {
+            if condition(self) {
                 return true;
             }
-            if self.next_at() > deadline {
+            if self.next_event_at() > deadline {
                 self.now = deadline;
                 return false;
             }
@@ -694,7 +729,7 @@ impl World {
 
     /// Draws the duration of a disk write.
     pub(crate) fn disk_delay(&mut self) -> Duration {
-        let (low, high) = self.options.disk;
+        let (low, high) = self.options.write_time;
         between(&mut self.disk_random, low, high)
     }
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 use autopilot::{LogIndex, ServerId, Step};
 use raft::Time;
 
-use crate::pilot::people::{Kept, Word};
+use crate::pilot::people::{StoredLedger, WitnessReport};
 pub use limits::Flaps;
 pub use observed::Observed;
 
@@ -45,13 +45,13 @@ pub struct Watch {
     /// Until when nothing may be taken away.
     pub suspended_until: Time,
     /// What others said in this round about those that are not called alive.
-    pub words: BTreeMap<ServerId, Vec<Word>>,
+    pub words: BTreeMap<ServerId, Vec<WitnessReport>>,
 }
 
 impl Watch {
     /// What an earlier leader left, at this moment of the clock. Whoever it saw healthy counts as seen, until a look shows
     /// something else.
-    pub fn inherit(&mut self, kept: &Kept, history: bool, now: Time) {
+    pub fn inherit(&mut self, kept: &StoredLedger, history: bool, now: Time) {
         self.size = kept.size;
         if history {
             self.observed.expect(kept.healthy_for.keys(), now);

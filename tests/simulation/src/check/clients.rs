@@ -7,7 +7,7 @@ use raft::{EntryId, LogIndex};
 
 use super::Verdict;
 use super::commit::Commit;
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 
 /// What a client knows of its command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,7 +87,7 @@ impl Clients {
     ///
     /// # Errors
     /// The first command that is not.
-    pub fn all_kept(&self, who: &str, machine: &Machine, commit: &Commit) -> Verdict {
+    pub fn all_kept(&self, who: &str, machine: &StateMachine, commit: &Commit) -> Verdict {
         if machine.restored != commit.history() {
             let other = commit.history();
             return Err(format!("{who} is in the history of {}, not in that of {other}", machine.restored));

@@ -7,7 +7,7 @@ use raft::core::{EntryKind, Write};
 use raft::{Configuration, LogIndex};
 
 use super::Verdict;
-use crate::machine::{Machine, value};
+use crate::machine::{StateMachine, value};
 
 /// How many values clients of one cluster may write.
 const VALUES: u64 = 1 << 32;
@@ -72,7 +72,7 @@ impl Clusters {
     ///
     /// # Errors
     /// It holds something that another cluster wrote.
-    pub fn holds(self, who: &str, machine: &Machine) -> Verdict {
+    pub fn holds(self, who: &str, machine: &StateMachine) -> Verdict {
         machine.values.iter().try_for_each(|value| self.owns(who, *value))
     }
 }

@@ -207,11 +207,15 @@ impl Commit {
             step.servers.iter().any(|server| {
                 let disk = &server.disk;
                 let stored = disk
-                    .newest()
+                    .newest_snapshot()
                     .is_some_and(|snapshot| snapshot.meta.last >= last && snapshot.state.restored == history);
-                let present = Some(disk.hard_state.incarnation) == named && (stored || disk.log.lists(last));
+                let present =
+                    Some(disk.hard_state.incarnation) == named && (stored || disk.log.contains(last));
                 // One whose disk is gone may have acknowledged it before.
-                let before = server.past.iter().any(|past| Some(past.life) == named && past.held(last));
+                let before = server
+                    .lost_disks
+                    .iter()
+                    .any(|past| Some(past.incarnation) == named && past.contained(last));
                 server.peer.id == *id && (present || before)
             })
         };

@@ -10,7 +10,7 @@ use raft::{LogIndex, ServerId, Term, Time};
 
 use super::membership::is_quorum;
 use super::{Step, Verdict};
-use crate::server::{Seen, SimServer};
+use crate::server::{CoreState, SimServer};
 
 /// When which request left, and whose answers came.
 #[derive(Debug, Default)]
@@ -55,7 +55,7 @@ impl Contact {
     /// No quorum has answered anything that left after the read came.
     pub fn confirmed(
         &mut self,
-        (node, before): (usize, Seen),
+        (node, before): (usize, CoreState),
         core: &RaftCore,
         servers: &[SimServer],
         request: RequestId,
@@ -77,7 +77,7 @@ impl Contact {
     /// As for its own clients.
     pub fn gives_read_index(
         &mut self,
-        (node, before): (usize, Seen),
+        (node, before): (usize, CoreState),
         core: &RaftCore,
         servers: &[SimServer],
         reply: ReplyToken,
@@ -88,7 +88,7 @@ impl Contact {
 
     fn confirmed_since(
         &self,
-        asked: (usize, Seen),
+        asked: (usize, CoreState),
         core: &RaftCore,
         servers: &[SimServer],
         came: Time,
@@ -114,7 +114,7 @@ impl Contact {
     /// What a quorum has answered left too long before.
     pub fn leased(
         &self,
-        asked: (usize, Seen),
+        asked: (usize, CoreState),
         core: &RaftCore,
         servers: &[SimServer],
         until: Time,
@@ -131,7 +131,7 @@ impl Contact {
     /// read by it and then begin the next change.
     fn answered_by_quorum(
         &self,
-        (node, before): (usize, Seen),
+        (node, before): (usize, CoreState),
         core: &RaftCore,
         servers: &[SimServer],
         enough: impl Fn(Sent) -> bool,

@@ -34,7 +34,7 @@ impl Incarnations {
         if named != Some(life) {
             return Err(format!("{id} votes in term {term} as {life:?}, the candidate means {named:?}"));
         }
-        if life.is_bootstrap() && voter.emptied && *last != FOUNDING {
+        if life.is_bootstrap() && voter.wiped && *last != FOUNDING {
             return Err(format!("{id} votes in term {term} as a founder, though it has lost what it held"));
         }
         Ok(())

@@ -21,7 +21,7 @@ pub fn stepped(step: &Step<'_>, commit: &Commit) -> Verdict {
         let Some(last) = commit.before(core.term()) else { continue };
         let history = server.machine.restored;
         let holds = if history == last.history {
-            server.log.holds(last.id)
+            server.log.covers(last.id)
         } else {
             commit.supersedes(history, last)
         };

@@ -37,7 +37,7 @@ impl LeaseVoid {
             () if hands_over => "hands leadership over",
             () if self.told.contains(&(step.node, core.term())) => "told another to campaign",
             () if server.disk.failed => "has a failed disk",
-            () if server.unfinished.front().is_some_and(stalled) => "has a disk that stands still",
+            () if server.unconfirmed_writes.front().is_some_and(stalled) => "has a disk that stands still",
             () => return Ok(()),
         };
         Err(format!("{} holds a lease in term {}, though it {why}", core.me().id, core.term()))

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use raft::{EntryId, Time};
 
 use crate::linearizable::{self, Action, Answer, End, Key, Operation, Value, check, shorten};
-use crate::machine::Machine;
+use crate::machine::StateMachine;
 use crate::register::Registers;
 
 /// Steps of the search for each key; histories of a run need some hundreds.
@@ -58,7 +58,7 @@ impl Linearizable {
     }
 
     /// A client has read a register of a machine.
-    pub fn read(&mut self, node: usize, key: Key, began: Time, machine: &Machine, now: Time) {
+    pub fn read(&mut self, node: usize, key: Key, began: Time, machine: &StateMachine, now: Time) {
         let found = Answer::Found(machine.registers.get(key));
         self.push(machine.restored, node, key, Action::Get, began, End::Answered(now.as_nanos(), found));
     }

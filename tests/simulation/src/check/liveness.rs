@@ -27,9 +27,9 @@ pub fn patience(options: &Options, servers: &[SimServer]) -> Duration {
     // Entries have about 100 bytes.
     let batch = options.config.append_entries_max.min(options.config.append_bytes_max / 100).max(1);
     let requests = (newest - oldest) / batch as u64;
-    let trip = 2 * options.delay.1 + options.disk.1;
+    let trip = 2 * options.delay.1 + options.write_time.1;
     let backlog = trip * 4 * u32::try_from(requests).unwrap_or(u32::MAX);
-    let slow = options.delay.1 + options.disk.1 > SLOW;
+    let slow = options.delay.1 + options.write_time.1 > SLOW;
     let timeouts = if slow { PATIENCE_IF_SLOW } else { PATIENCE };
     options.config.election_timeout * 2 * timeouts
         + backlog

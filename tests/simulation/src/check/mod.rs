@@ -39,7 +39,7 @@ pub mod truth;
 use raft::core::{Effect, Event, RaftCore, Write};
 use raft::{LogIndex, Time};
 
-use crate::server::{Seen, SimServer};
+use crate::server::{CoreState, SimServer};
 
 /// What a checker finds: nothing, or a sentence.
 pub type Verdict = Result<(), String>;
@@ -52,7 +52,7 @@ pub struct Step<'a> {
     /// True time.
     pub now: Time,
     /// What it showed before.
-    pub before: Seen,
+    pub before: CoreState,
     /// How far it committed, one after the other, and where the configuration stood that was in force each time.
     pub commits: Vec<(LogIndex, LogIndex)>,
     /// All servers.
@@ -63,7 +63,7 @@ impl<'a> Step<'a> {
     /// What the effects of a step say about its commits: a leader may commit a joint configuration and append the next
     /// one at once, and what it committed is judged by the one that was in force then.
     #[must_use]
-    pub fn commits_of(before: Seen, effects: &[Effect]) -> Vec<(LogIndex, LogIndex)> {
+    pub fn commits_of(before: CoreState, effects: &[Effect]) -> Vec<(LogIndex, LogIndex)> {
         let mut in_force = before.configuration;
         let mut commits = Vec::new();
         for effect in effects {

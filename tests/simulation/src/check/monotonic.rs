@@ -14,8 +14,8 @@ use crate::machine::Snapshot;
 pub fn stepped(step: &Step<'_>) -> Verdict {
     let (core, before, server) = (step.core(), step.before, step.server());
     let id = &core.me().id;
-    if core.term() < before.term.max(server.promised) {
-        let highest = before.term.max(server.promised);
+    if core.term() < before.term.max(server.announced_term) {
+        let highest = before.term.max(server.announced_term);
         return Err(format!("{id} falls from term {highest} to {}", core.term()));
     }
     // Whoever leaves a restore that was never decided has nothing but the leader's snapshot; whether it may is judged where its

@@ -29,7 +29,7 @@ impl OneVote {
     pub fn votes(&mut self, server: &SimServer, term: Term, candidate: &ServerId) -> Verdict {
         let (voter, durable) = (&server.peer.id, &server.disk.hard_state);
         let given = self.votes.entry((voter.clone(), term)).or_default();
-        let first = given.entry(server.past.len()).or_insert_with(|| candidate.clone());
+        let first = given.entry(server.lost_disks.len()).or_insert_with(|| candidate.clone());
         if first != candidate {
             return Err(format!("{voter} votes for {first} and for {candidate} in term {term}"));
         }

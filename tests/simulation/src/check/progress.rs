@@ -23,9 +23,9 @@ pub fn stepped(step: &Step<'_>) -> Verdict {
         if disk.hard_state.term > core.term() || server.highest_term > core.term() {
             continue;
         }
-        let stored = disk.newest().map_or(raft::LogIndex::ZERO, |snapshot| snapshot.meta.last.index);
+        let stored = disk.newest_snapshot().map_or(raft::LogIndex::ZERO, |snapshot| snapshot.meta.last.index);
         // Of a disk that is gone it remembers what that one held.
-        let before = server.past.iter().filter(|past| Some(past.life) == view.incarnation);
+        let before = server.lost_disks.iter().filter(|past| Some(past.incarnation) == view.incarnation);
         let before = before.map(|past| past.log.last().index.max(past.snapshot.index)).max();
         let durable = disk.log.last().index.max(stored).max(before.unwrap_or_default());
         if view.matched.index > durable {

@@ -12,7 +12,7 @@ use super::{Step, Verdict};
 /// It leads on, or campaigns.
 pub fn stepped(step: &Step<'_>, shown: Time, config: &Config) -> Verdict {
     let (core, before) = (step.core(), step.before);
-    let Some((_, asked)) = step.server().unfinished.front() else { return Ok(()) };
+    let Some((_, asked)) = step.server().unconfirmed_writes.front() else { return Ok(()) };
     let (id, stands) = (&core.me().id, shown.since(*asked));
     let limit = config.disk_stall_limit;
     if core.role() == Role::Leader && stands > limit + config.heartbeat_interval {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use raft::{EntryId, LogIndex, Term};
 
 use super::Verdict;
-use crate::machine::{Machine, Snapshot};
+use crate::machine::{Snapshot, StateMachine};
 
 /// The state after every index, as the first server had it; for each history that a snapshot from outside began, and for the
 /// first one, from its beginning on.
@@ -14,14 +14,14 @@ pub struct StateMachineSafety {
     states: BTreeMap<EntryId, Vec<(Term, u64, LogIndex)>>,
 }
 
-fn state_of(machine: &Machine) -> (Term, u64, LogIndex) {
+fn state_of(machine: &StateMachine) -> (Term, u64, LogIndex) {
     (machine.last.term, machine.hash, machine.configuration.0)
 }
 
 impl StateMachineSafety {
     /// A snapshot from outside is about to be stored: it may become the beginning of a history. One that was given up leaves its
     /// identity to the next one.
-    pub fn restores(&mut self, machine: &Machine) {
+    pub fn restores(&mut self, machine: &StateMachine) {
         self.states.insert(machine.restored, vec![state_of(machine)]);
     }
 
@@ -29,7 +29,7 @@ impl StateMachineSafety {
     ///
     /// # Errors
     /// Another server was in another state at that index.
-    pub fn reached(&mut self, who: &str, machine: &Machine) -> Verdict {
+    pub fn reached(&mut self, who: &str, machine: &StateMachine) -> Verdict {
         let state = state_of(machine);
         let began = machine.restored.index.0.max(1);
         let Some(position) = machine.last.index.0.checked_sub(began) else { return Ok(()) };

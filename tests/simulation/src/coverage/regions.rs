@@ -3,7 +3,7 @@
 use raft::core::{Effect, EntryKind, Event, Input, Outcome, RaftCore, Refusal, Request, Response, Role};
 use raft::{Configuration, LogIndex, Suffrage, Time};
 
-use super::{Moment, Regions};
+use super::{ObservedStep, Regions};
 use crate::server::SimServer;
 
 /// The id and description of every region that random runs enter.
@@ -118,24 +118,59 @@ pub const OUT_OF_REACH: &[(&str, &str)] = &[
     ),
     ("D13", "a durable state machine is the driver's concern; a scenario restarts one at every point"),
     ("P10", "needs a byte stream, which the simulated network is not; other tests cut and reject a stream"),
-    ("P15", "needs a byte stream, which the simulated network is not; other tests interleave and restart two streams"),
+    (
+        "P15",
+        "needs a byte stream, which the simulated network is not; other tests interleave and restart two streams",
+    ),
     ("L12", "concerns the application; other tests make it fail and hang"),
 ];
 
 /// Regions that runs with autopilot enter: id, description, and the coverage counter that shows it.
 pub const AUTOPILOT: &[(&str, &str, &str)] = &[
-    ("machines are terminated one after another", "machines are lost for good, one after the other", "machines: terminated"),
-    ("a removal is refused because the remaining voters would not be a quorum", "a removal is refused because those left would be no quorum", "autopilot refuses: quorum-after"),
-    ("a rolling reboot of all servers", "all servers restart one after the other", "machines: rolling reboots"),
+    (
+        "machines are terminated one after another",
+        "machines are lost for good, one after the other",
+        "machines: terminated",
+    ),
+    (
+        "a removal is refused because the remaining voters would not be a quorum",
+        "a removal is refused because those left would be no quorum",
+        "autopilot refuses: quorum-after",
+    ),
+    (
+        "a rolling reboot of all servers",
+        "all servers restart one after the other",
+        "machines: rolling reboots",
+    ),
     ("A04", "a server flaps", "machines: flapping"),
     ("a server's status is unknown", "nobody says how a server is", "autopilot refuses: status-unknown"),
     ("A06", "a dead voter is replaced", "autopilot: swaps for dead voters"),
-    ("a running voter is demoted or removed", "a vote is taken from a server that is up", "autopilot: running servers demoted or removed"),
-    ("the application does not know a voter that still responds", "the application does not know a voter that answers", "autopilot refuses: still-answers"),
-    ("an operator readmits a removed server", "a server that was taken out is wanted back", "operators: servers readmitted"),
+    (
+        "a running voter is demoted or removed",
+        "a vote is taken from a server that is up",
+        "autopilot: running servers demoted or removed",
+    ),
+    (
+        "the application does not know a voter that still responds",
+        "the application does not know a voter that answers",
+        "autopilot refuses: still-answers",
+    ),
+    (
+        "an operator readmits a removed server",
+        "a server that was taken out is wanted back",
+        "operators: servers readmitted",
+    ),
     ("a server announces that it is leaving", "a server says that it leaves", "machines: leaving"),
-    ("a dead server stays because cleanup is disabled", "a dead server stays because cleaning up is switched off", "autopilot refuses: cleanup-disabled"),
-    ("a decision is stale by the time its step is due", "a decision is too old when its step comes", "autopilot: stale decisions"),
+    (
+        "a dead server stays because cleanup is disabled",
+        "a dead server stays because cleaning up is switched off",
+        "autopilot refuses: cleanup-disabled",
+    ),
+    (
+        "a decision is stale by the time its step is due",
+        "a decision is too old when its step comes",
+        "autopilot: stale decisions",
+    ),
     ("A13", "the engine refuses a step", "autopilot: steps refused by the engine"),
     (
         "A14",
@@ -167,164 +202,170 @@ pub(super) const COUNTED: &[(&str, &str)] = &[
     ("L13", "histories checked with partitions, crashes, pauses and membership changes"),
 ];
 
-fn votes(configuration: &Configuration, id: &raft::ServerId) -> bool {
+fn is_voter(configuration: &Configuration, id: &raft::ServerId) -> bool {
     configuration.is_voter(id)
 }
 
 /// Whether the active configuration is not the initial one and is not known to be committed.
-fn is_open(core: &RaftCore) -> bool {
+fn has_uncommitted_configuration(core: &RaftCore) -> bool {
     core.configuration_index() > core.commit_index().max(LogIndex(1))
 }
 
-fn learners(configuration: &Configuration) -> bool {
+fn has_learners(configuration: &Configuration) -> bool {
     configuration.servers().iter().any(|server| server.suffrage == Suffrage::Nonvoter)
 }
 
 impl Regions {
     /// Observes a step of a core.
-    pub fn steps(&mut self, moment: &Moment<'_>) {
-        match moment.input {
+    pub fn on_step(&mut self, step: &ObservedStep<'_>) {
+        match step.input {
             Input::Request { from, request, .. } => {
-                self.request(moment, &from.id, request);
-                self.snapshot_request(moment, request);
+                self.on_request(step, &from.id, request);
+                self.on_snapshot_request(step, request);
             }
             Input::Response { from, sequence, response } => {
-                let key = (moment.node, moment.server().epoch, *sequence);
-                self.response(moment, from, key, response);
+                let key = (step.node, step.server().generation, *sequence);
+                self.on_response(step, from, key, response);
             }
-            other => self.other_input(moment, other),
+            other => self.on_other_input(step, other),
         }
-        self.roles(moment);
-        moment.effects.iter().for_each(|effect| self.effect(moment, effect));
-        self.commits(moment);
-        self.members(moment);
+        self.observe_role(step);
+        step.effects.iter().for_each(|effect| self.on_effect(step, effect));
+        self.observe_commit(step);
+        self.observe_membership(step);
     }
 
-    fn request(&mut self, moment: &Moment<'_>, from: &raft::ServerId, request: &Request) {
-        let before = &moment.before;
-        let older = request.term().is_some_and(|term| term < before.term);
-        self.enter_if("E04", older && !matches!(request, Request::TimeoutNow { .. }));
+    fn on_request(&mut self, step: &ObservedStep<'_>, from: &raft::ServerId, request: &Request) {
+        let before = &step.before;
+        let stale_term = request.term().is_some_and(|term| term < before.term);
+        self.enter_if("E04", stale_term && !matches!(request, Request::TimeoutNow { .. }));
         match request {
             Request::Vote { term, last, .. } => {
-                let (own, me) = (before.last, &moment.core.me().id);
+                let (own_last, me) = (before.last, &step.core.me().id);
                 let voted = before.voted_for.as_ref().filter(|_| *term == before.term);
-                self.enter_if("E01", voted.is_some_and(|known| known != from));
-                let started = self.started.get(&moment.node) == Some(term);
+                self.enter_if("E01", voted.is_some_and(|candidate| candidate != from));
+                let started = self.start_terms.get(&step.node) == Some(term);
                 self.enter_if("E02", started && voted == Some(me) && from != me);
-                let crossed = (last.term < own.term && last.index > own.index)
-                    || (last.term > own.term && last.index < own.index);
+                let crossed = (last.term < own_last.term && last.index > own_last.index)
+                    || (last.term > own_last.term && last.index < own_last.index);
                 self.enter_if("E10", crossed);
-                self.asked_by(moment, from);
+                self.on_vote_request(step, from);
             }
             Request::PreVote { .. } => {
-                let leader = before.leader.as_ref().and_then(|leader| moment.server_of(leader));
+                let leader = before.leader.as_ref().and_then(|leader| step.server_of(leader));
                 self.enter_if("E09", leader.is_some_and(|leader| !leader.leads()));
-                self.asked_by(moment, from);
+                self.on_vote_request(step, from);
             }
             Request::Heartbeat { .. } => {
                 self.enter_if("R05", before.durable < before.last.index);
                 self.enter_if("R22", before.applied < before.commit);
             }
             Request::TimeoutNow { term } => {
-                let other = term.is_some_and(|term| term != before.term);
-                self.enter_if("E18", other || before.leader.as_ref() != Some(from));
+                let wrong_term = term.is_some_and(|term| term != before.term);
+                self.enter_if("E18", wrong_term || before.leader.as_ref() != Some(from));
             }
-            Request::Append { prev, entries, .. } => self.append(moment, prev.index, entries),
+            Request::Append { prev, entries, .. } => self.on_append(step, prev.index, entries),
             Request::InstallSnapshot { .. } | Request::ReadIndex => {}
         }
     }
 
-    fn asked_by(&mut self, moment: &Moment<'_>, from: &raft::ServerId) {
-        let configuration = moment.core.configuration();
-        self.enter_if("E11", !votes(configuration, from));
+    fn on_vote_request(&mut self, step: &ObservedStep<'_>, from: &raft::ServerId) {
+        let configuration = step.core.configuration();
+        self.enter_if("E11", !is_voter(configuration, from));
         self.enter_if("E13", configuration.server(from).is_none() && !configuration.is_empty());
     }
 
-    fn append(&mut self, moment: &Moment<'_>, prev: LogIndex, entries: &[raft::core::Entry]) {
-        let (before, server) = (&moment.before, moment.server());
+    fn on_append(&mut self, step: &ObservedStep<'_>, prev: LogIndex, entries: &[raft::core::Entry]) {
+        let (before, server) = (&step.before, step.server());
         let end = prev.0 + entries.len() as u64;
-        let same = moment.core.last() == before.last;
-        let held = entries.iter().all(|entry| server.log.holds(entry.id));
-        self.enter_if("R02", !entries.is_empty() && held && same && end < before.last.index.0);
+        let log_unchanged = step.core.last() == before.last;
+        let held = entries.iter().all(|entry| server.log.covers(entry.id));
+        self.enter_if("R02", !entries.is_empty() && held && log_unchanged && end < before.last.index.0);
         self.enter_if("R03", prev < server.log.base.index);
         self.enter_if("P14", prev == LogIndex::ZERO && server.log.base.index > LogIndex::ZERO);
         self.enter_if("P08", prev > LogIndex::ZERO && prev == server.log.base.index);
-        let stands = moment.options.config.election_timeout;
-        self.enter_if("R12", server.disk.busy_until > moment.now + stands);
-        self.enter_if("R15", entries.is_empty() && moment.core.commit_index() > before.commit);
-        let unanswered = |r: &&crate::server::Received| matches!(r.request, Request::Append { .. });
-        let window = moment.options.config.inflight_max;
-        self.enter_if("R21", server.received.values().filter(unanswered).count() >= window);
-        let me = &moment.core.me().id;
-        let removes = entries.iter().any(|entry| match &entry.kind {
+        let stall_limit = step.options.config.election_timeout;
+        self.enter_if("R12", server.disk.busy_until > step.now + stall_limit);
+        self.enter_if("R15", entries.is_empty() && step.core.commit_index() > before.commit);
+        let is_append = |r: &&crate::server::ReceivedRequest| matches!(r.request, Request::Append { .. });
+        let window = step.options.config.inflight_max;
+        self.enter_if("R21", server.received.values().filter(is_append).count() >= window);
+        let me = &step.core.me().id;
+        let removes_self = entries.iter().any(|entry| match &entry.kind {
             EntryKind::Configuration(configuration) => configuration.server(me).is_none(),
             EntryKind::Command | EntryKind::Noop | EntryKind::Barrier => false,
         });
-        self.enter_if("M17", removes && moment.core.configuration().server(me).is_some());
+        self.enter_if("M17", removes_self && step.core.configuration().server(me).is_some());
     }
 
-    fn snapshot_request(&mut self, moment: &Moment<'_>, request: &Request) {
+    fn on_snapshot_request(&mut self, step: &ObservedStep<'_>, request: &Request) {
         let Request::InstallSnapshot { meta, .. } = request else { return };
-        let (before, last) = (&moment.before, meta.last.index);
-        let restores = moment.effects.iter().any(|effect| matches!(effect, Effect::Restore { .. }));
-        let resets = moment.effects.iter().any(|e| matches!(e, Effect::Persist(w) if w.reset_to.is_some()));
+        let (before, last) = (&step.before, meta.last.index);
+        let restores = step.effects.iter().any(|effect| matches!(effect, Effect::Restore { .. }));
+        let resets = step.effects.iter().any(|e| matches!(e, Effect::Persist(w) if w.reset_to.is_some()));
         self.enter_if("P01", restores && resets && before.last.index >= last);
         self.enter_if("P03", restores && before.applied < before.commit);
         let replaced = before.configuration > before.commit && before.configuration <= last;
         self.enter_if("P04", restores && (replaced || (resets && before.configuration > before.commit)));
         self.enter_if("P12", last < before.commit);
-        self.enter_if("P13", moment.server().machine.last.index == last);
+        self.enter_if("P13", step.server().machine.last.index == last);
         self.enter_if("P16", before.role == Role::Candidate);
     }
 
-    fn response(
+    fn on_response(
         &mut self,
-        moment: &Moment<'_>,
+        step: &ObservedStep<'_>,
         from: &raft::ServerId,
         key: (usize, u64, raft::core::Sequence),
         response: &Response,
     ) {
-        let before = &moment.before;
+        let before = &step.before;
         let ahead = response.term().is_some_and(|term| term.0 >= before.term.0 + 2);
         self.enter_if("E19", before.leads() && ahead);
         match response {
             Response::Vote { granted: true, .. } => {
-                let again = !self.grants.insert(key);
-                self.enter_if("E05", again);
+                let duplicate = !self.grants.insert(key);
+                self.enter_if("E05", duplicate);
             }
             Response::PreVote { granted: true, .. } => {
-                let began = before.voted_for.as_ref() == Some(&moment.core.me().id) || before.leads();
-                self.enter_if("E06", began);
+                let campaigning = before.voted_for.as_ref() == Some(&step.core.me().id) || before.leads();
+                self.enter_if("E06", campaigning);
             }
             Response::PreVote { term, granted: false, .. } => self.enter_if("E08", *term > before.term),
             Response::Append { success, last_log, .. } if before.leads() => {
-                let known = moment.core.follower(from);
-                self.enter_if("R09", !success && known.is_some_and(|known| known.matched.index > *last_log));
-                let late = moment.options.config.election_timeout / 2;
-                let local = moment.server().clock.local(moment.now);
-                self.enter_if("L05", known.is_some_and(|known| local.since(known.contact) > late));
+                let progress = step.core.follower(from);
+                self.enter_if(
+                    "R09",
+                    !success && progress.is_some_and(|progress| progress.matched.index > *last_log),
+                );
+                let late_after = step.options.config.election_timeout / 2;
+                let local = step.server().clock.local(step.now);
+                self.enter_if(
+                    "L05",
+                    progress.is_some_and(|progress| local.since(progress.contact) > late_after),
+                );
             }
             _ => {}
         }
     }
 
-    fn other_input(&mut self, moment: &Moment<'_>, input: &Input) {
-        let (before, server) = (&moment.before, moment.server());
+    fn on_other_input(&mut self, step: &ObservedStep<'_>, input: &Input) {
+        let (before, server) = (&step.before, step.server());
         let disk = &server.disk;
         match input {
             Input::Tick => {
-                let me = &moment.core.me().id;
-                self.enter_if("E16", !votes(moment.core.configuration(), me));
+                let me = &step.core.me().id;
+                self.enter_if("E16", !is_voter(step.core.configuration(), me));
             }
             Input::SendFailed { to, .. } => {
-                let known = moment.core.follower(to);
-                let behind = known.is_some_and(|known| known.matched.index < before.last.index);
+                let progress = step.core.follower(to);
+                let behind = progress.is_some_and(|progress| progress.matched.index < before.last.index);
                 self.enter_if("R11", before.leads() && behind);
             }
             Input::Persisted { .. } => {
                 self.enter_if("R04", disk.queue.iter().any(|write| write.truncate_from.is_some()));
-                let left = self.unsynced.remove(&moment.node);
-                self.enter_if("R18", left && before.role != Role::Leader);
+                let was_unsynced_leader = self.unsynced.remove(&step.node);
+                self.enter_if("R18", was_unsynced_leader && before.role != Role::Leader);
             }
             Input::StorageFailed => {
                 self.enter_if("D02", server.received.len() >= 2);
@@ -332,177 +373,180 @@ impl Regions {
             }
             Input::SnapshotTaken { .. } => {
                 self.enter_if("P05", before.configuration > before.commit);
-                let on_their_way = self.snapshots.iter().any(|(node, to)| {
-                    *node == moment.node && moment.core.follower(to).is_some_and(|f| f.snapshotting)
+                let sending = self.snapshots.iter().any(|(node, to)| {
+                    *node == step.node && step.core.follower(to).is_some_and(|f| f.snapshotting)
                 });
-                self.enter_if("P11", before.leads() && on_their_way);
+                self.enter_if("P11", before.leads() && sending);
             }
             Input::Transfer { request, .. } if before.leads() => {
-                self.handing_over.insert((moment.node, *request));
+                self.transfers.insert((step.node, *request));
             }
-            Input::Read { .. } | Input::LeaseRead { .. } if before.leads() => self.read(moment, input),
+            Input::Read { .. } | Input::LeaseRead { .. } if before.leads() => self.on_read(step, input),
             _ => {}
         }
     }
 
-    fn read(&mut self, moment: &Moment<'_>, input: &Input) {
-        let before = &moment.before;
+    fn on_read(&mut self, step: &ObservedStep<'_>, input: &Input) {
+        let before = &step.before;
         let leased = matches!(input, Input::LeaseRead { .. });
-        let told = self.told.contains(&(moment.node, before.term));
-        self.enter_if("L03", leased && self.handing_over.iter().any(|(node, _)| *node == moment.node));
-        self.enter_if("L04", leased && told);
+        let sent_timeout_now = self.timeout_now_sent.contains(&(step.node, before.term));
+        self.enter_if("L03", leased && self.transfers.iter().any(|(node, _)| *node == step.node));
+        self.enter_if("L04", leased && sent_timeout_now);
         self.enter_if("L08", !before.ready);
-        let waiting = self.reads.entry(moment.node).or_default();
-        let others = *waiting > 0;
+        let waiting = self.pending_reads.entry(step.node).or_default();
+        let others_pending = *waiting > 0;
         *waiting += 1;
-        self.enter_if("L09", others);
-        let reached = |id: &raft::ServerId| {
-            let other = moment.servers.iter().position(|server| server.peer.id == *id);
+        self.enter_if("L09", others_pending);
+        let is_reachable = |id: &raft::ServerId| {
+            let other = step.servers.iter().position(|server| server.peer.id == *id);
             other.is_some_and(|other| {
-                other == moment.node
-                    || (moment.servers[other].is_up() && !moment.network.cuts.contains(&(other, moment.node)))
+                other == step.node
+                    || (step.servers[other].is_up() && !step.network.cuts.contains(&(other, step.node)))
             })
         };
-        let configuration = moment.core.configuration();
-        let count = configuration.voters().filter(|voter| reached(&voter.id)).count();
+        let configuration = step.core.configuration();
+        let count = configuration.voters().filter(|voter| is_reachable(&voter.id)).count();
         self.enter_if("L10", count < configuration.quorum());
     }
 
-    fn roles(&mut self, moment: &Moment<'_>) {
-        let (before, core) = (&moment.before, moment.core);
-        let left = before.leads() && !moment.leads();
-        if left {
-            self.reads.remove(&moment.node);
-            let one_way = |(from, to): &&(usize, usize)| !moment.network.cuts.contains(&(*to, *from));
+    fn observe_role(&mut self, step: &ObservedStep<'_>) {
+        let (before, core) = (&step.before, step.core);
+        let stepped_down = before.leads() && !step.leads();
+        if stepped_down {
+            self.pending_reads.remove(&step.node);
+            let one_way = |(from, to): &&(usize, usize)| !step.network.cuts.contains(&(*to, *from));
             let same_term = before.term == core.term();
-            self.enter_if("E14", same_term && moment.network.cuts.iter().any(|cut| one_way(&cut)));
-            let server = moment.server();
-            let limit = moment.options.config.disk_stall_limit;
-            let stands = |(_, asked): &(_, Time)| server.clock.local(moment.now).since(*asked) > limit;
-            self.enter_if("D03", same_term && server.unfinished.front().is_some_and(stands));
-            self.enter_if("R19", !server.waiting.is_empty());
+            self.enter_if("E14", same_term && step.network.cuts.iter().any(|cut| one_way(&cut)));
+            let server = step.server();
+            let limit = step.options.config.disk_stall_limit;
+            let is_stalled =
+                |(_, issued_at): &(_, Time)| server.clock.local(step.now).since(*issued_at) > limit;
+            self.enter_if("D03", same_term && server.unconfirmed_writes.front().is_some_and(is_stalled));
+            self.enter_if("R19", !server.pending_proposals.is_empty());
             self.enter_if("M03", before.joint);
             if before.durable < before.last.index {
-                self.unsynced.insert(moment.node);
+                self.unsynced.insert(step.node);
             }
         }
         let campaigns = core.role() == Role::Candidate && core.term() > before.term;
-        let local = moment.server().clock.local(moment.now);
-        self.enter_if("L11", campaigns && self.leases.get(&moment.node).is_some_and(|until| *until > local));
+        let local = step.server().clock.local(step.now);
+        self.enter_if("L11", campaigns && self.leases.get(&step.node).is_some_and(|until| *until > local));
         if let Some(until) = core.lease() {
-            self.leases.insert(moment.node, until);
+            self.leases.insert(step.node, until);
         }
-        self.enter_if("E07", campaigns && moment.options.mixed_pre_vote.contains(&moment.node));
-        self.enter_if("E12", campaigns && is_open(core));
-        if !moment.begins_to_lead() {
+        self.enter_if("E07", campaigns && step.options.mixed_pre_vote.contains(&step.node));
+        self.enter_if("E12", campaigns && has_uncommitted_configuration(core));
+        if !step.became_leader() {
             return;
         }
         self.enter_if("E17", core.configuration().voters_count() == 1 && !core.configuration().is_joint());
         self.enter_if("R16", before.last.index > before.commit.max(LogIndex(1)));
         self.enter_if("M04", before.joint && before.configuration > before.commit);
         let committed =
-            moment.servers.iter().filter_map(|server| server.core.as_ref()).map(RaftCore::commit_index);
-        let open = before.last.index > committed.max().unwrap_or_default();
+            step.servers.iter().filter_map(|server| server.core.as_ref()).map(RaftCore::commit_index);
+        let uncommitted = before.last.index > committed.max().unwrap_or_default();
         let holders = core.configuration().voters().filter(|voter| {
-            moment.server_of(&voter.id).is_some_and(|server| server.disk.log.holds(before.last))
+            step.server_of(&voter.id).is_some_and(|server| server.disk.log.covers(before.last))
         });
-        self.enter_if("R01", open && holders.count() >= core.configuration().quorum());
+        self.enter_if("R01", uncommitted && holders.count() >= core.configuration().quorum());
     }
 
-    fn effect(&mut self, moment: &Moment<'_>, effect: &Effect) {
-        let before = &moment.before;
+    fn on_effect(&mut self, step: &ObservedStep<'_>, effect: &Effect) {
+        let before = &step.before;
         match effect {
             Effect::Persist(write) => {
                 if let Some(from) = write.truncate_from {
                     self.enter("R13");
-                    let terms = moment.server().log.term_at(from) < Some(before.last.term);
-                    self.enter_if("R14", terms && from.0 + 5 <= before.last.index.next().0);
+                    let spans_terms = step.server().log.term_at(from) < Some(before.last.term);
+                    self.enter_if("R14", spans_terms && from.0 + 5 <= before.last.index.next().0);
                     self.enter_if("M13", from <= before.configuration);
                     self.enter_if("M18", from == before.configuration);
                 }
             }
             Effect::Send { to, request: Request::InstallSnapshot { .. }, .. } => {
-                self.snapshots.insert((moment.node, to.id.clone()));
-                self.enter_if("P09", moment.server().log.entries.is_empty());
+                self.snapshots.insert((step.node, to.id.clone()));
+                self.enter_if("P09", step.server().log.entries.is_empty());
             }
             Effect::Send { request: Request::TimeoutNow { .. }, .. } => {
-                self.told.insert((moment.node, before.term));
+                self.timeout_now_sent.insert((step.node, before.term));
             }
             Effect::Resolve { request, outcome } => {
-                self.handing_over.remove(&(moment.node, *request));
-                self.outcome(moment, outcome);
+                self.transfers.remove(&(step.node, *request));
+                self.on_outcome(step, outcome);
             }
             _ => {}
         }
     }
 
-    fn outcome(&mut self, moment: &Moment<'_>, outcome: &Outcome) {
-        let changes = matches!(moment.input, Input::Change { .. } | Input::ChangeMembership { .. });
+    fn on_outcome(&mut self, step: &ObservedStep<'_>, outcome: &Outcome) {
+        let is_change = matches!(step.input, Input::Change { .. } | Input::ChangeMembership { .. });
         match outcome {
             Outcome::Refused(Refusal::Overloaded) => self.enter("R20"),
-            Outcome::Refused(Refusal::NotReady) => self.enter_if("M01", changes),
-            Outcome::Refused(Refusal::ChangeInProgress { .. }) => self.enter_if("M02", changes),
+            Outcome::Refused(Refusal::NotReady) => self.enter_if("M01", is_change),
+            Outcome::Refused(Refusal::ChangeInProgress { .. }) => self.enter_if("M02", is_change),
             Outcome::Refused(Refusal::TransferInProgress) => self.enter("L01"),
             Outcome::Refused(Refusal::TransferFailed) => self.enter("L02"),
             Outcome::Read { .. } | Outcome::LeaseRead { .. } => {
-                if let Some(waiting) = self.reads.get_mut(&moment.node) {
+                if let Some(waiting) = self.pending_reads.get_mut(&step.node) {
                     *waiting = waiting.saturating_sub(1);
                 }
                 let leased = matches!(outcome, Outcome::LeaseRead { .. });
-                self.enter_if("L06", leased && moment.options.drift > 0);
+                self.enter_if("L06", leased && step.options.drift > 0);
             }
             _ => {}
         }
     }
 
-    fn commits(&mut self, moment: &Moment<'_>) {
-        let (before, core) = (&moment.before, moment.core);
-        let Some(through) = moment.commits().filter(|_| before.leads()) else { return };
+    fn observe_commit(&mut self, step: &ObservedStep<'_>) {
+        let (before, core) = (&step.before, step.core);
+        let Some(through) = step.committed_through().filter(|_| before.leads()) else { return };
         self.enter_if("R06", through > before.durable);
         self.enter_if("R07", before.joint || before.voters.is_multiple_of(2));
         let crosses = before.configuration > before.commit && through > before.configuration;
         self.enter_if("R17", crosses && before.configuration > LogIndex(1));
-        self.enter_if("M11", learners(core.configuration()));
+        self.enter_if("M11", has_learners(core.configuration()));
     }
 
     /// Observes the configurations that a leader appends.
-    fn members(&mut self, moment: &Moment<'_>) {
-        let core = moment.core;
-        let appended = moment.effects.iter().any(|effect| {
-            matches!(effect, Effect::Notify(Event::Configuration { index }) if *index > moment.before.last.index)
+    fn observe_membership(&mut self, step: &ObservedStep<'_>) {
+        let core = step.core;
+        let appended = step.effects.iter().any(|effect| {
+            matches!(effect, Effect::Notify(Event::Configuration { index }) if *index > step.before.last.index)
         });
-        if !appended || !moment.before.leads() || !moment.leads() {
+        if !appended || !step.before.leads() || !step.leads() {
             return;
         }
         let (_, old) = core.configuration_at(core.configuration_index().previous());
         let new = core.configuration();
-        let members =
-            |of: &Configuration| -> Vec<raft::ServerId> { of.all_servers().map(|s| s.id.clone()).collect() };
+        let members = |configuration: &Configuration| -> Vec<raft::ServerId> {
+            configuration.all_servers().map(|s| s.id.clone()).collect()
+        };
         for id in members(old).into_iter().filter(|id| new.server(id).is_none()) {
-            let on_its_way = self.snapshots.contains(&(moment.node, id.clone()));
-            self.enter_if("M09", on_its_way);
+            let snapshot_sent = self.snapshots.contains(&(step.node, id.clone()));
+            self.enter_if("M09", snapshot_sent);
             self.removed.insert(id);
         }
         for id in members(new).into_iter().filter(|id| old.server(id).is_none()) {
-            let again = self.removed.contains(&id);
-            self.enter_if("M07", again);
+            let readded = self.removed.contains(&id);
+            self.enter_if("M07", readded);
         }
-        let added = || new.voters().filter(|voter| !votes(old, &voter.id));
-        let down = |id: &raft::ServerId| moment.server_of(id).is_none_or(|server| !server.is_up());
+        let added = || new.voters().filter(|voter| !is_voter(old, &voter.id));
+        let down = |id: &raft::ServerId| step.server_of(id).is_none_or(|server| !server.is_up());
         self.enter_if("M06", added().any(|voter| down(&voter.id)));
         let behind = |id: &raft::ServerId| {
-            core.follower(id).is_some_and(|known| known.matched.index < moment.before.last.index)
+            core.follower(id).is_some_and(|progress| progress.matched.index < step.before.last.index)
         };
         self.enter_if("M15", new.is_joint() && added().any(|voter| behind(&voter.id)));
         self.enter_if("M05", old.voters_count() <= 2 && new.voters_count() != old.voters_count());
-        self.enter_if("M08", !votes(new, &core.me().id));
-        self.enter_if("M10", learners(old) && learners(new));
-        let waiting = self.reads.get(&moment.node).is_some_and(|waiting| *waiting > 0);
-        self.enter_if("M14", waiting);
+        self.enter_if("M08", !is_voter(new, &core.me().id));
+        self.enter_if("M10", has_learners(old) && has_learners(new));
+        let reads_pending =
+            self.pending_reads.get(&step.node).is_some_and(|reads_pending| *reads_pending > 0);
+        self.enter_if("M14", reads_pending);
     }
 
     /// Observes a crash, before any state is lost.
-    pub fn crashes(&mut self, node: usize, servers: &[SimServer]) {
+    pub fn on_crash(&mut self, node: usize, servers: &[SimServer]) {
         let disk = &servers[node].disk;
         let vote = |write: &raft::core::Write| {
             write.hard_state.as_ref().is_some_and(|hard_state| hard_state.voted_for.is_some())
@@ -510,24 +554,24 @@ impl Regions {
         self.enter_if("E03", disk.queue.iter().any(vote));
         self.enter_if("D16", disk.queue.iter().any(|write| write.hard_state.is_some()));
         self.enter_if("D08", disk.queue.iter().any(|write| write.truncate_from.is_some()));
-        self.enter_if("D05", disk.writing.is_some());
+        self.enter_if("D05", disk.snapshot_in_progress.is_some());
         let up = servers.iter().filter(|server| server.is_up()).count();
         self.enter_if("E15", up == 1 && servers.len() > 1);
         self.unsynced.remove(&node);
-        self.handing_over.retain(|(other, _)| *other != node);
-        self.reads.remove(&node);
+        self.transfers.retain(|(other, _)| *other != node);
+        self.pending_reads.remove(&node);
     }
 
     /// Observes a server that has just started.
-    pub fn starts(&mut self, node: usize, core: &RaftCore) {
-        self.started.insert(node, core.term());
-        self.enter_if("D10", is_open(core));
+    pub fn on_start(&mut self, node: usize, core: &RaftCore) {
+        self.start_terms.insert(node, core.term());
+        self.enter_if("D10", has_uncommitted_configuration(core));
         let alone = core.configuration().voters_count() == 1 && core.configuration().is_voter(&core.me().id);
         self.enter_if("D14", alone && core.last().index > core.commit_index());
     }
 
     /// Observes the start of a process pause.
-    pub fn pauses(&mut self, server: &SimServer, leases: bool) {
+    pub fn on_pause(&mut self, server: &SimServer, leases: bool) {
         self.enter_if("L07", leases && server.leads());
     }
 }

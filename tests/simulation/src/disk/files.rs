@@ -20,31 +20,31 @@ use raft::testing::{Always, CrashChoice, Kept, LostPages, MemoryFileSystem, Torn
 use raft::{EntryId, ServerId};
 use rand::RngExt;
 
-use crate::machine::{Machine, Snapshot};
+use crate::machine::{Snapshot, StateMachine};
 use crate::random::{Random, chance};
 
 /// How many snapshots are retained.
 pub(super) const RETAIN: usize = 3;
-const DATA: &str = "data";
+const DATA_DIR: &str = "data";
 /// The marker at the start of each log record (`raft/src/storage/wal/frame.rs`).
-const RECORD: &[u8] = b"LGFR";
+const RECORD_MARKER: &[u8] = b"LGFR";
 /// The offset of the length field from the marker.
-const LENGTH_IN_HEAD: usize = 32;
+const LENGTH_OFFSET: usize = 32;
 
 /// The stores of one server and their file system.
 #[derive(Debug)]
 pub struct Files {
     fs: MemoryFileSystem,
     segment_bytes: u64,
-    open: Option<Open>,
+    open: Option<OpenStores>,
     /// Whether a fault is injected, so that calls may fail until the next crash.
-    armed: bool,
+    fault_injected: bool,
     /// Whether stored data was corrupted, so that the next start may fail.
-    rotten: bool,
+    corrupted: bool,
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenStores {
     log: FileLog,
     snapshots: FileSnapshots,
     scrubber: Scrubber,
@@ -52,7 +52,7 @@ struct Open {
 
 /// The state recovered at a start.
 #[derive(Debug)]
-pub struct Found {
+pub struct RecoveredState {
     /// Term, vote and log.
     pub recovered: Recovered,
     /// The newest snapshot.
@@ -63,15 +63,15 @@ pub struct Found {
 #[derive(Debug)]
 pub struct Damage {
     /// The file and offset.
-    pub place: String,
+    pub location: String,
     /// Whether it hit the length field of a record (D06).
-    pub length: bool,
+    pub in_length_field: bool,
 }
 
 /// Keeps a random part of the unsynced data in a crash.
-struct Dice<'a>(&'a mut Random);
+struct RandomCrash<'a>(&'a mut Random);
 
-impl CrashChoice for Dice<'_> {
+impl CrashChoice for RandomCrash<'_> {
     fn file(&mut self, _path: &Path, units: u64) -> Kept {
         let kept = match self.0.random_range(0..10) {
             0..=2 => 0,
@@ -91,7 +91,13 @@ impl Files {
     /// An empty disk.
     #[must_use]
     pub fn new(segment_bytes: u64) -> Self {
-        Self { fs: MemoryFileSystem::new(), segment_bytes, open: None, armed: false, rotten: false }
+        Self {
+            fs: MemoryFileSystem::new(),
+            segment_bytes,
+            open: None,
+            fault_injected: false,
+            corrupted: false,
+        }
     }
 
     /// An image of the disk, with the stores closed.
@@ -102,14 +108,14 @@ impl Files {
 
     /// Whether a fault is injected.
     #[must_use]
-    pub const fn is_armed(&self) -> bool {
-        self.armed
+    pub const fn has_fault(&self) -> bool {
+        self.fault_injected
     }
 
     /// Whether stored data was corrupted since the last successful start.
     #[must_use]
-    pub const fn is_rotten(&self) -> bool {
-        self.rotten
+    pub const fn is_corrupted(&self) -> bool {
+        self.corrupted
     }
 
     /// Makes the next sync, or one soon after, fail once or permanently. The data of a failed sync may be lost.
@@ -117,25 +123,25 @@ impl Files {
         let pages = if chance(random, 500) { LostPages::Lost } else { LostPages::Kept };
         let skip = if chance(random, 500) { 0 } else { random.random_range(1..8) };
         self.fs.fail_syncs_after(skip, if chance(random, 500) { 1 } else { u64::MAX }, pages);
-        self.armed = true;
+        self.fault_injected = true;
     }
 
     /// Leaves only a few bytes of free space.
     pub fn fill(&mut self, random: &mut Random) {
         self.fs.set_capacity(Some(self.fs.used() + random.random_range(0..2000)));
-        self.armed = true;
+        self.fault_injected = true;
     }
 
     /// Hashes every file name and byte of the disk into `hash`.
     #[must_use]
-    pub fn fold(&self, hash: u64) -> u64 {
-        self.fold_below(hash, Path::new(DATA))
+    pub fn hash_contents(&self, hash: u64) -> u64 {
+        self.hash_tree(hash, Path::new(DATA_DIR))
     }
 
-    fn fold_below(&self, hash: u64, path: &Path) -> u64 {
+    fn hash_tree(&self, hash: u64, path: &Path) -> u64 {
         let hash = crate::random::fold(hash, path.as_os_str().as_encoded_bytes());
         match self.fs.list(path) {
-            Ok(names) => names.iter().fold(hash, |hash, name| self.fold_below(hash, &path.join(name))),
+            Ok(names) => names.iter().fold(hash, |hash, name| self.hash_tree(hash, &path.join(name))),
             Err(_) => crate::random::fold(hash, &self.fs.content(path).unwrap_or_default()),
         }
     }
@@ -148,7 +154,7 @@ impl Files {
         let Some(open) = &mut self.open else { return Err("a write to a closed store".to_owned()) };
         match open.log.write(batch) {
             Ok(()) => Ok(true),
-            Err(_) if self.armed => Ok(false),
+            Err(_) if self.fault_injected => Ok(false),
             Err(error) => Err(error.to_string()),
         }
     }
@@ -167,7 +173,7 @@ impl Files {
         });
         match stored {
             Ok(meta) => Ok(Some(meta)),
-            Err(_) if self.armed => Ok(None),
+            Err(_) if self.fault_injected => Ok(None),
             Err(error) => Err(error.to_string()),
         }
     }
@@ -195,61 +201,61 @@ impl Files {
     pub fn interrupt(&mut self, random: &mut Random, batch: &[Write], snapshot: Option<&Snapshot>) -> bool {
         if let Some(snapshot) = snapshot {
             self.fs.stop_after(Some(random.random_range(0..14)));
-            self.armed = true;
+            self.fault_injected = true;
             // The next start shows whether the snapshot survived.
             let _ = self.store(snapshot);
         }
         self.fs.stop_after(Some(random.random_range(0..9)));
-        self.armed = true;
+        self.fault_injected = true;
         self.write(batch).is_ok_and(|durable| durable)
     }
 
     /// Kills the process. With `power_loss`, part of the unsynced data is lost too.
-    pub fn crash(&mut self, random: &mut Random, power: bool) {
+    pub fn crash(&mut self, random: &mut Random, power_loss: bool) {
         self.open = None;
-        if power {
-            self.fs.crash(&mut Dice(random));
+        if power_loss {
+            self.fs.crash(&mut RandomCrash(random));
         } else {
             self.fs.kill();
         }
-        self.armed = false;
+        self.fault_injected = false;
     }
 
     /// Opens and recovers the stores. Some starts are themselves interrupted and repeated.
     ///
     /// # Errors
     /// If recovery fails, in which case a real server would refuse to start.
-    pub fn start(&mut self, random: &mut Random, id: &ServerId) -> Result<Found, StorageError> {
+    pub fn start(&mut self, random: &mut Random, id: &ServerId) -> Result<RecoveredState, StorageError> {
         if chance(random, 100) {
             self.fs.stop_after(Some(random.random_range(0..12)));
-            let interrupted = self.read_all(id).is_err();
-            let power = chance(random, 700);
-            self.crash(random, power);
+            let interrupted = self.recover(id).is_err();
+            let power_loss = chance(random, 700);
+            self.crash(random, power_loss);
             if interrupted {
                 // Interrupt again, to cover recovery from an interrupted recovery.
                 self.fs.stop_after(Some(random.random_range(0..12)));
-                let _ = self.read_all(id);
+                let _ = self.recover(id);
                 self.crash(random, true);
             }
         }
-        let found = self.read_all(id);
-        self.rotten &= found.is_err();
-        found
+        let state = self.recover(id);
+        self.corrupted &= state.is_err();
+        state
     }
 
     /// Recovers the stores after a power failure that loses all unsynced data.
     ///
     /// # Errors
     /// As [`Files::start`].
-    pub fn after_power_failure(&mut self, id: &ServerId) -> Result<Found, StorageError> {
+    pub fn after_power_failure(&mut self, id: &ServerId) -> Result<RecoveredState, StorageError> {
         self.open = None;
         self.fs.crash(&mut Always { kept: Kept::NOTHING, names: false });
-        self.read_all(id)
+        self.recover(id)
     }
 
-    fn read_all(&mut self, id: &ServerId) -> Result<Found, StorageError> {
+    fn recover(&mut self, id: &ServerId) -> Result<RecoveredState, StorageError> {
         self.open = None;
-        let mut directory = DataDirectory::open_on(Arc::new(self.fs.clone()), DATA)?;
+        let mut directory = DataDirectory::open_on(Arc::new(self.fs.clone()), DATA_DIR)?;
         directory.bind_id(id)?;
         let mut options = LogOptions::default();
         options.segment_bytes = self.segment_bytes;
@@ -261,22 +267,22 @@ impl Files {
         let recovered = log.recover_lazily(500)?.load()?;
         let newest = recovered.newest_snapshot(&snapshots)?;
         let snapshot = newest.map(|meta| read_snapshot(&snapshots, meta.last)).transpose()?;
-        self.open = Some(Open { log, snapshots, scrubber: directory.scrubber() });
-        Ok(Found { recovered, snapshot })
+        self.open = Some(OpenStores { log, snapshots, scrubber: directory.scrubber() });
+        Ok(RecoveredState { recovered, snapshot })
     }
 
     /// Corrupts data that is known to be durable: a record's length field, a flipped bit, or a misdirected write.
-    pub fn rot(&mut self, random: &mut Random) -> Option<Damage> {
+    pub fn corrupt(&mut self, random: &mut Random) -> Option<Damage> {
         if chance(random, 400)
-            && let Some((path, offset)) = self.length_at_rest(random)
+            && let Some((path, offset)) = self.random_length_field(random)
         {
-            let lie: u32 = [0, 1 << 31, u32::MAX][random.random_range(0..3)];
-            if self.put(&path, offset, &lie.to_le_bytes()) {
-                return Some(self.damaged(&path, offset, true));
+            let wrong_length: u32 = [0, 1 << 31, u32::MAX][random.random_range(0..3)];
+            if self.overwrite(&path, offset, &wrong_length.to_le_bytes()) {
+                return Some(self.record_damage(&path, offset, true));
             }
         }
-        let (path, range) = if chance(random, 300) { self.state_bytes() } else { None }
-            .or_else(|| self.sealed_bytes(random))?;
+        let (path, range) = if chance(random, 300) { self.snapshot_state_range() } else { None }
+            .or_else(|| self.random_sealed_range(random))?;
         let offset = random.random_range(0..range);
         if chance(random, 500) {
             self.fs.flip(&path, offset, 1 << random.random_range(0..8));
@@ -284,11 +290,11 @@ impl Files {
             let content = self.fs.content(&path).ok()?;
             let from = random.random_range(0..content.len());
             let to = content.len().min(from + 64).min(from + usize::try_from(range - offset).unwrap_or(0));
-            if !self.put(&path, offset, &content[from..to]) {
+            if !self.overwrite(&path, offset, &content[from..to]) {
                 self.fs.flip(&path, offset, 0xff);
             }
         }
-        Some(self.damaged(&path, offset, false))
+        Some(self.record_damage(&path, offset, false))
     }
 
     /// Flips a bit in the log of a running server, and repairs it from `state`.
@@ -296,8 +302,8 @@ impl Files {
     /// # Errors
     /// If scrubbing reports intact files or misses the corruption, or if the repair fails.
     pub fn damage_and_rewrite(&mut self, random: &mut Random, state: &Recovered) -> Result<(), String> {
-        let Some((path, range)) = self.sealed_bytes(random) else { return Ok(()) };
-        let Some(Open { log, scrubber, .. }) = &mut self.open else { return Ok(()) };
+        let Some((path, range)) = self.random_sealed_range(random) else { return Ok(()) };
+        let Some(OpenStores { log, scrubber, .. }) = &mut self.open else { return Ok(()) };
         // An old snapshot may keep earlier damage.
         let is_log = |file: &&StoredFile| file.kind != StoredKind::Snapshot;
         let scrub =
@@ -317,18 +323,18 @@ impl Files {
     /// # Errors
     /// The replacement fails.
     pub fn replace_damaged(&mut self, snapshot: &Snapshot, suffix: &str) -> Result<(), StorageError> {
-        let mut directory = DataDirectory::open_on(Arc::new(self.fs.clone()), DATA)?;
-        self.rotten = false;
+        let mut directory = DataDirectory::open_on(Arc::new(self.fs.clone()), DATA_DIR)?;
+        self.corrupted = false;
         directory.replace_damaged(&snapshot.meta, &mut snapshot.state.encode().as_slice(), suffix)
     }
 
-    fn damaged(&mut self, path: &Path, offset: u64, length: bool) -> Damage {
-        self.rotten = true;
-        Damage { place: format!("{} at offset {offset}", path.display()), length }
+    fn record_damage(&mut self, path: &Path, offset: u64, in_length_field: bool) -> Damage {
+        self.corrupted = true;
+        Damage { location: format!("{} at offset {offset}", path.display()), in_length_field }
     }
 
     /// Overwrites bytes in a file. Returns false if that changed nothing.
-    fn put(&self, path: &Path, offset: u64, bytes: &[u8]) -> bool {
+    fn overwrite(&self, path: &Path, offset: u64, bytes: &[u8]) -> bool {
         let Ok(content) = self.fs.content(path) else { return false };
         let mut changed = false;
         for (at, byte) in (offset..).zip(bytes) {
@@ -342,20 +348,20 @@ impl Files {
     }
 
     /// The location of a random record's length field in a fully durable segment.
-    fn length_at_rest(&self, random: &mut Random) -> Option<(PathBuf, u64)> {
-        let (path, range) = self.sealed_bytes(random)?;
+    fn random_length_field(&self, random: &mut Random) -> Option<(PathBuf, u64)> {
+        let (path, range) = self.random_sealed_range(random)?;
         let content = self.fs.content(&path).ok()?;
-        let whole = content.get(..usize::try_from(range).ok()?)?;
-        let heads = (0..whole.len()).filter(|at| whole[*at..].starts_with(RECORD));
+        let sealed = content.get(..usize::try_from(range).ok()?)?;
+        let headers = (0..sealed.len()).filter(|at| sealed[*at..].starts_with(RECORD_MARKER));
         let lengths: Vec<usize> =
-            heads.map(|at| at + LENGTH_IN_HEAD).filter(|at| at + 4 <= whole.len()).collect();
+            headers.map(|at| at + LENGTH_OFFSET).filter(|at| at + 4 <= sealed.len()).collect();
         let at = lengths.get(random.random_range(0..lengths.len().max(1)))?;
         Some((path, *at as u64))
     }
 
     /// The path and length of the newest snapshot's state file.
-    fn state_bytes(&self) -> Option<(PathBuf, u64)> {
-        let directory = Path::new(DATA).join("snapshots");
+    fn snapshot_state_range(&self) -> Option<(PathBuf, u64)> {
+        let directory = Path::new(DATA_DIR).join("snapshots");
         let name = self.fs.list(&directory).ok()?.pop()?;
         let path = directory.join(name).join("state.bin");
         let length = self.fs.file_len(&path).ok()?;
@@ -363,8 +369,8 @@ impl Files {
     }
 
     /// A random log segment, and the length of its prefix that a later write proves durable.
-    fn sealed_bytes(&self, random: &mut Random) -> Option<(PathBuf, u64)> {
-        let directory = Path::new(DATA).join("log");
+    fn random_sealed_range(&self, random: &mut Random) -> Option<(PathBuf, u64)> {
+        let directory = Path::new(DATA_DIR).join("log");
         let mut names = self.fs.list(&directory).ok()?;
         names.retain(|name| name.ends_with(".log"));
         let last = names.pop()?;
@@ -383,7 +389,7 @@ fn read_snapshot(snapshots: &FileSnapshots, last: EntryId) -> Result<Snapshot, S
     let mut bytes = Vec::new();
     std::io::Read::read_to_end(&mut reader, &mut bytes)
         .map_err(|error| StorageError::io("read", "a snapshot", error))?;
-    let state = Machine::decode(&meta, &bytes).ok_or_else(|| StorageError::Corrupt {
+    let state = StateMachine::decode(&meta, &bytes).ok_or_else(|| StorageError::Corrupt {
         path: format!("the snapshot at {last}"),
         offset: 0,
         detail: "not a valid state machine encoding".to_owned(),

@@ -13,18 +13,18 @@ use crate::world::{Event, World};
 
 /// A scheduled step of a multi-step fault.
 #[derive(Clone, Copy, Debug)]
-pub enum Strike {
+pub enum FaultStep {
     /// Drops the messages to a server, and usually those from it.
-    CutOff {
+    Isolate {
         /// The server.
         node: usize,
         /// Whether its outgoing messages still arrive.
-        deaf_only: bool,
+        inbound_only: bool,
     },
     /// Cuts the link between a follower and its leader.
-    Deafen {
+    CutFollower {
         /// The follower.
-        deaf: usize,
+        follower: usize,
         /// Its leader.
         leader: usize,
     },
@@ -36,18 +36,18 @@ pub enum Strike {
         leader: usize,
     },
     /// Partitions a server from the rest, alone or with one other.
-    Part {
+    Partition {
         /// The server.
         node: usize,
         /// The server on the same side. An index out of range means none.
-        friend: usize,
+        companion: usize,
     },
     /// Crashes a server and restarts it later.
-    Kill {
+    Crash {
         /// The server.
         node: usize,
         /// The downtime.
-        lasts: Duration,
+        duration: Duration,
     },
     /// Deposes a leader without it noticing.
     Depose {
@@ -58,56 +58,56 @@ pub enum Strike {
 
 impl World {
     /// Performs one step of a multi-step fault.
-    pub(crate) fn strike(&mut self, strike: Strike) {
-        match strike {
-            Strike::CutOff { node, deaf_only } => self.cut_off(node, deaf_only),
-            Strike::Deafen { deaf, leader } => self.deafen(deaf, leader),
-            Strike::Reboot { node, leader } => {
+    pub(crate) fn run_fault_step(&mut self, step: FaultStep) {
+        match step {
+            FaultStep::Isolate { node, inbound_only } => self.cut_all_links(node, inbound_only),
+            FaultStep::CutFollower { follower, leader } => self.cut_follower(follower, leader),
+            FaultStep::Reboot { node, leader } => {
                 if self.servers[node].is_up() {
                     self.network.cut(leader, node);
                     self.crash(node);
                     self.start(node);
                 }
             }
-            Strike::Part { node, friend } => self.part(node, friend),
-            Strike::Kill { node, lasts } => {
+            FaultStep::Partition { node, companion } => self.partition_pair(node, companion),
+            FaultStep::Crash { node, duration } => {
                 self.crash(node);
-                let epoch = self.servers[node].epoch;
-                self.schedule(lasts, Event::Restart { node, epoch });
+                let generation = self.servers[node].generation;
+                self.schedule(duration, Event::Restart { node, generation });
             }
-            Strike::Depose { leader } => self.depose(leader),
+            FaultStep::Depose { leader } => self.depose(leader),
         }
     }
 
-    fn cut_off(&mut self, node: usize, deaf_only: bool) {
+    fn cut_all_links(&mut self, node: usize, inbound_only: bool) {
         for other in (0..self.servers.len()).filter(|other| *other != node) {
             self.network.cuts.insert((other, node));
-            if !deaf_only {
+            if !inbound_only {
                 self.network.cuts.insert((node, other));
             }
         }
     }
 
-    fn part(&mut self, node: usize, friend: usize) {
-        let pair = [node, friend];
+    fn partition_pair(&mut self, node: usize, companion: usize) {
+        let pair = [node, companion];
         for other in (0..self.servers.len()).filter(|other| !pair.contains(other)) {
             pair.iter()
-                .filter(|one| **one < self.servers.len())
-                .for_each(|one| self.network.cut(*one, other));
+                .filter(|member| **member < self.servers.len())
+                .for_each(|member| self.network.cut(*member, other));
         }
     }
 
     /// In half of the cases, suspends client writes so that all logs catch up. Returns how long to wait for that.
-    fn sometimes_quiet(&mut self, lasts: Duration) -> Duration {
+    fn maybe_suspend_writes(&mut self, duration: Duration) -> Duration {
         if chance(&mut self.nemesis.random, 500) {
             return Duration::ZERO;
         }
-        self.workload.quiet_until = self.now + lasts;
+        self.workload.read_only_until = self.now + duration;
         self.options.config.election_timeout / 2
     }
 
     /// Splits the other servers into those that are voters in this server's configuration, and the rest.
-    fn others_of(&self, node: usize) -> (Vec<usize>, Vec<usize>) {
+    fn split_peers_by_suffrage(&self, node: usize) -> (Vec<usize>, Vec<usize>) {
         let core = self.servers[node].core.as_ref();
         let others = (0..self.servers.len()).filter(|other| *other != node);
         others.partition(|other| {
@@ -117,141 +117,147 @@ impl World {
 
     /// Cuts a follower off from the leader. Just before it campaigns, all other followers restart, which erases their
     /// leader contact, and are cut off from the leader too (E15, L06).
-    pub(super) fn restart_beside_a_cut(&mut self) {
+    pub(super) fn restart_during_partition(&mut self) {
         let Some(leader) = self.servers.iter().position(SimServer::leads) else { return };
-        let (voters, _) = self.others_of(leader);
+        let (voters, _) = self.split_peers_by_suffrage(leader);
         if voters.len() < 2 {
             return;
         }
-        let quiet = self.sometimes_quiet(self.options.config.election_timeout * 4);
-        let deaf = voters[self.nemesis.random.random_range(0..voters.len())];
-        self.schedule(quiet, Event::Strike(Strike::Deafen { deaf, leader }));
+        let catch_up = self.maybe_suspend_writes(self.options.config.election_timeout * 4);
+        let follower = voters[self.nemesis.random.random_range(0..voters.len())];
+        self.schedule(catch_up, Event::FaultStep(FaultStep::CutFollower { follower, leader }));
     }
 
-    fn deafen(&mut self, deaf: usize, leader: usize) {
-        let server = &self.servers[deaf];
+    fn cut_follower(&mut self, follower: usize, leader: usize) {
+        let server = &self.servers[follower];
         let Some(core) = &server.core else { return };
-        let asks = server.clock.global(core.next_wake()).max(self.now).since(self.now);
+        let until_campaign = server.clock.global(core.next_wake()).max(self.now).since(self.now);
         self.cover("restarts during a partition");
-        self.network.cut(leader, deaf);
+        self.network.cut(leader, follower);
         let timeout = self.options.config.election_timeout;
-        let before = between(&mut self.nemesis.random, Duration::ZERO, timeout / 3);
-        for node in (0..self.servers.len()).filter(|node| *node != leader && *node != deaf) {
-            self.schedule(asks.saturating_sub(before), Event::Strike(Strike::Reboot { node, leader }));
+        let lead_time = between(&mut self.nemesis.random, Duration::ZERO, timeout / 3);
+        for node in (0..self.servers.len()).filter(|node| *node != leader && *node != follower) {
+            self.schedule(
+                until_campaign.saturating_sub(lead_time),
+                Event::FaultStep(FaultStep::Reboot { node, leader }),
+            );
         }
-        self.schedule(asks + timeout * 2, Event::Mend);
+        self.schedule(until_campaign + timeout * 2, Event::HealNetwork);
     }
 
     /// Schedules the deposal of the leader, often after all logs have caught up.
-    pub(super) fn calm_and_depose(&mut self) {
+    pub(super) fn schedule_depose(&mut self) {
         let Some(leader) = self.servers.iter().position(SimServer::leads) else { return };
-        let quiet = self.sometimes_quiet(self.options.config.election_timeout / 2);
-        self.schedule(quiet, Event::Strike(Strike::Depose { leader }));
+        let catch_up = self.maybe_suspend_writes(self.options.config.election_timeout / 2);
+        self.schedule(catch_up, Event::FaultStep(FaultStep::Depose { leader }));
     }
 
     /// Transfers leadership and delays all messages from the other voters to the old leader, including responses to
     /// earlier requests. It keeps believing that it leads while its successor commits, and clients keep reading from it
     /// (L05, L09, L10). Non-voters may stay on its side and respond at once (M11).
     fn depose(&mut self, leader: usize) {
-        let (voters, rest) = self.others_of(leader);
+        let (voters, nonvoters) = self.split_peers_by_suffrage(leader);
         if voters.is_empty() || !self.servers[leader].leads() {
             return;
         }
         self.cover("leaders deposed during reads");
         let timeout = self.options.config.election_timeout;
         let random = &mut self.nemesis.random;
-        let late = between(random, timeout / 20, timeout / 2);
-        let heir = voters[random.random_range(0..voters.len())];
+        let delay = between(random, timeout / 20, timeout / 2);
+        let successor = voters[random.random_range(0..voters.len())];
         if chance(random, 500) {
-            for nonvoter in rest {
+            for nonvoter in nonvoters {
                 voters.iter().for_each(|voter| self.network.cut(*voter, nonvoter));
             }
         }
         for voter in voters {
-            self.network.slow.insert((voter, leader), late);
+            self.network.slow.insert((voter, leader), delay);
         }
         // A read confirmation is in flight when leadership moves.
         self.read(leader);
-        self.transfer(leader, Some(heir));
-        let until = self.now + late + timeout;
-        self.schedule(Duration::ZERO, Event::AskDeposed { node: leader, until });
-        self.schedule(timeout * 2, Event::Mend);
+        self.transfer_leadership(leader, Some(successor));
+        let until = self.now + delay + timeout;
+        self.schedule(Duration::ZERO, Event::ReadAtDeposedLeader { node: leader, until });
+        self.schedule(timeout * 2, Event::HealNetwork);
     }
 
     /// Writes through the new leader, then reads from the old one.
-    pub(crate) fn ask_deposed(&mut self, node: usize, until: Time) {
+    pub(crate) fn read_at_deposed_leader(&mut self, node: usize, until: Time) {
         if !self.has_faults() || self.now > until || !self.servers[node].leads() {
             return;
         }
-        if let Some(newest) = liveness::ready_leader(&self.servers).filter(|newest| *newest != node) {
+        if let Some(new_leader) =
+            liveness::ready_leader(&self.servers).filter(|new_leader| *new_leader != node)
+        {
             self.cover("reads at a leader while another one writes");
-            self.propose(newest);
+            self.propose(new_leader);
             self.read(node);
         }
         let next = between(&mut self.nemesis.random, Duration::from_micros(100), Duration::from_millis(10));
-        self.schedule(next, Event::AskDeposed { node, until });
+        self.schedule(next, Event::ReadAtDeposedLeader { node, until });
     }
 
     /// Targets a leader that has just entered a joint configuration (M03). Either cuts it off from the voters that are
     /// in only one of the two sets, or transfers leadership to an outgoing voter.
-    pub(crate) fn strike_a_side(&mut self, leader: usize) {
+    pub(crate) fn disrupt_joint_configuration(&mut self, leader: usize) {
         let Some(core) = &self.servers[leader].core else { return };
         let configuration = core.configuration();
         let (new, old) = (configuration.leave_joint(), configuration.outgoing());
         let votes_in_old =
             |id: &raft::ServerId| old.iter().any(|s| s.id == *id && s.suffrage == raft::Suffrage::Voter);
         let random = &mut self.nemesis.random;
-        let (hands_over, of_new) = (chance(random, 300), chance(random, 500));
+        let (transfers, cut_new_side) = (chance(random, 300), chance(random, 500));
         let side: Vec<usize> = (0..self.servers.len())
             .filter(|node| *node != leader)
             .filter(|node| {
                 let id = &self.servers[*node].peer.id;
                 let (is_new, is_old) = (new.is_voter(id), votes_in_old(id));
-                if of_new && !hands_over { is_new && !is_old } else { is_old && !is_new }
+                if cut_new_side && !transfers { is_new && !is_old } else { is_old && !is_new }
             })
             .collect();
-        if hands_over {
+        if transfers {
             if let Some(target) = side.first() {
-                self.transfer(leader, Some(*target));
+                self.transfer_leadership(leader, Some(*target));
             }
             return;
         }
         self.cover("joint configurations with one side cut off");
         side.into_iter().for_each(|node| self.network.cut(leader, node));
         let timeout = self.options.config.election_timeout;
-        let lasts = between(&mut self.nemesis.random, timeout / 2, timeout * 4);
-        self.schedule(lasts, Event::Mend);
+        let duration = between(&mut self.nemesis.random, timeout / 2, timeout * 4);
+        self.schedule(duration, Event::HealNetwork);
     }
 
     /// Targets a lease holder: drops its outgoing messages or, if a server is campaigning, restarts the followers that
     /// back the lease so that they forget it. Returns false if no server holds a lease.
-    pub(super) fn challenge_lease(&mut self, lasts: Duration) -> bool {
+    pub(super) fn challenge_lease(&mut self, duration: Duration) -> bool {
         let servers = 0..self.servers.len();
-        let holds = |world: &Self, node: usize| leases::holds(&world.servers[node], world.now);
-        let Some(holder) = servers.clone().find(|node| holds(self, *node)) else { return false };
+        let holds_lease = |world: &Self, node: usize| leases::holds(&world.servers[node], world.now);
+        let Some(holder) = servers.clone().find(|node| holds_lease(self, *node)) else { return false };
         let others: Vec<usize> = servers.filter(|node| *node != holder).collect();
-        let asks = |node: &usize| {
+        let is_candidate = |node: &usize| {
             self.servers[*node].core.as_ref().is_some_and(|core| core.role() == Role::Candidate)
         };
-        let keepers: Vec<usize> = others.iter().copied().filter(|node| !asks(node)).collect();
-        if keepers.len() < others.len() {
+        let backers: Vec<usize> = others.iter().copied().filter(|node| !is_candidate(node)).collect();
+        if backers.len() < others.len() {
             self.cover("restarts of followers that back a lease");
-            for node in keepers {
+            for node in backers {
                 self.crash(node);
-                let epoch = self.servers[node].epoch;
-                self.schedule(Duration::from_millis(1), Event::Restart { node, epoch });
+                let generation = self.servers[node].generation;
+                self.schedule(Duration::from_millis(1), Event::Restart { node, generation });
             }
             return true;
         }
         self.cover("leases challenged");
-        let some = chance(&mut self.nemesis.random, 500);
-        let deaf = if some { self.nemesis.random.random_range(0..others.len().max(1)) } else { others.len() };
+        let single_link = chance(&mut self.nemesis.random, 500);
+        let victim =
+            if single_link { self.nemesis.random.random_range(0..others.len().max(1)) } else { others.len() };
         for (position, other) in others.iter().enumerate() {
-            if !some || position == deaf {
+            if !single_link || position == victim {
                 self.network.cuts.insert((holder, *other));
             }
         }
-        self.schedule(lasts.max(self.options.config.election_timeout * 3), Event::Mend);
+        self.schedule(duration.max(self.options.config.election_timeout * 3), Event::HealNetwork);
         true
     }
 }

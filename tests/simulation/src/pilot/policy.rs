@@ -6,7 +6,7 @@ use std::sync::Arc;
 use autopilot::{Changes, KnownServer, Promoter, PromoterInput, ServerState, StablePromoter};
 use promoter_plugins::ReadReplicas;
 
-use super::ready_made::ReadyMade;
+use super::ready_made::BuiltinPolicies;
 
 /// The policy that selects voters.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,9 +16,9 @@ pub enum Policy {
     /// Every stable server votes, except read replicas. Every fourth server is a read replica.
     ReadReplicas,
     /// See [`Reckless`].
-    Wilful,
+    Reckless,
     /// The built-in policies of `promoter_plugins`.
-    ReadyMade(Arc<ReadyMade>),
+    Builtin(Arc<BuiltinPolicies>),
 }
 
 impl Policy {
@@ -28,44 +28,44 @@ impl Policy {
         match self {
             Self::Stable => Box::new(StablePromoter),
             Self::ReadReplicas => Box::new(ReadReplicas::default()),
-            Self::Wilful => Box::new(Wilful),
-            Self::ReadyMade(chosen) => Box::new(chosen.policies.clone()),
+            Self::Reckless => Box::new(Reckless),
+            Self::Builtin(builtin) => Box::new(builtin.policies.clone()),
         }
     }
 
     /// The built-in policies, if they are in use.
     #[must_use]
-    pub fn ready_made(&self) -> Option<&ReadyMade> {
-        if let Self::ReadyMade(chosen) = self { Some(chosen) } else { None }
+    pub fn builtin(&self) -> Option<&BuiltinPolicies> {
+        if let Self::Builtin(builtin) = self { Some(builtin) } else { None }
     }
 
     /// Adds the metadata that the policy needs to a server.
-    pub fn describe(&self, node: usize, server: &mut KnownServer) {
+    pub fn add_metadata(&self, node: usize, server: &mut KnownServer) {
         match self {
             Self::ReadReplicas if self.is_replica(node) => {
                 server.meta = Arc::new([(ReadReplicas::META_KEY.to_owned(), "true".to_owned())].into());
             }
-            Self::ReadyMade(chosen) => chosen.describe(node, server),
-            Self::Stable | Self::ReadReplicas | Self::Wilful => {}
+            Self::Builtin(builtin) => builtin.add_metadata(node, server),
+            Self::Stable | Self::ReadReplicas | Self::Reckless => {}
         }
     }
 
     /// The target number of voters when servers run in these slots; `None` if all should vote.
     #[must_use]
-    pub fn voters(&self, slots: impl Iterator<Item = usize>) -> Option<usize> {
-        let Some(chosen) = self.ready_made() else {
-            return (*self == Self::Wilful).then_some(Wilful::VOTERS);
+    pub fn target_voters(&self, slots: impl Iterator<Item = usize>) -> Option<usize> {
+        let Some(builtin) = self.builtin() else {
+            return (*self == Self::Reckless).then_some(Reckless::VOTERS);
         };
-        let zones: BTreeSet<usize> = slots.map(|slot| slot % chosen.zones).collect();
-        let zoned = chosen.policies.zones.as_ref().map(|_| zones.len().max(3));
-        let spread = chosen.policies.spread.as_ref().map(|_| 5);
-        chosen.policies.target.or(zoned).or(spread).map(|voters| voters | 1)
+        let zones: BTreeSet<usize> = slots.map(|slot| slot % builtin.zones).collect();
+        let zoned = builtin.policies.zones.as_ref().map(|_| zones.len().max(3));
+        let spread = builtin.policies.spread.as_ref().map(|_| 5);
+        builtin.policies.target.or(zoned).or(spread).map(|voters| voters | 1)
     }
 
     /// Whether it may leave a healthy server other than a read replica as a non-voter.
     #[must_use]
-    pub const fn is_choosy(&self) -> bool {
-        matches!(self, Self::Wilful | Self::ReadyMade(_))
+    pub const fn is_selective(&self) -> bool {
+        matches!(self, Self::Reckless | Self::Builtin(_))
     }
 
     /// Whether this server is a read replica.
@@ -73,8 +73,8 @@ impl Policy {
     pub fn is_replica(&self, node: usize) -> bool {
         match self {
             Self::ReadReplicas => node % 4 == 1,
-            Self::ReadyMade(chosen) => chosen.is_replica(node),
-            Self::Stable | Self::Wilful => false,
+            Self::Builtin(builtin) => builtin.is_replica(node),
+            Self::Stable | Self::Reckless => false,
         }
     }
 }
@@ -82,14 +82,14 @@ impl Policy {
 /// A policy that proposes unsafe changes, which autopilot must block. It wants three voters, and the lowest id as
 /// leader regardless of health. To reduce the voters it demotes the leader first.
 #[derive(Clone, Copy, Debug)]
-pub struct Wilful;
+pub struct Reckless;
 
-impl Wilful {
+impl Reckless {
     /// The target number of voters.
     pub const VOTERS: usize = 3;
 }
 
-impl Promoter for Wilful {
+impl Promoter for Reckless {
     fn name(&self) -> &str {
         "reckless"
     }
@@ -100,8 +100,8 @@ impl Promoter for Wilful {
         let servers = || state.servers.values();
         if state.voters.len() < Self::VOTERS {
             // Propose all candidates, because an override may block the first. Only one is promoted.
-            let fit = servers().filter(|server| server.is_promotable(input.now));
-            fit.for_each(|next| changes.promote(&next.id, "too few voters"));
+            let candidates = servers().filter(|server| server.is_promotable(input.now));
+            candidates.for_each(|next| changes.promote(&next.id, "too few voters"));
         }
         if state.voters.len() > Self::VOTERS {
             let leader = servers().find(|server| server.is_leader());

@@ -11,32 +11,32 @@ use rand::RngExt;
 use crate::random::{Random, between, chance, stream};
 
 /// The metadata key for the version, if the upgrade policy reads it from a tag.
-const RELEASE: &str = "release";
+const VERSION_TAG: &str = "release";
 
 /// The active policies, and the number of zones.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReadyMade {
+pub struct BuiltinPolicies {
     /// The policies.
     pub policies: Policies,
     /// The number of zones. Servers are assigned to them round-robin.
     pub zones: usize,
 }
 
-impl ReadyMade {
+impl BuiltinPolicies {
     /// Draws a single policy or a combination from the seed.
     #[must_use]
     pub fn from_seed(seed: u64) -> Self {
         let r = &mut stream(seed, "ready-made policies");
-        let alone = r.random_range(0..12);
-        let mut has = |which| if alone < 6 { alone == which } else { chance(r, 500) };
-        let [replicas, upgraded, sized, zoned, spread, led] = std::array::from_fn(&mut has);
+        let single = r.random_range(0..12);
+        let mut has = |policy| if single < 6 { single == policy } else { chance(r, 500) };
+        let [replicas, upgraded, sized, zoned, spread, prefers_leader] = std::array::from_fn(&mut has);
         let mut policies = Policies::default();
         policies.read_replicas = replicas;
-        policies.upgrade = upgraded.then(|| upgrade(r));
+        policies.upgrade = upgraded.then(|| random_upgrade(r));
         policies.target = sized.then(|| [1, 3, 3, 4, 5][r.random_range(0..5)]);
         policies.zones = zoned.then(Zones::default);
         policies.spread = spread.then(|| Spread::over(["region", "rack"]));
-        policies.leader = led.then(|| leader(r));
+        policies.leader = prefers_leader.then(|| random_leader_preference(r));
         Self { policies, zones: [1, 2, 3, 3, 3, 4][r.random_range(0..6)] }
     }
 
@@ -53,39 +53,40 @@ impl ReadyMade {
     }
 
     /// Adds a server's location, role and version to its metadata.
-    pub fn describe(&self, node: usize, server: &mut KnownServer) {
-        let place = [("zone", node % self.zones), ("region", node % 3), ("rack", node / 3 % 2)];
-        let mut meta: Vec<(&str, String)> = place.map(|(key, place)| (key, place.to_string())).to_vec();
+    pub fn add_metadata(&self, node: usize, server: &mut KnownServer) {
+        let location = [("zone", node % self.zones), ("region", node % 3), ("rack", node / 3 % 2)];
+        let mut meta: Vec<(&str, String)> =
+            location.map(|(key, location)| (key, location.to_string())).to_vec();
         if self.is_replica(node) {
             meta.push((ReadReplicas::META_KEY, "true".to_owned()));
         }
         if self.upgrades().is_some_and(|upgrade| upgrade.tag.is_some()) {
-            meta.push((RELEASE, std::mem::take(&mut server.version).to_string()));
+            meta.push((VERSION_TAG, std::mem::take(&mut server.version).to_string()));
         }
         server.meta =
             std::sync::Arc::new(meta.into_iter().map(|(key, text)| (key.to_owned(), text)).collect());
     }
 }
 
-fn upgrade(r: &mut Random) -> Upgrade {
+fn random_upgrade(r: &mut Random) -> Upgrade {
     let mut upgrade = Upgrade::default();
     upgrade.mode =
         [UpgradeMode::BlueGreen, UpgradeMode::BlueGreen, UpgradeMode::Rolling][r.random_range(0..3)];
-    upgrade.tag = chance(r, 300).then(|| RELEASE.to_owned());
+    upgrade.tag = chance(r, 300).then(|| VERSION_TAG.to_owned());
     upgrade.canary = chance(r, 300).then(|| between(r, Duration::from_secs(3), Duration::from_secs(9)));
     upgrade.tolerance = r.random_range(0..2);
     upgrade
 }
 
-fn leader(r: &mut Random) -> LeaderPreference {
-    let place = |node: usize| Selector::Tagged { key: "region".to_owned(), value: node.to_string() };
+fn random_leader_preference(r: &mut Random) -> LeaderPreference {
+    let region = |node: usize| Selector::Tagged { key: "region".to_owned(), value: node.to_string() };
     let mut leader = LeaderPreference::default();
     let first = r.random_range(0..3);
     if chance(r, 700) {
-        leader.preferred.push(place(first));
+        leader.preferred.push(region(first));
     }
     if chance(r, 700) {
-        leader.avoided.push(place((first + 1) % 3));
+        leader.avoided.push(region((first + 1) % 3));
     }
     leader.settle = between(r, Duration::from_secs(1), Duration::from_secs(8));
     leader

@@ -45,7 +45,7 @@ impl Operator {
     }
 
     /// A new server breaks during its stabilization time. Once it works again, it replaces the oldest server.
-    pub(super) fn break_newcomer(&mut self) {
+    pub(super) fn break_new_server(&mut self) {
         let old = self.machines()[0];
         let new = self.launch(self.world.fleet.slot(old));
         let delay = between(&mut self.random, Duration::from_secs(2), Duration::from_secs(20));
@@ -58,7 +58,7 @@ impl Operator {
 
     /// A server restarts until it counts as flapping. Then another voter is lost, and replaced only afterwards.
     pub(super) fn crash_loop(&mut self) {
-        let standby = self.eligible().into_iter().find(|node| !self.world.votes(*node));
+        let standby = self.eligible().into_iter().find(|node| !self.world.is_voter(*node));
         let Some(node) = standby.or_else(|| self.followers().pop()) else { return };
         for _ in 0..4 {
             self.world.crash(node);
@@ -83,10 +83,10 @@ impl Operator {
 
     fn run_fault(&mut self, node: usize) {
         let Some(&(fault, name)) = FAULTS.choose(&mut self.random) else { return };
-        let lasts = between(&mut self.random, Duration::from_secs(30), Duration::from_secs(120));
-        let ends = self.world.now + lasts;
+        let duration = between(&mut self.random, Duration::from_secs(30), Duration::from_secs(120));
+        let ends_at = self.world.now + duration;
         self.note(name);
-        self.inject(node, fault, lasts);
+        self.inject(node, fault, duration);
         // A leader that accepts no connections still commits, so no probe reveals it.
         let earliest = if fault == Fault::Undialable { DETECTION } else { Duration::ZERO };
         let latest = if chance(&mut self.random, 400) { earliest } else { DETECTION * 2 };
@@ -94,25 +94,25 @@ impl Operator {
         self.wait(delay);
         match self.pick_working().filter(|_| chance(&mut self.random, 700)) {
             Some(other) if self.ask_safe_to_stop(other) => self.restart_approved(other),
-            _ if fault == Fault::HungDisk && ends.since(self.world.now) > RECOVERY => self.recover(),
+            _ if fault == Fault::HungDisk && ends_at.since(self.world.now) > RECOVERY => self.recover(),
             _ => {}
         }
-        self.wait(ends.since(self.world.now));
+        self.wait(ends_at.since(self.world.now));
         self.world.trace(|| format!("routines: s{node} works again"));
         self.world.network.heal();
         self.world.servers[node].disk.sync_delay = Duration::ZERO;
         // The operator readmits the server if autopilot has removed it.
-        self.world.fleet.people.wanted_back.insert(node);
+        self.world.fleet.operators.to_readmit.insert(node);
 
         self.fault = None;
     }
 
-    fn inject(&mut self, node: usize, fault: Fault, lasts: Duration) {
-        self.world.trace(|| format!("routines: {fault:?} on s{node} for {lasts:?}"));
+    fn inject(&mut self, node: usize, fault: Fault, duration: Duration) {
+        self.world.trace(|| format!("routines: {fault:?} on s{node} for {duration:?}"));
         self.fault = Some((node, fault));
         let others = self.machines().into_iter().filter(|other| *other != node);
         match fault {
-            Fault::HungDisk => self.world.stall(node, lasts),
+            Fault::HungDisk => self.world.stall(node, duration),
             Fault::SlowDisk => self.world.servers[node].disk.sync_delay = SLOW_SYNC,
             Fault::InboundCut => self.world.network.cuts.extend(others.map(|other| (other, node))),
             Fault::OutboundCut => self.world.network.cuts.extend(others.map(|other| (node, other))),

@@ -11,25 +11,26 @@ use crate::random::between;
 
 impl Operator {
     /// A voter is down, and the operator asks for the removal of another one.
-    pub(super) fn remove_the_wrong_voter(&mut self) {
-        let &[down, named, ..] = &self.followers()[..] else { return };
+    pub(super) fn remove_wrong_voter(&mut self) {
+        let &[down, target, ..] = &self.followers()[..] else { return };
         self.world.crash(down);
         let delay = between(&mut self.random, Duration::ZERO, DETECTION);
         self.wait(delay);
-        self.wait_until(DETECTION, |this| this.world.request_removal(named));
+        self.wait_until(DETECTION, |this| this.world.request_removal(target));
         self.wait(DETECTION * 2);
         self.world.start(down);
-        self.world.fleet.people.wanted_back.extend([down, named]);
+        self.world.fleet.operators.to_readmit.extend([down, target]);
         self.recover();
     }
 
     /// The application reports that a running voter has left.
-    pub(super) fn report_a_false_departure(&mut self) {
+    pub(super) fn report_false_departure(&mut self) {
         let Some(&node) = self.followers().first() else { return };
-        let lasts = between(&mut self.random, DETECTION, DETECTION * 5);
-        self.world.rumour(None, node, Some(NodeStatus::Left), lasts);
-        let has_leader = |this: &Self| this.machines().into_iter().any(|it| this.world.member(it).is_some());
-        if self.wait_until(lasts, |this| has_leader(this) && this.world.member(node).is_none()) {
+        let duration = between(&mut self.random, DETECTION, DETECTION * 5);
+        self.world.misreport_status(None, node, Some(NodeStatus::Left), duration);
+        let has_leader =
+            |this: &Self| this.machines().into_iter().any(|machine| this.world.suffrage(machine).is_some());
+        if self.wait_until(duration, |this| has_leader(this) && this.world.suffrage(node).is_none()) {
             self.check("truth_members", Err(format!("s{node} was removed although it is still replicating")));
         }
         self.recover();
@@ -38,7 +39,7 @@ impl Operator {
     /// The voters other than the leader, in random order.
     pub(super) fn followers(&mut self) -> Vec<usize> {
         let mut nodes = self.machines();
-        nodes.retain(|node| self.world.votes(*node) && !self.world.leads(*node));
+        nodes.retain(|node| self.world.is_voter(*node) && !self.world.leads(*node));
         nodes.shuffle(&mut self.random);
         nodes
     }

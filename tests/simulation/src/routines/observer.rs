@@ -26,7 +26,7 @@ pub(super) struct Observer {
 }
 
 impl Operator {
-    fn election(&self) -> Duration {
+    fn election_time(&self) -> Duration {
         truth::election(&self.world.options.conditions)
     }
 
@@ -62,7 +62,7 @@ impl Operator {
         self.observer.outage.record(self.world.now, true);
         if let Some(leader) = ready_leader(&self.world.servers) {
             if matches!(self.fault, Some((node, Fault::HungDisk | Fault::Undialable)) if node == leader) {
-                self.observer.detecting_until = self.world.now + self.election();
+                self.observer.detecting_until = self.world.now + self.election_time();
             }
             if self.world.network.undialable != Some(leader) {
                 self.observer.pending.push(self.world.propose(leader));
@@ -85,8 +85,8 @@ impl Operator {
     }
 
     fn check_report(&mut self) {
-        let pilot = ready_leader(&self.world.servers).and_then(|leader| self.world.pilot(leader));
-        let Some(reported) = pilot.map(|pilot| pilot.state.failure_tolerance) else { return };
+        let task = ready_leader(&self.world.servers).and_then(|leader| self.world.autopilot_task(leader));
+        let Some(reported) = task.map(|task| task.state.failure_tolerance) else { return };
         let actual = self.tolerance().unwrap_or(0);
         let overstated = self.observer.overstated.record(self.world.now, reported > actual);
         self.world.record_max("routines: ms of overstated tolerance, at most", overstated);
@@ -110,7 +110,7 @@ impl Operator {
         let writing = self.observer.writing;
         self.observer =
             Observer { writing: true, overstated: self.observer.overstated, ..Observer::default() };
-        if !self.wait_until(self.election(), |operator| operator.observer.acknowledged > 0) {
+        if !self.wait_until(self.election_time(), |operator| operator.observer.acknowledged > 0) {
             self.check("truth_safe_to_stop", Err(format!("s{node} was safe to stop, but no write commits")));
         }
         self.set_writing(writing);
@@ -120,16 +120,17 @@ impl Operator {
     fn best_tolerance(&self) -> usize {
         let eligible = self.eligible();
         let slots = eligible.iter().map(|node| self.world.fleet.slot(*node));
-        let wanted = self.world.options.autopilot.as_ref().and_then(|flight| flight.policy.voters(slots));
+        let target =
+            self.world.options.autopilot.as_ref().and_then(|settings| settings.policy.target_voters(slots));
         let working =
             eligible.iter().filter(|node| self.fault.is_none_or(|(broken, _)| broken != **node)).count();
-        wanted.unwrap_or(usize::MAX).min(working).saturating_sub(1) / 2
+        target.unwrap_or(usize::MAX).min(working).saturating_sub(1) / 2
     }
 
     /// A terminated voter that the floor keeps, because there is no standby to replace it.
     fn kept_by_floor(&self) -> Option<usize> {
-        let mut dead = self.world.fleet.gone.iter().copied().filter(|node| self.world.votes(*node));
-        let no_standby = self.eligible().iter().all(|node| self.world.votes(*node));
+        let mut dead = self.world.fleet.terminated.iter().copied().filter(|node| self.world.is_voter(*node));
+        let no_standby = self.eligible().iter().all(|node| self.world.is_voter(*node));
         dead.next().filter(|_| no_standby && dead.next().is_none())
     }
 
@@ -138,11 +139,11 @@ impl Operator {
         let (began, best) = (self.world.now, self.best_tolerance());
         let recovered = |this: &mut Self| this.tolerance() >= Some(best) || this.kept_by_floor().is_some();
         self.wait_until(RECOVERY, recovered);
-        let took = self.world.now.since(began);
-        self.world.record_max("routines: ms until the best tolerance, at most", took);
-        self.wait(RECOVERY.saturating_sub(took));
+        let elapsed = self.world.now.since(began);
+        self.world.record_max("routines: ms until the best tolerance, at most", elapsed);
+        self.wait(RECOVERY.saturating_sub(elapsed));
         // The policy may be transferring leadership just now.
-        self.wait_until(self.election(), |this| ready_leader(&this.world.servers).is_some());
+        self.wait_until(self.election_time(), |this| ready_leader(&this.world.servers).is_some());
         if !recovered(self) {
             let actual = self.tolerance();
             self.check("truth_recovery", Err(format!("tolerance is {actual:?}, but {best} is possible")));
@@ -160,13 +161,13 @@ impl Operator {
 
     /// Records a verdict. A failure also lists the voters and autopilot's last decisions.
     pub(super) fn check(&mut self, name: &'static str, verdict: crate::check::Verdict) {
-        let Err(sentence) = verdict else { return };
-        let pilot = ready_leader(&self.world.servers).and_then(|leader| self.world.pilot(leader));
-        let seen = pilot.map_or_else(String::new, |pilot| {
-            let decisions: Vec<String> = pilot.plan.decisions.iter().map(ToString::to_string).collect();
-            format!(", leader {:?}, voters {:?}, {decisions:?}", pilot.state.leader, pilot.state.voters)
+        let Err(message) = verdict else { return };
+        let task = ready_leader(&self.world.servers).and_then(|leader| self.world.autopilot_task(leader));
+        let context = task.map_or_else(String::new, |task| {
+            let decisions: Vec<String> = task.plan.decisions.iter().map(ToString::to_string).collect();
+            format!(", leader {:?}, voters {:?}, {decisions:?}", task.state.leader, task.state.voters)
         });
         let (machines, fault) = (self.machines(), self.fault);
-        self.world.judge(name, Err(format!("{sentence}: machines {machines:?}, fault {fault:?}{seen}")));
+        self.world.check(name, Err(format!("{message}: machines {machines:?}, fault {fault:?}{context}")));
     }
 }

@@ -8,7 +8,7 @@ use rand::seq::IndexedRandom;
 
 use super::Operator;
 use crate::check::truth::RECOVERY;
-use crate::pilot::{Flight, Policy};
+use crate::pilot::{AutopilotSettings, Policy};
 use crate::random::{between, chance};
 
 /// The time in which a new server becomes a spare: it joins, stabilizes, and the next reconcile sees it.
@@ -29,7 +29,7 @@ impl Operator {
     pub(super) fn reclaim(&mut self) {
         for _ in 0..self.random.random_range(1..=6) {
             let mut voters = self.machines();
-            voters.retain(|node| self.world.votes(*node));
+            voters.retain(|node| self.world.is_voter(*node));
             let Some(&lost) = voters.choose(&mut self.random) else { return };
             self.terminate(lost);
             let delay = between(&mut self.random, Duration::ZERO, WARM_UP);
@@ -61,8 +61,9 @@ impl Operator {
     }
 
     fn set_target_version(&mut self, version: Option<String>) {
-        if let Some(Flight { policy: Policy::ReadyMade(chosen), .. }) = &mut self.world.options.autopilot
-            && let Some(upgrade) = &mut Arc::make_mut(chosen).policies.upgrade
+        if let Some(AutopilotSettings { policy: Policy::Builtin(builtin), .. }) =
+            &mut self.world.options.autopilot
+            && let Some(upgrade) = &mut Arc::make_mut(builtin).policies.upgrade
         {
             upgrade.target_version = version;
         }
@@ -121,7 +122,7 @@ impl Operator {
     fn restart(&mut self, node: usize) {
         let approved = self.wait_until(RECOVERY, |this| {
             if this.world.leads(node) {
-                this.world.transfer(node, None);
+                this.world.transfer_leadership(node, None);
             }
             this.ask_safe_to_stop(node)
         });
@@ -141,7 +142,7 @@ impl Operator {
     }
 
     pub(super) fn ask_safe_to_stop(&mut self, node: usize) -> bool {
-        self.world.wants_to_stop(node) == Some(true)
+        self.world.query_safe_to_stop(node) == Some(true)
     }
 
     /// Starts a server on the current version, with the zone and role of this slot.
@@ -155,7 +156,7 @@ impl Operator {
 
     /// Lets a server leave, then terminates it.
     pub(super) fn decommission(&mut self, node: usize) {
-        self.world.fleet.kept_out.insert(node);
+        self.world.fleet.excluded.insert(node);
         if !self.wait_until(RECOVERY, |this| this.world.request_leave(node)) {
             self.check("truth_recovery", Err(format!("s{node} is never allowed to leave")));
         }
@@ -163,7 +164,7 @@ impl Operator {
     }
 
     pub(super) fn terminate(&mut self, node: usize) {
-        self.world.fleet.people.wanted_back.remove(&node);
-        self.world.retire(node);
+        self.world.fleet.operators.to_readmit.remove(&node);
+        self.world.terminate(node);
     }
 }

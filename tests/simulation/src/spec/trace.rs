@@ -25,7 +25,7 @@ use super::newest_members;
 use super::{Action, Change, Content, Disk, Entry, Node, Role, Rules, Server, State, invariants, last};
 use crate::check::Verdict;
 use crate::disk::Disk as RealDisk;
-use crate::server::Received;
+use crate::server::ReceivedRequest;
 
 /// The checker.
 #[derive(Debug, Default)]
@@ -58,7 +58,7 @@ pub struct Made<'a> {
     /// What it asked for, in order.
     pub effects: &'a [Effect],
     /// What it had been asked and not answered before.
-    pub received: &'a BTreeMap<ReplyToken, Received>,
+    pub received: &'a BTreeMap<ReplyToken, ReceivedRequest>,
 }
 
 impl Made<'_> {
@@ -562,7 +562,7 @@ impl Step<'_, '_> {
         }
     }
 
-    fn answers(&mut self, received: &Received, response: &Response) -> Verdict {
+    fn answers(&mut self, received: &ReceivedRequest, response: &Response) -> Verdict {
         let node = self.node;
         if let Response::PreVote { term, .. } | Response::ReadIndex { term, .. } = response {
             // These may be of the term that is just over: they promise nothing that the specification knows of.

@@ -6,20 +6,24 @@ use std::time::Duration;
 use raft::Time;
 use raft::core::{Input, RequestId};
 
-use super::Asked;
+use super::ClientRequest;
 use crate::random::{between, chance};
-use crate::server::{Reading, Seen};
+use crate::server::{CoreState, PendingRead};
 use crate::world::{Event, World};
 
 impl World {
     /// Sends a lease read to a server.
     pub fn lease_read(&mut self, node: usize) -> RequestId {
-        let asked = self.asks_to_read();
-        self.ask(node, asked, |request| Input::LeaseRead { request })
+        let operation = self.new_read();
+        self.submit(node, operation, |request| Input::LeaseRead { request })
     }
 
-    fn asks_to_read(&mut self) -> Asked {
-        Asked::Read { floor: self.checks.reads.floor(), key: self.workload.key(), began: self.now }
+    fn new_read(&mut self) -> ClientRequest {
+        ClientRequest::Read {
+            min_index: self.checks.reads.floor(),
+            key: self.workload.random_key(),
+            began: self.now,
+        }
     }
 
     /// Sends a lease read. Sometimes the process is paused between reading its clock and handling the request, so that
@@ -30,40 +34,40 @@ impl World {
             self.lease_read(node);
             return;
         }
-        let lasts = between(random, Duration::ZERO, self.options.config.election_timeout * 3);
-        let (epoch, clock) = (self.servers[node].epoch, self.servers[node].clock.local(self.now));
+        let duration = between(random, Duration::ZERO, self.options.config.election_timeout * 3);
+        let (generation, clock) = (self.servers[node].generation, self.servers[node].clock.local(self.now));
         self.cover("lease reads with a stale clock reading");
-        self.servers[node].paused_until = self.now + lasts;
-        self.schedule(lasts, Event::LateAsk { node, epoch, clock });
+        self.servers[node].paused_until = self.now + duration;
+        self.schedule(duration, Event::StaleClockRead { node, generation, clock });
     }
 
-    pub(crate) fn late_ask(&mut self, node: usize, epoch: u64, clock: Time) {
-        if self.is_current(node, epoch) {
-            self.late_lease_read(node, clock);
+    pub(crate) fn on_stale_clock_read(&mut self, node: usize, generation: u64, clock: Time) {
+        if self.is_current(node, generation) {
+            self.lease_read_at(node, clock);
         }
     }
 
     /// Delivers a lease read to a server whose clock reading is stale.
-    pub fn late_lease_read(&mut self, node: usize, clock: Time) -> RequestId {
-        let asked = self.asks_to_read();
+    pub fn lease_read_at(&mut self, node: usize, clock: Time) -> RequestId {
+        let operation = self.new_read();
         let request = self.workload.next_request();
-        self.workload.pending.insert(request, (node, asked));
+        self.workload.pending.insert(request, (node, operation));
         self.step_at(node, clock, Input::LeaseRead { request });
         request
     }
 
-    pub(super) fn judge_lease(&mut self, node: usize, before: Seen, until: Time) {
+    pub(super) fn check_lease(&mut self, node: usize, before: CoreState, until: Time) {
         let Some(core) = &self.servers[node].core else { return };
         let drift = self.options.config.clock_drift_permille;
-        let lasts = self.options.config.election_timeout * (1000 - drift) / (1000 + drift);
-        let verdict = self.checks.contact.leased((node, before), core, &self.servers, until, lasts);
-        self.judge("leases", verdict);
+        let duration = self.options.config.election_timeout * (1000 - drift) / (1000 + drift);
+        let verdict = self.checks.contact.leased((node, before), core, &self.servers, until, duration);
+        self.check("leases", verdict);
     }
 
     /// Handles a confirmed lease read, which the client may act on only after a delay.
-    pub(super) fn lease_told(&mut self, node: usize, told: Reading) {
+    pub(super) fn on_lease_confirmed(&mut self, node: usize, read: PendingRead) {
         if !self.has_faults() || chance(&mut self.workload.random, 500) {
-            return self.confirmed(node, told);
+            return self.on_read_confirmed(node, read);
         }
         let random = &mut self.workload.random;
         let pause = between(random, Duration::ZERO, self.options.config.election_timeout);
@@ -72,13 +76,13 @@ impl World {
             let until = self.now + pause;
             self.servers[node].paused_until = self.servers[node].paused_until.max(until);
         }
-        let epoch = self.servers[node].epoch;
-        self.schedule(pause, Event::LeaseLook { node, epoch, told });
+        let generation = self.servers[node].generation;
+        self.schedule(pause, Event::LeaseReadDue { node, generation, read });
     }
 
-    pub(crate) fn lease_look(&mut self, node: usize, epoch: u64, told: Reading) {
-        if self.is_current(node, epoch) {
-            self.confirmed(node, told);
+    pub(crate) fn on_lease_read_due(&mut self, node: usize, generation: u64, read: PendingRead) {
+        if self.is_current(node, generation) {
+            self.on_read_confirmed(node, read);
         }
     }
 }

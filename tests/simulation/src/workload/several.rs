@@ -5,19 +5,23 @@ use raft::{ConfigurationChange, Suffrage};
 use rand::RngExt;
 use rand::seq::SliceRandom;
 
-use super::{Asked, address_of};
+use super::{ClientRequest, address_of};
 use crate::random::chance;
 use crate::world::World;
 
 impl World {
     /// Requests several membership changes as one operation.
-    pub fn change_several(&mut self, node: usize, changes: Vec<ConfigurationChange>) -> RequestId {
-        self.ask(node, Asked::Change, |request| Input::ChangeMembership { request, changes, expected: None })
+    pub fn change_membership_batch(&mut self, node: usize, changes: Vec<ConfigurationChange>) -> RequestId {
+        self.submit(node, ClientRequest::Change, |request| Input::ChangeMembership {
+            request,
+            changes,
+            expected: None,
+        })
     }
 
     /// Requests two or three random changes. Most lead to a joint configuration, which requires that new voters are
     /// already members.
-    pub(super) fn random_changes(&mut self, node: usize) {
+    pub(super) fn random_change_batch(&mut self, node: usize) {
         // Do not remove members while a lost server is being replaced.
         if self.is_replacing() {
             return;
@@ -30,13 +34,13 @@ impl World {
         let mut changes = Vec::new();
         for target in order {
             let (id, address) = address_of(&self.servers, target);
-            let dice = random.random_range(0..100);
+            let roll = random.random_range(0..100);
             let change = match core.configuration().server(&id).map(|server| server.suffrage) {
-                None if dice < 10 => ConfigurationChange::AddVoter { id, address },
-                None if dice < 40 => ConfigurationChange::AddNonvoter { id, address },
+                None if roll < 10 => ConfigurationChange::AddVoter { id, address },
+                None if roll < 40 => ConfigurationChange::AddNonvoter { id, address },
                 None => continue,
-                Some(Suffrage::Nonvoter) if dice < 90 => ConfigurationChange::AddVoter { id, address },
-                Some(Suffrage::Voter) if dice < 60 => ConfigurationChange::DemoteVoter { id },
+                Some(Suffrage::Nonvoter) if roll < 90 => ConfigurationChange::AddVoter { id, address },
+                Some(Suffrage::Voter) if roll < 60 => ConfigurationChange::DemoteVoter { id },
                 Some(Suffrage::Nonvoter | Suffrage::Voter) => ConfigurationChange::RemoveServer { id },
             };
             changes.push(change);
@@ -47,10 +51,10 @@ impl World {
         let index = core.configuration_index();
         let expected = Some(index).filter(|_| random.random_range(0..2) == 0);
         let input = |request| Input::ChangeMembership { request, changes, expected };
-        self.ask(node, Asked::Change, input);
-        let begun = self.servers[node].core.as_ref().is_some_and(|core| core.configuration().is_joint());
-        if begun && self.has_faults() && chance(&mut self.workload.random, 500) {
-            self.strike_a_side(node);
+        self.submit(node, ClientRequest::Change, input);
+        let is_joint = self.servers[node].core.as_ref().is_some_and(|core| core.configuration().is_joint());
+        if is_joint && self.has_faults() && chance(&mut self.workload.random, 500) {
+            self.disrupt_joint_configuration(node);
         }
     }
 }

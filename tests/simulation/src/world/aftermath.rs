@@ -8,40 +8,40 @@ use crate::check::liveness;
 use crate::mutant::Mutant;
 
 /// The number of observation periods, each ten election timeouts long.
-const ROUNDS: u32 = 10;
+const PERIODS: u32 = 10;
 
 impl World {
     /// Observes the cluster for a hundred election timeouts, with one command per period.
-    pub(super) fn aftermath(&mut self) {
+    pub(super) fn check_stability(&mut self) {
         // A server that was campaigning without pre-vote at the time of healing may still depose the leader, and votes
         // may split.
         self.run_until(self.options.config.election_timeout * 10, |_| false);
-        let (term, elections) = (self.newest_term(), self.checks.election_safety.elections());
+        let (term, elections) = (self.highest_member_term(), self.checks.election_safety.elections());
         self.snapshots_sent.clear();
-        for _ in 0..ROUNDS {
+        for _ in 0..PERIODS {
             if let Some(leader) = liveness::ready_leader(&self.servers) {
                 self.propose(leader);
                 if self.options.mutant == Some(Mutant::Restless) {
-                    self.transfer(leader, None);
+                    self.transfer_leadership(leader, None);
                 }
             }
             self.run_until(self.options.config.election_timeout * 10, |_| false);
         }
         self.cover("stability checks");
-        let grown = self.newest_term().0.saturating_sub(term.0);
-        let changes = self.checks.election_safety.elections() - elections;
+        let term_growth = self.highest_member_term().0.saturating_sub(term.0);
+        let leader_changes = self.checks.election_safety.elections() - elections;
         let snapshots = self.snapshots_sent.values().max().copied().unwrap_or(0);
-        let verdict = liveness::stays_calm(grown, changes, snapshots);
-        self.judge("liveness", verdict);
+        let verdict = liveness::stays_calm(term_growth, leader_changes, snapshots);
+        self.check("liveness", verdict);
     }
 
     /// The highest term among the members that are not broken. Removed servers are ignored, because they may campaign
     /// forever.
     ///
     /// While no leader is ready, for example during a transfer, the membership comes from the most up-to-date log.
-    fn newest_term(&self) -> Term {
-        let whole = self.servers.iter().enumerate().filter(|(node, _)| !self.broken.contains(node));
-        let cores = whole.filter_map(|(_, server)| server.core.as_ref());
+    fn highest_member_term(&self) -> Term {
+        let working = self.servers.iter().enumerate().filter(|(node, _)| !self.broken.contains(node));
+        let cores = working.filter_map(|(_, server)| server.core.as_ref());
         let leader = liveness::ready_leader(&self.servers).and_then(|node| self.servers[node].core.as_ref());
         let Some(newest) = leader.or_else(|| cores.clone().max_by_key(|core| core.last())) else {
             return Term(0);

@@ -33,9 +33,9 @@ impl World {
         let is_durable = meta.last.index > core.origin().index && meta.last.index <= core.durable_index();
         if self.options.compaction != Compaction::Checkpoints || core.wants_snapshot() || !is_durable {
             server.disk.checkpoint.take_if(|checkpoint| *checkpoint == meta.last);
-            let is_wanted = core.wants_snapshot() && core.first_index().0 > 1;
+            let on_demand = core.wants_snapshot() && core.first_index().0 > 1;
             self.step(node, Input::SnapshotTaken { meta });
-            if is_wanted {
+            if on_demand {
                 self.cover("snapshots taken on demand");
             }
             return;
@@ -50,7 +50,7 @@ impl World {
     }
 
     /// Turns the snapshot back into a checkpoint, and leaves some committed entries to be applied from the disk.
-    pub(super) fn load_partly(&mut self, node: usize, mut persisted: Persisted) -> (Prefix, Persisted) {
+    pub(super) fn load_partially(&mut self, node: usize, mut persisted: Persisted) -> (Prefix, Persisted) {
         let (server, mut prefix) = (&mut self.servers[node], Prefix::default());
         let origin = server.machine.last;
         if self.options.compaction == Compaction::Snapshots

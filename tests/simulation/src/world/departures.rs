@@ -12,8 +12,8 @@ use crate::mutant::Mutant;
 impl World {
     /// Takes the next step for a server that wants to leave. Returns true once it is no longer a member.
     pub fn request_leave(&mut self, node: usize) -> bool {
-        let Some(leader) = self.listener() else { return false };
-        let Some((inputs, round)) = self.glance(leader) else { return false };
+        let Some(leader) = self.idle_leader() else { return false };
+        let Some((inputs, round)) = self.on_demand_round(leader) else { return false };
         if !inputs.view.configuration_committed {
             return false;
         }
@@ -22,14 +22,14 @@ impl World {
             Leave::Gone => return true,
             Leave::Last | Leave::Needed { .. } => {}
             Leave::Replace { id, address } => {
-                self.change(leader, ConfigurationChange::AddVoter { id, address });
+                self.change_membership(leader, ConfigurationChange::AddVoter { id, address });
             }
             Leave::Free if node == leader => {
-                if let Some(pilot) = self.fleet.pilots.get_mut(&leader) {
-                    pilot.hand.leaving.insert(id, inputs.now + Overrides::LEAVING);
+                if let Some(task) = self.fleet.tasks.get_mut(&leader) {
+                    task.overrides.leaving.insert(id, inputs.now + Overrides::LEAVING);
                 }
-                self.keep_ledger(leader);
-                self.transfer(leader, None);
+                self.store_ledger(leader);
+                self.transfer_leadership(leader, None);
             }
             Leave::Free => self.remove_on_request(leader, &id, &inputs),
         }
@@ -38,39 +38,39 @@ impl World {
 
     /// Asks the leader to remove a member, whether or not that is safe. Returns false if no leader accepts the request.
     pub fn request_removal(&mut self, node: usize) -> bool {
-        let Some(leader) = self.listener() else { return false };
-        let Some((inputs, round)) = self.glance(leader) else { return false };
+        let Some(leader) = self.idle_leader() else { return false };
+        let Some((inputs, round)) = self.on_demand_round(leader) else { return false };
         let id = self.servers[node].id().clone();
         let purpose = Purpose::Removal(id.clone());
         if purpose.needs_probe(&round.state) && self.begin_probe(leader, purpose) {
-            self.fleet.pilots.entry(leader).and_modify(|pilot| pilot.request = Some(inputs));
+            self.fleet.tasks.entry(leader).and_modify(|task| task.request = Some(inputs));
         } else {
-            self.answer_removal(leader, &id, &inputs, None);
+            self.decide_removal(leader, &id, &inputs, None);
         }
         true
     }
 
-    pub(super) fn answer_removal(
+    pub(super) fn decide_removal(
         &mut self,
         leader: usize,
         id: &ServerId,
         inputs: &Inputs,
         probe: Option<&Probe>,
     ) {
-        let Some(pilot) = self.fleet.pilots.get(&leader) else { return };
-        let check = || Purpose::Removal(id.clone()).check(&pilot.state, &pilot.hand, probe, inputs.now);
-        match Mutant::within(self.options.mutant, check) {
+        let Some(task) = self.fleet.tasks.get(&leader) else { return };
+        let check = || Purpose::Removal(id.clone()).check(&task.state, &task.overrides, probe, inputs.now);
+        match Mutant::with_enabled(self.options.mutant, check) {
             Ok(()) => self.remove_on_request(leader, id, inputs),
             Err(_) => self.cover("autopilot: requested removals that were refused"),
         }
     }
 
     fn remove_on_request(&mut self, leader: usize, id: &ServerId, inputs: &Inputs) {
-        self.change(leader, ConfigurationChange::RemoveServer { id: id.clone() });
+        self.change_membership(leader, ConfigurationChange::RemoveServer { id: id.clone() });
         let accepted =
             self.servers[leader].core.as_ref().is_some_and(|core| core.configuration().server(id).is_none());
-        let Some(pilot) = self.fleet.pilots.get_mut(&leader).filter(|_| accepted) else { return };
-        let how = Performed {
+        let Some(task) = self.fleet.tasks.get_mut(&leader).filter(|_| accepted) else { return };
+        let performed = Performed {
             at: inputs.now,
             term: inputs.term,
             by: &Actor::named("operator"),
@@ -78,8 +78,8 @@ impl World {
             index: None,
             incarnation: inputs.known.servers.get(id).and_then(|known| known.incarnation),
         };
-        pilot.run.reconcile_soon(inputs.now);
-        pilot.run.removed(id, inputs.view.configuration.is_voter(id), &how);
-        pilot.keep_due = true;
+        task.run.reconcile_soon(inputs.now);
+        task.run.removed(id, inputs.view.configuration.is_voter(id), &performed);
+        task.ledger_due = true;
     }
 }

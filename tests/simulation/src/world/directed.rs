@@ -8,9 +8,9 @@ use raft::core::{ExpectedPeer, Input, RaftCore, ReplyToken, Request, RequestId, 
 use super::World;
 use crate::check::liveness;
 use crate::options::Options;
-use crate::pilot::Flight;
-use crate::server::Received;
-use crate::workload::Asked;
+use crate::pilot::AutopilotSettings;
+use crate::server::ReceivedRequest;
+use crate::workload::ClientRequest;
 
 impl World {
     /// Creates a fault-free cluster and waits for a ready leader.
@@ -18,8 +18,8 @@ impl World {
     /// # Panics
     /// If no leader is ready within a few election timeouts.
     #[must_use]
-    pub fn calm(voters: usize, spares: usize) -> Self {
-        let mut world = Self::new(Options::calm(voters, spares));
+    pub fn fault_free(voters: usize, spares: usize) -> Self {
+        let mut world = Self::new(Options::fault_free(voters, spares));
         world.leader();
         world
     }
@@ -29,10 +29,15 @@ impl World {
     /// # Panics
     /// If there is no leader within a few election timeouts.
     #[must_use]
-    pub fn flown(voters: usize, spares: usize, change: impl FnOnce(&mut Flight)) -> Self {
-        let mut flight = Flight::calm();
-        change(&mut flight);
-        let options = Options { autopilot: Some(flight), files: false, ..Options::calm(voters, spares) };
+    pub fn with_autopilot(
+        voters: usize,
+        spares: usize,
+        configure: impl FnOnce(&mut AutopilotSettings),
+    ) -> Self {
+        let mut settings = AutopilotSettings::fault_free();
+        configure(&mut settings);
+        let options =
+            Options { autopilot: Some(settings), files: false, ..Options::fault_free(voters, spares) };
         let mut world = Self::new(options);
         world.leader();
         world
@@ -40,13 +45,13 @@ impl World {
 
     /// Whether this server is a voter in the leader's configuration; false without a leader.
     #[must_use]
-    pub fn votes(&self, node: usize) -> bool {
-        self.member(node) == Some(Suffrage::Voter)
+    pub fn is_voter(&self, node: usize) -> bool {
+        self.suffrage(node) == Some(Suffrage::Voter)
     }
 
     /// This server's suffrage in the leader's configuration, if it is a member.
     #[must_use]
-    pub fn member(&self, node: usize) -> Option<Suffrage> {
+    pub fn suffrage(&self, node: usize) -> Option<Suffrage> {
         let leader = liveness::ready_leader(&self.servers)?;
         let core = self.servers[leader].core.as_ref()?;
         core.configuration().server(self.servers[node].id()).map(|server| server.suffrage)
@@ -54,8 +59,8 @@ impl World {
 
     /// The value of a coverage counter.
     #[must_use]
-    pub fn count(&self, what: &str) -> u64 {
-        self.coverage.get(what).copied().unwrap_or_default()
+    pub fn count(&self, counter: &str) -> u64 {
+        self.coverage.get(counter).copied().unwrap_or_default()
     }
 
     /// The leader, waiting for one if there is none.
@@ -77,7 +82,7 @@ impl World {
     #[track_caller]
     pub fn run_for(&mut self, time: Duration) {
         self.run_until(time, |_| false);
-        self.sound();
+        self.assert_no_failure();
     }
 
     /// Runs the simulation until `condition` holds.
@@ -86,11 +91,11 @@ impl World {
     /// If an invariant is violated, or after four times the liveness bound. The factor allows for conditions that
     /// involve delays of their own.
     #[track_caller]
-    pub fn wait(&mut self, what: &str, holds: impl FnMut(&Self) -> bool) {
+    pub fn wait_for(&mut self, description: &str, condition: impl FnMut(&Self) -> bool) {
         let limit = liveness::patience(&self.options, &self.servers) * 4;
-        let held = self.run_until(limit, holds);
-        self.sound();
-        assert!(held, "timed out waiting for: {what}");
+        let satisfied = self.run_until(limit, condition);
+        self.assert_no_failure();
+        assert!(satisfied, "timed out waiting for: {description}");
     }
 
     /// Asserts that no invariant has been violated.
@@ -98,7 +103,7 @@ impl World {
     /// # Panics
     /// If a checker has failed.
     #[track_caller]
-    pub fn sound(&self) {
+    pub fn assert_no_failure(&self) {
         assert_eq!(self.failure, None);
     }
 
@@ -129,28 +134,34 @@ impl World {
     }
 
     /// Like [`World::inject`], with the identity that the sender expects the receiver to have.
-    pub fn inject_as(&mut self, from: usize, to: usize, request: Request, regard: Option<ExpectedPeer>) {
+    pub fn inject_as(
+        &mut self,
+        from: usize,
+        to: usize,
+        request: Request,
+        expected_peer: Option<ExpectedPeer>,
+    ) {
         if !matches!(request, Request::TimeoutNow { .. }) {
             // The specification only models messages that servers really sent.
             self.specification.stop();
         }
         self.next_token += 1;
         let reply = ReplyToken(self.next_token);
-        let received = Received {
+        let received = ReceivedRequest {
             from,
-            epoch: u64::MAX,
+            generation: u64::MAX,
             sequence: Sequence(u64::MAX),
             request: request.clone(),
-            regard,
+            expected_peer,
         };
         let from = self.servers[from].peer.clone();
         self.servers[to].received.insert(reply, received);
-        self.step(to, Input::Request { from, request, reply, regard });
+        self.step(to, Input::Request { from, request, reply, regard: expected_peer });
     }
 
     /// Delivers all messages that were held back, however old they are.
     pub fn release(&mut self) {
-        (self.hold, self.hold_answers) = (None, None);
+        (self.hold, self.hold_responses) = (None, None);
         for event in std::mem::take(&mut self.held) {
             self.schedule(Duration::ZERO, event);
         }
@@ -166,7 +177,12 @@ impl World {
     pub fn add_voter(&mut self, node: usize, target: usize) -> RequestId {
         let peer = self.servers[target].peer.clone();
         let (id, address) = (peer.id, peer.address);
-        self.ask(node, Asked::Change, |request| Input::AddVoter { request, id, address, expected: None })
+        self.submit(node, ClientRequest::Change, |request| Input::AddVoter {
+            request,
+            id,
+            address,
+            expected: None,
+        })
     }
 
     /// Changes the tunables of one server.
@@ -178,21 +194,21 @@ impl World {
     }
 
     /// Printed first by [`World::assert_converges`], so that a failed scenario's output shows in which phase it failed.
-    pub const SETTLES: &str = "the faults end";
+    pub const CONVERGENCE_MARKER: &str = "the faults end";
 
     /// Ends all faults and asserts that the cluster converges.
     ///
     /// # Panics
     /// If it does not converge, or an invariant is violated.
     #[track_caller]
-    pub fn settles(&mut self) {
-        println!("{}", Self::SETTLES);
+    pub fn assert_converges(&mut self) {
+        println!("{}", Self::CONVERGENCE_MARKER);
         self.filter = None;
         self.release();
         self.heal();
-        self.in_the_other(Self::heal);
-        self.settle();
-        self.in_the_other(Self::settle);
-        self.sound();
+        self.in_neighbour(Self::heal);
+        self.check_convergence();
+        self.in_neighbour(Self::check_convergence);
+        self.assert_no_failure();
     }
 }

@@ -16,7 +16,7 @@ impl World {
     /// Chooses what stays broken after fault injection ends: nothing; one dead voter, preferably the leader; or as many
     /// servers as the quorum can spare, each dead or partitioned in one or both directions.
     pub(super) fn choose_ending(&mut self) {
-        self.note_mended();
+        self.update_readmissions();
         if self.options.autopilot.is_some() {
             return;
         }
@@ -24,27 +24,27 @@ impl World {
             1 | 3 => {
                 let leader = liveness::ready_leader(&self.servers);
                 let order = leader.into_iter().chain(0..self.servers.len());
-                let found = order.into_iter().find(|node| self.can_lose(&BTreeSet::from([*node])));
-                let Some(node) = found else { return };
+                let victim = order.into_iter().find(|node| self.can_lose(&BTreeSet::from([*node])));
+                let Some(node) = victim else { return };
                 self.cover("servers that stay dead after the faults");
                 self.crash(node);
                 self.broken.insert(node);
             }
-            2 => self.leave_a_quorum(),
+            2 => self.break_all_but_quorum(),
             _ => {}
         }
     }
 
-    fn leave_a_quorum(&mut self) {
-        let (order, mut random) = self.any_order();
+    fn break_all_but_quorum(&mut self) {
+        let (order, mut random) = self.shuffled_servers();
         for node in order {
-            let more = self.broken.iter().copied().chain([node]).collect();
-            if self.can_lose(&more) {
-                self.broken = more;
+            let extended = self.broken.iter().copied().chain([node]).collect();
+            if self.can_lose(&extended) {
+                self.broken = extended;
             }
         }
         for node in self.broken.clone() {
-            let (hears, is_heard) = match random.random_range(0..4) {
+            let (receives, sends) = match random.random_range(0..4) {
                 0 => {
                     self.crash(node);
                     continue;
@@ -54,8 +54,8 @@ impl World {
                 _ => (false, true),
             };
             for other in (0..self.servers.len()).filter(|other| *other != node) {
-                self.network.lasting.extend((!hears).then_some((other, node)));
-                self.network.lasting.extend((!is_heard).then_some((node, other)));
+                self.network.permanent_cuts.extend((!receives).then_some((other, node)));
+                self.network.permanent_cuts.extend((!sends).then_some((node, other)));
             }
         }
         if !self.broken.is_empty() {
@@ -63,7 +63,7 @@ impl World {
         }
     }
 
-    fn any_order(&self) -> (Vec<usize>, Random) {
+    fn shuffled_servers(&self) -> (Vec<usize>, Random) {
         let mut random = stream(self.options.seed, "ending");
         let mut order: Vec<usize> = (0..self.servers.len()).collect();
         order.shuffle(&mut random);
@@ -73,12 +73,12 @@ impl World {
     /// Ends all faults and restarts the servers that are down.
     pub fn heal(&mut self) {
         self.trace(|| "fault injection ends".to_owned());
-        self.faults = false;
+        self.faults_enabled = false;
         self.network.heal();
         self.heal_fleet();
-        self.look_for_strangers();
+        self.schedule_foreign_member_check();
         for node in 0..self.servers.len() {
-            if self.servers[node].disk.is_doomed() {
+            if self.servers[node].disk.is_failing() {
                 self.crash(node);
             }
             self.servers[node].paused_until = Time::ZERO;
@@ -95,18 +95,18 @@ impl World {
     }
 
     /// Checks that after healing a leader is elected, a new command commits, and all members reach the same state.
-    pub fn settle(&mut self) {
+    pub fn check_convergence(&mut self) {
         let limit = liveness::patience(&self.options, &self.servers);
         let began = self.now;
         if !self.run_until(limit, |world| liveness::ready_leader(&world.servers).is_some()) {
-            return self.judge("liveness", Err(format!("no leader within {limit:?} after the faults ended")));
+            return self.check("liveness", Err(format!("no leader within {limit:?} after the faults ended")));
         }
-        self.longest("ms until a leader after healing, at most", began);
+        self.record_max_since("ms until a leader after healing, at most", began);
         if self.options.autopilot.is_some() && self.options.seed % 4 == 2 {
-            let (order, _) = self.any_order();
-            self.leave_a_quorum_of_machines(&order);
+            let (order, _) = self.shuffled_servers();
+            self.terminate_all_but_quorum(&order);
         }
-        self.settle_fleet();
+        self.check_fleet_convergence();
         if self.failure.is_some() {
             return;
         }
@@ -120,21 +120,22 @@ impl World {
             }
         };
         if !self.checks.clients.is_acknowledged(value) {
-            return self.judge("liveness", Err(format!("no new command commits within {limit:?}")));
+            return self.check("liveness", Err(format!("no new command commits within {limit:?}")));
         }
-        let mut last = Ok(());
-        let equal = self.run_until(limit, |world| {
+        let mut last_verdict = Ok(());
+        let converged = self.run_until(limit, |world| {
             let Some(leader) = liveness::ready_leader(&world.servers) else { return false };
-            last = liveness::converged(&world.servers, leader, &world.broken);
-            last.is_ok() && world.workload.is_idle()
+            last_verdict = liveness::converged(&world.servers, leader, &world.broken);
+            last_verdict.is_ok() && world.workload.is_idle()
         });
-        self.longest("ms until convergence after healing, at most", began);
-        if equal {
-            self.settle_after_an_idle_restart(limit);
+        self.record_max_since("ms until convergence after healing, at most", began);
+        if converged {
+            self.check_idle_restart(limit);
         } else {
-            let sentence =
-                last.err().unwrap_or_else(|| format!("requests never complete: {:?}", self.workload.pending()));
-            return self.judge("liveness", Err(sentence));
+            let message = last_verdict
+                .err()
+                .unwrap_or_else(|| format!("requests never complete: {:?}", self.workload.pending()));
+            return self.check("liveness", Err(message));
         }
         if self.failure.is_some() {
             return;
@@ -143,58 +144,58 @@ impl World {
         let server = &self.servers[leader];
         let verdict =
             self.checks.clients.all_kept(server.peer.id.as_str(), &server.machine, &self.checks.commit);
-        self.judge("clients", verdict);
-        if self.options.aftermath {
-            self.aftermath();
+        self.check("clients", verdict);
+        if self.options.check_stability {
+            self.check_stability();
         }
     }
 
     /// Checks that a follower that restarts in an idle cluster learns the commit index (R15).
-    fn settle_after_an_idle_restart(&mut self, limit: Duration) {
+    fn check_idle_restart(&mut self, limit: Duration) {
         let leader = liveness::ready_leader(&self.servers);
         let follower = (0..self.servers.len())
             .find(|node| Some(*node) != leader && !self.servers[*node].lost && !self.broken.contains(node));
         let Some(follower) = follower.filter(|_| !self.is_replacing()) else { return };
         self.crash(follower);
         self.start(follower);
-        let mut last = Ok(());
-        let equal = self.run_until(limit, |world| {
+        let mut last_verdict = Ok(());
+        let converged = self.run_until(limit, |world| {
             let Some(leader) = liveness::ready_leader(&world.servers) else { return false };
-            last = liveness::converged(&world.servers, leader, &world.broken);
-            last.is_ok()
+            last_verdict = liveness::converged(&world.servers, leader, &world.broken);
+            last_verdict.is_ok()
         });
-        if !equal {
-            let sentence = last.err().unwrap_or_else(|| "no leader after an idle restart".to_owned());
-            self.judge("liveness", Err(sentence));
+        if !converged {
+            let message = last_verdict.err().unwrap_or_else(|| "no leader after an idle restart".to_owned());
+            self.check("liveness", Err(message));
         }
     }
 
     /// Checks the client history for linearizability.
-    pub(super) fn judge_history(&mut self) {
+    pub(super) fn check_history(&mut self) {
         match self.checks.linearizable.judged() {
             Ok(true) => {
                 self.cover("histories checked");
                 let any = |names: &[&str]| names.iter().any(|name| self.count(name) > 0);
-                let sink = any(&["isolations", "partitions", "one-way cuts"])
+                let all_fault_kinds = any(&["isolations", "partitions", "one-way cuts"])
                     && any(&["crashes"])
                     && any(&["pauses"])
                     && any(&["membership changes committed"]);
-                if sink {
+                if all_fault_kinds {
                     self.cover("histories checked with partitions, crashes, pauses and membership changes");
                 }
             }
             Ok(false) => self.cover("histories too complex to check"),
-            Err(sentence) => self.judge("linearizable", Err(sentence)),
+            Err(message) => self.check("linearizable", Err(message)),
         }
     }
 
-    pub(super) fn longest(&mut self, what: &'static str, began: Time) {
-        self.record_max(what, self.now.since(began));
+    pub(super) fn record_max_since(&mut self, counter: &'static str, began: Time) {
+        self.record_max(counter, self.now.since(began));
     }
 
-    pub(crate) fn record_max(&mut self, what: &'static str, time: Duration) {
-        let took = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let known = self.coverage.entry(what).or_default();
-        *known = took.max(*known);
+    pub(crate) fn record_max(&mut self, counter: &'static str, time: Duration) {
+        let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let max = self.coverage.entry(counter).or_default();
+        *max = millis.max(*max);
     }
 }

@@ -22,11 +22,11 @@ impl World {
         };
         let is_leader = core.role() == Role::Leader;
         let others = core.configuration().all_servers().filter_map(|member| {
-            let seen = core.follower(&member.id)?;
+            let progress = core.follower(&member.id)?;
             let stats = ServerStats {
-                last_contact: seen.heard.then(|| local.since(seen.contact)),
-                last_term: seen.matched.term,
-                last_index: seen.matched.index,
+                last_contact: progress.heard.then(|| local.since(progress.contact)),
+                last_term: progress.matched.term,
+                last_index: progress.matched.index,
             };
             Some((member.id.clone(), stats))
         });
@@ -45,7 +45,7 @@ impl World {
             installing: core
                 .configuration()
                 .all_servers()
-                .filter(|member| core.follower(&member.id).is_some_and(|seen| seen.snapshotting))
+                .filter(|member| core.follower(&member.id).is_some_and(|progress| progress.snapshotting))
                 .map(|member| member.id.clone())
                 .collect(),
         })
@@ -54,8 +54,8 @@ impl World {
     pub(super) fn latencies(&self, node: usize) -> BTreeMap<ServerId, Latency> {
         let Some(core) = &self.servers[node].core else { return BTreeMap::new() };
         let followers = core.configuration().all_servers().filter_map(|member| {
-            let seen = core.follower(&member.id)?;
-            Some((member.id.clone(), Latency::new(seen.sync_time, seen.round_trip)))
+            let progress = core.follower(&member.id)?;
+            Some((member.id.clone(), Latency::new(progress.sync_time, progress.round_trip)))
         });
         followers
             .chain([(core.me().id.clone(), Latency::new(core.sync_time(), Some(Duration::ZERO)))])
@@ -90,7 +90,7 @@ impl World {
 }
 
 /// Maps an outcome to an error as the adapter for `raft::Raft` does; `None` for success.
-pub(super) fn failure(outcome: &Outcome) -> Option<ClusterError> {
+pub(super) fn cluster_error(outcome: &Outcome) -> Option<ClusterError> {
     let Outcome::Refused(refusal) = outcome else { return None };
     Some(match refusal {
         Refusal::NotLeader { leader } => {

@@ -4,10 +4,10 @@ use raft::core::{Input, Response, Sequence, WriteId};
 use raft::{ClusterId, EntryId, LogIndex, Time};
 
 use crate::machine::Snapshot;
-use crate::nemesis::Strike;
-use crate::pilot::Flying;
-use crate::server::{Reading, Received};
-use crate::world::{Letter, Repair};
+use crate::nemesis::FaultStep;
+use crate::pilot::ControlEvent;
+use crate::server::{PendingRead, ReceivedRequest};
+use crate::world::{ForeignMessage, Repair};
 
 /// A simulation event.
 #[derive(Clone, Debug)]
@@ -17,23 +17,23 @@ pub enum Event {
         /// The server.
         node: usize,
         /// Its process generation.
-        epoch: u64,
+        generation: u64,
     },
     /// A request arrives.
-    Deliver {
+    Request {
         /// The server.
         node: usize,
         /// The request and its sender.
-        received: Box<Received>,
+        received: Box<ReceivedRequest>,
         /// The snapshot data of an InstallSnapshot request.
         snapshot: Option<Box<Snapshot>>,
     },
     /// A response arrives.
-    Answer {
+    Response {
         /// The server.
         node: usize,
         /// Its process generation.
-        epoch: u64,
+        generation: u64,
         /// The responder.
         from: usize,
         /// The request's sequence number.
@@ -42,20 +42,20 @@ pub enum Event {
         response: Response,
     },
     /// A request times out, or its connection fails.
-    GiveUp {
+    RequestFailed {
         /// The server.
         node: usize,
         /// Its process generation.
-        epoch: u64,
+        generation: u64,
         /// The request's sequence number.
         sequence: Sequence,
     },
     /// A sender learns that its request was refused because it carried no cluster id.
-    Refused {
+    RequestRefused {
         /// The server.
         node: usize,
         /// Its process generation.
-        epoch: u64,
+        generation: u64,
         /// The request's sequence number.
         sequence: Sequence,
         /// The cluster id of the server that refused.
@@ -66,18 +66,18 @@ pub enum Event {
         /// The server.
         node: usize,
         /// Its process generation.
-        epoch: u64,
+        generation: u64,
         /// The last completed write.
         through: WriteId,
         /// Whether to notify the core. Only a planted defect separates completion from notification.
-        told: bool,
+        notify: bool,
     },
     /// A delayed write completion reaches the core.
     Persisted {
         /// The server.
         node: usize,
         /// Its process generation.
-        epoch: u64,
+        generation: u64,
         /// The last completed write.
         through: WriteId,
     },
@@ -86,14 +86,14 @@ pub enum Event {
         /// The server.
         node: usize,
         /// Its process generation.
-        epoch: u64,
+        generation: u64,
     },
     /// The state machine finishes restoring a snapshot.
     Restored {
         /// The server.
         node: usize,
         /// Its process generation.
-        epoch: u64,
+        generation: u64,
         /// The snapshot's last entry.
         index: LogIndex,
     },
@@ -102,7 +102,7 @@ pub enum Event {
         /// The server.
         node: usize,
         /// Its process generation.
-        epoch: u64,
+        generation: u64,
         /// The snapshot.
         snapshot: Box<Snapshot>,
     },
@@ -111,109 +111,109 @@ pub enum Event {
         /// The server.
         node: usize,
         /// Ignored unless the server is still in this process generation.
-        epoch: u64,
+        generation: u64,
     },
     /// A server's failed disk is fixed, and the server restarts.
-    Replace {
+    ReplaceDisk {
         /// The server.
         node: usize,
         /// Ignored unless the server is still in this process generation.
-        epoch: u64,
+        generation: u64,
     },
     /// The operator takes the next step in replacing a lost server.
-    Operate {
+    ReplaceServer {
         /// The lost server.
         lost: usize,
         /// Its replacement, once started.
-        fresh: Option<usize>,
+        replacement: Option<usize>,
     },
     /// The operator checks whether the configuration has a moved server's new address.
-    Moved {
+    UpdateAddress {
         /// The server.
         node: usize,
     },
     /// The operator takes a backup or restores one.
     Backup,
     /// A backup has been written to the leader's disk.
-    OutsideStored {
+    BackupStored {
         /// The server.
         node: usize,
         /// Its process generation.
-        epoch: u64,
+        generation: u64,
         /// The snapshot.
         snapshot: Box<Snapshot>,
     },
     /// The core is notified that a backup is stored.
-    OutsideTold {
+    ReportBackupStored {
         /// The server.
         node: usize,
         /// Its process generation.
-        epoch: u64,
+        generation: u64,
         /// The snapshot's last entry.
         last: EntryId,
         /// Its size.
         size: Option<u64>,
     },
     /// A leader's snapshot that the core rejected is deleted.
-    RefusedRemoved {
+    DeleteRejectedSnapshot {
         /// The server.
         node: usize,
         /// Its process generation.
-        epoch: u64,
+        generation: u64,
         /// The snapshot's last entry.
         last: EntryId,
     },
     /// A backup that was not restored is deleted.
-    OutsideRemoved {
+    DeleteUnusedBackup {
         /// The server.
         node: usize,
         /// Its process generation.
-        epoch: u64,
+        generation: u64,
         /// The snapshot's last entry.
         last: EntryId,
     },
     /// A delayed client request reaches a server, for example after a pause.
-    Ask {
+    ClientInput {
         /// The server.
         node: usize,
         /// Its process generation.
-        epoch: u64,
+        generation: u64,
         /// The request.
         input: Box<Input>,
     },
     /// An event of autopilot, its application or the machines.
-    Flying(Box<Flying>),
+    Control(Box<ControlEvent>),
     /// A lease read reaches a server whose clock reading is stale.
-    LateAsk {
+    StaleClockRead {
         /// The server.
         node: usize,
         /// Its process generation.
-        epoch: u64,
+        generation: u64,
         /// The stale clock reading.
         clock: Time,
     },
     /// A client acts on a confirmed lease read.
-    LeaseLook {
+    LeaseReadDue {
         /// The server.
         node: usize,
         /// Its process generation.
-        epoch: u64,
+        generation: u64,
         /// The confirmed read.
-        told: Reading,
+        read: PendingRead,
     },
     /// Clients read from a leader that may be deposed.
-    AskDeposed {
+    ReadAtDeposedLeader {
         /// The server.
         node: usize,
         /// When they stop.
         until: Time,
     },
     /// A message from the other cluster arrives.
-    Letter(Box<Letter>),
+    Foreign(Box<ForeignMessage>),
     /// An operator confuses servers of the two clusters.
-    Mistake,
+    MixUpClusters,
     /// The operator removes members that belong to the other cluster.
-    PartWays,
+    RemoveForeignMembers,
     /// A step of the servers' self-repair.
     Repair(Repair),
     /// A client sends a request.
@@ -221,9 +221,9 @@ pub enum Event {
     /// A fault begins.
     Fault,
     /// The next step of a multi-step fault.
-    Strike(Strike),
+    FaultStep(FaultStep),
     /// Partitions and bursts of message loss end.
-    Mend,
+    HealNetwork,
 }
 
 /// An event with its time; events at the same time happen in the order in which they were scheduled.
@@ -259,36 +259,36 @@ impl Ord for Scheduled {
 pub(super) fn node_of(event: &Event) -> Option<usize> {
     match event {
         Event::Wake { node, .. }
-        | Event::Deliver { node, .. }
-        | Event::Answer { node, .. }
-        | Event::GiveUp { node, .. }
-        | Event::Refused { node, .. }
+        | Event::Request { node, .. }
+        | Event::Response { node, .. }
+        | Event::RequestFailed { node, .. }
+        | Event::RequestRefused { node, .. }
         | Event::DiskDone { node, .. }
         | Event::Persisted { node, .. }
         | Event::ApplyDone { node, .. }
         | Event::Restored { node, .. }
-        | Event::Ask { node, .. }
-        | Event::LateAsk { node, .. }
-        | Event::LeaseLook { node, .. }
-        | Event::OutsideStored { node, .. }
-        | Event::OutsideTold { node, .. }
-        | Event::OutsideRemoved { node, .. }
-        | Event::RefusedRemoved { node, .. }
+        | Event::ClientInput { node, .. }
+        | Event::StaleClockRead { node, .. }
+        | Event::LeaseReadDue { node, .. }
+        | Event::BackupStored { node, .. }
+        | Event::ReportBackupStored { node, .. }
+        | Event::DeleteUnusedBackup { node, .. }
+        | Event::DeleteRejectedSnapshot { node, .. }
         | Event::SnapshotDone { node, .. } => Some(*node),
-        Event::Flying(flying) => flying.node(),
+        Event::Control(control) => control.node(),
         Event::Restart { .. }
-        | Event::Replace { .. }
-        | Event::Operate { .. }
-        | Event::Moved { .. }
+        | Event::ReplaceDisk { .. }
+        | Event::ReplaceServer { .. }
+        | Event::UpdateAddress { .. }
         | Event::Repair(_)
         | Event::Backup
-        | Event::Letter(_)
-        | Event::Mistake
-        | Event::PartWays
-        | Event::AskDeposed { .. }
+        | Event::Foreign(_)
+        | Event::MixUpClusters
+        | Event::RemoveForeignMembers
+        | Event::ReadAtDeposedLeader { .. }
         | Event::Client
         | Event::Fault
-        | Event::Strike(_)
-        | Event::Mend => None,
+        | Event::FaultStep(_)
+        | Event::HealNetwork => None,
     }
 }

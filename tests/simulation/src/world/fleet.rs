@@ -14,29 +14,29 @@ use super::{Event, World};
 use crate::check::autopilot::goal;
 use crate::check::liveness;
 use crate::disk::Disk;
-use crate::pilot::people::Promised;
-use crate::pilot::{Flying, Ills, Policy, Rumour, Stage};
+use crate::pilot::people::GuaranteeKind;
+use crate::pilot::{ApplicationFaults, ControlEvent, FalseStatus, Policy, Stage};
 use crate::random::{between, chance};
-use crate::workload::Asked;
+use crate::workload::ClientRequest;
 
 /// The maximum number of servers that one run starts.
 const SERVERS_MAX: usize = 14;
 /// How long a leaving server waits for its removal.
-const DEPARTURE: Duration = Duration::from_secs(4);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How often a leaving server checks whether it was removed.
-const DEPARTURE_LOOK: Duration = Duration::from_millis(100);
+const LEAVE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl World {
     /// Schedules the first machine fault, operator request and upgrade.
     pub(super) fn start_fleet(&mut self) {
-        let Some(flight) = self.options.autopilot.clone() else { return };
-        if !flight.fleet_every.is_zero() {
-            self.schedule(flight.fleet_every, Event::Flying(Box::new(Flying::Fleet)));
+        let Some(settings) = self.options.autopilot.clone() else { return };
+        if !settings.fleet_every.is_zero() {
+            self.schedule(settings.fleet_every, Event::Control(Box::new(ControlEvent::FleetFault)));
         }
-        if !flight.people_every.is_zero() {
-            self.schedule(flight.people_every, Event::Flying(Box::new(Flying::People)));
+        if !settings.operator_every.is_zero() {
+            self.schedule(settings.operator_every, Event::Control(Box::new(ControlEvent::OperatorRequest)));
         }
-        self.plan_upgrade();
+        self.schedule_upgrade();
     }
 
     /// Resets the gossip state of a server that has just started, and schedules its first exchange.
@@ -44,64 +44,64 @@ impl World {
         if self.options.autopilot.is_none() {
             return;
         }
-        let epoch = self.servers[node].epoch;
+        let generation = self.servers[node].generation;
         let gossip = self.fleet.gossip.entry(node).or_default();
-        *gossip = crate::pilot::Gossip { epoch, ..crate::pilot::Gossip::default() };
-        gossip.heard.insert(node, self.now);
-        gossip.lives.insert(node, epoch);
-        self.install(node);
-        self.schedule(Duration::ZERO, Event::Flying(Box::new(Flying::Gossip { node, epoch })));
+        *gossip = crate::pilot::Gossip { generation, ..crate::pilot::Gossip::default() };
+        gossip.last_contact.insert(node, self.now);
+        gossip.generations.insert(node, generation);
+        self.choose_version(node);
+        self.schedule(Duration::ZERO, Event::Control(Box::new(ControlEvent::Gossip { node, generation })));
     }
 
     /// Merges the gossip of all reachable servers into this server's state.
-    pub(super) fn exchange_gossip(&mut self, node: usize, epoch: u64) {
-        let Some(flight) = &self.options.autopilot else { return };
-        if !self.servers[node].is_up() || self.servers[node].epoch != epoch {
+    pub(super) fn exchange_gossip(&mut self, node: usize, generation: u64) {
+        let Some(settings) = &self.options.autopilot else { return };
+        if !self.servers[node].is_up() || self.servers[node].generation != generation {
             return;
         }
-        let every = flight.gossip;
-        let jitter = between(&mut self.fleet.random, every / 2, every);
-        self.schedule(jitter, Event::Flying(Box::new(Flying::Gossip { node, epoch })));
+        let interval = settings.gossip_interval;
+        let jitter = between(&mut self.fleet.random, interval / 2, interval);
+        self.schedule(jitter, Event::Control(Box::new(ControlEvent::Gossip { node, generation })));
         let now = self.now;
-        let deaf = self.ills(node).deaf_until > now;
-        let hears = |other: usize| {
+        let drops_gossip = self.application_faults(node).no_gossip_until > now;
+        let is_reachable = |other: usize| {
             let server = &self.servers[other];
-            let reached = !self.network.cuts.contains(&(other, node)) && server.paused_until <= now;
-            !deaf && other != node && server.is_up() && reached
+            let connected = !self.network.cuts.contains(&(other, node)) && server.paused_until <= now;
+            !drops_gossip && other != node && server.is_up() && connected
         };
-        let heard: Vec<usize> = (0..self.servers.len()).filter(|other| hears(*other)).collect();
-        let mut mine = self.fleet.gossip.remove(&node).unwrap_or_default();
-        mine.heard.insert(node, now);
-        for other in heard {
-            mine.heard.insert(other, now);
-            mine.direct.insert(other, now);
+        let reachable: Vec<usize> = (0..self.servers.len()).filter(|other| is_reachable(*other)).collect();
+        let mut local = self.fleet.gossip.remove(&node).unwrap_or_default();
+        local.last_contact.insert(node, now);
+        for other in reachable {
+            local.last_contact.insert(other, now);
+            local.last_direct_contact.insert(other, now);
             if self.fleet.leaving.contains(&other) {
-                mine.left.insert(other);
+                local.left.insert(other);
             }
-            let Some(theirs) = self.fleet.gossip.get(&other) else { continue };
-            for (about, at) in &theirs.heard {
-                let known = mine.heard.entry(*about).or_insert(*at);
-                *known = (*known).max(*at);
+            let Some(remote) = self.fleet.gossip.get(&other) else { continue };
+            for (about, at) in &remote.last_contact {
+                let latest = local.last_contact.entry(*about).or_insert(*at);
+                *latest = (*latest).max(*at);
             }
-            for (about, life) in &theirs.lives {
-                let known = mine.lives.entry(*about).or_default();
-                *known = (*known).max(*life);
+            for (about, reported) in &remote.generations {
+                let latest = local.generations.entry(*about).or_default();
+                *latest = (*latest).max(*reported);
             }
-            mine.left.extend(&theirs.left);
+            local.left.extend(&remote.left);
         }
-        for about in mine.heard.keys() {
-            mine.met.entry(*about).or_insert(now);
+        for about in local.last_contact.keys() {
+            local.first_contact.entry(*about).or_insert(now);
         }
-        self.fleet.gossip.insert(node, mine);
+        self.fleet.gossip.insert(node, local);
     }
 
-    fn ills(&self, node: usize) -> Ills {
-        self.fleet.ills.get(&node).copied().unwrap_or_default()
+    fn application_faults(&self, node: usize) -> ApplicationFaults {
+        self.fleet.application_faults.get(&node).copied().unwrap_or_default()
     }
 
-    pub(super) fn given_config(&self, node: usize) -> Option<Config> {
+    pub(super) fn application_config(&self, node: usize) -> Option<Config> {
         let config = self.options.autopilot.as_ref()?.config.clone();
-        (self.ills(node).no_config_until <= self.now).then_some(config)
+        (self.application_faults(node).no_config_until <= self.now).then_some(config)
     }
 
     /// The servers that this server's application currently reports.
@@ -109,37 +109,45 @@ impl World {
     /// # Errors
     /// If the application is unresponsive.
     pub fn known_servers(&self, node: usize) -> Result<Vec<KnownServer>, String> {
-        let Some(flight) = &self.options.autopilot else { return Ok(Vec::new()) };
-        let ills = self.ills(node);
-        if ills.mute_until > self.now {
+        let Some(settings) = &self.options.autopilot else { return Ok(Vec::new()) };
+        let faults = self.application_faults(node);
+        if faults.unresponsive_until > self.now {
             return Err("the application does not respond".to_owned());
         }
-        let Some(gossip) = self.fleet.gossip.get(&node).filter(|_| ills.blank_until <= self.now) else {
+        let Some(gossip) = self.fleet.gossip.get(&node).filter(|_| faults.empty_until <= self.now) else {
             return Ok(Vec::new());
         };
-        let (frozen_until, frozen_at) = ills.frozen;
+        let (frozen_until, frozen_at) = faults.frozen;
         let at = if frozen_until > self.now { frozen_at } else { self.now };
-        let rumour = |about: usize| {
-            let rumour = self.fleet.rumours.get(&(node, about));
-            rumour.filter(|rumour| rumour.until > self.now).map(|rumour| rumour.status)
+        let false_status = |about: usize| {
+            let false_status = self.fleet.false_statuses.get(&(node, about));
+            false_status
+                .filter(|false_status| false_status.until > self.now)
+                .map(|false_status| false_status.status)
         };
-        let status = |about: usize| match (gossip.heard.get(&about), rumour(about)) {
-            (_, Some(said)) => said,
+        let status = |about: usize| match (gossip.last_contact.get(&about), false_status(about)) {
+            (_, Some(reported)) => reported,
             (None, None) => None,
-            (Some(_), None) if gossip.met.get(&about).is_none_or(|met| *met > at) => None,
+            (Some(_), None)
+                if gossip.first_contact.get(&about).is_none_or(|first_contact| *first_contact > at) =>
+            {
+                None
+            }
             (Some(_), None) if gossip.left.contains(&about) => Some(NodeStatus::Left),
-            (Some(heard), None) if at.since(*heard) > flight.suspicion => Some(NodeStatus::Failed),
+            (Some(last_contact), None) if at.since(*last_contact) > settings.suspicion_timeout => {
+                Some(NodeStatus::Failed)
+            }
             (Some(_), None) => Some(NodeStatus::Alive),
         };
         let known = (0..self.servers.len()).filter_map(|about| {
             let peer = &self.servers[about].peer;
             let mut known = KnownServer::alive(peer.id.clone(), peer.address.clone());
             known.node_status = status(about)?;
-            known.incarnation = gossip.lives.get(&about).copied();
+            known.incarnation = gossip.generations.get(&about).copied();
             if let Some(version) = self.fleet.versions.get(&about) {
                 known.version = format!("1.{version}.0").into();
             }
-            flight.policy.describe(self.fleet.slot(about), &mut known);
+            settings.policy.add_metadata(self.fleet.slot(about), &mut known);
             Some(known)
         });
         Ok(known.collect())
@@ -149,18 +157,24 @@ impl World {
     pub(super) fn forget_in_gossip(&mut self, node: usize, id: &ServerId) {
         let about = self.servers.iter().position(|server| server.id() == id);
         if let (Some(gossip), Some(about)) = (self.fleet.gossip.get_mut(&node), about) {
-            gossip.heard.remove(&about);
-            gossip.met.remove(&about);
+            gossip.last_contact.remove(&about);
+            gossip.first_contact.remove(&about);
             gossip.left.remove(&about);
         }
     }
 
     /// Makes the application on server `at`, or on all servers, report `status` for server `about`. A status of `None`
     /// omits that server.
-    pub fn rumour(&mut self, at: Option<usize>, about: usize, status: Option<NodeStatus>, lasts: Duration) {
-        let until = self.now + lasts;
+    pub fn misreport_status(
+        &mut self,
+        at: Option<usize>,
+        about: usize,
+        status: Option<NodeStatus>,
+        duration: Duration,
+    ) {
+        let until = self.now + duration;
         for node in (0..self.servers.len()).filter(|node| at.is_none_or(|at| at == *node)) {
-            self.fleet.rumours.insert((node, about), Rumour { until, status });
+            self.fleet.false_statuses.insert((node, about), FalseStatus { until, status });
         }
     }
 
@@ -175,53 +189,57 @@ impl World {
     }
 
     /// Terminates a machine permanently.
-    pub fn retire(&mut self, node: usize) {
+    pub fn terminate(&mut self, node: usize) {
         self.cover("machines: terminated");
         self.trace(|| format!("{} is terminated", self.servers[node].id()));
         self.crash(node);
         let server = &mut self.servers[node];
         (server.lost, server.replaced) = (true, true);
         self.fleet.leaving.remove(&node);
-        self.fleet.gone.insert(node);
+        self.fleet.terminated.insert(node);
     }
 
     /// Makes a server announce that it is leaving and wait for its removal.
     pub fn leave(&mut self, node: usize) {
         self.cover("machines: leaving");
         self.fleet.leaving.insert(node);
-        let patience = self.now + DEPARTURE;
-        self.schedule(DEPARTURE_LOOK, Event::Flying(Box::new(Flying::Depart { node, patience })));
+        let deadline = self.now + LEAVE_TIMEOUT;
+        self.schedule(LEAVE_POLL_INTERVAL, Event::Control(Box::new(ControlEvent::Depart { node, deadline })));
     }
 
-    pub(super) fn depart(&mut self, node: usize, patience: Time) {
+    pub(super) fn poll_departure(&mut self, node: usize, deadline: Time) {
         if !self.fleet.leaving.contains(&node) {
             return;
         }
-        let out = liveness::ready_leader(&self.servers).is_some_and(|leader| {
+        let removed = liveness::ready_leader(&self.servers).is_some_and(|leader| {
             let core = self.servers[leader].core.as_ref();
             core.is_some_and(|core| core.configuration().server(self.servers[node].id()).is_none())
         });
         // The membership may have changed since the announcement, so that the quorum now needs this server.
-        if out || (self.now >= patience && self.survives_without(&BTreeSet::from([node]))) {
-            self.cover(if out { "machines: left after their removal" } else { "machines: left before their removal" });
-            return self.retire(node);
+        if removed || (self.now >= deadline && self.survives_without(&BTreeSet::from([node]))) {
+            self.cover(if removed {
+                "machines: left after their removal"
+            } else {
+                "machines: left before their removal"
+            });
+            return self.terminate(node);
         }
         // Autopilot keeps a server that still replicates, so one that cannot safely stop requests its removal.
-        if self.now >= patience && !self.has_faults() {
+        if self.now >= deadline && !self.has_faults() {
             self.request_removal(node);
         }
-        self.schedule(DEPARTURE_LOOK, Event::Flying(Box::new(Flying::Depart { node, patience })));
+        self.schedule(LEAVE_POLL_INTERVAL, Event::Control(Box::new(ControlEvent::Depart { node, deadline })));
     }
 
-    pub(super) fn go_down(&mut self, node: usize, lasts: Duration) {
+    pub(super) fn crash_temporarily(&mut self, node: usize, duration: Duration) {
         // Scripted scenarios have no fault injection phase, but their own crashes must still happen.
         let directed = self.options.fault_every.is_zero();
-        if (!self.faults && !directed) || !self.servers[node].is_up() {
+        if (!self.faults_enabled && !directed) || !self.servers[node].is_up() {
             return;
         }
         self.crash(node);
-        let epoch = self.servers[node].epoch;
-        self.schedule(lasts, Event::Restart { node, epoch });
+        let generation = self.servers[node].generation;
+        self.schedule(duration, Event::Restart { node, generation });
     }
 
     /// Whether the cluster stays available without these servers and those already terminated or leaving. The rest must
@@ -229,93 +247,94 @@ impl World {
     /// promoted. No server that lost its data may be waiting for readmission.
     fn survives_without(&self, lost: &BTreeSet<usize>) -> bool {
         let lost: BTreeSet<usize> =
-            lost.iter().chain(&self.fleet.gone).chain(&self.fleet.leaving).copied().collect();
-        if self.is_replacing() || !self.others_count(&lost) {
+            lost.iter().chain(&self.fleet.terminated).chain(&self.fleet.leaving).copied().collect();
+        if self.is_replacing() || !self.has_quorum_without(&lost) {
             return false;
         }
         let lost: BTreeSet<&ServerId> = lost.iter().map(|node| self.servers[*node].id()).collect();
         // A voter that is due for demotion may lose its vote before the loss is detected.
-        let unwanted: BTreeSet<&ServerId> =
-            (0..self.servers.len()).filter(|n| self.is_unwanted(*n)).map(|n| self.servers[n].id()).collect();
-        let enough = |configuration: &Configuration| {
+        let demotable: BTreeSet<&ServerId> = (0..self.servers.len())
+            .filter(|n| self.may_be_demoted(*n))
+            .map(|n| self.servers[n].id())
+            .collect();
+        let has_quorum = |configuration: &Configuration| {
             configuration.quorum_sets().all(|set| {
                 let dead = set.iter().filter(|server| lost.contains(&server.id)).count();
-                let votes = |server: &&raft::Server| server.suffrage == Suffrage::Voter;
-                let left: Vec<_> = set.iter().filter(votes).filter(|s| !lost.contains(&s.id)).collect();
-                let loses = usize::from(left.iter().any(|server| unwanted.contains(&server.id)));
-                left.len() - loses > (left.len() - loses + dead) / 2
+                let is_voter = |server: &&raft::Server| server.suffrage == Suffrage::Voter;
+                let remaining: Vec<_> =
+                    set.iter().filter(is_voter).filter(|s| !lost.contains(&s.id)).collect();
+                let demotions = usize::from(remaining.iter().any(|server| demotable.contains(&server.id)));
+                remaining.len() - demotions > (remaining.len() - demotions + dead) / 2
             })
         };
-        let in_logs = |disk: &Disk| {
+        let all_have_quorum = |disk: &Disk| {
             let mut logged =
                 disk.log.entries.iter().chain(disk.queue.iter().flat_map(|write| &write.entries));
             logged.all(|entry| match &entry.kind {
-                EntryKind::Configuration(configuration) => enough(configuration),
+                EntryKind::Configuration(configuration) => has_quorum(configuration),
                 EntryKind::Command | EntryKind::Noop | EntryKind::Barrier => true,
-            }) && disk.newest().is_none_or(|snapshot| enough(&snapshot.meta.configuration))
+            }) && disk.newest_snapshot().is_none_or(|snapshot| has_quorum(&snapshot.meta.configuration))
         };
         // The configurations on a crashed server may be stale, but they still count.
-        let known = |node: usize| in_logs(&self.servers[node].disk);
+        let is_safe = |node: usize| all_have_quorum(&self.servers[node].disk);
         !self.checks.commit.is_empty()
-            && (0..self.servers.len()).filter(|n| !self.fleet.gone.contains(n)).all(known)
+            && (0..self.servers.len()).filter(|n| !self.fleet.terminated.contains(n)).all(is_safe)
     }
 
     /// Whether this server can safely be terminated now.
-    pub(super) fn may_go_for_good(&self, node: usize) -> bool {
-        self.is_quiet() && self.survives_without(&BTreeSet::from([node]))
+    pub(super) fn can_terminate(&self, node: usize) -> bool {
+        self.is_steady() && self.survives_without(&BTreeSet::from([node]))
     }
 
     /// Whether the policy or an override may demote this server.
-    fn is_unwanted(&self, node: usize) -> bool {
-        let Some(flight) = &self.options.autopilot else { return false };
+    fn may_be_demoted(&self, node: usize) -> bool {
+        let Some(settings) = &self.options.autopilot else { return false };
         let id = self.servers[node].id();
-        let drained = Promised::Drained(id.clone());
-        let waits =
-            |order: &OverrideRequest| matches!(order, OverrideRequest::Drain { server, .. } if server == id);
-        let people = &self.fleet.people;
-        flight.policy.is_replica(node)
-            || flight.policy == Policy::Wilful
-            || people.waiting.iter().any(waits)
-            || people.promises.iter().any(|promise| promise.what == drained && !promise.lifted)
+        let drained = GuaranteeKind::Drained(id.clone());
+        let is_drain = |request: &OverrideRequest| matches!(request, OverrideRequest::Drain { server, .. } if server == id);
+        let operators = &self.fleet.operators;
+        settings.policy.is_replica(node)
+            || settings.policy == Policy::Reckless
+            || operators.queued_overrides.iter().any(is_drain)
+            || operators.guarantees.iter().any(|guarantee| guarantee.kind == drained && !guarantee.lifted)
     }
 
     /// Whether all remaining servers are up and in contact with the leader, and no change is in flight. Permanent
     /// faults are only injected in this state, so that the run can still be expected to converge.
-    pub(super) fn is_quiet(&self) -> bool {
-        let changing = self.workload.pending().values().any(|(_, asked)| *asked == Asked::Change);
-        let acting = self
-            .fleet
-            .pilots
-            .iter()
-            .any(|(node, pilot)| pilot.epoch == self.servers[*node].epoch && pilot.stage != Stage::Idle);
+    pub(super) fn is_steady(&self) -> bool {
+        let changing =
+            self.workload.pending().values().any(|(_, operation)| *operation == ClientRequest::Change);
+        let acting = self.fleet.tasks.iter().any(|(node, task)| {
+            task.generation == self.servers[*node].generation && task.stage != Stage::Idle
+        });
         let Some(leader) = liveness::ready_leader(&self.servers) else { return false };
         let Some(core) = &self.servers[leader].core else { return false };
-        let heard = |node: usize| {
+        let in_contact = |node: usize| {
             let server = &self.servers[node];
             let now = self.servers[leader].clock.local(self.now);
             let recent = self.options.config.heartbeat_interval * 3 + self.options.delay.1 * 2;
             let follower = core.follower(server.id());
             node == leader || follower.is_none_or(|f| f.heard && now.since(f.contact) <= recent)
         };
-        let fine = |node: usize| {
+        let is_healthy = |node: usize| {
             let server = &self.servers[node];
             // A voter with an empty log does not grant votes yet.
-            let begun = core.configuration().server(server.id()).is_none()
+            let has_log = core.configuration().server(server.id()).is_none()
                 || server.disk.log.last().index > raft::LogIndex::ZERO;
             let up = server.is_up() && server.paused_until <= self.now && !server.disk.failed;
-            up && begun && heard(node)
+            up && has_log && in_contact(node)
         };
-        let left = (0..self.servers.len()).filter(|node| !self.fleet.gone.contains(node));
-        !changing && !acting && self.network.cuts.is_empty() && left.into_iter().all(fine)
+        let remaining = (0..self.servers.len()).filter(|node| !self.fleet.terminated.contains(node));
+        !changing && !acting && self.network.cuts.is_empty() && remaining.into_iter().all(is_healthy)
     }
 
-    pub(super) fn disturb_fleet(&mut self) {
-        let Some(flight) = self.options.autopilot.clone() else { return };
-        if !self.faults || flight.fleet_every.is_zero() {
+    pub(super) fn inject_fleet_fault(&mut self) {
+        let Some(settings) = self.options.autopilot.clone() else { return };
+        if !self.faults_enabled || settings.fleet_every.is_zero() {
             return;
         }
-        let next = flight.fleet_every.mul_f64(self.fleet.random.random_range(0.2..2.0));
-        self.schedule(next, Event::Flying(Box::new(Flying::Fleet)));
+        let next = settings.fleet_every.mul_f64(self.fleet.random.random_range(0.2..2.0));
+        self.schedule(next, Event::Control(Box::new(ControlEvent::FleetFault)));
         let up: Vec<usize> = (0..self.servers.len()).filter(|node| self.servers[*node].is_up()).collect();
         if up.is_empty() {
             return;
@@ -326,122 +345,123 @@ impl World {
         if let Some(leader) = leader.filter(|_| chance(random, 300)) {
             node = leader;
         }
-        let patience = flight.config.server_stabilization_time;
-        let lasts = between(random, Duration::from_millis(100), patience * 2);
+        let stabilization = settings.config.server_stabilization_time;
+        let duration = between(random, Duration::from_millis(100), stabilization * 2);
         match random.random_range(0..100) {
-            0..=21 => self.lose_for_good(node),
-            22..=29 => self.ask_to_leave(node),
+            0..=21 => self.terminate_and_replace(node),
+            22..=29 => self.leave_if_safe(node),
             30..=36 => self.grow(),
-            37..=43 => self.reboot_one_after_the_other(patience),
-            44..=51 => self.flap(node, patience),
-            52..=57 => self.go_down(node, lasts),
-            58..=67 => self.change_by_hand(node),
-            68..=69 => self.fleet.rival_next = true,
-            70..=89 => self.trouble_application(leader.unwrap_or(node), lasts),
-            90..=91 => self.suspend_everybody(lasts),
+            37..=43 => self.rolling_reboot(stabilization),
+            44..=51 => self.flap(node, stabilization),
+            52..=57 => self.crash_temporarily(node, duration),
+            58..=67 => self.change_manually(node),
+            68..=69 => self.fleet.race_next_step = true,
+            70..=89 => self.inject_application_fault(leader.unwrap_or(node), duration),
+            90..=91 => self.suspend_all(duration),
             92..=93 => {
-                let lasts = (flight.update + lasts / 2).min(Duration::from_secs(2));
-                self.fleet.freeze_next = Some(lasts);
+                let duration = (settings.update_interval + duration / 2).min(Duration::from_secs(2));
+                self.fleet.pause_before_next_step = Some(duration);
             }
-            94..=95 => self.fleet.switched_off_until = self.now + lasts * 2,
+            94..=95 => self.fleet.disabled_until = self.now + duration * 2,
             _ => {
                 self.cover("engine: changes refused");
                 let id = self.servers[node].id().clone();
-                self.fleet.refused = Some((id, self.now + lasts * 3));
+                self.fleet.rejected_server = Some((id, self.now + duration * 3));
             }
         }
     }
 
-    fn lose_for_good(&mut self, node: usize) {
-        if self.may_go_for_good(node) {
-            self.retire(node);
+    fn terminate_and_replace(&mut self, node: usize) {
+        if self.can_terminate(node) {
+            self.terminate(node);
             if chance(&mut self.fleet.random, 200) {
                 // No application knows its status.
-                self.rumour(None, node, Some(NodeStatus::Unknown), Duration::from_secs(10));
+                self.misreport_status(None, node, Some(NodeStatus::Unknown), Duration::from_secs(10));
             }
             if self.servers.len() < SERVERS_MAX {
                 let after = between(&mut self.fleet.random, Duration::ZERO, Duration::from_secs(3));
-                self.schedule(after, Event::Flying(Box::new(Flying::Spawn)));
+                self.schedule(after, Event::Control(Box::new(ControlEvent::Spawn)));
             }
         }
     }
 
-    fn ask_to_leave(&mut self, node: usize) {
-        if self.may_go_for_good(node) {
+    fn leave_if_safe(&mut self, node: usize) {
+        if self.can_terminate(node) {
             self.leave(node);
         }
     }
 
     fn grow(&mut self) {
-        let living = self.servers.len() - self.fleet.gone.len();
-        if self.servers.len() < SERVERS_MAX && living < 7 {
+        let running = self.servers.len() - self.fleet.terminated.len();
+        if self.servers.len() < SERVERS_MAX && running < 7 {
             self.spawn();
         }
     }
 
     /// A03: restarts all servers in turn, at an interval that may be shorter or longer than the stabilization time.
-    fn reboot_one_after_the_other(&mut self, patience: Duration) {
+    fn rolling_reboot(&mut self, stabilization: Duration) {
         self.cover("machines: rolling reboots");
         let random = &mut self.fleet.random;
-        let every = between(random, patience / 8, patience + patience / 2);
-        let lasts = between(random, Duration::from_millis(10), every);
-        let left: Vec<usize> = (0..self.servers.len()).filter(|n| !self.fleet.gone.contains(n)).collect();
-        for node in left {
-            let after = every * u32::try_from(node).unwrap_or(0);
-            self.schedule(after, Event::Flying(Box::new(Flying::Down { node, lasts })));
+        let interval = between(random, stabilization / 8, stabilization + stabilization / 2);
+        let duration = between(random, Duration::from_millis(10), interval);
+        let remaining: Vec<usize> =
+            (0..self.servers.len()).filter(|n| !self.fleet.terminated.contains(n)).collect();
+        for node in remaining {
+            let after = interval * u32::try_from(node).unwrap_or(0);
+            self.schedule(after, Event::Control(Box::new(ControlEvent::Crash { node, duration })));
         }
     }
 
     /// Restarts a server repeatedly, at an interval shorter than the stabilization time.
-    fn flap(&mut self, node: usize, patience: Duration) {
+    fn flap(&mut self, node: usize, stabilization: Duration) {
         self.cover("machines: flapping");
         let random = &mut self.fleet.random;
-        let every = between(random, patience / 4, patience);
-        let lasts = between(random, Duration::from_millis(10), every / 2);
-        for time in 0..random.random_range(2..6) {
-            self.schedule(every * time, Event::Flying(Box::new(Flying::Down { node, lasts })));
+        let interval = between(random, stabilization / 4, stabilization);
+        let duration = between(random, Duration::from_millis(10), interval / 2);
+        for cycle in 0..random.random_range(2..6) {
+            self.schedule(interval * cycle, Event::Control(Box::new(ControlEvent::Crash { node, duration })));
         }
     }
 
     /// Suspends the whole cluster, as on a laptop. A single-voter cluster does not notice.
-    fn suspend_everybody(&mut self, lasts: Duration) {
+    fn suspend_all(&mut self, duration: Duration) {
         self.cover("machines: all suspended at once");
-        let until = self.now + lasts;
+        let until = self.now + duration;
         for server in &mut self.servers {
             server.paused_until = server.paused_until.max(until);
         }
     }
 
     /// An operator demotes, removes or promotes a member, or transfers leadership, bypassing autopilot.
-    fn change_by_hand(&mut self, node: usize) {
+    fn change_manually(&mut self, node: usize) {
         let Some(leader) = liveness::ready_leader(&self.servers) else { return };
-        let dice = self.fleet.random.random_range(0..100);
-        if dice < 30 {
-            self.transfer(leader, Some(node).filter(|node| *node != leader));
+        let roll = self.fleet.random.random_range(0..100);
+        if roll < 30 {
+            self.transfer_leadership(leader, Some(node).filter(|node| *node != leader));
             return;
         }
         let (id, address) = (self.servers[node].peer.id.clone(), self.servers[node].peer.address.clone());
         let Some(core) = &self.servers[leader].core else { return };
         let suffrage = core.configuration().server(&id).map(|server| server.suffrage);
-        let safe = self.may_go_for_good(node) && node != leader;
+        let safe = self.can_terminate(node) && node != leader;
         let change = match suffrage {
             Some(Suffrage::Voter) if !safe => return,
-            Some(Suffrage::Voter) if dice < 65 => ConfigurationChange::DemoteVoter { id },
+            Some(Suffrage::Voter) if roll < 65 => ConfigurationChange::DemoteVoter { id },
             Some(Suffrage::Voter | Suffrage::Nonvoter)
-                if dice < 75 && safe && self.fleet.kept_out.is_empty() =>
+                if roll < 75 && safe && self.fleet.excluded.is_empty() =>
             {
-                self.fleet.kept_out.insert(node);
+                self.fleet.excluded.insert(node);
                 ConfigurationChange::RemoveServer { id }
             }
-            Some(Suffrage::Nonvoter) if self.is_quiet() => ConfigurationChange::AddVoter { id, address },
+            Some(Suffrage::Nonvoter) if self.is_steady() => ConfigurationChange::AddVoter { id, address },
             _ => return,
         };
         self.cover("operators: manual changes");
-        self.change(leader, change);
+        self.change_membership(leader, change);
     }
 
     /// An operator adds or removes a non-voter just before autopilot performs this step.
-    pub(super) fn overtake_by_hand(&mut self, leader: usize, step: &autopilot::Step) {
+    pub(super) fn race_with_step(&mut self, leader: usize, step: &autopilot::Step) {
         let Some(core) = &self.servers[leader].core else { return };
         let configuration = core.configuration();
         let others = (0..self.servers.len()).filter(|node| self.servers[*node].id() != step.id());
@@ -457,66 +477,70 @@ impl World {
         });
         let Some(change) = change else { return };
         self.cover("operators: changes just before a step");
-        self.change(leader, change);
+        self.change_membership(leader, change);
     }
 
-    fn trouble_application(&mut self, node: usize, lasts: Duration) {
-        let (now, until) = (self.now, self.now + lasts);
+    fn inject_application_fault(&mut self, node: usize, duration: Duration) {
+        let (now, until) = (self.now, self.now + duration);
         let random = &mut self.fleet.random;
         let mut about = random.random_range(0..self.servers.len());
         match random.random_range(0..100) {
             0..=24 => about = node,
             25..=64 => {
-                let gone: Vec<usize> = self.fleet.gone.iter().copied().collect();
-                about = if gone.is_empty() { about } else { gone[random.random_range(0..gone.len())] };
+                let terminated: Vec<usize> = self.fleet.terminated.iter().copied().collect();
+                about = if terminated.is_empty() {
+                    about
+                } else {
+                    terminated[random.random_range(0..terminated.len())]
+                };
             }
             _ => {}
         }
-        let dice = random.random_range(0..100);
-        let ills = self.fleet.ills.entry(node).or_default();
-        let what = match dice {
+        let roll = random.random_range(0..100);
+        let faults = self.fleet.application_faults.entry(node).or_default();
+        let counter = match roll {
             0..=9 => {
-                ills.mute_until = until;
+                faults.unresponsive_until = until;
                 "application: unresponsive"
             }
             10..=17 => {
-                ills.blank_until = until;
+                faults.empty_until = until;
                 "application: empty server list"
             }
             18..=29 => {
-                ills.deaf_until = until;
+                faults.no_gossip_until = until;
                 "application: gossip dropped"
             }
             30..=39 => {
-                ills.frozen = (until, now);
+                faults.frozen = (until, now);
                 "application: late gossip"
             }
             40..=47 => {
-                ills.no_config_until = until;
+                faults.no_config_until = until;
                 "application: no configuration"
             }
             48..=61 => {
-                ills.blind_until = until;
+                faults.partial_stats_until = until;
                 "application: partial stats"
             }
             _ => {
                 let status =
                     [None, Some(NodeStatus::Failed), Some(NodeStatus::Unknown), Some(NodeStatus::Alive)];
                 let status = status[self.fleet.random.random_range(0..4)];
-                self.rumour(Some(node), about, status, lasts * 2);
+                self.misreport_status(Some(node), about, status, duration * 2);
                 "application: wrong status"
             }
         };
-        self.cover(what);
+        self.cover(counter);
     }
 
     /// Ends all machine and application faults, and terminates the leaving servers.
     pub(super) fn heal_fleet(&mut self) {
         self.fleet.heal();
-        self.fleet.people.wanted_back = (0..self.servers.len()).collect();
+        self.fleet.operators.to_readmit = (0..self.servers.len()).collect();
         for node in self.fleet.leaving.clone() {
             if self.survives_without(&BTreeSet::from([node])) {
-                self.retire(node);
+                self.terminate(node);
             } else {
                 // A server that the quorum needs cancels its leave.
                 self.fleet.leaving.remove(&node);
@@ -528,78 +552,81 @@ impl World {
     }
 
     /// Waits for a steady state, then terminates all machines except a quorum at once.
-    pub(super) fn leave_a_quorum_of_machines(&mut self, order: &[usize]) {
+    pub(super) fn terminate_all_but_quorum(&mut self, nodes: &[usize]) {
         let limit = liveness::patience(&self.options, &self.servers);
-        if !self.run_until(limit, Self::is_quiet) {
+        if !self.run_until(limit, Self::is_steady) {
             return;
         }
-        for node in order {
-            if !self.fleet.gone.contains(node) && self.survives_without(&BTreeSet::from([*node])) {
+        for node in nodes {
+            if !self.fleet.terminated.contains(node) && self.survives_without(&BTreeSet::from([*node])) {
                 self.cover("machines: terminated after the faults");
-                self.retire(*node);
+                self.terminate(*node);
             }
         }
     }
 
     /// V4 and A15: checks that the membership converges to the policy's goal, and that the reported state becomes
     /// accurate.
-    pub fn settle_fleet(&mut self) {
-        let Some(flight) = self.options.autopilot.clone() else { return };
-        self.lift_some_orders();
+    pub fn check_fleet_convergence(&mut self) {
+        let Some(settings) = self.options.autopilot.clone() else { return };
+        self.lift_some_overrides();
         let election = liveness::patience(&self.options, &self.servers);
-        let wait = flight.patience();
+        let change_delay = settings.change_delay_max();
         let changes = u32::try_from(self.servers.len() * 2 + 4).unwrap_or(u32::MAX);
         // A server that was approved to stop is not promoted until its hold expires.
-        let released = if flight.people_every.is_zero() { Duration::ZERO } else { Overrides::LEAVING };
+        let hold_time = if settings.operator_every.is_zero() { Duration::ZERO } else { Overrides::LEAVING };
         // An upgrade may replace the whole cluster meanwhile.
-        let upgrades = if flight.policy.ready_made().is_some() { 3 } else { 1 };
-        let limit = (election * 2 + wait * changes) * upgrades + released;
+        let upgrade_factor = if settings.policy.builtin().is_some() { 3 } else { 1 };
+        let limit = (election * 2 + change_delay * changes) * upgrade_factor + hold_time;
         let began = self.now;
-        let mut last = Ok(());
-        let mut looks = None;
-        let settled = self.run_until(limit, |world| {
+        let mut verdict = Ok(());
+        let mut checked_round = None;
+        let converged = self.run_until(limit, |world| {
             let Some(leader) = liveness::ready_leader(&world.servers) else {
-                last = Err("there is no leader".to_owned());
+                verdict = Err("there is no leader".to_owned());
                 return false;
             };
-            let Some(pilot) = world.pilot(leader).filter(|_| world.fleet.people.waiting.is_empty()) else {
-                last = Err("autopilot is not running, or overrides are still queued".to_owned());
+            let Some(task) =
+                world.autopilot_task(leader).filter(|_| world.fleet.operators.queued_overrides.is_empty())
+            else {
+                verdict = Err("autopilot is not running, or overrides are still queued".to_owned());
                 return false;
             };
             // Checking the built-in policies is expensive, and the result only changes with a new round.
-            let look = Some((leader, pilot.looks));
-            if flight.policy.ready_made().is_some() && std::mem::replace(&mut looks, look) == look {
+            let round = Some((leader, task.rounds));
+            if settings.policy.builtin().is_some() && std::mem::replace(&mut checked_round, round) == round {
                 return false;
             }
-            last = goal::reached(&flight, &world.fleet, &world.servers, leader, pilot);
-            if last.is_ok()
-                && let Some(seen) = world.seen(pilot)
+            verdict = goal::reached(&settings, &world.fleet, &world.servers, leader, task);
+            if verdict.is_ok()
+                && let Some(view) = world.policy_view(task)
             {
                 // The empty state before a new leader's first round would pass every check.
-                let upgraded = !seen.state.is_empty() && world.is_upgraded(&seen);
-                last = if upgraded { seen.at_rest() } else { Err("the upgrade has not finished".to_owned()) };
+                let upgraded = !view.state.is_empty() && world.is_upgraded(&view);
+                verdict =
+                    if upgraded { view.at_rest() } else { Err("the upgrade has not finished".to_owned()) };
             }
-            last.is_ok()
+            verdict.is_ok()
         });
         if self.failure.is_some() {
             return;
         }
-        if !settled {
-            let sentence = last.err().unwrap_or_default();
-            return self.judge("v4_goal", Err(format!("not within {limit:?}: {sentence}")));
+        if !converged {
+            let message = verdict.err().unwrap_or_default();
+            return self.check("v4_goal", Err(format!("not within {limit:?}: {message}")));
         }
-        self.longest("autopilot: ms until the goal after healing, at most", began);
-        let told = self.run_until(election + wait, |world| {
+        self.record_max_since("autopilot: ms until the goal after healing, at most", began);
+        let accurate = self.run_until(election + change_delay, |world| {
             let Some(leader) = liveness::ready_leader(&world.servers) else { return false };
-            let (Some(pilot), Some(core)) = (world.pilot(leader), &world.servers[leader].core) else {
+            let (Some(task), Some(core)) = (world.autopilot_task(leader), &world.servers[leader].core) else {
                 return false;
             };
-            last = goal::truth_is_told(&pilot.state, core.configuration(), &world.servers);
-            last.is_ok()
+            verdict = goal::truth_is_told(&task.state, core.configuration(), &world.servers);
+            verdict.is_ok()
         });
-        if !told && self.failure.is_none() {
-            let sentence = last.err().unwrap_or_else(|| "autopilot is not running".to_owned());
-            self.judge("a15_truth", Err(sentence));
+        if !accurate && self.failure.is_none() {
+            let message = verdict.err().unwrap_or_else(|| "autopilot is not running".to_owned());
+            self.check("a15_truth", Err(message));
         }
     }
 }

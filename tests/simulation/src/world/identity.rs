@@ -11,15 +11,15 @@ use crate::check::liveness;
 use crate::check::membership::is_quorum;
 use crate::disk::Disk;
 use crate::random::chance;
-use crate::server::{Past, SimServer};
+use crate::server::{LostDisk, SimServer};
 
 /// The only entry of a freshly bootstrapped cluster.
-const FOUNDING: EntryId = EntryId::new(1, 1);
+const BOOTSTRAP_ENTRY: EntryId = EntryId::new(1, 1);
 
 /// The share of crashes after which the server changes its address, per mille.
-const MOVES: u32 = 60;
+const MOVE_PER_MILLE: u32 = 60;
 /// How often the operator checks the address of a moved server.
-const TELLS: Duration = Duration::from_millis(300);
+const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_millis(300);
 
 impl World {
     /// Crashes a server and erases its disk. It stays down until it is started.
@@ -27,14 +27,14 @@ impl World {
         self.crash(node);
         self.trace(|| format!("{} loses its disk", self.servers[node].peer.id));
         self.cover("disks wiped");
-        let fresh = self.new_server(node).disk;
-        let lost = &self.servers[node].disk;
-        let blank = lost.hard_state == HardState::default()
-            && lost.log.last() == EntryId::default()
-            && lost.newest().is_none();
-        self.servers[node].emptied |= !blank;
+        let empty = self.new_server(node).disk;
+        let old_disk = &self.servers[node].disk;
+        let blank = old_disk.hard_state == HardState::default()
+            && old_disk.log.last() == EntryId::default()
+            && old_disk.newest_snapshot().is_none();
+        self.servers[node].wiped |= !blank;
         self.specification.wiped(node);
-        self.put_disk(node, fresh);
+        self.swap_disk(node, empty);
     }
 
     /// Copies a server's disk. Returns `None` if the real stores are running on it.
@@ -48,20 +48,20 @@ impl World {
     }
 
     /// Crashes a server and replaces its disk with an older copy. It stays down until it is started.
-    pub fn put_back(&mut self, node: usize, copy: Disk) {
+    pub fn roll_back_disk(&mut self, node: usize, copy: Disk) {
         self.crash(node);
         self.trace(|| format!("the disk of {} is rolled back", self.servers[node].peer.id));
         self.cover("disks rolled back");
         self.specification.put_back(node);
-        self.put_disk(node, copy);
+        self.swap_disk(node, copy);
     }
 
-    fn put_disk(&mut self, node: usize, disk: Disk) {
+    fn swap_disk(&mut self, node: usize, disk: Disk) {
         let server = &mut self.servers[node];
-        server.past.push(Past::of(&server.disk));
-        server.copy = None;
-        server.forgot = true;
-        server.promised = raft::Term(0);
+        server.lost_disks.push(LostDisk::of(&server.disk));
+        server.disk_copy = None;
+        server.lost_data = true;
+        server.announced_term = raft::Term(0);
         server.highest_term = raft::Term(0);
         server.disk = disk;
     }
@@ -70,49 +70,49 @@ impl World {
     ///
     /// # Panics
     /// If the server is running.
-    pub fn readdress(&mut self, node: usize, address: &str) {
+    pub fn set_address(&mut self, node: usize, address: &str) {
         assert!(!self.servers[node].is_up(), "a server must be down to change its address");
         self.servers[node].peer.address = ServerAddress::from(address);
     }
 
     /// Decides whether a crashing server returns at another address (M12). The cluster must tolerate its absence until
     /// the address is updated.
-    pub(crate) fn is_to_move(&mut self, node: usize) -> bool {
+    pub(crate) fn should_move(&mut self, node: usize) -> bool {
         self.options.autopilot.is_none()
-            && chance(&mut self.operator, MOVES)
+            && chance(&mut self.operator_random, MOVE_PER_MILLE)
             && self.can_lose(&BTreeSet::from([node]))
     }
 
     /// Gives a server that has just crashed a new address.
-    pub(crate) fn move_away(&mut self, node: usize) {
+    pub(crate) fn move_server(&mut self, node: usize) {
         let server = &self.servers[node];
-        let address = self.address(&server.peer.id, server.epoch);
-        self.readdress(node, address.as_str());
+        let address = self.address(&server.peer.id, server.generation);
+        self.set_address(node, address.as_str());
         self.cover("address changes");
         self.servers[node].moved = true;
-        self.schedule(TELLS, Event::Moved { node });
+        self.schedule(ADDRESS_CHECK_INTERVAL, Event::UpdateAddress { node });
     }
 
     /// The operator updates a moved server's address in the configuration. This repeats, because a change from before
     /// the move may still take effect.
-    pub(super) fn tell_address(&mut self, node: usize) {
+    pub(super) fn update_address(&mut self, node: usize) {
         if self.servers[node].lost {
             return;
         }
-        self.schedule(TELLS, Event::Moved { node });
+        self.schedule(ADDRESS_CHECK_INTERVAL, Event::UpdateAddress { node });
         let Some(leader) = liveness::ready_leader(&self.servers) else { return };
         let Some(core) = &self.servers[leader].core else { return };
         let Peer { id, address } = self.servers[node].peer.clone();
         let member = core.configuration().server(&id).filter(|member| member.address != address);
-        let settled = core.configuration_index() <= core.commit_index() && !core.configuration().is_joint();
+        let stable = core.configuration_index() <= core.commit_index() && !core.configuration().is_joint();
         match member.map(|member| member.suffrage) {
             Some(Suffrage::Voter) => {
-                self.change(leader, ConfigurationChange::AddVoter { id, address });
+                self.change_membership(leader, ConfigurationChange::AddVoter { id, address });
             }
             Some(Suffrage::Nonvoter) => {
-                self.change(leader, ConfigurationChange::AddNonvoter { id, address });
+                self.change_membership(leader, ConfigurationChange::AddNonvoter { id, address });
             }
-            None if settled => self.servers[node].moved = false,
+            None if stable => self.servers[node].moved = false,
             None => {}
         }
     }
@@ -120,20 +120,21 @@ impl World {
     /// Whether this server's disk can safely be wiped now. The cluster must tolerate losing it together with all
     /// servers that await readmission, and it must not be mistaken for an initial voter.
     pub(crate) fn can_wipe(&self, node: usize) -> bool {
-        let forgot = (0..self.servers.len()).filter(|other| self.servers[*other].forgot);
-        self.can_do_without(&forgot.chain([node]).collect()) && !self.could_found_with(node)
+        let lost_data = (0..self.servers.len()).filter(|other| self.servers[*other].lost_data);
+        self.can_spare(&lost_data.chain([node]).collect()) && !self.could_pass_as_initial_voter(node)
     }
 
     /// Whether an initial voter that has at most the bootstrap entry could request this server's vote. A wiped server
     /// would grant it, and count as an initial voter from then on (decision 13).
-    fn could_found_with(&self, node: usize) -> bool {
-        let ends = |server: &SimServer, at: EntryId| server.disk.log.last() == at || server.log.last() == at;
-        let late = |(other, server): (usize, &SimServer)| {
+    fn could_pass_as_initial_voter(&self, node: usize) -> bool {
+        let ends_at =
+            |server: &SimServer, at: EntryId| server.disk.log.last() == at || server.log.last() == at;
+        let is_bootstrapping = |(other, server): (usize, &SimServer)| {
             other != node
-                && (ends(server, FOUNDING)
-                    || (other < self.options.voters && ends(server, EntryId::default())))
+                && (ends_at(server, BOOTSTRAP_ENTRY)
+                    || (other < self.options.voters && ends_at(server, EntryId::default())))
         };
-        self.servers.iter().enumerate().any(late)
+        self.servers.iter().enumerate().any(is_bootstrapping)
     }
 
     /// Whether this server's disk can safely be rolled back to `copy`. A rollback may go undetected (decision 13), so
@@ -141,88 +142,93 @@ impl World {
     ///
     /// In every configuration that may still be used, this server and those that lack its last entry or its term must
     /// not form a quorum.
-    pub(crate) fn can_age(&self, node: usize, copy: &Disk) -> bool {
-        let (lost, term) = (self.servers[node].disk.log.last(), self.servers[node].promised);
-        let holds = |disk: &Disk| {
-            let stored = disk.newest().is_some_and(|snapshot| snapshot.meta.last >= lost);
-            disk.hard_state.term >= term && (stored || disk.log.lists(lost))
+    pub(crate) fn can_roll_back(&self, node: usize, copy: &Disk) -> bool {
+        let (last, term) = (self.servers[node].disk.log.last(), self.servers[node].announced_term);
+        let is_caught_up = |disk: &Disk| {
+            let in_snapshot = disk.newest_snapshot().is_some_and(|snapshot| snapshot.meta.last >= last);
+            disk.hard_state.term >= term && (in_snapshot || disk.log.contains(last))
         };
-        let lacks = |id: &ServerId| {
+        let is_behind = |id: &ServerId| {
             let server = self.servers.iter().enumerate().find(|(_, server)| server.peer.id == *id);
-            server.is_none_or(|(other, server)| other == node || server.lost || !holds(&server.disk))
+            server.is_none_or(|(other, server)| other == node || server.lost || !is_caught_up(&server.disk))
         };
         let safe = |configuration: &Configuration| {
-            configuration.voters_count() == 0 || !is_quorum(configuration, lacks)
+            configuration.voters_count() == 0 || !is_quorum(configuration, is_behind)
         };
-        let in_logs = |disk: &Disk| {
+        let all_safe = |disk: &Disk| {
             let queued = disk.queue.iter().flat_map(|write| &write.entries);
             disk.log.entries.iter().chain(queued).all(|entry| match &entry.kind {
                 EntryKind::Configuration(configuration) => safe(configuration),
                 EntryKind::Command | EntryKind::Noop | EntryKind::Barrier => true,
-            }) && disk.newest().is_none_or(|snapshot| safe(&snapshot.meta.configuration))
+            }) && disk.newest_snapshot().is_none_or(|snapshot| safe(&snapshot.meta.configuration))
         };
-        let all = self.servers.iter().filter(|server| !server.lost).map(|server| &server.disk);
-        !self.servers.iter().any(|server| server.forgot)
+        let disks = self.servers.iter().filter(|server| !server.lost).map(|server| &server.disk);
+        !self.servers.iter().any(|server| server.lost_data)
             && self.can_wipe(node)
             && copy.hard_state.incarnation == self.servers[node].disk.hard_state.incarnation
-            && copy.log.last() > FOUNDING
-            && all.chain([copy]).all(in_logs)
+            && copy.log.last() > BOOTSTRAP_ENTRY
+            && disks.chain([copy]).all(all_safe)
     }
 
     /// Clears `lost_data` for servers that were readmitted, or that caught up after an undetected rollback.
-    pub(crate) fn note_mended(&mut self) {
+    pub(crate) fn update_readmissions(&mut self) {
         let Some(leader) = liveness::ready_leader(&self.servers) else { return };
         let Some(core) = &self.servers[leader].core else { return };
         if core.role() != Role::Leader || core.configuration_index() > core.commit_index() {
             return;
         }
         let members = core.configuration().clone();
-        let (mut mended, mut unnoticed) = (0, 0);
-        for server in self.servers.iter_mut().filter(|server| server.forgot && server.core.is_some()) {
-            let life = server.disk.hard_state.incarnation;
-            let anew = members.server(&server.peer.id).is_none_or(|member| match member.suffrage {
-                Suffrage::Voter => member.incarnation == life,
+        let (mut readmitted, mut undetected) = (0, 0);
+        for server in self.servers.iter_mut().filter(|server| server.lost_data && server.core.is_some()) {
+            let incarnation = server.disk.hard_state.incarnation;
+            let is_admitted = members.server(&server.peer.id).is_none_or(|member| match member.suffrage {
+                Suffrage::Voter => member.incarnation == incarnation,
                 Suffrage::Nonvoter => member.incarnation.is_bootstrap(),
             });
-            let same = server.past.last().filter(|past| past.life == life);
-            let holds = |past: &Past| {
-                let stored =
-                    server.disk.newest().is_some_and(|snapshot| snapshot.meta.last >= past.log.last());
-                server.disk.hard_state.term >= past.term && (stored || server.disk.log.lists(past.log.last()))
+            let rolled_back = server.lost_disks.last().filter(|old| old.incarnation == incarnation);
+            let is_caught_up = |old: &LostDisk| {
+                let in_snapshot = server
+                    .disk
+                    .newest_snapshot()
+                    .is_some_and(|snapshot| snapshot.meta.last >= old.log.last());
+                server.disk.hard_state.term >= old.term
+                    && (in_snapshot || server.disk.log.contains(old.log.last()))
             };
             // An undetected rollback keeps the same incarnation.
-            if anew && server.disk.hard_state.term.0 > 0 && !server.past.iter().any(|past| past.life == life)
+            if is_admitted
+                && server.disk.hard_state.term.0 > 0
+                && !server.lost_disks.iter().any(|old| old.incarnation == incarnation)
             {
-                server.forgot = false;
-                mended += 1;
-            } else if same.is_some_and(holds) {
-                server.forgot = false;
-                unnoticed += 1;
+                server.lost_data = false;
+                readmitted += 1;
+            } else if rolled_back.is_some_and(is_caught_up) {
+                server.lost_data = false;
+                undetected += 1;
             }
         }
-        for _ in 0..unnoticed {
+        for _ in 0..undetected {
             self.cover("undetected disk rollbacks");
         }
-        for _ in 0..mended {
+        for _ in 0..readmitted {
             self.cover("servers readmitted");
         }
     }
 
     /// Whether the configuration is committed, and the effective voters other than `nodes` form a quorum. An initial
     /// voter that never stored anything, or started after the first election, does not vote until it is readmitted.
-    pub(crate) fn others_count(&self, nodes: &BTreeSet<usize>) -> bool {
+    pub(crate) fn has_quorum_without(&self, nodes: &BTreeSet<usize>) -> bool {
         let Some(leader) = liveness::ready_leader(&self.servers) else { return false };
         let Some(core) = &self.servers[leader].core else { return false };
         let members = core.configuration();
         let committed = core.configuration_index() <= core.commit_index();
         committed
             && is_quorum(members, |id| {
-                let named = members.server(id).map(|member| member.incarnation);
+                let expected = members.server(id).map(|member| member.incarnation);
                 self.servers.iter().enumerate().any(|(other, server)| {
                     !nodes.contains(&other)
                         && server.peer.id == *id
                         && server.disk.hard_state.term.0 > 0
-                        && Some(server.disk.hard_state.incarnation) == named
+                        && Some(server.disk.hard_state.incarnation) == expected
                 })
             })
     }

@@ -17,19 +17,19 @@ use crate::check::liveness;
 use crate::machine::Snapshot;
 use crate::options::Options;
 use crate::random::between;
-use crate::server::Received;
-use crate::workload::Asked;
+use crate::server::ReceivedRequest;
+use crate::workload::ClientRequest;
 
 /// Added to a sender's index to mark it as a server of the other cluster.
-const ABROAD: usize = 1 << 32;
+const FOREIGN_OFFSET: usize = 1 << 32;
 /// The mean time between mix-ups.
-const MISTAKES: Duration = Duration::from_millis(400);
+const MIX_UP_INTERVAL: Duration = Duration::from_millis(400);
 /// How often the operator checks for foreign members and wrong addresses.
-const LOOKS: Duration = Duration::from_millis(700);
+const CHECK_INTERVAL: Duration = Duration::from_millis(700);
 
 /// A message between servers of different clusters.
 #[derive(Clone, Debug)]
-pub enum Letter {
+pub enum ForeignMessage {
     /// A request.
     Request {
         /// The intended receiver.
@@ -37,27 +37,27 @@ pub enum Letter {
         /// The sender.
         from: Peer,
         /// The sender's index in its own cluster, its process generation, and its sequence number.
-        asker: (usize, u64, Sequence),
+        origin: (usize, u64, Sequence),
         /// The request.
         request: Request,
         /// The identity that the sender expects the receiver to have.
-        regard: ExpectedPeer,
+        expected_peer: ExpectedPeer,
         /// The snapshot data of an InstallSnapshot request.
         snapshot: Option<Box<Snapshot>>,
     },
     /// A response.
-    Answer {
+    Response {
         /// Identifies the request.
-        asker: (usize, u64, Sequence),
+        origin: (usize, u64, Sequence),
         /// The responder.
         from: ServerId,
         /// The response.
         response: Response,
     },
     /// A request timed out.
-    Silence {
+    Timeout {
         /// Identifies the request.
-        asker: (usize, u64, Sequence),
+        origin: (usize, u64, Sequence),
         /// The intended receiver.
         to: ServerId,
     },
@@ -65,52 +65,52 @@ pub enum Letter {
 
 impl World {
     /// Handles an event that involves both clusters.
-    pub(super) fn meets(&mut self, event: Event) {
+    pub(super) fn handle_neighbour_event(&mut self, event: Event) {
         match event {
-            Event::Letter(letter) => self.read_letter(*letter),
-            Event::Mistake if !self.faults => {}
-            Event::Mistake => self.mistake(),
-            Event::PartWays => self.part_ways(),
+            Event::Foreign(foreign) => self.deliver_foreign(*foreign),
+            Event::MixUpClusters if !self.faults_enabled => {}
+            Event::MixUpClusters => self.mix_up_clusters(),
+            Event::RemoveForeignMembers => self.remove_foreign_member(),
             other => unreachable!("{other:?} is not a cross-cluster event"),
         }
     }
 
     /// Creates the other cluster, if the run has one.
-    pub(super) fn found_neighbour(&mut self) {
-        let Some(shape) = self.options.neighbour.take() else { return };
-        let Options { files, only, mutant, trace, exact, .. } = self.options;
-        let neighbour = Options { cluster: 1, files, only, mutant, trace, exact, ..*shape };
+    pub(super) fn start_neighbour(&mut self) {
+        let Some(options) = self.options.neighbour.take() else { return };
+        let Options { files, only_checker, mutant, trace, full_hash, .. } = self.options;
+        let neighbour = Options { cluster: 1, files, only_checker, mutant, trace, full_hash, ..*options };
         self.neighbour = Some(Box::new(Self::new(neighbour)));
-        self.adopt_failure();
-        if self.faults {
-            self.schedule(MISTAKES, Event::Mistake);
-            self.look_for_strangers();
-            self.in_the_other(Self::look_for_strangers);
+        self.propagate_neighbour_failure();
+        if self.faults_enabled {
+            self.schedule(MIX_UP_INTERVAL, Event::MixUpClusters);
+            self.schedule_foreign_member_check();
+            self.in_neighbour(Self::schedule_foreign_member_check);
         }
     }
 
     /// Starts the operator's periodic removal of foreign members.
-    pub(super) fn look_for_strangers(&mut self) {
-        if self.is_beside_another() {
-            self.schedule(LOOKS, Event::PartWays);
+    pub(super) fn schedule_foreign_member_check(&mut self) {
+        if self.has_neighbour() {
+            self.schedule(CHECK_INTERVAL, Event::RemoveForeignMembers);
         }
     }
 
     /// Whether the run has two clusters.
-    const fn is_beside_another(&self) -> bool {
+    const fn has_neighbour(&self) -> bool {
         self.neighbour.is_some() || self.options.cluster > 0
     }
 
     /// Runs `action` on the other cluster, with this one as its neighbour. Does nothing if there is none.
-    pub fn in_the_other(&mut self, act: impl FnOnce(&mut Self)) {
-        if self.change_places() {
-            act(self);
-            self.change_places();
-            self.adopt_failure();
+    pub fn in_neighbour(&mut self, action: impl FnOnce(&mut Self)) {
+        if self.swap_with_neighbour() {
+            action(self);
+            self.swap_with_neighbour();
+            self.propagate_neighbour_failure();
         }
     }
 
-    fn change_places(&mut self) -> bool {
+    fn swap_with_neighbour(&mut self) -> bool {
         let Some(mut other) = self.neighbour.take() else { return false };
         other.now = other.now.max(self.now);
         std::mem::swap(self, &mut other);
@@ -118,74 +118,76 @@ impl World {
         true
     }
 
-    fn adopt_failure(&mut self) {
-        let theirs = self.neighbour.as_ref().and_then(|other| other.failure.clone());
-        if let Some(Failure { check, sentence, at }) = theirs.filter(|_| self.failure.is_none()) {
-            self.failure = Some(Failure { check, sentence: format!("in the other cluster: {sentence}"), at });
+    fn propagate_neighbour_failure(&mut self) {
+        let failure = self.neighbour.as_ref().and_then(|other| other.failure.clone());
+        if let Some(Failure { checker: check, message, at }) = failure.filter(|_| self.failure.is_none()) {
+            self.failure =
+                Some(Failure { checker: check, message: format!("in the other cluster: {message}"), at });
         }
     }
 
     /// The time of the next event in either cluster.
-    pub(super) fn next_at(&self) -> Time {
-        let theirs = self.neighbour.as_ref().map_or(Time::NEVER, |other| other.own_next_at());
-        self.own_next_at().min(theirs)
+    pub(super) fn next_event_at(&self) -> Time {
+        let neighbour_at = self.neighbour.as_ref().map_or(Time::NEVER, |other| other.next_own_event_at());
+        self.next_own_event_at().min(neighbour_at)
     }
 
     /// Handles the other cluster's next event if it is due first. Returns whether it did.
-    pub(super) fn neighbour_advances(&mut self) -> bool {
-        let own = self.own_next_at();
-        let Some(other) = self.neighbour.as_mut().filter(|other| other.own_next_at() < own) else {
+    pub(super) fn advance_neighbour(&mut self) -> bool {
+        let own = self.next_own_event_at();
+        let Some(other) = self.neighbour.as_mut().filter(|other| other.next_own_event_at() < own) else {
             return false;
         };
         other.advance();
         self.now = self.now.max(other.now);
         self.events += 1;
-        self.carry_letters();
-        self.adopt_failure();
+        self.forward_foreign_messages();
+        self.propagate_neighbour_failure();
         true
     }
 
     /// Moves each cluster's outgoing messages into the other's event queue.
-    pub(super) fn carry_letters(&mut self) {
+    pub(super) fn forward_foreign_messages(&mut self) {
         let Some(mut other) = self.neighbour.take() else { return };
-        for (at, letter) in std::mem::take(&mut self.letters) {
-            other.schedule_at(at.max(other.now), Event::Letter(Box::new(letter)));
+        for (at, foreign) in std::mem::take(&mut self.foreign_outbox) {
+            other.schedule_at(at.max(other.now), Event::Foreign(Box::new(foreign)));
         }
-        for (at, letter) in std::mem::take(&mut other.letters) {
-            self.schedule_at(at.max(self.now), Event::Letter(Box::new(letter)));
+        for (at, foreign) in std::mem::take(&mut other.foreign_outbox) {
+            self.schedule_at(at.max(self.now), Event::Foreign(Box::new(foreign)));
         }
         self.neighbour = Some(other);
     }
 
-    fn post(&mut self, letter: Letter) {
+    fn enqueue_foreign(&mut self, foreign: ForeignMessage) {
         let (low, high) = self.options.delay;
-        let takes = between(&mut self.people, low, high);
-        self.letters.push((self.now + takes, letter));
+        let latency = between(&mut self.neighbour_random, low, high);
+        self.foreign_outbox.push((self.now + latency, foreign));
     }
 
     /// Sends a request whose address belongs to no server of this cluster. Returns false if there is no other cluster.
-    pub(super) fn sends_abroad(
+    pub(super) fn send_to_neighbour(
         &mut self,
         node: usize,
         to: &Peer,
         sequence: Sequence,
         request: &Request,
-        regard: ExpectedPeer,
+        expected_peer: ExpectedPeer,
     ) -> bool {
-        if !self.is_beside_another() {
+        if !self.has_neighbour() {
             return false;
         }
         let snapshot = self.snapshot_for(node, request).map(Box::new);
-        let (from, asker) = (self.servers[node].peer.clone(), (node, self.servers[node].epoch, sequence));
-        let silence = Letter::Silence { asker, to: to.id.clone() };
-        self.schedule(self.options.request_timeout, Event::Letter(Box::new(silence)));
+        let (from, origin) =
+            (self.servers[node].peer.clone(), (node, self.servers[node].generation, sequence));
+        let timeout = ForeignMessage::Timeout { origin, to: to.id.clone() };
+        self.schedule(self.options.request_timeout, Event::Foreign(Box::new(timeout)));
         if snapshot.is_some() || !matches!(request, Request::InstallSnapshot { .. }) {
-            self.post(Letter::Request {
+            self.enqueue_foreign(ForeignMessage::Request {
                 to: to.clone(),
                 from,
-                asker,
+                origin,
                 request: request.clone(),
-                regard,
+                expected_peer,
                 snapshot,
             });
         }
@@ -193,67 +195,84 @@ impl World {
     }
 
     /// Sends the response to the other cluster if the request came from there. Returns whether it did.
-    pub(super) fn answers_abroad(&mut self, node: usize, received: &Received, response: &Response) -> bool {
-        let Some(asker) = received.from.checked_sub(ABROAD) else { return false };
+    pub(super) fn respond_to_neighbour(
+        &mut self,
+        node: usize,
+        received: &ReceivedRequest,
+        response: &Response,
+    ) -> bool {
+        let Some(origin) = received.from.checked_sub(FOREIGN_OFFSET) else { return false };
         self.cover("clusters: responses to foreign requests");
-        let (from, asker) = (self.servers[node].peer.id.clone(), (asker, received.epoch, received.sequence));
-        self.post(Letter::Answer { asker, from, response: *response });
+        let (from, origin) =
+            (self.servers[node].peer.id.clone(), (origin, received.generation, received.sequence));
+        self.enqueue_foreign(ForeignMessage::Response { origin, from, response: *response });
         true
     }
 
     /// Whether a request came from the other cluster.
-    pub(super) const fn is_from_abroad(received: &Received) -> bool {
-        received.from >= ABROAD
+    pub(super) const fn is_foreign(received: &ReceivedRequest) -> bool {
+        received.from >= FOREIGN_OFFSET
     }
 
-    fn read_letter(&mut self, letter: Letter) {
-        let reader = match &letter {
-            Letter::Request { to, .. } => self.servers.iter().position(|server| server.peer == *to),
-            Letter::Answer { asker, .. } | Letter::Silence { asker, .. } => Some(asker.0),
+    fn deliver_foreign(&mut self, foreign: ForeignMessage) {
+        let receiver = match &foreign {
+            ForeignMessage::Request { to, .. } => self.servers.iter().position(|server| server.peer == *to),
+            ForeignMessage::Response { origin, .. } | ForeignMessage::Timeout { origin, .. } => {
+                Some(origin.0)
+            }
         };
-        let Some(node) = reader else { return };
-        let goes_on = self.servers[node].paused_until;
-        if goes_on > self.now {
-            return self.schedule_at(goes_on, Event::Letter(Box::new(letter)));
+        let Some(node) = receiver else { return };
+        let resumes_at = self.servers[node].paused_until;
+        if resumes_at > self.now {
+            return self.schedule_at(resumes_at, Event::Foreign(Box::new(foreign)));
         }
-        match letter {
-            Letter::Request { from, asker, request, regard, snapshot, .. } => {
+        match foreign {
+            ForeignMessage::Request { from, origin, request, expected_peer, snapshot, .. } => {
                 let Some(core) = &self.servers[node].core else { return };
                 // A server without a configuration may join any cluster, by design.
                 if core.configuration().is_empty() || self.servers[node].disk.failed {
                     return;
                 }
-                let heard = core.accepts_peer(&from, Some(regard));
+                let accepted = core.accepts_peer(&from, Some(expected_peer));
                 // So may an initial voter that has only the bootstrap entry: it follows the first leader with a
                 // member's id.
                 if core.commit_index() == LogIndex::ZERO && core.last().index == LogIndex(1) {
                     return;
                 }
                 self.cover("clusters: foreign requests");
-                let stored = snapshot.as_ref().map(|snapshot| snapshot.meta.last).filter(|_| heard);
-                if let Some(snapshot) = snapshot.filter(|_| heard)
-                    && !self.stores(node, *snapshot)
+                let stored = snapshot.as_ref().map(|snapshot| snapshot.meta.last).filter(|_| accepted);
+                if let Some(snapshot) = snapshot.filter(|_| accepted)
+                    && !self.store_received_snapshot(node, *snapshot)
                 {
                     return;
                 }
                 self.next_token += 1;
                 let reply = ReplyToken(self.next_token);
-                let (number, epoch, sequence) = asker;
-                let (number, told) = (ABROAD + number, request.clone());
-                let received = Received { from: number, epoch, sequence, request, regard: Some(regard) };
+                let (sender, generation, sequence) = origin;
+                let (sender, request_copy) = (FOREIGN_OFFSET + sender, request.clone());
+                let received = ReceivedRequest {
+                    from: sender,
+                    generation,
+                    sequence,
+                    request,
+                    expected_peer: Some(expected_peer),
+                };
                 self.servers[node].received.insert(reply, received);
-                self.hear_stranger(node, Input::Request { from, request: told, reply, regard: Some(regard) });
+                self.step_foreign(
+                    node,
+                    Input::Request { from, request: request_copy, reply, regard: Some(expected_peer) },
+                );
                 if let Some(last) = stored {
-                    self.remove_refused(node, last);
+                    self.discard_if_rejected(node, last);
                 }
             }
-            Letter::Answer { asker: (node, epoch, sequence), from, response } => {
-                if self.is_current(node, epoch) {
-                    self.hear_stranger(node, Input::Response { from, sequence, response });
+            ForeignMessage::Response { origin: (node, generation, sequence), from, response } => {
+                if self.is_current(node, generation) {
+                    self.step_foreign(node, Input::Response { from, sequence, response });
                 }
             }
-            Letter::Silence { asker: (node, epoch, sequence), to } => {
-                if self.is_current(node, epoch) {
+            ForeignMessage::Timeout { origin: (node, generation, sequence), to } => {
+                if self.is_current(node, generation) {
                     self.step(node, Input::SendFailed { to, sequence });
                 }
             }
@@ -261,54 +280,54 @@ impl World {
     }
 
     /// Steps a core with a foreign input. The specification does not see the input, so it must change nothing.
-    fn hear_stranger(&mut self, node: usize, input: Input) {
-        self.stranger_speaks = true;
+    fn step_foreign(&mut self, node: usize, input: Input) {
+        self.input_is_foreign = true;
         self.step(node, input);
-        self.stranger_speaks = false;
+        self.input_is_foreign = false;
     }
 
     /// The running servers of the other cluster that have committed an entry.
-    fn strangers(&self) -> Vec<usize> {
+    fn foreign_servers(&self) -> Vec<usize> {
         let Some(other) = &self.neighbour else { return Vec::new() };
-        let founded = |node: &usize| {
+        let has_committed = |node: &usize| {
             let core = other.servers[*node].core.as_ref();
             core.is_some_and(|core| core.commit_index() > LogIndex::ZERO)
         };
-        (0..other.servers.len()).filter(founded).collect()
+        (0..other.servers.len()).filter(has_committed).collect()
     }
 
     /// An operator of either cluster confuses a server with one of the other cluster.
-    fn mistake(&mut self) {
-        let next = MISTAKES.mul_f64(self.people.random_range(0.1..2.0));
-        self.schedule(next, Event::Mistake);
-        if self.people.random_range(0..2) == 0 {
-            self.one_mistake();
+    fn mix_up_clusters(&mut self) {
+        let next = MIX_UP_INTERVAL.mul_f64(self.neighbour_random.random_range(0.1..2.0));
+        self.schedule(next, Event::MixUpClusters);
+        if self.neighbour_random.random_range(0..2) == 0 {
+            self.inject_mix_up();
         } else {
-            self.in_the_other(Self::one_mistake);
+            self.in_neighbour(Self::inject_mix_up);
         }
     }
 
-    fn one_mistake(&mut self) {
-        let strangers = self.strangers();
-        let Some(leader) = liveness::ready_leader(&self.servers).filter(|_| !strangers.is_empty()) else {
+    fn inject_mix_up(&mut self) {
+        let candidates = self.foreign_servers();
+        let Some(leader) = liveness::ready_leader(&self.servers).filter(|_| !candidates.is_empty()) else {
             return;
         };
-        let stranger = strangers[self.people.random_range(0..strangers.len())];
-        match self.people.random_range(0..4) {
+        let foreign = candidates[self.neighbour_random.random_range(0..candidates.len())];
+        match self.neighbour_random.random_range(0..4) {
             0 | 1 => {
-                let known = self.servers.len() > stranger;
-                if !known || (self.can_lose(&BTreeSet::from([stranger])) && stranger != leader) {
-                    let votes = self.people.random_range(0..2) == 0;
-                    self.add_stranger(leader, stranger, votes);
+                let shares_id = self.servers.len() > foreign;
+                if !shares_id || (self.can_lose(&BTreeSet::from([foreign])) && foreign != leader) {
+                    let as_voter = self.neighbour_random.random_range(0..2) == 0;
+                    self.add_foreign_server(leader, foreign, as_voter);
                 }
             }
-            2 => self.trade_places(stranger),
+            2 => self.swap_addresses_if_safe(foreign),
             _ => {
                 // Restart a single-server cluster, which raises its term each time.
-                self.in_the_other(|other| {
+                self.in_neighbour(|other| {
                     if other.options.voters == 1 {
-                        other.crash(stranger);
-                        other.start(stranger);
+                        other.crash(foreign);
+                        other.start(foreign);
                     }
                 });
             }
@@ -319,38 +338,38 @@ impl World {
     ///
     /// # Panics
     /// If there is no other cluster.
-    pub fn add_stranger(&mut self, leader: usize, stranger: usize, votes: bool) -> RequestId {
+    pub fn add_foreign_server(&mut self, leader: usize, foreign: usize, as_voter: bool) -> RequestId {
         let Peer { id, address } =
-            self.neighbour.as_ref().expect("the run has a second cluster").servers[stranger].peer.clone();
+            self.neighbour.as_ref().expect("the run has a second cluster").servers[foreign].peer.clone();
         self.cover("clusters: foreign servers added");
-        if let Some(server) = self.servers.get_mut(stranger).filter(|server| !server.moved) {
+        if let Some(server) = self.servers.get_mut(foreign).filter(|server| !server.moved) {
             server.moved = true;
-            self.schedule(LOOKS, Event::Moved { node: stranger });
+            self.schedule(CHECK_INTERVAL, Event::UpdateAddress { node: foreign });
         }
-        if votes {
-            return self.ask(leader, Asked::Change, |request| Input::AddVoter {
+        if as_voter {
+            return self.submit(leader, ClientRequest::Change, |request| Input::AddVoter {
                 request,
                 id,
                 address,
                 expected: None,
             });
         }
-        self.change(leader, ConfigurationChange::AddNonvoter { id, address })
+        self.change_membership(leader, ConfigurationChange::AddNonvoter { id, address })
     }
 
     /// If both clusters can tolerate it, swaps the addresses of their servers with this id, as if the machines or disks
     /// had been mixed up.
-    fn trade_places(&mut self, node: usize) {
-        let alone = BTreeSet::from([node]);
-        let mut can = node < self.servers.len() && !self.servers[node].lost && self.can_lose(&alone);
-        self.in_the_other(|other| can &= other.can_lose(&alone) && !other.servers[node].lost);
-        if can {
+    fn swap_addresses_if_safe(&mut self, node: usize) {
+        let affected = BTreeSet::from([node]);
+        let mut is_safe = node < self.servers.len() && !self.servers[node].lost && self.can_lose(&affected);
+        self.in_neighbour(|other| is_safe &= other.can_lose(&affected) && !other.servers[node].lost);
+        if is_safe {
             self.swap_addresses(node);
             self.servers[node].moved = true;
-            self.schedule(LOOKS, Event::Moved { node });
-            self.in_the_other(|other| {
+            self.schedule(CHECK_INTERVAL, Event::UpdateAddress { node });
+            self.in_neighbour(|other| {
                 other.servers[node].moved = true;
-                other.schedule(LOOKS, Event::Moved { node });
+                other.schedule(CHECK_INTERVAL, Event::UpdateAddress { node });
             });
         }
     }
@@ -362,26 +381,28 @@ impl World {
     pub fn swap_addresses(&mut self, node: usize) {
         self.cover("clusters: addresses swapped");
         self.crash(node);
-        let mine = self.servers[node].peer.address.clone();
-        let mut theirs = None;
-        self.in_the_other(|other| {
+        let own_address = self.servers[node].peer.address.clone();
+        let mut other_address = None;
+        self.in_neighbour(|other| {
             other.crash(node);
-            theirs = Some(std::mem::replace(&mut other.servers[node].peer.address, mine));
+            other_address = Some(std::mem::replace(&mut other.servers[node].peer.address, own_address));
             other.start(node);
         });
-        self.servers[node].peer.address = theirs.expect("the run has a second cluster");
+        self.servers[node].peer.address = other_address.expect("the run has a second cluster");
         self.start(node);
     }
 
     /// The operator removes a member that is not one of this cluster's servers.
-    fn part_ways(&mut self) {
-        self.schedule(LOOKS, Event::PartWays);
+    fn remove_foreign_member(&mut self) {
+        self.schedule(CHECK_INTERVAL, Event::RemoveForeignMembers);
         let Some(leader) = liveness::ready_leader(&self.servers) else { return };
         let Some(core) = &self.servers[leader].core else { return };
-        let strange = |member: &&raft::Server| self.servers.iter().all(|server| server.peer.id != member.id);
-        let found = core.configuration().servers().iter().find(strange).map(|member| member.id.clone());
-        if let Some(id) = found {
-            self.change(leader, ConfigurationChange::RemoveServer { id });
+        let is_foreign =
+            |member: &&raft::Server| self.servers.iter().all(|server| server.peer.id != member.id);
+        let foreign_id =
+            core.configuration().servers().iter().find(is_foreign).map(|member| member.id.clone());
+        if let Some(id) = foreign_id {
+            self.change_membership(leader, ConfigurationChange::RemoveServer { id });
         }
     }
 }

@@ -13,34 +13,33 @@ use crate::check::membership::is_quorum;
 use crate::disk::Disk;
 use crate::disk::files::Files;
 use crate::server::SimServer;
-use crate::workload::Asked;
+use crate::workload::ClientRequest;
 
 /// How often the operator checks the progress of a replacement.
-const EVERY: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 impl World {
     /// Marks a server that detected corruption as permanently down, and schedules its replacement.
-    pub(super) fn lose(&mut self, node: usize, error: &StorageError) {
+    pub(super) fn mark_lost(&mut self, node: usize, error: &StorageError) {
         self.trace(|| format!("{} refuses to start: {error}", self.servers[node].peer.id));
         self.cover("servers lost to corruption");
         self.servers[node].lost = true;
-        self.schedule(EVERY, Event::Operate { lost: node, fresh: None });
+        self.schedule(POLL_INTERVAL, Event::ReplaceServer { lost: node, replacement: None });
     }
 
     /// Whether a server that is lost, or will be at its next start, may still be a member. No other server may be
     /// removed meanwhile.
     pub(crate) fn is_replacing(&self) -> bool {
-        self.is_repairing() || self.servers.iter().any(|server| server.forgot)
+        self.is_repairing() || self.servers.iter().any(|server| server.lost_data)
     }
 
     fn is_repairing(&self) -> bool {
-        let rotten = |disk: &Disk| disk.files.as_ref().is_some_and(Files::is_rotten);
+        let is_corrupted = |disk: &Disk| disk.files.as_ref().is_some_and(Files::is_corrupted);
         self.is_restoring()
             || self.servers.iter().any(|server| server.moved && !server.lost)
-            || self
-                .servers
-                .iter()
-                .any(|server| (server.lost && !server.replaced) || (!server.lost && rotten(&server.disk)))
+            || self.servers.iter().any(|server| {
+                (server.lost && !server.replaced) || (!server.lost && is_corrupted(&server.disk))
+            })
     }
 
     /// Whether the cluster stays available if these servers never return: the others must be a quorum in every
@@ -48,60 +47,64 @@ impl World {
     /// bootstrapped, and while a change is in flight, which could need a lost server. Terminated and leaving servers do
     /// not count.
     pub(crate) fn can_lose(&self, nodes: &BTreeSet<usize>) -> bool {
-        !self.is_replacing() && self.can_do_without(nodes)
+        !self.is_replacing() && self.can_spare(nodes)
     }
 
     /// Like [`World::can_lose`], but allows servers that await readmission, provided that they are in `nodes`.
-    pub(super) fn can_do_without(&self, nodes: &BTreeSet<usize>) -> bool {
-        let nodes = nodes | &self.fleet.gone;
+    pub(super) fn can_spare(&self, nodes: &BTreeSet<usize>) -> bool {
+        let nodes = nodes | &self.fleet.terminated;
         let ids: BTreeSet<&ServerId> = nodes.iter().map(|node| &self.servers[*node].peer.id).collect();
-        let enough = |configuration: &Configuration| {
+        let has_quorum = |configuration: &Configuration| {
             configuration.voters_count() == 0 || is_quorum(configuration, |voter| !ids.contains(voter))
         };
-        let in_logs = |disk: &Disk| {
+        let all_have_quorum = |disk: &Disk| {
             let mut logged =
                 disk.log.entries.iter().chain(disk.queue.iter().flat_map(|write| &write.entries));
             logged.all(|entry| match &entry.kind {
-                EntryKind::Configuration(configuration) => enough(configuration),
+                EntryKind::Configuration(configuration) => has_quorum(configuration),
                 EntryKind::Command | EntryKind::Noop | EntryKind::Barrier => true,
-            }) && disk.newest().is_none_or(|snapshot| enough(&snapshot.meta.configuration))
+            }) && disk.newest_snapshot().is_none_or(|snapshot| has_quorum(&snapshot.meta.configuration))
         };
-        let begun = !self.checks.commit.is_empty();
-        let changing = self.workload.pending().values().any(|(_, asked)| *asked == Asked::Change);
-        begun
+        let has_committed = !self.checks.commit.is_empty();
+        let changing =
+            self.workload.pending().values().any(|(_, operation)| *operation == ClientRequest::Change);
+        has_committed
             && !changing
             && self.fleet.leaving.is_empty()
-            && self.others_count(&nodes)
+            && self.has_quorum_without(&nodes)
             && !self.is_repairing()
-            && self.servers.iter().filter(|server| !server.lost).all(|s| in_logs(&s.disk))
+            && self.servers.iter().filter(|server| !server.lost).all(|s| all_have_quorum(&s.disk))
     }
 
     /// Takes the next step of a replacement: removes the lost server, then adds a new one.
-    pub(super) fn operate(&mut self, lost: usize, mut fresh: Option<usize>) {
+    pub(super) fn replace_server(&mut self, lost: usize, mut replacement: Option<usize>) {
         let Some(leader) = liveness::ready_leader(&self.servers) else {
-            return self.schedule(EVERY, Event::Operate { lost, fresh });
+            return self.schedule(POLL_INTERVAL, Event::ReplaceServer { lost, replacement });
         };
         let Some(core) = &self.servers[leader].core else { return };
         let committed = core.configuration_index() <= core.commit_index();
         let id = self.servers[lost].peer.id.clone();
         if core.configuration().server(&id).is_some() {
-            self.change(leader, ConfigurationChange::RemoveServer { id });
+            self.change_membership(leader, ConfigurationChange::RemoveServer { id });
         } else if committed {
-            let number = *fresh.get_or_insert(self.servers.len());
-            if number == self.servers.len() {
-                self.servers.push(self.new_server(number));
-                self.start(number);
+            let node = *replacement.get_or_insert(self.servers.len());
+            if node == self.servers.len() {
+                self.servers.push(self.new_server(node));
+                self.start(node);
             }
-            let peer = self.servers[number].peer.clone();
+            let peer = self.servers[node].peer.clone();
             let Some(core) = &self.servers[leader].core else { return };
             let suffrage = core.configuration().server(&peer.id).map(|server| server.suffrage);
             if suffrage == Some(Suffrage::Voter) {
                 self.servers[lost].replaced = true;
                 return self.cover("servers replaced");
             }
-            self.change(leader, ConfigurationChange::AddVoter { id: peer.id, address: peer.address });
+            self.change_membership(
+                leader,
+                ConfigurationChange::AddVoter { id: peer.id, address: peer.address },
+            );
         }
-        self.schedule(EVERY, Event::Operate { lost, fresh });
+        self.schedule(POLL_INTERVAL, Event::ReplaceServer { lost, replacement });
     }
 
     /// A server's address after `moves` address changes. Each cluster has its own port range.
@@ -110,11 +113,11 @@ impl World {
     }
 
     /// Creates a server with an empty disk, without starting it.
-    pub(super) fn new_server(&self, number: usize) -> SimServer {
-        let mut server = SimServer::new(number);
+    pub(super) fn new_server(&self, node: usize) -> SimServer {
+        let mut server = SimServer::new(node);
         server.peer.address = self.address(&server.peer.id, 0);
-        let spoils = self.options.mutant.is_some_and(crate::mutant::Mutant::spoils_disk);
-        if self.options.files && !spoils {
+        let needs_model = self.options.mutant.is_some_and(crate::mutant::Mutant::alters_disk);
+        if self.options.files && !needs_model {
             server.disk.files = Some(Files::new(self.options.segment_bytes));
         }
         server

@@ -18,127 +18,135 @@ use super::World;
 use crate::check::autopilot::{decision, orders};
 use crate::check::liveness;
 use crate::mutant::Mutant;
-use crate::pilot::people::{Kept, Lie, Promise, Promised, SKEW, Word};
-use crate::pilot::{Flying, Stage};
+use crate::pilot::people::{Guarantee, GuaranteeKind, SKEW, StoredLedger, WitnessLie, WitnessReport};
+use crate::pilot::{ControlEvent, Stage};
 use crate::random::{between, chance};
 
 /// How long an operator waits before retrying when the leader is busy or missing.
-const AGAIN: Duration = Duration::from_millis(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for a ledger to commit, or for a safe-to-stop response.
-const STALE: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of queued overrides.
-const WAITING_MAX: usize = 8;
+const QUEUED_MAX: usize = 8;
 
 impl World {
     /// Performs a random operator action, and schedules the next.
-    pub(super) fn be_people(&mut self) {
-        let Some(flight) = self.options.autopilot.clone() else { return };
-        if !self.has_faults() || flight.people_every.is_zero() {
+    pub(super) fn random_operator_request(&mut self) {
+        let Some(settings) = self.options.autopilot.clone() else { return };
+        if !self.has_faults() || settings.operator_every.is_zero() {
             return;
         }
-        let random = &mut self.fleet.people.random;
-        let next = flight.people_every.mul_f64(random.random_range(0.2..2.0));
+        let random = &mut self.fleet.operators.random;
+        let next = settings.operator_every.mul_f64(random.random_range(0.2..2.0));
         let ms = Duration::from_millis;
         let node = random.random_range(0..self.servers.len());
         let server = self.servers[node].id().clone();
-        let (lasts, starts_in) = (between(random, ms(200), ms(4000)), between(random, ms(0), ms(800)));
-        let everything = chance(random, 300);
-        let about = (!everything).then(|| server.clone());
+        let (duration, starts_in) = (between(random, ms(200), ms(4000)), between(random, ms(0), ms(800)));
+        let cluster_wide = chance(random, 300);
+        let subject = (!cluster_wide).then(|| server.clone());
         let why = "operator".to_owned();
-        let dice = random.random_range(0..100);
-        self.fly_after(next, Flying::People);
-        match dice {
-            0..=17 => self.order(OverrideRequest::Cordon { server, why }),
-            18..=29 => self.order(OverrideRequest::Uncordon { server }),
-            30..=45 if self.may_demote() => self.order(OverrideRequest::Drain { server, why }),
+        let roll = random.random_range(0..100);
+        self.schedule_control(next, ControlEvent::OperatorRequest);
+        match roll {
+            0..=17 => self.submit_override(OverrideRequest::Cordon { server, why }),
+            18..=29 => self.submit_override(OverrideRequest::Uncordon { server }),
+            30..=45 if self.may_demote() => self.submit_override(OverrideRequest::Drain { server, why }),
             30..=45 => {}
-            46..=57 => self.order(OverrideRequest::Undrain { server }),
-            58..=64 => self.order(OverrideRequest::Pause { lasts, why }),
-            65..=67 => self.order(OverrideRequest::Resume),
-            68..=73 => self.order(OverrideRequest::Schedule { server: about, starts_in, lasts, why }),
-            74..=75 => self.order(OverrideRequest::Unschedule { server: about }),
+            46..=57 => self.submit_override(OverrideRequest::Undrain { server }),
+            58..=64 => self.submit_override(OverrideRequest::Pause { lasts: duration, why }),
+            65..=67 => self.submit_override(OverrideRequest::Resume),
+            68..=73 => self.submit_override(OverrideRequest::Schedule {
+                server: subject,
+                starts_in,
+                lasts: duration,
+                why,
+            }),
+            74..=75 => self.submit_override(OverrideRequest::Unschedule { server: subject }),
             76..=89 => {
-                self.ask_to_stop(node);
+                self.request_safe_to_stop(node);
             }
             90..=94 => {
-                self.fleet.people.wanted_back.insert(node);
+                self.fleet.operators.to_readmit.insert(node);
             }
-            _ => self.tell_lies(node, lasts * 2),
+            _ => self.make_witness_lie(node, duration * 2),
         }
     }
 
     /// Whether the cluster can spare a voter. It cannot while a terminated server is still a voter.
     fn may_demote(&self) -> bool {
-        self.fleet.gone.iter().all(|gone| !self.any_voter(self.servers[*gone].id()))
+        self.fleet.terminated.iter().all(|node| !self.is_voter_id(self.servers[*node].id()))
     }
 
     /// Makes a witness give the same report about every server for `duration`.
-    fn tell_lies(&mut self, node: usize, lasts: Duration) {
-        let dead = chance(&mut self.fleet.people.random, 700);
-        self.fleet.lies.insert(node, Lie { until: self.now + lasts, dead });
+    fn make_witness_lie(&mut self, node: usize, duration: Duration) {
+        let dead = chance(&mut self.fleet.operators.random, 700);
+        self.fleet.lying_witnesses.insert(node, WitnessLie { until: self.now + duration, dead });
         self.cover("witnesses: lies");
     }
 
     /// Queues an override, which is submitted as soon as a leader is idle.
-    pub fn order(&mut self, instruction: OverrideRequest) {
-        if self.fleet.people.waiting.len() < WAITING_MAX {
-            self.fleet.people.waiting.push(instruction);
-            self.give_orders();
+    pub fn submit_override(&mut self, request: OverrideRequest) {
+        if self.fleet.operators.queued_overrides.len() < QUEUED_MAX {
+            self.fleet.operators.queued_overrides.push(request);
+            self.submit_queued_overrides();
         }
     }
 
     /// Lifts about half of the active cordons and drains after fault injection ends. With the built-in policies it
     /// lifts all, because their voter placement is checked.
-    pub(super) fn lift_some_orders(&mut self) {
-        let standing = self.fleet.people.promises.iter().filter(|promise| !promise.lifted);
-        let lifts = standing.filter_map(|promise| match promise.what.clone() {
-            Promised::Cordoned(server) => Some(OverrideRequest::Uncordon { server }),
-            Promised::Drained(server) => Some(OverrideRequest::Undrain { server }),
+    pub(super) fn lift_some_overrides(&mut self) {
+        let active = self.fleet.operators.guarantees.iter().filter(|guarantee| !guarantee.lifted);
+        let lifts = active.filter_map(|guarantee| match guarantee.kind.clone() {
+            GuaranteeKind::Cordoned(server) => Some(OverrideRequest::Uncordon { server }),
+            GuaranteeKind::Drained(server) => Some(OverrideRequest::Undrain { server }),
             _ => None,
         });
         let lifts: Vec<OverrideRequest> = lifts.collect();
-        let all = self.options.autopilot.as_ref().is_some_and(|flight| flight.policy.ready_made().is_some());
+        let lift_all =
+            self.options.autopilot.as_ref().is_some_and(|settings| settings.policy.builtin().is_some());
         for lift in lifts {
-            if chance(&mut self.fleet.people.random, 500) || all {
-                self.fleet.people.waiting.push(lift);
+            if chance(&mut self.fleet.operators.random, 500) || lift_all {
+                self.fleet.operators.queued_overrides.push(lift);
             }
         }
-        self.give_orders();
+        self.submit_queued_overrides();
     }
 
     /// The leader, if its autopilot task is idle and can accept a request.
-    pub(super) fn listener(&self) -> Option<usize> {
+    pub(super) fn idle_leader(&self) -> Option<usize> {
         let leader = liveness::ready_leader(&self.servers)?;
-        let pilot = self.pilot(leader).filter(|p| p.stage == Stage::Idle && p.looks > 0)?;
-        let listens = self.servers[leader].paused_until <= self.now && pilot.took_over;
-        listens.then_some(leader)
+        let task = self.autopilot_task(leader).filter(|task| task.stage == Stage::Idle && task.rounds > 0)?;
+        let is_idle = self.servers[leader].paused_until <= self.now && task.ledger_loaded;
+        is_idle.then_some(leader)
     }
 
-    pub(super) fn give_orders(&mut self) {
-        if self.fleet.people.waiting.is_empty() {
+    pub(super) fn submit_queued_overrides(&mut self) {
+        if self.fleet.operators.queued_overrides.is_empty() {
             return;
         }
-        let Some(leader) = self.listener() else { return self.fly_after(AGAIN, Flying::Orders) };
-        let instruction = self.fleet.people.waiting.remove(0);
-        self.instruct(leader, &instruction);
-        if !self.fleet.people.waiting.is_empty() {
-            self.fly_after(AGAIN, Flying::Orders);
+        let Some(leader) = self.idle_leader() else {
+            return self.schedule_control(RETRY_INTERVAL, ControlEvent::SubmitOverrides);
+        };
+        let request = self.fleet.operators.queued_overrides.remove(0);
+        self.apply_override(leader, &request);
+        if !self.fleet.operators.queued_overrides.is_empty() {
+            self.schedule_control(RETRY_INTERVAL, ControlEvent::SubmitOverrides);
         }
     }
 
     /// Applies an override on the leader, and stores the ledger.
-    fn instruct(&mut self, node: usize, instruction: &OverrideRequest) {
+    fn apply_override(&mut self, node: usize, request: &OverrideRequest) {
         let local = self.servers[node].clock.local(self.now);
-        self.trace(|| format!("{} applies override {instruction:?}", self.servers[node].id()));
-        let Some(pilot) = self.fleet.pilots.get_mut(&node) else { return };
-        let stood = pilot.hand.clone();
-        let changed = pilot.hand.apply(instruction.clone(), &Actor::named("operator"), local);
+        self.trace(|| format!("{} applies override {request:?}", self.servers[node].id()));
+        let Some(task) = self.fleet.tasks.get_mut(&node) else { return };
+        let previous = task.overrides.clone();
+        let changed = task.overrides.apply(request.clone(), &Actor::named("operator"), local);
         if !matches!(changed, Ok(true)) {
             return;
         }
-        pilot.run.reconcile_soon(local);
-        self.note_order(node, instruction, &stood);
-        self.cover(match instruction {
+        task.run.reconcile_soon(local);
+        self.record_override(node, request, &previous);
+        self.cover(match request {
             OverrideRequest::Cordon { .. } => "operators: cordons",
             OverrideRequest::Uncordon { .. } => "operators: cordons lifted",
             OverrideRequest::Drain { .. } => "operators: drains",
@@ -148,274 +156,308 @@ impl World {
             OverrideRequest::Schedule { .. } => "operators: maintenance windows",
             _ => "operators: maintenance windows cancelled",
         });
-        self.keep_ledger(node);
+        self.store_ledger(node);
     }
 
-    fn note_order(&mut self, node: usize, instruction: &OverrideRequest, stood: &Overrides) {
-        let always = (Duration::ZERO, Duration::MAX);
-        match instruction.clone() {
+    fn record_override(&mut self, node: usize, request: &OverrideRequest, previous: &Overrides) {
+        let forever = (Duration::ZERO, Duration::MAX);
+        match request.clone() {
             OverrideRequest::Cordon { server, .. } => {
-                self.note_promise(node, Promised::Cordoned(server), always);
+                self.record_guarantee(node, GuaranteeKind::Cordoned(server), forever);
             }
             OverrideRequest::Drain { server, .. } => {
-                self.note_promise(node, Promised::Drained(server), always);
+                self.record_guarantee(node, GuaranteeKind::Drained(server), forever);
             }
-            OverrideRequest::Pause { lasts, .. } => {
-                if stood.paused.is_some() {
-                    self.fleet.people.lift(|what| *what == Promised::Paused);
+            OverrideRequest::Pause { lasts: duration, .. } => {
+                if previous.paused.is_some() {
+                    self.fleet.operators.lift(|kind| *kind == GuaranteeKind::Paused);
                 }
-                self.note_promise(node, Promised::Paused, (Duration::ZERO, lasts));
+                self.record_guarantee(node, GuaranteeKind::Paused, (Duration::ZERO, duration));
             }
-            OverrideRequest::Schedule { server, starts_in, lasts, .. } => {
-                self.note_promise(node, Promised::Maintained(server), (starts_in, starts_in + lasts));
+            OverrideRequest::Schedule { server, starts_in, lasts: duration, .. } => {
+                self.record_guarantee(
+                    node,
+                    GuaranteeKind::Maintenance(server),
+                    (starts_in, starts_in + duration),
+                );
             }
             OverrideRequest::Uncordon { server } => {
-                let lifted = [Promised::Cordoned(server.clone()), Promised::Released(server)];
-                self.fleet.people.lift(|what| lifted.contains(what));
+                let lifted = [GuaranteeKind::Cordoned(server.clone()), GuaranteeKind::StopApproved(server)];
+                self.fleet.operators.lift(|kind| lifted.contains(kind));
             }
             OverrideRequest::Undrain { server } => {
-                let lifted = [Promised::Drained(server.clone()), Promised::Released(server)];
-                self.fleet.people.lift(|what| lifted.contains(what));
+                let lifted = [GuaranteeKind::Drained(server.clone()), GuaranteeKind::StopApproved(server)];
+                self.fleet.operators.lift(|kind| lifted.contains(kind));
             }
-            OverrideRequest::Resume => self.fleet.people.lift(|what| *what == Promised::Paused),
+            OverrideRequest::Resume => self.fleet.operators.lift(|kind| *kind == GuaranteeKind::Paused),
             OverrideRequest::Unschedule { server } => {
-                self.fleet.people.lift(|what| *what == Promised::Maintained(server.clone()));
+                self.fleet.operators.lift(|kind| *kind == GuaranteeKind::Maintenance(server.clone()));
             }
             _ => {}
         }
     }
 
     /// Records a guarantee given by this server's task.
-    pub(super) fn note_promise(&mut self, node: usize, what: Promised, holds: (Duration, Duration)) {
+    pub(super) fn record_guarantee(
+        &mut self,
+        node: usize,
+        kind: GuaranteeKind,
+        validity: (Duration, Duration),
+    ) {
         let local = self.servers[node].clock.local(self.now);
-        let jumps = self.count(JUMPS);
-        let Some(pilot) = self.fleet.pilots.get(&node) else { return };
-        let (run, term, given) = (pilot.number, pilot.run.term(), (self.now, local));
-        let promise = Promise { what, run, term, given, holds, jumps, kept: false, lifted: false };
-        self.fleet.people.promises.push(promise);
+        let clock_jumps = self.count(CLOCK_JUMPS);
+        let Some(task) = self.fleet.tasks.get(&node) else { return };
+        let (task_id, term, given_at) = (task.id, task.run.term(), (self.now, local));
+        let guarantee = Guarantee {
+            kind,
+            task_id,
+            term,
+            given_at,
+            validity,
+            clock_jumps,
+            replicated: false,
+            lifted: false,
+        };
+        self.fleet.operators.guarantees.push(guarantee);
     }
 
     /// The guarantees that bind this server's task at the given local time.
-    pub(super) fn binding(&self, node: usize, local: Time) -> Vec<Promise> {
-        let Some(pilot) = self.fleet.pilots.get(&node) else { return Vec::new() };
-        let (run, term, jumps) = (pilot.number, pilot.run.term(), self.count(JUMPS));
-        let binds = |promise: &&Promise| promise.binds(run, term, (self.now, local), jumps);
-        self.fleet.people.promises.iter().filter(binds).cloned().collect()
+    pub(super) fn binding_guarantees(&self, node: usize, local: Time) -> Vec<Guarantee> {
+        let Some(task) = self.fleet.tasks.get(&node) else { return Vec::new() };
+        let (task_id, term, clock_jumps) = (task.id, task.run.term(), self.count(CLOCK_JUMPS));
+        let binds = |guarantee: &&Guarantee| guarantee.binds(task_id, term, (self.now, local), clock_jumps);
+        self.fleet.operators.guarantees.iter().filter(binds).cloned().collect()
     }
 
     /// Marks the ledgers whose commands have been acknowledged as replicated.
-    pub(super) fn settle_ledgers(&mut self) {
-        let done = |value: &&u64| self.checks.clients.is_acknowledged(**value);
-        let kept: Vec<u64> = self.fleet.people.unsettled.iter().filter(done).copied().collect();
-        kept.into_iter().for_each(|value| self.fleet.people.is_kept(value));
+    pub(super) fn update_replicated_ledgers(&mut self) {
+        let is_acknowledged = |value: &&u64| self.checks.clients.is_acknowledged(**value);
+        let committed: Vec<u64> =
+            self.fleet.operators.uncommitted_ledgers.iter().filter(is_acknowledged).copied().collect();
+        committed.into_iter().for_each(|value| self.fleet.operators.mark_replicated(value));
         // Stop tracking commands that are too old to still be acknowledged.
-        let people = &mut self.fleet.people;
-        let recent = |value: &u64| people.ledgers.get(value).is_some_and(|k| self.now.since(k.at) < STALE);
-        people.unsettled.retain(recent);
+        let operators = &mut self.fleet.operators;
+        let recent = |value: &u64| {
+            operators.ledgers.get(value).is_some_and(|stored| self.now.since(stored.at) < RESPONSE_TIMEOUT)
+        };
+        operators.uncommitted_ledgers.retain(recent);
     }
 
     /// Exports the leader's ledger and proposes it.
-    pub(super) fn keep_ledger(&mut self, node: usize) {
-        let Some(flight) = self.options.autopilot.clone() else { return };
+    pub(super) fn store_ledger(&mut self, node: usize) {
+        let Some(settings) = self.options.autopilot.clone() else { return };
         let mutant = self.options.mutant;
         let local = self.servers[node].clock.local(self.now);
-        let Some(pilot) = self.fleet.pilots.get(&node) else { return };
-        if !flight.ledgers || !pilot.took_over || pilot.state.is_empty() {
+        let Some(task) = self.fleet.tasks.get(&node) else { return };
+        if !settings.stores_ledgers || !task.ledger_loaded || task.state.is_empty() {
             return;
         }
-        let config = pilot.run.config().cloned().unwrap_or_default();
-        let kept = Kept {
-            ledger: Arc::new(Mutant::within(mutant, || {
-                Ledger::export(&pilot.state, &pilot.run.memory, &pilot.hand, &config, local)
+        let config = task.run.config().cloned().unwrap_or_default();
+        let stored = StoredLedger {
+            ledger: Arc::new(Mutant::with_enabled(mutant, || {
+                Ledger::export(&task.state, &task.run.memory, &task.overrides, &config, local)
             })),
             at: self.now,
-            run: pilot.number,
-            term: pilot.run.term(),
-            configuration: pilot.state.configuration_index,
-            promises: self.fleet.people.promises.len(),
-            healthy_for: pilot.watch.healthy_for(local),
-            size: pilot.watch.size,
+            task_id: task.id,
+            term: task.run.term(),
+            configuration: task.state.configuration_index,
+            guarantees: self.fleet.operators.guarantees.len(),
+            healthy_for: task.watch.healthy_for(local),
+            size: task.watch.size,
         };
         self.cover("ledgers: stored");
-        if let Some(pilot) = self.fleet.pilots.get_mut(&node) {
-            pilot.kept_at = self.now;
+        if let Some(task) = self.fleet.tasks.get_mut(&node) {
+            task.ledger_stored_at = self.now;
         }
         let value = self.propose(node);
-        self.fleet.people.ledgers.insert(value, kept);
-        self.fleet.people.unsettled.insert(value);
+        self.fleet.operators.ledgers.insert(value, stored);
+        self.fleet.operators.uncommitted_ledgers.insert(value);
     }
 
     /// The latest ledger in this server's state machine, with the age that its application reports.
-    pub(super) fn stored_ledger(&mut self, node: usize) -> Option<(Kept, Duration)> {
-        let ledgers = &self.fleet.people.ledgers;
+    pub(super) fn stored_ledger(&mut self, node: usize) -> Option<(StoredLedger, Duration)> {
+        let ledgers = &self.fleet.operators.ledgers;
         let values = self.servers[node].machine.values.iter().rev();
-        let kept = values.filter_map(|value| ledgers.get(value)).next()?.clone();
-        let age = self.now.since(kept.at) + between(&mut self.fleet.people.random, Duration::ZERO, SKEW);
-        Some((kept, age))
+        let stored = values.filter_map(|value| ledgers.get(value)).next()?.clone();
+        let age = self.now.since(stored.at) + between(&mut self.fleet.operators.random, Duration::ZERO, SKEW);
+        Some((stored, age))
     }
 
     /// Imports the previous leader's ledger into a new task and the inputs of its first round.
-    pub(super) fn take_over(&mut self, node: usize, inputs: &mut Inputs) {
+    pub(super) fn import_ledger(&mut self, node: usize, inputs: &mut Inputs) {
         let mutant = self.options.mutant;
-        let keeps = self.options.autopilot.as_ref().is_some_and(|flight| flight.ledgers);
-        let found = if keeps { self.stored_ledger(node) } else { None };
-        let Some(pilot) = self.fleet.pilots.get_mut(&node) else { return };
-        pilot.took_over = true;
-        let Some((kept, age)) = found else { return };
-        let history = orders::has_history(&kept, inputs, age);
-        let what = match Mutant::within(mutant, || kept.ledger.import(inputs, age)) {
-            Ok(Takeover { memory, hand, refused }) => {
-                (inputs.memory, inputs.hand) = (memory, hand.clone());
-                pilot.hand = hand;
-                pilot.run.imported(inputs);
+        let stores_ledgers = self.options.autopilot.as_ref().is_some_and(|settings| settings.stores_ledgers);
+        let ledger = if stores_ledgers { self.stored_ledger(node) } else { None };
+        let Some(task) = self.fleet.tasks.get_mut(&node) else { return };
+        task.ledger_loaded = true;
+        let Some((stored, age)) = ledger else { return };
+        let has_history = orders::has_history(&stored, inputs, age);
+        let counter = match Mutant::with_enabled(mutant, || stored.ledger.import(inputs, age)) {
+            Ok(Takeover { memory, hand: overrides, refused }) => {
+                (inputs.memory, inputs.hand) = (memory, overrides.clone());
+                task.overrides = overrides;
+                task.run.imported(inputs);
                 refused.map_or("ledgers: imported", |_| "ledgers: imported without history")
             }
             Err(_) => "ledgers: refused",
         };
-        pilot.watch.inherit(&kept, history, inputs.now);
-        if !history {
-            self.fleet
-                .people
-                .lift(|what| matches!(what, Promised::Spent | Promised::Cooling | Promised::Stepped));
+        task.watch.inherit(&stored, has_history, inputs.now);
+        if !has_history {
+            self.fleet.operators.lift(|kind| {
+                matches!(
+                    kind,
+                    GuaranteeKind::BudgetSpent | GuaranteeKind::CoolDown | GuaranteeKind::RateSpent
+                )
+            });
         }
-        self.cover(what);
+        self.cover(counter);
     }
 
     /// Asks whether this server is safe to stop, and waits for the response; `None` if no leader responds.
-    pub fn wants_to_stop(&mut self, node: usize) -> Option<bool> {
-        self.fleet.people.stop_answer = None;
-        let leader = self.ask_to_stop(node)?;
-        self.run_until(STALE, |world| world.pilot(leader).is_none_or(|pilot| pilot.stage != Stage::Probing));
-        self.fleet.people.stop_answer
+    pub fn query_safe_to_stop(&mut self, node: usize) -> Option<bool> {
+        self.fleet.operators.stop_response = None;
+        let leader = self.request_safe_to_stop(node)?;
+        self.run_until(RESPONSE_TIMEOUT, |world| {
+            world.autopilot_task(leader).is_none_or(|task| task.stage != Stage::Probing)
+        });
+        self.fleet.operators.stop_response
     }
 
     /// Sends a safe-to-stop request without waiting. Returns the leader that accepted it.
-    fn ask_to_stop(&mut self, node: usize) -> Option<usize> {
-        let leader = self.listener()?;
-        let (inputs, round) = self.glance(leader)?;
-        let (server, hand) = (self.servers[node].id().clone(), &self.fleet.pilots.get(&leader)?.hand);
-        let answer =
-            Mutant::within(self.options.mutant, || safe_to_stop(&round.state, hand, &server, inputs.now));
+    fn request_safe_to_stop(&mut self, node: usize) -> Option<usize> {
+        let leader = self.idle_leader()?;
+        let (inputs, round) = self.on_demand_round(leader)?;
+        let (server, overrides) =
+            (self.servers[node].id().clone(), &self.fleet.tasks.get(&leader)?.overrides);
+        let response = Mutant::with_enabled(self.options.mutant, || {
+            safe_to_stop(&round.state, overrides, &server, inputs.now)
+        });
         let configuration = &inputs.view.configuration;
-        let needs_probe = answer.safe && (configuration.is_voter(&server) || configuration.is_joint());
+        let needs_probe = response.safe && (configuration.is_voter(&server) || configuration.is_joint());
         if needs_probe && self.begin_probe(leader, Purpose::Stop(server.clone())) {
-            self.fleet.pilots.get_mut(&leader)?.request = Some(inputs);
+            self.fleet.tasks.get_mut(&leader)?.request = Some(inputs);
         } else {
-            self.answer_stop(leader, &server, &inputs, None);
+            self.decide_safe_to_stop(leader, &server, &inputs, None);
         }
         Some(leader)
     }
 
     /// Ends the holds that the library considers over, and checks that those servers have restarted.
     pub(super) fn end_holds(&mut self, leader: usize) {
-        let Some(pilot) = self.fleet.pilots.get_mut(&leader) else { return };
-        let ended =
-            Mutant::within(self.options.mutant, || pilot.run.end_holds(&mut pilot.hand, &pilot.state));
+        let Some(task) = self.fleet.tasks.get_mut(&leader) else { return };
+        let ended = Mutant::with_enabled(self.options.mutant, || {
+            task.run.end_holds(&mut task.overrides, &task.state)
+        });
         if !ended.is_empty() {
-            pilot.run.reconcile_soon(pilot.state.at);
+            task.run.reconcile_soon(task.state.at);
         }
         for id in ended {
-            let incarnation =
-                self.servers.iter().find(|server| *server.id() == id).map(|server| server.epoch);
-            let restarted = incarnation > self.fleet.people.released_in.get(&id).copied().flatten();
-            if !(restarted && self.fleet.pilots[&leader].watch.observed.is_healthy(&id)) {
-                self.judge(
+            let generation =
+                self.servers.iter().find(|server| *server.id() == id).map(|server| server.generation);
+            let restarted =
+                generation > self.fleet.operators.approved_generations.get(&id).copied().flatten();
+            if !(restarted && self.fleet.tasks[&leader].watch.observed.is_healthy(&id)) {
+                self.check(
                     "a_safe_to_stop",
                     Err(format!("the hold of {id} ends before it is back and healthy")),
                 );
             }
-            self.fleet.people.lift(|what| *what == Promised::Released(id.clone()));
+            self.fleet.operators.lift(|kind| *kind == GuaranteeKind::StopApproved(id.clone()));
             self.cover("autopilot: holds ended by a restart");
         }
     }
 
     /// Decides safe-to-stop from the round with these inputs. After an approval, the caller may stop the server.
-    pub(super) fn answer_stop(
+    pub(super) fn decide_safe_to_stop(
         &mut self,
         leader: usize,
         server: &ServerId,
         inputs: &Inputs,
         probe: Option<&Probe>,
     ) {
-        let Some(node) = self.servers.iter().position(|it| it.id() == server) else { return };
+        let Some(node) = self.servers.iter().position(|candidate| candidate.id() == server) else { return };
         let local = self.servers[leader].clock.local(self.now);
-        let released = self.released(leader, local);
-        let Some(pilot) = self.fleet.pilots.get_mut(&leader) else { return };
-        pilot.hand.expire(local);
-        let answer = Mutant::within(self.options.mutant, || match probe {
-            Some(probe) => probe.safe_to_stop(&pilot.state, &pilot.hand, server, local),
-            None => safe_to_stop(&pilot.state, &pilot.hand, server, local),
+        let approved = self.approved_to_stop(leader, local);
+        let Some(task) = self.fleet.tasks.get_mut(&leader) else { return };
+        task.overrides.expire(local);
+        let response = Mutant::with_enabled(self.options.mutant, || match probe {
+            Some(probe) => probe.safe_to_stop(&task.state, &task.overrides, server, local),
+            None => safe_to_stop(&task.state, &task.overrides, server, local),
         });
-        self.fleet.people.stop_answer = Some(answer.safe);
-        let reasons: Vec<&str> = answer.reasons.iter().map(autopilot::Reason::code).collect();
-        let said = format!("responds to safe-to-stop for {server}: {reasons:?}");
-        if !answer.safe {
-            self.trace(|| format!("{} {said}", self.servers[leader].id()));
+        self.fleet.operators.stop_response = Some(response.safe);
+        let reasons: Vec<&str> = response.reasons.iter().map(autopilot::Reason::code).collect();
+        let summary = format!("responds to safe-to-stop for {server}: {reasons:?}");
+        if !response.safe {
+            self.trace(|| format!("{} {summary}", self.servers[leader].id()));
             self.cover("operators: stops denied");
             return;
         }
-        if pilot.hand.leaving.len() < Overrides::OVERRIDES_MAX {
-            pilot.hand.leaving.insert(server.clone(), local + Overrides::LEAVING);
+        if task.overrides.leaving.len() < Overrides::OVERRIDES_MAX {
+            task.overrides.leaving.insert(server.clone(), local + Overrides::LEAVING);
         }
-        let drained = pilot.hand.drained.contains_key(server);
-        let found = orders::may_stop(&pilot.watch.observed, inputs, server, &released, drained);
-        self.judge("a_safe_to_stop", found);
-        self.trace(|| format!("{} {said}", self.servers[leader].id()));
+        let drained = task.overrides.drained.contains_key(server);
+        let verdict = orders::may_stop(&task.watch.observed, inputs, server, &approved, drained);
+        self.check("a_safe_to_stop", verdict);
+        self.trace(|| format!("{} {summary}", self.servers[leader].id()));
         let incarnation = inputs.known.servers.get(server).and_then(|known| known.incarnation);
-        self.fleet.people.released_in.entry(server.clone()).or_insert(incarnation);
+        self.fleet.operators.approved_generations.entry(server.clone()).or_insert(incarnation);
         self.end_holds(leader);
-        self.note_promise(leader, Promised::Released(server.clone()), (Duration::ZERO, Overrides::LEAVING));
-        self.keep_ledger(leader);
+        self.record_guarantee(
+            leader,
+            GuaranteeKind::StopApproved(server.clone()),
+            (Duration::ZERO, Overrides::LEAVING),
+        );
+        self.store_ledger(leader);
         self.cover("operators: stops approved");
         if self.options.routines.is_none() {
-            self.stop_as_told(node, &released);
+            self.stop_and_check_quorum(node, &approved);
         }
     }
 
-    fn released(&self, leader: usize, local: Time) -> BTreeSet<ServerId> {
-        let binding = self.binding(leader, local).into_iter();
-        let released = binding.filter_map(|promise| match promise.what {
-            Promised::Released(server) => Some(server),
+    fn approved_to_stop(&self, leader: usize, local: Time) -> BTreeSet<ServerId> {
+        let binding = self.binding_guarantees(leader, local).into_iter();
+        let approved = binding.filter_map(|guarantee| match guarantee.kind {
+            GuaranteeKind::StopApproved(server) => Some(server),
             _ => None,
         });
-        released.collect()
+        approved.collect()
     }
 
     /// Sometimes stops an approved server. In a steady cluster the approval must be accurate, so this also checks that
     /// a quorum remains.
-    fn stop_as_told(&mut self, node: usize, released: &BTreeSet<ServerId>) {
+    fn stop_and_check_quorum(&mut self, node: usize, approved: &BTreeSet<ServerId>) {
         // The leader may not have detected a recent termination yet.
-        let lost = self.fleet.gone.iter().map(|gone| self.servers[*gone].id());
-        let quiet = self.is_quiet() && lost.into_iter().all(|id| !self.any_voter(id));
-        if chance(&mut self.fleet.people.random, 500) {
+        let lost = self.fleet.terminated.iter().map(|index| self.servers[*index].id());
+        let steady = self.is_steady() && lost.into_iter().all(|id| !self.is_voter_id(id));
+        if chance(&mut self.fleet.operators.random, 500) {
             self.cover("operators: servers stopped after approval");
-            let lasts = between(&mut self.fleet.people.random, AGAIN, Duration::from_secs(2));
-            self.go_down(node, lasts);
+            let duration = between(&mut self.fleet.operators.random, RETRY_INTERVAL, Duration::from_secs(2));
+            self.crash_temporarily(node, duration);
         }
-        let Some(leader) = liveness::ready_leader(&self.servers).filter(|_| quiet) else { return };
+        let Some(leader) = liveness::ready_leader(&self.servers).filter(|_| steady) else { return };
         let Some(core) = &self.servers[leader].core else { return };
         let configuration = core.configuration();
-        let stays = |id: &ServerId| {
+        let keeps_running = |id: &ServerId| {
             let at = self.servers.iter().position(|server| server.id() == id);
             let up = at.is_some_and(|at| at != node && self.servers[at].is_up());
-            up && !released.contains(id)
+            up && !approved.contains(id)
         };
-        let voted = configuration.is_voter(self.servers[node].id());
+        let was_voter = configuration.is_voter(self.servers[node].id());
         let quorum = configuration.quorum();
-        let left = configuration.voters().filter(|voter| stays(&voter.id)).count();
-        let verdict = match voted && left < quorum {
+        let remaining = configuration.voters().filter(|voter| keeps_running(&voter.id)).count();
+        let verdict = match was_voter && remaining < quorum {
             true => Err(format!(
-                "{} was approved to stop, which leaves only {left} voters of {configuration:?}",
+                "{} was approved to stop, which leaves only {remaining} voters of {configuration:?}",
                 self.servers[node].id()
             )),
             false => Ok(()),
         };
         self.cover("operators: stops approved in a steady cluster");
-        self.judge("a_safe_to_stop", verdict);
+        self.check("a_safe_to_stop", verdict);
     }
 
     /// Whether this server is a voter in the current leader's configuration.
-    fn any_voter(&self, id: &ServerId) -> bool {
+    fn is_voter_id(&self, id: &ServerId) -> bool {
         let leader = liveness::ready_leader(&self.servers);
         let core = leader.and_then(|leader| self.servers[leader].core.as_ref());
         core.is_some_and(|core| core.configuration().is_voter(id))
@@ -423,132 +465,149 @@ impl World {
 
     /// Collects witness reports about the members that the leader's application does not report as alive, and about a
     /// leader that accepts no connections.
-    pub(super) fn hear_witnesses(&mut self, node: usize, config: &Config) -> BTreeMap<ServerId, Witnesses> {
-        let mut words: BTreeMap<ServerId, Vec<Word>> = BTreeMap::new();
+    pub(super) fn collect_witnesses(
+        &mut self,
+        node: usize,
+        config: &Config,
+    ) -> BTreeMap<ServerId, Witnesses> {
+        let mut reports: BTreeMap<ServerId, Vec<WitnessReport>> = BTreeMap::new();
         let known = self.known_servers(node).unwrap_or_default();
         let alive = |id: &ServerId| known.iter().any(|k| k.id == *id && k.node_status == NodeStatus::Alive);
         if let Some(core) = self.servers[node].core.as_ref().filter(|_| config.health.witnesses > 0) {
             let members = core.configuration().servers().iter().map(|server| server.id.clone());
             // As in the driver, a leader that is reported alive gets counts only from the reachability check below.
-            let silent: Vec<ServerId> = members.filter(|id| !alive(id) && *id != core.me().id).collect();
-            words.extend(silent.into_iter().map(|id| (id.clone(), self.words_about(node, &id))));
+            let suspects: Vec<ServerId> = members.filter(|id| !alive(id) && *id != core.me().id).collect();
+            reports.extend(suspects.into_iter().map(|id| (id.clone(), self.witness_reports(node, &id))));
         }
-        let count = |words: &Vec<Word>| {
-            let dead = words.iter().filter(|word| word.dead).count();
-            Witnesses { dead, alive: words.len() - dead }
+        let count = |reports: &Vec<WitnessReport>| {
+            let dead = reports.iter().filter(|report| report.dead).count();
+            Witnesses { dead, alive: reports.len() - dead }
         };
         let mut counted: BTreeMap<_, _> =
-            words.iter().map(|(id, words)| (id.clone(), count(words))).collect();
+            reports.iter().map(|(id, reports)| (id.clone(), count(reports))).collect();
         if self.network.undialable == Some(node) {
             let dead = self.servers.iter().filter(|server| server.is_up()).count() - 1;
             counted.insert(self.servers[node].id().clone(), Witnesses { dead, alive: 0 });
         }
-        if let Some(pilot) = self.fleet.pilots.get_mut(&node) {
-            pilot.watch.words = words;
+        if let Some(task) = self.fleet.tasks.get_mut(&node) {
+            task.watch.words = reports;
         }
         counted
     }
 
-    fn words_about(&mut self, asker: usize, id: &ServerId) -> Vec<Word> {
-        let Some(flight) = self.options.autopilot.clone() else { return Vec::new() };
-        let Some(core) = &self.servers[asker].core else { return Vec::new() };
-        let about = self.servers.iter().position(|server| server.id() == id);
+    fn witness_reports(&mut self, leader: usize, id: &ServerId) -> Vec<WitnessReport> {
+        let Some(settings) = self.options.autopilot.clone() else { return Vec::new() };
+        let Some(core) = &self.servers[leader].core else { return Vec::new() };
+        let subject = self.servers.iter().position(|server| server.id() == id);
         let member = |node: &usize| core.configuration().server(self.servers[*node].id()).is_some();
-        let reached = |node: &usize| {
+        let is_reachable = |node: &usize| {
             let cut =
-                self.network.cuts.contains(&(*node, asker)) || self.network.cuts.contains(&(asker, *node));
+                self.network.cuts.contains(&(*node, leader)) || self.network.cuts.contains(&(leader, *node));
             let server = &self.servers[*node];
             !cut && server.is_up() && server.paused_until <= self.now
         };
-        let others = (0..self.servers.len()).filter(|node| *node != asker && Some(*node) != about);
-        let says = |node: usize| {
-            let lie = self.fleet.lies.get(&node).filter(|lie| lie.until > self.now);
-            let heard = self.fleet.gossip.get(&node).and_then(|gossip| gossip.direct.get(&about?));
-            let dead = heard.is_none_or(|heard| self.now.since(*heard) > flight.suspicion);
-            let (by, lies) = (self.servers[node].id().clone(), lie.is_some());
-            Word { by, dead: lie.map_or(dead, |lie| lie.dead), lies }
+        let others = (0..self.servers.len()).filter(|node| *node != leader && Some(*node) != subject);
+        let report_of = |node: usize| {
+            let lie = self.fleet.lying_witnesses.get(&node).filter(|lie| lie.until > self.now);
+            let last_contact =
+                self.fleet.gossip.get(&node).and_then(|gossip| gossip.last_direct_contact.get(&subject?));
+            let dead = last_contact
+                .is_none_or(|last_contact| self.now.since(*last_contact) > settings.suspicion_timeout);
+            let (witness, is_lie) = (self.servers[node].id().clone(), lie.is_some());
+            WitnessReport { witness, dead: lie.map_or(dead, |lie| lie.dead), is_lie }
         };
-        others.filter(member).filter(reached).map(says).collect()
+        others.filter(member).filter(is_reachable).map(report_of).collect()
     }
 
     /// Checks a step against all binding guarantees.
-    pub(super) fn judge_promises(&mut self, node: usize, inputs: &Inputs, step: &Step) {
-        let binding = self.binding(node, inputs.now);
-        let Some(pilot) = self.fleet.pilots.get(&node) else { return };
-        let repair = decision::is_repair(&pilot.state, step);
-        if let Err((check, sentence)) = orders::decided(&binding, &pilot.watch.observed, inputs, step, repair)
+    pub(super) fn check_guarantees(&mut self, node: usize, inputs: &Inputs, step: &Step) {
+        let binding = self.binding_guarantees(node, inputs.now);
+        let Some(task) = self.fleet.tasks.get(&node) else { return };
+        let repair = decision::is_repair(&task.state, step);
+        if let Err((checker, message)) = orders::decided(&binding, &task.watch.observed, inputs, step, repair)
         {
-            self.judge(check, Err(format!("{}: {sentence}", self.servers[node].id())));
+            self.check(checker, Err(format!("{}: {message}", self.servers[node].id())));
         }
     }
 
     /// The first non-member that the leader's application reports as alive. A removed server is skipped until it
     /// restarts or an operator readmits it.
-    pub(super) fn joiner(&mut self, node: usize) -> Option<usize> {
+    pub(super) fn next_joiner(&mut self, node: usize) -> Option<usize> {
         let known = self.known_servers(node).ok()?;
         let configuration = self.servers[node].core.as_ref()?.configuration();
-        let stones = &self.fleet.pilots.get(&node)?.run.memory.tombstones;
+        let tombstones = &self.fleet.tasks.get(&node)?.run.memory.tombstones;
         let mut refused = false;
-        let found = (0..self.servers.len()).find(|candidate| {
+        let joiner = (0..self.servers.len()).find(|candidate| {
             let id = self.servers[*candidate].id();
-            let life = known.iter().find(|k| k.id == *id && k.node_status == NodeStatus::Alive);
-            let Some(life) = life.filter(|_| configuration.server(id).is_none()) else { return false };
-            let held = stones.get(id).is_some_and(|stone| stone.applies_to(life.incarnation));
-            let wanted = self.fleet.people.wanted_back.contains(candidate);
-            refused |= held && !wanted;
-            (!held || wanted) && !self.fleet.kept_out.contains(candidate)
+            let server = known.iter().find(|k| k.id == *id && k.node_status == NodeStatus::Alive);
+            let Some(server) = server.filter(|_| configuration.server(id).is_none()) else { return false };
+            let tombstoned =
+                tombstones.get(id).is_some_and(|tombstone| tombstone.applies_to(server.incarnation));
+            let readmit = self.fleet.operators.to_readmit.contains(candidate);
+            refused |= tombstoned && !readmit;
+            (!tombstoned || readmit) && !self.fleet.excluded.contains(candidate)
         });
         if refused {
             self.cover("autopilot: admissions blocked by a tombstone");
         }
-        found
+        joiner
     }
 
     /// Checks that adding this server does not violate a tombstone, then lifts the tombstone guarantee.
-    pub(super) fn judge_admission(&mut self, node: usize, joiner: usize) {
+    pub(super) fn check_admission(&mut self, node: usize, joiner: usize) {
         let id = self.servers[joiner].id().clone();
         let known = self.known_servers(node).unwrap_or_default();
-        let life = known.iter().find(|known| known.id == id).and_then(|known| known.incarnation);
+        let generation = known.iter().find(|known| known.id == id).and_then(|known| known.incarnation);
         let local = self.servers[node].clock.local(self.now);
-        if self.fleet.people.wanted_back.contains(&joiner) {
+        if self.fleet.operators.to_readmit.contains(&joiner) {
             self.cover("operators: servers readmitted");
         } else {
-            let verdict = orders::admitted(&self.binding(node, local), &id, life);
-            self.judge("a_tombstones", verdict);
+            let verdict = orders::admitted(&self.binding_guarantees(node, local), &id, generation);
+            self.check("a_tombstones", verdict);
         }
-        self.fleet.people.lift(|what| matches!(what, Promised::Buried(buried, _) if *buried == id));
+        self.fleet
+            .operators
+            .lift(|kind| matches!(kind, GuaranteeKind::Tombstoned(removed, _) if *removed == id));
     }
 
     /// Clears the tombstone of a server that has been added.
-    pub(super) fn welcome(&mut self, node: usize, joiner: &ServerId) {
-        if let Some(pilot) = self.fleet.pilots.get_mut(&node) {
-            pilot.run.memory.readmitted(joiner);
+    pub(super) fn clear_tombstone(&mut self, node: usize, joiner: &ServerId) {
+        if let Some(task) = self.fleet.tasks.get_mut(&node) {
+            task.run.memory.readmitted(joiner);
         }
         let at = self.servers.iter().position(|server| server.id() == joiner);
         if let Some(at) = at.filter(|_| self.has_faults()) {
-            self.fleet.people.wanted_back.remove(&at);
+            self.fleet.operators.to_readmit.remove(&at);
         }
     }
 
     /// Records the guarantees that follow from a performed step: rate limit, removal budget, cool-down and tombstone.
-    pub(super) fn note_step(&mut self, node: usize, step: &Step, life: Option<u64>) {
-        let Some(flight) = self.options.autopilot.clone() else { return };
+    pub(super) fn record_step(&mut self, node: usize, step: &Step, generation: Option<u64>) {
+        let Some(settings) = self.options.autopilot.clone() else { return };
         let window = |window| (Duration::ZERO, window);
-        self.note_promise(node, Promised::Stepped, window(flight.config.changes.window));
-        let gone = match step {
+        self.record_guarantee(node, GuaranteeKind::RateSpent, window(settings.config.changes.window));
+        let removed = match step {
             Step::Remove { id, class } => Some((id, class.is_voter())),
             Step::Swap { out, class: Some(_), .. } => Some((out, true)),
             _ => None,
         };
-        if let Some((id, voted)) = gone {
-            self.note_promise(node, Promised::Spent, window(flight.config.removal.window));
-            if voted && !flight.config.removal.cool_down.is_zero() {
-                self.note_promise(node, Promised::Cooling, window(flight.config.removal.cool_down));
+        if let Some((id, was_voter)) = removed {
+            self.record_guarantee(node, GuaranteeKind::BudgetSpent, window(settings.config.removal.window));
+            if was_voter && !settings.config.removal.cool_down.is_zero() {
+                self.record_guarantee(
+                    node,
+                    GuaranteeKind::CoolDown,
+                    window(settings.config.removal.cool_down),
+                );
             }
-            self.note_promise(node, Promised::Buried(id.clone(), life), (Duration::ZERO, Duration::MAX));
+            self.record_guarantee(
+                node,
+                GuaranteeKind::Tombstoned(id.clone(), generation),
+                (Duration::ZERO, Duration::MAX),
+            );
         }
     }
 }
 
 /// The coverage counter for clock jumps.
-const JUMPS: &str = "clock jumps";
+const CLOCK_JUMPS: &str = "clock jumps";

@@ -59,7 +59,7 @@ impl World {
     pub(super) fn record_state(&mut self, node: usize) {
         let server = &mut self.servers[node];
         if self.options.repairs {
-            server.states.insert(server.machine.last, (server.machine.hash, server.machine.flaw));
+            server.states.insert(server.machine.last, (server.machine.hash, server.machine.divergence));
             if server.states.len() > STATES_KEPT {
                 server.states.pop_first();
             }
@@ -89,17 +89,17 @@ impl World {
 
     fn inject_damage(&mut self) {
         let node = self.repairs_random.random_range(0..self.servers.len());
-        let dice = self.repairs_random.random_range(0..10);
-        if !self.servers[node].is_up() || self.servers[node].disk.is_doomed() {
+        let roll = self.repairs_random.random_range(0..10);
+        if !self.servers[node].is_up() || self.servers[node].disk.is_failing() {
             return;
         }
-        let flawed = self.servers.iter().filter(|server| server.machine.flaw != 0).count();
-        match dice {
-            0 => self.rot(node, INTERVAL),
+        let diverged_count = self.servers.iter().filter(|server| server.machine.divergence != 0).count();
+        match roll {
+            0 => self.corrupt_disk(node, INTERVAL),
             1 | 2 => self.damage_running_log(node),
             // Servers with the same divergence can form a majority.
-            3..=6 if flawed == 0 || dice == 3 => {
-                self.servers[node].machine.flaw = self.repairs_random.random_range(1..3);
+            3..=6 if diverged_count == 0 || roll == 3 => {
+                self.servers[node].machine.divergence = self.repairs_random.random_range(1..3);
                 self.cover("states diverged");
             }
             _ => {}
@@ -113,13 +113,14 @@ impl World {
         let state = Recovered { hard_state: disk.hard_state.clone(), base, entries, commit };
         if let Some(files) = &mut disk.files {
             let verdict = files.damage_and_rewrite(&mut self.repairs_random, &state);
-            self.judge("repair", verdict);
+            self.check("repair", verdict);
             self.cover("logs rewritten");
         }
     }
 
     fn rejoin(&mut self, node: usize) {
-        if self.servers[node].is_up() || !self.servers[node].disk.files.as_ref().is_some_and(Files::is_rotten)
+        if self.servers[node].is_up()
+            || !self.servers[node].disk.files.as_ref().is_some_and(Files::is_corrupted)
         {
             return;
         }
@@ -136,11 +137,13 @@ impl World {
         let Some(leader) = liveness::ready_leader(&self.servers).filter(is_current) else {
             return self.await_rejoin(node);
         };
-        let (snapshot, suffix) =
-            (self.servers[leader].machine.snapshot(), format!("damaged-{}", self.servers[node].past.len()));
+        let (snapshot, suffix) = (
+            self.servers[leader].machine.snapshot(),
+            format!("damaged-{}", self.servers[node].lost_disks.len()),
+        );
         let Some(mut files) = self.servers[node].disk.files.take() else { return };
         let replaced = files.replace_damaged(&snapshot, &suffix);
-        self.judge("repair", replaced.map_err(|error| error.to_string()));
+        self.check("repair", replaced.map_err(|error| error.to_string()));
         self.wipe(node);
         (self.servers[node].disk.files, self.servers[node].disk.snapshots) = (Some(files), vec![snapshot]);
         self.cover("damaged servers rejoined");
@@ -165,7 +168,7 @@ impl World {
             .collect();
         let mut digests: BTreeMap<_, _> = states
             .iter()
-            .map(|(id, (hash, flaw))| (id.clone(), Digest::new(0, fold_number(*hash, *flaw))))
+            .map(|(id, (hash, divergence))| (id.clone(), Digest::new(0, fold_number(*hash, *divergence))))
             .collect();
         digests.retain(|_, _| !chance(&mut self.repairs_random, 30));
         let diverged = match digest::compare(&members, &digests) {
@@ -177,19 +180,20 @@ impl World {
             }
             _ => return self.cover("differences only reported"),
         };
-        let is_sound = |id: &ServerId| states.get(id).is_some_and(|(_, flaw)| *flaw == 0);
-        let is_flawed = |id: &ServerId| states.get(id).is_some_and(|(_, flaw)| *flaw != 0);
-        let are_flaws_a_minority = 2 * members.all_servers().filter(|server| is_flawed(&server.id)).count()
-            <= members.all_servers().count();
+        let is_correct = |id: &ServerId| states.get(id).is_some_and(|(_, divergence)| *divergence == 0);
+        let is_diverged = |id: &ServerId| states.get(id).is_some_and(|(_, divergence)| *divergence != 0);
+        let diverged_are_minority =
+            2 * members.all_servers().filter(|server| is_diverged(&server.id)).count()
+                <= members.all_servers().count();
         let position = |id: &ServerId| self.servers.iter().position(|server| server.id() == id);
         let source = members
             .all_servers()
             .find(|server| !diverged.contains(&server.id))
             .and_then(|server| position(&server.id));
         let nodes: Vec<usize> = diverged.iter().filter_map(position).collect();
-        if let Some(sound) = diverged.iter().find(|id| is_sound(id)).filter(|_| are_flaws_a_minority) {
+        if let Some(correct) = diverged.iter().find(|id| is_correct(id)).filter(|_| diverged_are_minority) {
             return self
-                .judge("repair", Err(format!("{sound} is rebuilt although its state at {at} is correct")));
+                .check("repair", Err(format!("{correct} is rebuilt although its state at {at} is correct")));
         }
         for (node, source) in nodes.into_iter().filter_map(|node| Some((node, source?))) {
             self.repair(Repair::Rebuild { node, source, attempts: REBUILD_ATTEMPTS });
@@ -203,13 +207,13 @@ impl World {
         let (Some(core), last) = (&server.core, snapshot.meta.last) else { return false };
         let is_busy = server.snapshotting
             || server.restoring > 0
-            || server.storing.is_some()
+            || server.pending_restore.is_some()
             || core.is_abandoning_restore();
         let is_newer = last.index >= server.machine.last.index
             && core.snapshot().is_none_or(|own| own.last.index < last.index);
         let is_committed = last.index <= core.commit_index() && core.term_at(last.index) == Some(last.term);
         if is_busy
-            || server.disk.is_doomed()
+            || server.disk.is_failing()
             || server.paused_until > self.now
             || !is_newer
             || !is_committed
@@ -217,17 +221,17 @@ impl World {
         {
             return false;
         }
-        match self.servers[node].disk.store(snapshot) {
+        match self.servers[node].disk.store_snapshot(snapshot) {
             Ok(Some(meta)) => {
                 let verdict = self.specification.stored(node, &meta);
-                self.judge("specification", verdict);
+                self.check("specification", verdict);
                 self.restore(node, &meta);
                 self.step(node, Input::SnapshotTaken { meta });
                 self.servers[node].core.iter_mut().for_each(raft::core::RaftCore::compact_to_snapshot);
                 self.step(node, Input::Tick);
                 self.cover("diverged states rebuilt");
             }
-            stored => self.judge("repair", stored.map(drop)),
+            stored => self.check("repair", stored.map(drop)),
         }
         true
     }

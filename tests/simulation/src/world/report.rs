@@ -9,9 +9,9 @@ use raft::Time;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     /// The checker that reported it.
-    pub check: &'static str,
+    pub checker: &'static str,
     /// The description.
-    pub sentence: String,
+    pub message: String,
     /// When it occurred, in true time.
     pub at: Time,
 }

@@ -8,7 +8,7 @@ use crate::{is_vote, other_than, seconds};
 
 #[test]
 fn r20_what_is_not_committed_is_bounded_over_all_terms() {
-    let mut options = Options::calm(3, 0);
+    let mut options = Options::fault_free(3, 0);
     options.config.uncommitted_bytes_max = 2_000;
     let mut world = World::new(options);
     let leader = world.leader();
@@ -24,9 +24,9 @@ fn r20_what_is_not_committed_is_bounded_over_all_terms() {
         // It leads again, in another term, with all that it could not commit in this one.
         let term = world.core(leader).term();
         world.isolate(leader);
-        world.wait("it gives up", |world| !world.leads(leader));
+        world.wait_for("it gives up", |world| !world.leads(leader));
         world.network.heal();
-        world.wait("it leads again", |world| world.leads(leader) && world.core(leader).term() > term);
+        world.wait_for("it leads again", |world| world.leads(leader) && world.core(leader).term() > term);
     }
     let bytes = world.core(leader).log_bytes();
     assert!(bytes < 4_000, "{bytes} bytes");
@@ -34,6 +34,6 @@ fn r20_what_is_not_committed_is_bounded_over_all_terms() {
     world.filter = None;
     world.run_for(seconds(2));
     let value = world.propose(leader);
-    world.wait("there is room again", |world| world.acknowledged(value));
-    world.settles();
+    world.wait_for("there is room again", |world| world.acknowledged(value));
+    world.assert_converges();
 }

@@ -184,8 +184,10 @@ fn declared_by_item() -> BTreeMap<String, BTreeSet<String>> {
         if let Some(said) = line.strip_prefix("/// ") {
             about.push_str(said);
         } else if let Some(name) = line.strip_suffix(',').filter(|name| !name.contains('(')) {
-            let name =
-                Mutant::AROUND.into_iter().find(|mutant| format!("{mutant:?}") == name).map(Mutant::name);
+            let name = Mutant::ENVIRONMENT
+                .into_iter()
+                .find(|mutant| format!("{mutant:?}") == name)
+                .map(Mutant::name);
             declared.push((name.expect("a defect").to_owned(), std::mem::take(&mut about)));
         }
     }
@@ -205,7 +207,7 @@ fn listed(names: impl IntoIterator<Item = impl std::fmt::Display>) -> String {
 
 #[test]
 fn every_item_of_the_catalogue_is_explained() {
-    let sentences = catalogue::sentences();
+    let sentences = catalogue::descriptions();
     let known: BTreeSet<String> = catalogue::ids().collect();
     assert_eq!(sentences.keys().cloned().collect::<BTreeSet<_>>(), known);
     let mute: Vec<_> =

@@ -26,7 +26,7 @@ impl Story {
     fn new(id: &str) -> Self {
         let mut effects = Vec::new();
         let me = Peer::new(id, format!("{id}:1"));
-        Mutant::plant(Mutant::planted());
+        Mutant::enable_in_core(Mutant::from_env());
         let config = Config::default();
         let core = RaftCore::restore(me, &config, 1, Time::ZERO, Persisted::default(), &mut effects)
             .expect("an empty disk");

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::process::Command;
 
-use simulation::defects::{self, Found};
+use simulation::defects::{self, Detection};
 use simulation::mutant::Mutant;
 use simulation::switch::PLANTED;
 use simulation::world::World;
@@ -422,7 +422,8 @@ fn spoils(defect: &str, story: &str, silent: bool) -> bool {
     let said = told.output().expect("it runs").stdout;
     let said = String::from_utf8_lossy(&said);
     assert!(said.contains("running 1 test\n"), "there is no story {story}");
-    let happened = said.rfind(EVENTFUL).is_some_and(|began| Some(began) > said.rfind(World::SETTLES));
+    let happened =
+        said.rfind(EVENTFUL).is_some_and(|began| Some(began) > said.rfind(World::CONVERGENCE_MARKER));
     said.contains(&format!("test {story} ... FAILED")) && (happened || !silent)
 }
 
@@ -434,8 +435,8 @@ fn every_defect_spoils_the_story_that_retells_it() {
     let mut common = BTreeMap::new();
     for (story, defects) in FOUND {
         for defect in *defects {
-            let mutant = Mutant::named(defect).unwrap_or_else(|| panic!("there is no defect {defect}"));
-            if !mutant.is_here() {
+            let mutant = Mutant::from_name(defect).unwrap_or_else(|| panic!("there is no defect {defect}"));
+            if !mutant.is_available() {
                 continue;
             }
             let flown = FLOWN.iter().any(|module| story.starts_with(module));
@@ -472,7 +473,7 @@ fn every_defect_of_a_policy_spoils_the_stories_of_the_policies() {
 fn every_defect_that_is_left_to_the_stories_is_in_the_list() {
     let told =
         |name: &str| PLAYED.contains(&name) || FOUND.iter().any(|(_, defects)| defects.contains(&name));
-    let by_stories = |defect: &Mutant| defect.found() == Found::ByStories;
+    let by_stories = |defect: &Mutant| defect.detection() == Detection::ByStories;
     let left: Vec<&str> =
         Mutant::all().filter(by_stories).map(Mutant::name).filter(|name| !told(name)).collect();
     assert!(left.is_empty(), "{left:?}");

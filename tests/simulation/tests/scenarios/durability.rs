@@ -1,16 +1,20 @@
 //! Hung disks under autopilot's default limits and intervals.
 
 use simulation::check::truth::{DETECTION, RECOVERY};
-use simulation::pilot::{Flight, Policy};
+use simulation::pilot::{AutopilotSettings, Policy};
 use simulation::world::World;
 
 use crate::{commit, eventful, other_than, seconds};
 
 /// Three healthy voters without clients, and the leader.
 fn idle_cluster() -> (World, usize) {
-    let mut world = World::flown(3, 0, |flight| {
-        *flight =
-            Flight { policy: Policy::Stable, ledgers: false, query: seconds(0), ..Flight::with_defaults(0) };
+    let mut world = World::with_autopilot(3, 0, |settings| {
+        *settings = AutopilotSettings {
+            policy: Policy::Stable,
+            stores_ledgers: false,
+            query_time: seconds(0),
+            ..AutopilotSettings::with_defaults(0)
+        };
     });
     world.run_for(seconds(13));
     let leader = world.leader();
@@ -20,7 +24,7 @@ fn idle_cluster() -> (World, usize) {
 }
 
 fn tolerance(world: &World, leader: usize) -> Option<usize> {
-    world.pilot(leader).map(|pilot| pilot.state.failure_tolerance)
+    world.autopilot_task(leader).map(|task| task.state.failure_tolerance)
 }
 
 #[test]
@@ -37,16 +41,17 @@ fn safe_to_stop_notices_a_hung_disk_in_an_idle_cluster() {
     let (mut world, leader) = idle_cluster();
     let hung = other_than(&world, &[leader]);
     world.stall(hung, RECOVERY);
-    assert_eq!(world.wants_to_stop(other_than(&world, &[leader, hung])), Some(false));
+    assert_eq!(world.query_safe_to_stop(other_than(&world, &[leader, hung])), Some(false));
 }
 
 #[test]
 fn a_server_whose_disk_hangs_just_before_its_promotion_gets_no_vote() {
     let (mut world, leader) = idle_cluster();
     let new = world.spawn();
-    world
-        .wait("its promotion is decided", |world| world.pilot(leader).is_some_and(|p| p.plan.step.is_some()));
+    world.wait_for("its promotion is decided", |world| {
+        world.autopilot_task(leader).is_some_and(|p| p.plan.step.is_some())
+    });
     world.stall(new, RECOVERY);
     world.run_for(DETECTION);
-    assert!(world.leads(leader) && !world.votes(new));
+    assert!(world.leads(leader) && !world.is_voter(new));
 }

@@ -15,7 +15,7 @@ const AHEAD: EntryId = EntryId { term: Term(99), index: LogIndex(999) };
 
 /// Three servers over another choice of what a crash keeps: the leader, whom the story is about, and the third one.
 fn three(seed: u64) -> (World, [usize; 3]) {
-    let mut world = World::new(Options { seed, ..Options::calm(3, 0) });
+    let mut world = World::new(Options { seed, ..Options::fault_free(3, 0) });
     let leader = world.leader();
     let subject = other_than(&world, &[leader]);
     let third = other_than(&world, &[leader, subject]);
@@ -24,10 +24,10 @@ fn three(seed: u64) -> (World, [usize; 3]) {
 
 /// Whether a server's vote of this term goes to another that asks for it now.
 fn grants(world: &mut World, voter: usize, candidate: usize, term: Term) -> bool {
-    world.said.clear();
+    world.injected_responses.clear();
     world.inject(candidate, voter, Request::Vote { term, last: AHEAD, transfer: true });
     world.run_for(seconds(1) / 10);
-    match world.said[..] {
+    match world.injected_responses[..] {
         [(_, Response::Vote { granted, .. })] => granted,
         ref other => panic!("one answer: {other:?}"),
     }
@@ -59,9 +59,9 @@ fn e02_a_candidate_that_dies_has_voted_for_itself_once_it_has_asked_others() {
         }
         let term = world.core(candidate).term().next();
         if asks {
-            world.wait("its requests leave", |_| asked.get());
+            world.wait_for("its requests leave", |_| asked.get());
         } else {
-            world.wait("it campaigns", |world| world.core(candidate).role() == Role::Candidate);
+            world.wait_for("it campaigns", |world| world.core(candidate).role() == Role::Candidate);
             assert!(!asked.get(), "nothing leaves before its own vote is durable");
         }
         assert_eq!(world.core(candidate).term(), term);
@@ -74,7 +74,7 @@ fn e02_a_candidate_that_dies_has_voted_for_itself_once_it_has_asked_others() {
         assert!(voted || !asks, "whoever has asked others has voted for itself");
         free += u32::from(granted);
         assert!(world.servers[leader].is_up());
-        world.settles();
+        world.assert_converges();
     }
     assert!(free > 0, "some vote was lost before anybody heard of it");
 }
@@ -113,7 +113,7 @@ fn e03_d16_a_voter_that_dies_at_any_moment_votes_once_a_term() {
                 assert_eq!(synced, Ok(true));
             }
             Moment::Answered => {
-                world.wait("it has voted", |world| has_voted(world, voter, term, first));
+                world.wait_for("it has voted", |world| has_voted(world, voter, term, first));
             }
         }
         assert_eq!(has_voted(&world, voter, term, first), moment == Moment::Answered, "{moment:?}");
@@ -126,14 +126,14 @@ fn e03_d16_a_voter_that_dies_at_any_moment_votes_once_a_term() {
         assert!(voted || moment == Moment::Written, "{moment:?}: what is durable stays");
         assert_eq!(has_voted(&world, voter, term, second), granted);
         free += u32::from(granted);
-        world.settles();
+        world.assert_converges();
     }
     assert!(free > 0, "some vote was lost before anybody heard of it");
 }
 
 #[test]
 fn e03_a_vote_that_is_not_durable_was_never_given() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let voter = other_than(&world, &[leader]);
     let first = other_than(&world, &[leader, voter]);
@@ -142,7 +142,7 @@ fn e03_a_vote_that_is_not_durable_was_never_given() {
     assert!(!has_voted(&world, voter, term, first), "nothing is said before the disk has it");
     world.run_for(seconds(1) / 100);
     assert!(has_voted(&world, voter, term, first), "then it is");
-    world.settles();
+    world.assert_converges();
 }
 
 /// Whether this server asks for pre-votes from now on.
@@ -155,14 +155,14 @@ fn pre_votes(world: &mut World, node: usize, pre_vote: bool) {
 #[test]
 fn e13_a_removed_server_disturbs_nobody() {
     for pre_vote in [true, false] {
-        let mut world = World::calm(3, 0);
+        let mut world = World::fault_free(3, 0);
         let leader = world.leader();
         let gone = other_than(&world, &[leader]);
         pre_votes(&mut world, gone, pre_vote);
         world.isolate(gone);
         let id = world.servers[gone].peer.id.clone();
-        let request = world.change(leader, ConfigurationChange::RemoveServer { id });
-        world.wait("the removal commits", |world| changed(world, request));
+        let request = world.change_membership(leader, ConfigurationChange::RemoveServer { id });
+        world.wait_for("the removal commits", |world| changed(world, request));
         let term = world.core(leader).term();
         eventful();
         // Fifty longest election timeouts.
@@ -172,7 +172,7 @@ fn e13_a_removed_server_disturbs_nobody() {
         world.run_for(seconds(40));
         assert!(world.leads(leader), "pre-vote: {pre_vote}");
         assert_eq!(world.core(leader).term(), term, "pre-vote: {pre_vote}");
-        world.settles();
+        world.assert_converges();
     }
 }
 
@@ -180,7 +180,7 @@ fn e13_a_removed_server_disturbs_nobody() {
 #[test]
 fn e19_a_returnee_does_not_depose_a_good_leader() {
     for pre_vote in [true, false] {
-        let mut world = World::calm(3, 0);
+        let mut world = World::fault_free(3, 0);
         let leader = world.leader();
         let away = other_than(&world, &[leader]);
         let term = world.core(leader).term();
@@ -207,27 +207,27 @@ fn e19_a_returnee_does_not_depose_a_good_leader() {
         } else {
             assert!(changes <= 1, "{changes} leaders");
         }
-        world.settles();
+        world.assert_converges();
     }
 }
 
 /// Who is told to campaign hears of it too late: five terms later, twice.
 #[test]
 fn e18_a_timeout_now_that_comes_five_terms_late_is_ignored() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let old = world.leader();
     let target = other_than(&world, &[old]);
     world.hold = Some(Box::new(|_, _, request| matches!(request, Request::TimeoutNow { .. })));
     let term = world.core(old).term();
-    let transfer = world.transfer(old, Some(target));
-    world.wait("the transfer ends", |world| world.workload.outcome(transfer).is_some());
+    let transfer = world.transfer_leadership(old, Some(target));
+    world.wait_for("the transfer ends", |world| world.workload.outcome(transfer).is_some());
     assert_eq!(world.workload.outcome(transfer), Some(&Outcome::Refused(Refusal::TransferFailed)));
     while world.core(old).term() < Term(term.0 + 5) {
         let leader = world.leader();
         let heir = if leader == old { other_than(&world, &[old, target]) } else { old };
         only_campaigns(&mut world, heir);
         world.isolate(leader);
-        world.wait("another one leads", |world| world.leads(heir));
+        world.wait_for("another one leads", |world| world.leads(heir));
         world.network.heal();
         world.run_for(seconds(1));
     }
@@ -235,9 +235,9 @@ fn e18_a_timeout_now_that_comes_five_terms_late_is_ignored() {
     // The one that said so leads again.
     while world.leader() != old {
         let present = world.leader();
-        let back = world.transfer(present, Some(old));
+        let back = world.transfer_leadership(present, Some(old));
         world.hold = None;
-        world.wait("the transfer ends", |world| world.workload.outcome(back).is_some());
+        world.wait_for("the transfer ends", |world| world.workload.outcome(back).is_some());
     }
     world.run_for(seconds(1));
     let now = world.core(old).term();
@@ -246,13 +246,13 @@ fn e18_a_timeout_now_that_comes_five_terms_late_is_ignored() {
     world.inject(old, target, Request::TimeoutNow { term: Some(term) });
     world.run_for(seconds(2));
     assert!(world.leads(old) && world.core(old).term() == now, "it starts nothing");
-    world.settles();
+    world.assert_converges();
 }
 
 /// One of this term and of its leader, to servers that must not lead: without a vote, removed, behind.
 #[test]
 fn e18_a_timeout_now_makes_nobody_lead_who_must_not() {
-    let mut world = World::calm(4, 1);
+    let mut world = World::fault_free(4, 1);
     let leader = world.leader();
     let [removed, behind] = [1, 2].map(|step| (leader + step) % 4);
     let learner = world.servers[4].peer.clone();
@@ -261,10 +261,10 @@ fn e18_a_timeout_now_makes_nobody_lead_who_must_not() {
         ConfigurationChange::AddNonvoter { id: learner.id, address: learner.address },
         ConfigurationChange::RemoveServer { id: id.clone() },
     ] {
-        let request = world.change(leader, change);
-        world.wait("the change commits", |world| changed(world, request));
+        let request = world.change_membership(leader, change);
+        world.wait_for("the change commits", |world| changed(world, request));
     }
-    world.wait("the learner follows", |world| world.core(4).leader().is_some());
+    world.wait_for("the learner follows", |world| world.core(4).leader().is_some());
     let term = world.core(leader).term();
     let tell = Request::TimeoutNow { term: Some(term) };
     eventful();
@@ -282,12 +282,12 @@ fn e18_a_timeout_now_makes_nobody_lead_who_must_not() {
     world.run_for(seconds(2));
     assert!(!world.leads(behind));
     world.leader();
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
 fn e18_a_timeout_now_of_another_term_or_of_another_server_is_ignored() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let target = other_than(&world, &[leader]);
     let stranger = other_than(&world, &[leader, target]);
@@ -298,98 +298,98 @@ fn e18_a_timeout_now_of_another_term_or_of_another_server_is_ignored() {
     world.run_for(seconds(2));
     assert!(world.leads(leader));
     assert_eq!(world.core(leader).term(), term);
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
 fn e14_who_reaches_a_majority_both_ways_leads_in_the_end() {
     // a <-> b <-> c, but a and c do not hear each other.
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let middle = 1;
     world.network.cut(0, 2);
     world.run_for(seconds(10));
     let leader = world.leader();
     let value = world.propose(leader);
-    world.wait("commands commit", |world| world.acknowledged(value));
+    world.wait_for("commands commit", |world| world.acknowledged(value));
     let term = world.core(middle).term();
     world.run_for(seconds(80));
     assert!(world.core(middle).term().0 <= term.0 + 3, "leadership settles");
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
 fn l01_a_transfer_moves_leadership_and_loses_nothing() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let target = other_than(&world, &[leader]);
     let before = world.propose(leader);
-    let request = world.transfer(leader, Some(target));
+    let request = world.transfer_leadership(leader, Some(target));
     let refused = world.propose(leader);
-    world.wait("the target leads", |world| world.leads(target));
+    world.wait_for("the target leads", |world| world.leads(target));
     assert_eq!(world.workload.outcome(request), Some(&Outcome::Transferred));
-    world.wait("what came before is applied", |world| world.acknowledged(before));
+    world.wait_for("what came before is applied", |world| world.acknowledged(before));
     assert!(!world.acknowledged(refused), "nothing is accepted while leadership moves");
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
 fn l02_a_transfer_to_a_dead_server_fails_and_writes_go_on() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let target = other_than(&world, &[leader]);
     world.crash(target);
-    let request = world.transfer(leader, Some(target));
-    world.wait("the transfer ends", |world| world.workload.outcome(request).is_some());
+    let request = world.transfer_leadership(leader, Some(target));
+    world.wait_for("the transfer ends", |world| world.workload.outcome(request).is_some());
     assert_eq!(world.workload.outcome(request), Some(&Outcome::Refused(Refusal::TransferFailed)));
     let value = world.propose(leader);
-    world.wait("writes go on", |world| world.acknowledged(value));
-    world.settles();
+    world.wait_for("writes go on", |world| world.acknowledged(value));
+    world.assert_converges();
 }
 
 /// The target lives and gets nothing, so it never has everything: the transfer must not wait for that.
 #[test]
 fn l02_a_transfer_to_a_server_that_does_not_catch_up_fails_and_writes_go_on() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let target = other_than(&world, &[leader]);
     world.isolate(target);
     let value = world.propose(leader);
-    world.wait("it commits without the target", |world| world.acknowledged(value));
-    let request = world.transfer(leader, Some(target));
+    world.wait_for("it commits without the target", |world| world.acknowledged(value));
+    let request = world.transfer_leadership(leader, Some(target));
     world.run_for(world.options.config.election_timeout * 3 / 2);
     assert_eq!(world.workload.outcome(request), Some(&Outcome::Refused(Refusal::TransferFailed)));
     assert!(world.leads(leader));
     let value = world.propose(leader);
-    world.wait("writes go on", |world| world.acknowledged(value));
-    world.settles();
+    world.wait_for("writes go on", |world| world.acknowledged(value));
+    world.assert_converges();
 }
 
 #[test]
 fn l10_a_leader_alone_serves_no_read() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let old = world.leader();
     world.isolate(old);
     let reads: Vec<_> = (0..50).map(|_| world.read(old)).collect();
     let heir = other_than(&world, &[old]);
     only_campaigns(&mut world, heir);
-    world.wait("another one leads", |world| world.leads(heir));
+    world.wait_for("another one leads", |world| world.leads(heir));
     world.run_for(seconds(2));
     for read in reads {
         let outcome = world.workload.outcome(read);
         assert!(matches!(outcome, Some(Outcome::Refused(_))), "{outcome:?}");
     }
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
 fn l07_a_leader_that_stood_still_serves_no_stale_read() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let old = world.leader();
     world.servers[old].paused_until = world.now + seconds(3);
-    world.wait("another one leads", |world| (0..3).any(|node| node != old && world.leads(node)));
+    world.wait_for("another one leads", |world| (0..3).any(|node| node != old && world.leads(node)));
     let new = (0..3).find(|node| *node != old && world.leads(*node)).expect("just seen");
     let value = world.propose(new);
-    world.wait("it goes on", |world| world.acknowledged(value));
+    world.wait_for("it goes on", |world| world.acknowledged(value));
     // One of them is the first thing that the old leader finds when it goes on.
     let reads: Vec<_> = (0..200).map(|_| world.read(old)).collect();
     world.run_for(seconds(5));
@@ -404,5 +404,5 @@ fn l07_a_leader_that_stood_still_serves_no_stale_read() {
         }
     }
     assert!(refused > 0, "some came while it still believed that it leads");
-    world.settles();
+    world.assert_converges();
 }

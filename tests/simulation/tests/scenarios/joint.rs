@@ -21,16 +21,18 @@ fn remove(world: &World, node: usize) -> ConfigurationChange {
 
 /// Five servers, the last two of them without a vote, which everybody knows to understand joint configurations.
 fn three_and_two() -> (World, usize) {
-    let mut world = World::calm(3, 2);
+    let mut world = World::fault_free(3, 2);
     let leader = world.leader();
     for node in 3..5 {
         let peer = world.servers[node].peer.clone();
         let change = ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address };
-        let request = world.change(leader, change);
-        world.wait("the addition commits", |world| changed(world, request));
+        let request = world.change_membership(leader, change);
+        world.wait_for("the addition commits", |world| changed(world, request));
     }
     let last = world.core(leader).last();
-    world.wait("they have everything", |world| (3..5).all(|node| world.servers[node].machine.last == last));
+    world.wait_for("they have everything", |world| {
+        (3..5).all(|node| world.servers[node].machine.last == last)
+    });
     (world, leader)
 }
 
@@ -38,7 +40,7 @@ fn three_and_two() -> (World, usize) {
 fn begin(world: &mut World, leader: usize) -> RequestId {
     let other = other_than(world, &[leader]);
     let changes = vec![add(world, 3), add(world, 4), remove(world, leader), remove(world, other)];
-    world.change_several(leader, changes)
+    world.change_membership_batch(leader, changes)
 }
 
 fn in_force(world: &World, node: usize) -> &Configuration {
@@ -60,9 +62,9 @@ fn two_voters_are_swapped_at_once() {
     let (mut world, leader) = three_and_two();
     let request = begin(&mut world, leader);
     assert!(in_force(&world, leader).is_joint());
-    world.wait("it is over and done with", |world| changed(world, request));
+    world.wait_for("it is over and done with", |world| changed(world, request));
     assert!(!world.leads(leader), "it took its own vote away");
-    world.settles();
+    world.assert_converges();
     is_whole(&mut world);
     let leader = world.leader();
     assert!((3..5).all(|node| in_force(&world, leader).is_voter(&id(&world, node))));
@@ -78,7 +80,7 @@ fn a_quorum_of_one_side_commits_nothing() {
         down.into_iter().for_each(|node| world.crash(node));
         let [a, b] = old.map(|node| remove(&world, node));
         let changes = vec![add(&world, 3), add(&world, 4), a, b];
-        world.change_several(leader, changes);
+        world.change_membership_batch(leader, changes);
         let committed = world.checks.commit.len();
         let (value, read) = (world.propose(leader), world.read(leader));
         world.run_for(seconds(5));
@@ -86,7 +88,7 @@ fn a_quorum_of_one_side_commits_nothing() {
         assert_eq!(world.checks.commit.len(), committed, "without {down:?}");
         assert!(!world.acknowledged(value));
         assert!((0..5).all(|node| !world.leads(node)), "nobody has both quorums");
-        world.settles();
+        world.assert_converges();
         is_whole(&mut world);
     }
 }
@@ -95,7 +97,7 @@ fn a_quorum_of_one_side_commits_nothing() {
 #[test]
 fn m15_a_cluster_shrinks_to_a_voter_that_is_far_behind_and_loses_nothing() {
     const BEHIND: u64 = 3000;
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let (gone, stays) = ((leader + 1) % 3, (leader + 2) % 3);
     world.run_for(seconds(1));
@@ -104,22 +106,22 @@ fn m15_a_cluster_shrinks_to_a_voter_that_is_far_behind_and_loses_nothing() {
     let had = world.core(stays).last().index;
     world.propose_batch(leader, BEHIND);
     let tail = world.core(leader).last().index;
-    world.wait("the others commit it", |world| world.core(leader).commit_index() == tail);
+    world.wait_for("the others commit it", |world| world.core(leader).commit_index() == tail);
     let changes = vec![remove(&world, leader), remove(&world, gone)];
     let named = world.core(leader).lagging_voter(&changes);
     assert_eq!(named, Some((id(&world, stays), BEHIND)), "it is told who cannot follow");
     eventful();
-    let request = world.change_several(leader, changes);
+    let request = world.change_membership_batch(leader, changes);
     assert!(in_force(&world, leader).is_joint());
     let value = world.propose(leader);
     world.run_for(seconds(1) / 5);
     assert!(!changed(&world, request) && !world.acknowledged(value), "the new side has nothing of it");
     assert_eq!(world.core(stays).last().index, had);
     world.network.heal();
-    world.wait("the one that stays leads", |world| world.leads(stays) && world.core(stays).is_ready());
+    world.wait_for("the one that stays leads", |world| world.leads(stays) && world.core(stays).is_ready());
     assert!(world.core(stays).term_at(tail).is_some() && world.acknowledged(value));
     assert!(!in_force(&world, stays).is_joint() && in_force(&world, stays).voters_count() == 1);
-    world.settles();
+    world.assert_converges();
 }
 
 /// M03: at every event from the beginning to the end the leader dies, and comes back later or never.
@@ -134,7 +136,7 @@ fn m03_the_leader_dies_at_every_step() {
             let request = begin(&mut world, leader);
             for _ in 0..step {
                 world.advance();
-                world.sound();
+                world.assert_no_failure();
             }
             done = changed(&world, request) && world.leads(3) | world.leads(4);
             world.crash(leader);
@@ -147,7 +149,7 @@ fn m03_the_leader_dies_at_every_step() {
                     world.servers[node].core.as_ref().is_some_and(|c| c.is_ready())
                 };
                 let others: Vec<usize> = others.collect();
-                world.wait("another one leads", |world| others.iter().any(|node| serves(world, *node)));
+                world.wait_for("another one leads", |world| others.iter().any(|node| serves(world, *node)));
                 let whole = |world: &World| {
                     let leader = others.iter().find(|node| serves(world, **node));
                     leader.is_some_and(|leader| {
@@ -155,9 +157,9 @@ fn m03_the_leader_dies_at_every_step() {
                         !core.configuration().is_joint() && core.configuration_index() <= core.commit_index()
                     })
                 };
-                world.wait("V6: the joint configuration is left", whole);
+                world.wait_for("V6: the joint configuration is left", whole);
             }
-            world.settles();
+            world.assert_converges();
             is_whole(&mut world);
         }
         step += 1;
@@ -178,9 +180,9 @@ fn m04_a_joint_configuration_that_was_found_is_committed_before_it_is_left() {
     }));
     let third = (leader + 2) % 3;
     let changes = vec![add(&world, 3), add(&world, 4), remove(&world, leader), remove(&world, third)];
-    world.change_several(leader, changes);
+    world.change_membership_batch(leader, changes);
     let joint = world.core(leader).configuration_index();
-    world.wait("the heir holds it", |world| world.servers[heir].disk.log.last().index == joint);
+    world.wait_for("the heir holds it", |world| world.servers[heir].disk.log.last().index == joint);
     assert!(world.core(leader).commit_index() < joint, "old and new side have one copy more to go");
     world.crash(leader);
     // Whoever leads next can win only with both sides, and holds back what it appends.
@@ -188,19 +190,19 @@ fn m04_a_joint_configuration_that_was_found_is_committed_before_it_is_left() {
         Request::Append { entries, .. } => entries.is_empty(),
         _ => true,
     }));
-    world.wait("the heir leads", |world| world.leads(heir));
+    world.wait_for("the heir leads", |world| world.leads(heir));
     world.run_for(seconds(1) / 5);
     assert!(in_force(&world, heir).is_joint(), "it is not committed");
     assert_eq!(world.core(heir).configuration_index(), joint);
     world.filter = None;
-    world.wait("it is left", |world| {
+    world.wait_for("it is left", |world| {
         (0..5).any(|node| {
             world.servers[node].core.as_ref().is_some_and(|core| {
                 core.is_ready() && !core.configuration().is_joint() && core.configuration_index() > joint
             })
         })
     });
-    world.settles();
+    world.assert_converges();
     is_whole(&mut world);
     let leader = world.leader();
     assert!(in_force(&world, leader).is_voter(&id(&world, 3)), "what was committed is carried out");
@@ -220,14 +222,14 @@ fn m04_a_joint_configuration_is_not_left_when_only_what_is_before_it_is_committe
     begin(&mut world, leader);
     let joint = world.core(leader).configuration_index();
     assert!(joint.0 == before.0 + 2 && in_force(&world, leader).is_joint());
-    world.wait("the command is committed", |world| world.acknowledged(value));
+    world.wait_for("the command is committed", |world| world.acknowledged(value));
     world.run_for(seconds(1) / 10);
     assert!(world.core(leader).commit_index() < joint);
     assert_eq!(
         (world.core(leader).configuration_index(), in_force(&world, leader).is_joint()),
         (joint, true)
     );
-    world.settles();
+    world.assert_converges();
     is_whole(&mut world);
 }
 
@@ -240,26 +242,26 @@ fn m03_nothing_else_changes_while_joint() {
     }));
     begin(&mut world, leader);
     let changes = [add(&world, 3), remove(&world, 4)];
-    let one = world.change(leader, changes[0].clone());
-    let several = world.change_several(leader, changes.to_vec());
+    let one = world.change_membership(leader, changes[0].clone());
+    let several = world.change_membership_batch(leader, changes.to_vec());
     for request in [one, several] {
         assert!(matches!(
             world.workload.outcome(request),
             Some(Outcome::Refused(Refusal::ChangeInProgress { index })) if *index > LogIndex::ZERO
         ));
     }
-    world.settles();
+    world.assert_converges();
     is_whole(&mut world);
 }
 
 #[test]
 fn who_has_not_shown_that_it_understands_is_asked_for_one_change_at_a_time() {
-    let mut world = World::calm(3, 2);
+    let mut world = World::fault_free(3, 2);
     let leader = world.leader();
     let changes = vec![add(&world, 3), add(&world, 4)];
-    let request = world.change_several(leader, changes);
+    let request = world.change_membership_batch(leader, changes);
     assert!(matches!(world.workload.outcome(request), Some(Outcome::Refused(Refusal::NotSpoken { .. }))));
-    world.settles();
+    world.assert_converges();
 }
 
 /// A server that takes part in the old side only may not lead any more once that is left.
@@ -269,12 +271,12 @@ fn a_transfer_to_a_server_that_loses_its_vote_is_refused() {
     let target = other_than(&world, &[leader]);
     let demote = ConfigurationChange::DemoteVoter { id: id(&world, target) };
     let changes = vec![add(&world, 3), add(&world, 4), demote];
-    let change = world.change_several(leader, changes);
+    let change = world.change_membership_batch(leader, changes);
     assert!(in_force(&world, leader).is_joint());
-    let transfer = world.transfer(leader, Some(target));
+    let transfer = world.transfer_leadership(leader, Some(target));
     assert_eq!(world.workload.outcome(transfer), Some(&Outcome::Refused(Refusal::InvalidTarget)));
-    world.wait("the old side is left", |world| changed(world, change));
+    world.wait_for("the old side is left", |world| changed(world, change));
     world.run_for(seconds(2));
     assert!(world.leads(leader));
-    world.settles();
+    world.assert_converges();
 }

@@ -17,7 +17,7 @@ const fn ms(count: u64) -> Duration {
 const UNIFORM: [(u64, u64); 6] = [(150, 0), (600, 0), (1500, 0), (0, 300), (150, 80), (600, 250)];
 
 fn options(voters: usize, seed: u64, conditions: Conditions) -> Options {
-    Options { seed, conditions, request_timeout: seconds(10), files: false, ..Options::calm(voters, 1) }
+    Options { seed, conditions, request_timeout: seconds(10), files: false, ..Options::fault_free(voters, 1) }
 }
 
 /// Writes through whichever server leads, and returns the time until a write commits.
@@ -81,8 +81,8 @@ fn a_transfer_under_load_succeeds_in_one_term() {
         let leader = world.leader();
         write_for(&mut world, leader, seconds(8));
         let (target, term) = (other_than(&world, &[leader]), world.core(leader).term());
-        let transfer = world.transfer(leader, Some(target));
-        world.wait("the transfer ends", |world| world.workload.outcome(transfer).is_some());
+        let transfer = world.transfer_leadership(leader, Some(target));
+        world.wait_for("the transfer ends", |world| world.workload.outcome(transfer).is_some());
         assert_eq!(
             world.workload.outcome(transfer),
             Some(&Outcome::Transferred),
@@ -104,7 +104,7 @@ fn a_former_leader_lets_its_successor_wait_for_a_slow_vote() {
         world.run_for(seconds(4));
         // The target cannot ask the leader for its vote.
         world.network.undialable = Some(leader);
-        world.transfer(leader, Some(target));
+        world.transfer_leadership(leader, Some(target));
         world.run_for(seconds(6));
         assert_eq!(world.leader(), target, "seed {seed}");
     }

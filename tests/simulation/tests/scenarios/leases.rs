@@ -14,7 +14,7 @@ use crate::{commit, eventful, no_appends, only_campaigns, other_than, seconds};
 const DRIFT_PERMILLE: u32 = 200;
 
 fn options(voters: usize) -> Options {
-    let options = Options::calm(voters, 0);
+    let options = Options::fault_free(voters, 0);
     let config = Config { lease_reads: true, clock_drift_permille: DRIFT_PERMILLE, ..options.config };
     Options { config, ..options }
 }
@@ -37,7 +37,7 @@ fn lease_read(world: &mut World, node: usize) -> bool {
 fn leased(voters: usize) -> (World, usize) {
     let mut world = World::new(options(voters));
     let leader = world.leader();
-    world.wait("a quorum has answered", |world| holds(world, leader));
+    world.wait_for("a quorum has answered", |world| holds(world, leader));
     (world, leader)
 }
 
@@ -55,17 +55,17 @@ fn a_lease_asks_nobody_and_runs_out() {
     assert!(!holds(&world, leader));
     let request = world.lease_read(leader);
     assert!(!by_lease(&world, request));
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
 fn without_the_option_there_is_no_lease() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     world.run_for(timeout());
     let request = world.lease_read(leader);
     assert!(!holds(&world, leader) && !by_lease(&world, request));
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
@@ -76,10 +76,10 @@ fn l03_l04_a_lease_ends_where_a_transfer_begins() {
     assert!(lease_read(&mut world, old), "a leader that a quorum answers serves by lease");
     // The target is dead: leadership stays, and what was promised to it cannot be taken back.
     world.crash(target);
-    let transfer = world.transfer(old, Some(target));
+    let transfer = world.transfer_leadership(old, Some(target));
     assert!(!lease_read(&mut world, old), "not while leadership may be elsewhere");
-    world.wait("the transfer ends", |world| world.workload.outcome(transfer).is_some());
-    world.settles();
+    world.wait_for("the transfer ends", |world| world.workload.outcome(transfer).is_some());
+    world.assert_converges();
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn l04_a_lease_ends_before_leadership_is_handed_over() {
         let heir = other_than(&world, &[leader]);
         world.filter =
             Some(Box::new(move |_, _, request| arrives || !matches!(request, Request::TimeoutNow { .. })));
-        world.transfer(leader, Some(heir));
+        world.transfer_leadership(leader, Some(heir));
         assert!(!holds(&world, leader), "from the moment at which it is said");
         let request = world.lease_read(leader);
         assert!(!by_lease(&world, request));
@@ -98,7 +98,7 @@ fn l04_a_lease_ends_before_leadership_is_handed_over() {
             world.run_for(timeout() * 5);
             assert!(world.leads(leader) && !holds(&world, leader), "void for the rest of the term");
         }
-        world.settles();
+        world.assert_converges();
     }
 }
 
@@ -107,15 +107,15 @@ fn l04_a_leader_that_handed_over_and_hears_nothing_serves_no_read() {
     let (mut world, old) = leased(3);
     let target = other_than(&world, &[old]);
     world.run_for(seconds(1));
-    world.transfer(old, Some(target));
+    world.transfer_leadership(old, Some(target));
     for other in (0..3).filter(|node| *node != old) {
         world.network.cuts.insert((other, old));
     }
-    world.wait("the target leads", |world| world.leads(target) && world.core(target).is_ready());
+    world.wait_for("the target leads", |world| world.leads(target) && world.core(target).is_ready());
     assert!(world.leads(old), "it does not know yet");
     assert!(!lease_read(&mut world, old));
     commit(&mut world, target, 1);
-    world.settles();
+    world.assert_converges();
 }
 
 /// Whoever handed over has clients that look at its state until their lease ends, and the heir's snapshot would take the place of that
@@ -130,13 +130,13 @@ fn l04_d15_an_heir_restores_nothing_beside_the_lease_of_the_leader_before() {
     let Some(Outcome::LeaseRead { until, .. }) = world.workload.outcome(request).cloned() else {
         panic!("no lease: {:?}", world.workload.outcome(request));
     };
-    world.transfer(old, Some(heir));
-    world.wait("the heir leads", |world| world.leads(heir) && world.core(heir).is_ready());
+    world.transfer_leadership(old, Some(heir));
+    world.wait_for("the heir leads", |world| world.leads(heir) && world.core(heir).is_ready());
     world.restore_backup(heir, number, LogIndex(0));
     eventful();
-    world.wait("it gets the snapshot", |world| world.servers[old].machine.restored != EntryId::default());
+    world.wait_for("it gets the snapshot", |world| world.servers[old].machine.restored != EntryId::default());
     assert!(world.servers[old].clock.local(world.now) >= until, "its clients may still look");
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
@@ -152,9 +152,9 @@ fn l05_a_late_answer_makes_no_lease() {
     world.network.cuts.extend([(leader, heir), (leader, voter)]);
     only_campaigns(&mut world, heir);
     // Every event of the election is judged: nobody leads beside a lease.
-    world.wait("the others elect", |world| world.leads(heir));
+    world.wait_for("the others elect", |world| world.leads(heir));
     assert!(!holds(&world, leader));
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
@@ -173,11 +173,11 @@ fn l06_clocks_may_run_as_unevenly_as_configured() {
         }
         world.run_for(timeout() * 3);
         let leader = world.leader();
-        world.wait("it holds a lease", |world| holds(world, leader));
+        world.wait_for("it holds a lease", |world| holds(world, leader));
         world.isolate(leader);
-        world.wait("the others elect", |world| (0..3).any(|node| node != leader && world.leads(node)));
+        world.wait_for("the others elect", |world| (0..3).any(|node| node != leader && world.leads(node)));
         assert!(!holds(&world, leader));
-        world.settles();
+        world.assert_converges();
     }
 }
 
@@ -188,14 +188,14 @@ fn l06_a_leader_whose_clock_goes_back_holds_no_lease() {
     world.run_for(seconds(2));
     assert!(lease_read(&mut world, leader));
     let now = world.now;
-    world.servers[leader].clock.go_back(now, seconds(1));
+    world.servers[leader].clock.jump_back(now, seconds(1));
     // Its timers are another clock's, and wake it.
     world.step(leader, Input::Tick);
     assert!(world.leads(leader) && !holds(&world, leader));
     // Every event of the election is judged: nobody leads beside a lease.
-    world.wait("the others elect", |world| (0..3).any(|node| node != leader && world.leads(node)));
+    world.wait_for("the others elect", |world| (0..3).any(|node| node != leader && world.leads(node)));
     assert!(!holds(&world, leader));
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
@@ -209,19 +209,19 @@ fn l07_a_pause_outlives_the_lease() {
     let asked_at = world.servers[leader].clock.local(world.now);
     world.servers[leader].paused_until = world.now + timeout() * 5;
     let late = |world: &World| world.coverage.get("leases expired before the response").copied().unwrap_or(0);
-    world.wait("the others elect", |world| (0..3).any(|node| node != leader && world.leads(node)));
+    world.wait_for("the others elect", |world| (0..3).any(|node| node != leader && world.leads(node)));
     let heir = (0..3).find(|node| *node != leader && world.leads(*node)).expect("just seen");
-    world.wait("it can serve", |world| world.core(heir).is_ready());
+    world.wait_for("it can serve", |world| world.core(heir).is_ready());
     let value = world.propose(heir);
-    world.wait("it writes", |world| world.acknowledged(value));
+    world.wait_for("it writes", |world| world.acknowledged(value));
     assert!(world.servers[leader].clock.local(world.now) >= until, "the clock says so");
     // It goes on with the time that it looked at before.
     let before = late(&world);
-    let request = world.late_lease_read(leader, asked_at);
+    let request = world.lease_read_at(leader, asked_at);
     assert!(by_lease(&world, request), "by the clock that it looked at");
     world.run_for(Duration::from_millis(5));
     assert_eq!(late(&world), before + 1, "nobody relies on it");
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
@@ -261,37 +261,37 @@ fn e15_everybody_restarts_and_leads_again_in_time() {
             let mut world = World::new(options);
             let leader = world.leader();
             let value = world.propose(leader);
-            world.wait("it commits", |world| world.acknowledged(value));
+            world.wait_for("it commits", |world| world.acknowledged(value));
             (0..voters).for_each(|node| world.crash(node));
             world.run_for(Duration::from_millis(10));
             (0..voters).for_each(|node| world.start(node));
             let limit = timeout() * 10;
             let found = world.run_until(limit, |world| (0..voters).any(|node| world.leads(node)));
             assert!(found, "nobody leads after {limit:?}: leases {lease_reads}, {voters} voters");
-            world.settles();
+            world.assert_converges();
         }
     }
 }
 
 #[test]
 fn l08_a_read_at_a_fresh_leader_waits_for_an_entry_of_its_term() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let old = world.leader();
     commit(&mut world, old, 3);
     world.crash(old);
     no_appends(&mut world);
-    world.wait("another one leads", |world| (0..3).any(|node| world.leads(node)));
+    world.wait_for("another one leads", |world| (0..3).any(|node| world.leads(node)));
     let new = (0..3).find(|node| world.leads(*node)).expect("just seen");
     let own = world.core(new).last().index;
     let read = world.read(new);
     world.run_for(seconds(1) / 5);
     assert_eq!(world.workload.outcome(read), None);
     world.filter = None;
-    world.wait(
+    world.wait_for(
         "then it is served",
         |world| matches!(world.workload.outcome(read), Some(Outcome::Read { index }) if *index >= own),
     );
-    world.settles();
+    world.assert_converges();
 }
 
 /// The same by lease: everybody answers a new leader's heartbeats, and until it has committed something of its term it holds
@@ -304,24 +304,24 @@ fn l08_a_fresh_leader_has_no_lease_before_an_entry_of_its_term_is_committed() {
     eventful();
     world.crash(old);
     no_appends(&mut world);
-    world.wait("another one leads", |world| (0..3).any(|node| world.leads(node)));
+    world.wait_for("another one leads", |world| (0..3).any(|node| world.leads(node)));
     let new = (0..3).find(|node| world.leads(*node)).expect("just seen");
     world.run_for(timeout() / 2);
     assert!(world.leads(new) && !world.core(new).is_ready());
     assert!(!holds(&world, new) && !lease_read(&mut world, new));
     world.filter = None;
-    world.wait("then it has one", |world| holds(world, new));
-    world.settles();
+    world.wait_for("then it has one", |world| holds(world, new));
+    world.assert_converges();
 }
 
 #[test]
 fn l09_answers_to_an_earlier_round_confirm_no_later_read() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let old = world.leader();
     let follower = other_than(&world, &[old]);
     let third = other_than(&world, &[old, follower]);
     world.network.cut(old, third);
-    world.hold_answers = Some((follower, old));
+    world.hold_responses = Some((follower, old));
     world.run_for(seconds(1) / 10);
     let early = world.read(old);
     world.run_for(seconds(1) / 100);
@@ -332,17 +332,17 @@ fn l09_answers_to_an_earlier_round_confirm_no_later_read() {
     world.run_for(seconds(1) / 100);
     assert!(matches!(world.workload.outcome(early), Some(Outcome::Read { .. })));
     assert_eq!(world.workload.outcome(late), None);
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
 fn l01_nothing_is_appended_while_leadership_moves() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let target = other_than(&world, &[leader]);
     no_appends(&mut world);
     world.propose(leader);
-    let transfer = world.transfer(leader, Some(target));
+    let transfer = world.transfer_leadership(leader, Some(target));
     let last = world.core(leader).last();
     for _ in 0..100 {
         world.propose(leader);
@@ -350,41 +350,41 @@ fn l01_nothing_is_appended_while_leadership_moves() {
     assert_eq!(world.core(leader).last(), last, "refused before the target is compared");
     assert!(world.coverage["refused: transfer in progress"] >= 100);
     world.filter = None;
-    world.wait("the transfer ends", |world| world.workload.outcome(transfer).is_some());
-    world.settles();
+    world.wait_for("the transfer ends", |world| world.workload.outcome(transfer).is_some());
+    world.assert_converges();
 }
 
 #[test]
 fn l02_leadership_goes_to_no_learner() {
-    let mut world = World::calm(3, 1);
+    let mut world = World::fault_free(3, 1);
     let leader = world.leader();
     let peer = world.servers[3].peer.clone();
     let add = ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address };
-    let added = world.change(leader, add);
-    world.wait("it is added", |world| world.workload.outcome(added).is_some());
-    let transfer = world.transfer(leader, Some(3));
+    let added = world.change_membership(leader, add);
+    world.wait_for("it is added", |world| world.workload.outcome(added).is_some());
+    let transfer = world.transfer_leadership(leader, Some(3));
     assert_eq!(world.workload.outcome(transfer), Some(&Outcome::Refused(Refusal::InvalidTarget)));
     world.inject(leader, 3, Request::TimeoutNow { term: Some(world.core(leader).term()) });
     world.run_for(seconds(1));
     assert!(world.leads(leader));
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
 fn m14_a_read_that_waits_is_judged_by_the_smaller_quorum() {
-    let mut world = World::calm(2, 0);
+    let mut world = World::fault_free(2, 0);
     let leader = world.leader();
     let other = other_than(&world, &[leader]);
     world.run_for(seconds(1));
-    world.hold_answers = Some((other, leader));
+    world.hold_responses = Some((other, leader));
     let read = world.read(leader);
     world.run_for(seconds(1) / 100);
     assert_eq!(world.workload.outcome(read), None, "one of two");
     let id = world.servers[other].peer.id.clone();
-    world.change(leader, ConfigurationChange::RemoveServer { id });
+    world.change_membership(leader, ConfigurationChange::RemoveServer { id });
     world.run_for(seconds(1) / 100);
     assert!(matches!(world.workload.outcome(read), Some(Outcome::Read { .. })), "one of one");
-    world.settles();
+    world.assert_converges();
 }
 
 /// A leader that steps down and campaigns again within its old lease: that lease is over, what was answered to the old
@@ -395,7 +395,7 @@ fn l11_the_lease_of_an_earlier_term_of_its_own_is_over() {
         let (mut world, leader) = {
             let mut world = World::new(Options { seed, ..options(3) });
             let leader = world.leader();
-            world.wait("a quorum has answered", |world| holds(world, leader));
+            world.wait_for("a quorum has answered", |world| holds(world, leader));
             (world, leader)
         };
         let (other, late) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -422,7 +422,7 @@ fn l11_the_lease_of_an_earlier_term_of_its_own_is_over() {
         // A candidate has no lease, whatever it had.
         assert!(!holds(&world, again) || world.leads(again));
         let led = world.run_until(delay / 2, |world| world.leads(again) && world.core(again).is_ready());
-        world.sound();
+        world.assert_no_failure();
         if leads_again {
             assert!(led, "those who follow it still grant it the next term");
             world.isolate(leader);
@@ -433,8 +433,8 @@ fn l11_the_lease_of_an_earlier_term_of_its_own_is_over() {
             assert!(!led, "who promised the old leader a lease elects nobody else within it");
         }
         world.filter = None;
-        world.wait("somebody leads in the end", |world| (0..3).any(|node| world.leads(node)));
-        world.settles();
+        world.wait_for("somebody leads in the end", |world| (0..3).any(|node| world.leads(node)));
+        world.assert_converges();
     }
 }
 

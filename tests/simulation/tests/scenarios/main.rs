@@ -71,7 +71,7 @@ fn only_campaigns(world: &mut World, node: usize) {
 fn commit(world: &mut World, leader: usize, count: u64) {
     for _ in 0..count {
         let value = world.propose(leader);
-        world.wait("it commits", |world| world.acknowledged(value));
+        world.wait_for("it commits", |world| world.acknowledged(value));
     }
 }
 

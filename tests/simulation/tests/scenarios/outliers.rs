@@ -6,7 +6,7 @@ use std::time::Duration;
 use promoter_plugins::Policies;
 use simulation::conditions::Conditions;
 use simulation::options::Options;
-use simulation::pilot::{Flight, Policy, ReadyMade};
+use simulation::pilot::{AutopilotSettings, BuiltinPolicies, Policy};
 use simulation::world::World;
 
 use crate::{other_than, seconds};
@@ -19,13 +19,13 @@ const SWAPS: &str = "autopilot: swaps for live voters";
 fn idle_cluster(standbys: usize) -> World {
     let mut policies = Policies::default();
     policies.target = Some(3);
-    let policy = Policy::ReadyMade(Arc::new(ReadyMade { policies, zones: 1 }));
-    let flight = Flight { policy, ledgers: true, ..Flight::with_defaults(0) };
+    let policy = Policy::Builtin(Arc::new(BuiltinPolicies { policies, zones: 1 }));
+    let settings = AutopilotSettings { policy, stores_ledgers: true, ..AutopilotSettings::with_defaults(0) };
     let options = Options {
-        autopilot: Some(flight),
+        autopilot: Some(settings),
         request_timeout: seconds(4),
         files: false,
-        ..Options::calm(3, standbys)
+        ..Options::fault_free(3, standbys)
     };
     let mut world = World::new(options);
     world.run_for(seconds(30));
@@ -89,7 +89,7 @@ fn a_slow_voter_is_swapped_once() {
     let slow = other_than(&world, &[leader]);
     world.options.conditions.syncs[slow] = SLOW;
     world.run_for(seconds(180));
-    assert!(world.votes(3) && !world.votes(slow));
+    assert!(world.is_voter(3) && !world.is_voter(slow));
     assert_eq!((world.count(SWAPS), world.count(TRANSFERS)), (1, 0));
 }
 

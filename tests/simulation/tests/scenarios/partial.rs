@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use simulation::options::Options;
 use simulation::random::stream;
-use simulation::swarm::some_of;
+use simulation::swarm::seed_count;
 use simulation::world::World;
 
 use rand::seq::SliceRandom;
@@ -35,10 +35,10 @@ fn has_a_hub(servers: usize, cuts: &Cuts) -> bool {
 
 /// Cuts these links of a calm cluster. Says what goes wrong.
 fn survives(servers: usize, cuts: &Cuts, seed: u64) -> Result<(), String> {
-    let mut world = World::new(Options { seed, ..Options::calm(servers, 0) });
+    let mut world = World::new(Options { seed, ..Options::fault_free(servers, 0) });
     let leader = world.leader();
     let value = world.propose(leader);
-    world.wait("it commits", |world| world.acknowledged(value));
+    world.wait_for("it commits", |world| world.acknowledged(value));
     let timeout = world.options.config.election_timeout;
     world.run_for(timeout);
     world.network.cuts.clone_from(cuts);
@@ -55,7 +55,7 @@ fn survives(servers: usize, cuts: &Cuts, seed: u64) -> Result<(), String> {
     if elections > 3 {
         return Err(format!("{elections} leaders in a hundred election timeouts"));
     }
-    world.settles();
+    world.assert_converges();
     Ok(())
 }
 
@@ -63,17 +63,17 @@ fn commits(world: &mut World, within: std::time::Duration) -> Result<(), String>
     let leaders: Vec<usize> = (0..world.servers.len()).filter(|node| world.leads(*node)).collect();
     let values: Vec<u64> = leaders.iter().map(|leader| world.propose(*leader)).collect();
     let done = world.run_until(within, |world| values.iter().any(|value| world.acknowledged(*value)));
-    world.sound();
+    world.assert_no_failure();
     if done { Ok(()) } else { Err(format!("leaders {leaders:?} commit nothing")) }
 }
 
 /// Where nobody reaches a majority both ways no leader is promised, only that nothing is lost: clients ask whoever believes
 /// that it leads all the time, and the links come back.
 fn stays_safe(servers: usize, cuts: &Cuts, seed: u64) {
-    let mut world = World::new(Options { seed, ..Options::calm(servers, 0) });
+    let mut world = World::new(Options { seed, ..Options::fault_free(servers, 0) });
     let leader = world.leader();
     let value = world.propose(leader);
-    world.wait("it commits", |world| world.acknowledged(value));
+    world.wait_for("it commits", |world| world.acknowledged(value));
     let timeout = world.options.config.election_timeout;
     world.network.cuts.clone_from(cuts);
     for _ in 0..20 {
@@ -83,7 +83,7 @@ fn stays_safe(servers: usize, cuts: &Cuts, seed: u64) {
         }
         world.run_for(timeout / 2);
     }
-    world.settles();
+    world.assert_converges();
 }
 
 fn judge(servers: usize, masks: impl Iterator<Item = u32>) {
@@ -154,7 +154,7 @@ fn e14_five_servers_with_sets_of_one_way_cuts() {
     assert_eq!((hubs.len(), others.len()), (6338, 3270));
     if std::env::var_os("E14_ALL").is_none() {
         let mut random = stream(14, "cuts");
-        for (sets, sample) in [(&mut hubs, some_of(40)), (&mut others, some_of(12))] {
+        for (sets, sample) in [(&mut hubs, seed_count(40)), (&mut others, seed_count(12))] {
             sets.shuffle(&mut random);
             sets.truncate(usize::try_from(sample).expect("few"));
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use promoter_plugins::{Policies, Upgrade, Zones};
 use simulation::options::Options;
-use simulation::pilot::{Policy, ReadyMade};
+use simulation::pilot::{BuiltinPolicies, Policy};
 use simulation::swarm::run;
 use simulation::world::World;
 
@@ -13,14 +13,14 @@ use crate::{commit, seconds};
 
 /// A cluster with these policies, its servers spread over so many zones.
 fn governed(voters: usize, spares: usize, policies: Policies, zones: usize) -> World {
-    let policy = Policy::ReadyMade(Arc::new(ReadyMade { policies, zones }));
-    World::flown(voters, spares, |flight| flight.policy = policy)
+    let policy = Policy::Builtin(Arc::new(BuiltinPolicies { policies, zones }));
+    World::with_autopilot(voters, spares, |settings| settings.policy = policy)
 }
 
 /// How many vote in each zone.
 fn by_zone(world: &World, zones: usize) -> Vec<usize> {
     let in_zone = |zone: usize| (zone..world.servers.len()).step_by(zones);
-    (0..zones).map(|zone| in_zone(zone).filter(|node| world.votes(*node)).count()).collect()
+    (0..zones).map(|zone| in_zone(zone).filter(|node| world.is_voter(*node)).count()).collect()
 }
 
 /// Whether an odd number votes, and somebody in each zone but the lost one.
@@ -33,8 +33,8 @@ fn is_spread(world: &World, zones: usize, lost: Option<usize>) -> bool {
 /// Zones with so many servers each, the votes where the policy wants them.
 fn zoned(zones: usize, each: usize) -> World {
     let mut world = governed(zones, zones * (each - 1), Zones::default().into(), zones);
-    world.wait("all are members", |world| (0..zones * each).all(|node| world.member(node).is_some()));
-    world.wait("each zone votes", |world| is_spread(world, zones, None));
+    world.wait_for("all are members", |world| (0..zones * each).all(|node| world.suffrage(node).is_some()));
+    world.wait_for("each zone votes", |world| is_spread(world, zones, None));
     world
 }
 
@@ -46,17 +46,17 @@ fn in_zone(world: &World, zones: usize, zone: usize) -> Vec<usize> {
 fn made_up_for(mut world: World, zones: usize, lost: usize) {
     let down = in_zone(&world, zones, lost);
     down.iter().for_each(|node| world.crash(*node));
-    world.wait("others vote in its place", |world| is_spread(world, zones, Some(lost)));
+    world.wait_for("others vote in its place", |world| is_spread(world, zones, Some(lost)));
     let leader = world.leader();
     commit(&mut world, leader, 1);
-    let members = |world: &World| down.iter().filter(|node| world.member(**node).is_some()).count();
-    world.wait("its other servers are out", |world| members(world) == 1);
+    let members = |world: &World| down.iter().filter(|node| world.suffrage(**node).is_some()).count();
+    world.wait_for("its other servers are out", |world| members(world) == 1);
     world.run_for(seconds(5));
     assert_eq!(members(&world), 1);
     assert!(is_spread(&world, zones, Some(lost)), "{:?}", by_zone(&world, zones));
     down.iter().for_each(|node| world.start(*node));
-    world.wait("it votes again", |world| is_spread(world, zones, None));
-    world.settles();
+    world.wait_for("it votes again", |world| is_spread(world, zones, None));
+    world.assert_converges();
     assert!(is_spread(&world, zones, None), "{:?}", by_zone(&world, zones));
 }
 
@@ -90,7 +90,7 @@ fn of_two_zones_the_larger_is_waited_for_and_costs_nobody_the_vote() {
     down.iter().for_each(|node| world.start(*node));
     world.leader();
     assert_eq!(by_zone(&world, 2), voters);
-    world.settles();
+    world.assert_converges();
     assert_eq!(by_zone(&world, 2), voters);
 }
 
@@ -99,20 +99,20 @@ fn of_two_zones_the_larger_is_waited_for_and_costs_nobody_the_vote() {
 fn after_an_election_nobody_loses_a_vote_until_it_is_known_who_runs_what() {
     let mut world = governed(3, 3, Upgrade::default().into(), 1);
     world.fleet.versions = (0..6).map(|node| (node, if node < 3 { 1 } else { 2 })).collect();
-    world.wait("a new one votes", |world| (3..6).any(|node| world.votes(node)));
+    world.wait_for("a new one votes", |world| (3..6).any(|node| world.is_voter(node)));
     let versions = std::mem::take(&mut world.fleet.versions);
     let old = world.leader();
     world.crash(old);
-    world.wait("another one leads", |world| (0..6).any(|node| node != old && world.leads(node)));
+    world.wait_for("another one leads", |world| (0..6).any(|node| node != old && world.leads(node)));
     world.start(old);
     world.leader();
-    let voters: Vec<usize> = (0..6).filter(|node| world.votes(*node)).collect();
+    let voters: Vec<usize> = (0..6).filter(|node| world.is_voter(*node)).collect();
     world.run_for(seconds(10));
-    assert!(voters.iter().all(|node| world.votes(*node)));
+    assert!(voters.iter().all(|node| world.is_voter(*node)));
     world.fleet.versions = versions;
-    let moved = |world: &World| (0..6).all(|node| world.votes(node) == (node >= 3));
-    world.wait("the new ones vote, and nobody else", moved);
-    world.settles();
+    let moved = |world: &World| (0..6).all(|node| world.is_voter(node) == (node >= 3));
+    world.wait_for("the new ones vote, and nobody else", moved);
+    world.assert_converges();
     assert!(moved(&world) && world.leader() >= 3);
 }
 
@@ -132,11 +132,11 @@ fn an_upgrade_in_place_costs_nobody_the_vote() {
                 world.start(node);
                 world.run_for(Duration::from_millis(pause));
             }
-            world.wait("everybody votes", |world| (0..count).all(|node| world.votes(node)));
+            world.wait_for("everybody votes", |world| (0..count).all(|node| world.is_voter(node)));
             let leader = world.leader();
             commit(&mut world, leader, 1);
             assert_eq!(world.count("autopilot: demotions"), 0);
-            world.settles();
+            world.assert_converges();
         }
     }
 }
@@ -147,13 +147,13 @@ fn an_upgrade_in_place_costs_nobody_the_vote() {
 #[ignore = "slow"]
 fn a_takeover_replaces_every_old_voter_and_finds_the_servers_that_cover_all_domains() {
     for seed in [2_612_252_484, 2_612_252_533, 2_612_250_787] {
-        let failure = run(Options::governed(seed, 6_000)).failure;
+        let failure = run(Options::with_policies(seed, 6_000)).failure;
         assert!(failure.is_none(), "seed {seed}: {failure:?}");
     }
 }
 
 #[test]
 fn an_old_voter_stays_while_the_leader_of_the_new_version_is_unhealthy() {
-    let failure = run(Options::governed(2_612_281_527, 6_000)).failure;
+    let failure = run(Options::with_policies(2_612_281_527, 6_000)).failure;
     assert!(failure.is_none(), "{failure:?}");
 }

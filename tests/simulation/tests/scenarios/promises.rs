@@ -14,7 +14,7 @@ use crate::{is_vote, other_than};
 
 /// A cluster with leases and without pre-votes, in which whoever is cut off goes on to newer terms.
 fn leased() -> World {
-    let options = Options::calm(3, 0);
+    let options = Options::fault_free(3, 0);
     let config = Config { lease_reads: true, pre_vote: false, ..options.config };
     World::new(Options { config, ..options })
 }
@@ -50,32 +50,32 @@ fn l06_a_newer_term_in_which_nobody_leads_ends_no_promise() {
     world.hold =
         Some(Box::new(move |from, _, request| from == voter && matches!(request, Request::Vote { .. })));
     let before = world.core(voter).term();
-    world.wait("the voter asks for votes", |world| world.core(voter).term() > before);
-    world.wait("the leader gave up", |world| !world.leads(leader));
+    world.wait_for("the voter asks for votes", |world| world.core(voter).term() > before);
+    world.wait_for("the leader gave up", |world| !world.leads(leader));
     // The request has left by now.
     world.run_for(Duration::from_millis(5));
     phase.set(Phase::LeaderLeads);
-    world.wait("it is elected again, by both", |world| {
+    world.wait_for("it is elected again, by both", |world| {
         let last = world.core(leader).last();
         world.core(leader).is_ready() && world.core(third).last() == last && world.core(voter).last() == last
     });
     let term = world.core(leader).term();
     phase.set(Phase::ThirdAsks);
-    world.wait("the third campaigns", |world| world.core(third).term() > term);
+    world.wait_for("the third campaigns", |world| world.core(third).term() > term);
     world.run_for(Duration::from_millis(5));
     assert_eq!(world.core(voter).term(), term, "who hears a leader listens to no candidate");
     assert!(leases::holds(&world.servers[leader], world.now));
     phase.set(Phase::LeaderIsAlone);
     world.network.cut(leader, voter);
     world.release();
-    world.wait("the voter hears of the newer term", |world| world.core(voter).term() > term);
+    world.wait_for("the voter hears of the newer term", |world| world.core(voter).term() > term);
     assert!(leases::holds(&world.servers[leader], world.now));
     // Every event is judged: nobody leads beside a lease.
     world.step(third, Input::Campaign);
     world.run_for(Duration::from_millis(20));
     world.step(voter, Input::Campaign);
     assert_eq!(world.core(voter).role(), Role::Follower);
-    world.wait("the third is elected in the end", |world| world.leads(third));
+    world.wait_for("the third is elected in the end", |world| world.leads(third));
     assert!(!leases::holds(&world.servers[leader], world.now));
-    world.settles();
+    world.assert_converges();
 }

@@ -14,12 +14,13 @@ use crate::{other_than, seconds};
 fn l12_what_a_deposed_leader_still_decides_changes_no_member() {
     let mut decided = 0;
     for early in 0..20 {
-        let mut world = World::flown(3, 1, |flight| flight.reconcile = Duration::from_millis(200));
-        world.wait("the joiner is a member", |world| world.member(3).is_some());
+        let mut world =
+            World::with_autopilot(3, 1, |settings| settings.reconcile_interval = Duration::from_millis(200));
+        world.wait_for("the joiner is a member", |world| world.suffrage(3).is_some());
         // Two seconds are its probation: somewhere before their end.
         world.run_for(Duration::from_millis(1100 + 50 * early));
         let old = world.leader();
-        if world.votes(3) {
+        if world.is_voter(3) {
             continue;
         }
         let before = world.core(old).configuration_index();
@@ -30,8 +31,8 @@ fn l12_what_a_deposed_leader_still_decides_changes_no_member() {
         }
         // Reads at it are confirmed by nobody.
         let read = world.read(old);
-        world.wait("another one leads", |world| others.iter().any(|node| world.leads(*node)));
-        world.wait("the old one steps down", |world| !world.leads(old));
+        world.wait_for("another one leads", |world| others.iter().any(|node| world.leads(*node)));
+        world.wait_for("the old one steps down", |world| !world.leads(old));
         let tried = world.core(old).configuration_index() > before;
         decided += u32::from(tried);
         assert!(!matches!(world.workload.outcome(read), Some(Outcome::Read { .. })), "it was served");
@@ -39,10 +40,10 @@ fn l12_what_a_deposed_leader_still_decides_changes_no_member() {
         let new = *others.iter().find(|node| world.leads(**node)).expect("just seen");
         assert!(!world.core(new).configuration().is_voter(world.servers[3].id()));
         world.network.heal();
-        world.wait("the new leader gives the vote, by what it saw itself", |world| {
-            world.votes(3) && world.count("autopilot: promotions") == 1
+        world.wait_for("the new leader gives the vote, by what it saw itself", |world| {
+            world.is_voter(3) && world.count("autopilot: promotions") == 1
         });
-        world.settles();
+        world.assert_converges();
     }
     assert!(decided > 0, "some leader did decide after it was cut off");
 }
@@ -51,18 +52,18 @@ fn l12_what_a_deposed_leader_still_decides_changes_no_member() {
 /// itself knows, not at what the application has applied.
 #[test]
 fn l12_reads_wait_for_an_application_that_hangs_and_members_are_looked_after_all_the_same() {
-    let mut world = World::flown(3, 0, |_| {});
+    let mut world = World::with_autopilot(3, 0, |_| {});
     let leader = world.leader();
-    world.options.apply = seconds(20);
+    world.options.apply_time = seconds(20);
     let value = world.propose(leader);
     let committed = world.core(leader).last().index;
-    world.wait("it is committed and not applied", |world| {
+    world.wait_for("it is committed and not applied", |world| {
         world.core(leader).commit_index() >= committed && world.servers[leader].machine.last.index < committed
     });
     let read = world.read(leader);
     let dead = other_than(&world, &[leader]);
-    world.retire(dead);
-    world.wait("the dead voter is taken out", |world| {
+    world.terminate(dead);
+    world.wait_for("the dead voter is taken out", |world| {
         world.servers[leader]
             .core
             .as_ref()
@@ -71,11 +72,11 @@ fn l12_reads_wait_for_an_application_that_hangs_and_members_are_looked_after_all
     assert!(world.leads(leader));
     if world.servers[leader].machine.last.index < committed {
         assert!(!world.acknowledged(value));
-        assert!(!world.servers[leader].reading.is_empty() || world.workload.outcome(read).is_none());
+        assert!(!world.servers[leader].pending_reads.is_empty() || world.workload.outcome(read).is_none());
     }
-    world.wait("in the end it is served", |world| {
+    world.wait_for("in the end it is served", |world| {
         matches!(world.workload.outcome(read), Some(Outcome::Read { .. })) && world.acknowledged(value)
     });
-    world.options.apply = Duration::ZERO;
-    world.settles();
+    world.options.apply_time = Duration::ZERO;
+    world.assert_converges();
 }

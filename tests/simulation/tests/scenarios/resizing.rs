@@ -9,7 +9,7 @@ use crate::{changed, commit};
 
 fn remove(world: &mut World, leader: usize, node: usize) -> RequestId {
     let id = world.servers[node].id().clone();
-    world.change(leader, ConfigurationChange::RemoveServer { id })
+    world.change_membership(leader, ConfigurationChange::RemoveServer { id })
 }
 
 fn voters(world: &World, leader: usize) -> usize {
@@ -18,20 +18,20 @@ fn voters(world: &World, leader: usize) -> usize {
 
 #[test]
 fn m05_a_cluster_grows_to_eight_and_shrinks_to_one_each_time_without_its_leader() {
-    let mut world = World::calm(1, 7);
+    let mut world = World::fault_free(1, 7);
     for node in 1..8 {
         let leader = world.leader();
         let request = world.add_voter(leader, node);
         let value = world.propose(leader);
-        world.wait("it joins", |world| changed(world, request) && world.votes(node));
-        world.wait("what was written meanwhile is acknowledged", |world| world.acknowledged(value));
+        world.wait_for("it joins", |world| changed(world, request) && world.is_voter(node));
+        world.wait_for("what was written meanwhile is acknowledged", |world| world.acknowledged(value));
         assert_eq!(voters(&world, leader), node + 1);
     }
     for left in (1..8).rev() {
         let leader = world.leader();
         let value = world.propose(leader);
         let request = remove(&mut world, leader, leader);
-        world.wait("the leader is removed", |world| changed(world, request));
+        world.wait_for("the leader is removed", |world| changed(world, request));
         assert!(!world.leads(leader), "it steps down once its removal is committed");
         let heir = world.leader();
         assert_ne!(heir, leader);
@@ -42,7 +42,7 @@ fn m05_a_cluster_grows_to_eight_and_shrinks_to_one_each_time_without_its_leader(
     let last = world.leader();
     let request = remove(&mut world, last, last);
     assert!(matches!(world.workload.outcome(request), Some(Outcome::Refused(Refusal::Invalid(_)))));
-    world.settles();
+    world.assert_converges();
 }
 
 /// What becomes of the server that joins or leaves.
@@ -62,7 +62,7 @@ const FATES: [Fate; 4] = [Fate::Returns, Fate::ReturnsEmpty, Fate::Dies, Fate::L
 
 /// A cluster of `from` voters with a leader that is about to have one more or one less.
 fn before(from: usize, grows: bool) -> (World, usize, usize) {
-    let mut world = World::new(Options { files: false, ..Options::calm(from, usize::from(grows)) });
+    let mut world = World::new(Options { files: false, ..Options::fault_free(from, usize::from(grows)) });
     let leader = world.leader();
     commit(&mut world, leader, 3);
     world.run_for(world.options.config.election_timeout);
@@ -87,7 +87,7 @@ fn struck_after(steps: u64, (from, grows): (usize, bool), fate: Fate) -> bool {
     let request = change(&mut world, leader, grows);
     for _ in 0..steps {
         world.advance();
-        world.sound();
+        world.assert_no_failure();
     }
     let over = changed(&world, request);
     let timeout = world.options.config.election_timeout;
@@ -117,7 +117,7 @@ fn struck_after(steps: u64, (from, grows): (usize, bool), fate: Fate) -> bool {
         // Without a quorum of those that remember nothing is done, unless the leader met the new life of the other one before
         // it had to step down: what the two had committed it holds itself.
         assert_eq!(fate, Fate::ReturnsEmpty, "{what}: one of two commits nothing");
-        world.settles();
+        world.assert_converges();
         return !over;
     }
     // V4: once a quorum of the configuration on disk lives, the change can be brought to an end, or be undone.
@@ -133,7 +133,7 @@ fn struck_after(steps: u64, (from, grows): (usize, bool), fate: Fate) -> bool {
         }
         let again = change(&mut world, leader, voter);
         world.run_until(timeout * 2, |world| changed(world, again));
-        world.sound();
+        world.assert_no_failure();
     }
     let leader = world.leader();
     let members = world.core(leader).configuration();
@@ -143,9 +143,9 @@ fn struck_after(steps: u64, (from, grows): (usize, bool), fate: Fate) -> bool {
     assert!(world.core(leader).commit_index() > LogIndex::ZERO);
     if fate == Fate::Dies {
         let value = world.propose(leader);
-        world.wait("the others go on", |world| world.acknowledged(value));
+        world.wait_for("the others go on", |world| world.acknowledged(value));
     } else {
-        world.settles();
+        world.assert_converges();
     }
     !over
 }

@@ -11,12 +11,12 @@ use crate::{commit, eventful, other_than};
 
 /// A cluster that takes a snapshot every four entries, whose state machines take their time.
 fn applying(voters: usize) -> World {
-    let mut options = Options::calm(voters, 0);
+    let mut options = Options::fault_free(voters, 0);
     options.snapshot_every = 4;
     options.config.trailing_logs = 1;
     // A leader has no room for much that a follower is still to read, so snapshots are sent.
     options.config.log_bytes_max = 1000;
-    options.apply = Duration::from_millis(2);
+    options.apply_time = Duration::from_millis(2);
     World::new(options)
 }
 
@@ -33,7 +33,7 @@ fn interrupted_after(steps: u64, voters: usize, leader_dies: bool) -> bool {
     }
     for _ in 0..steps {
         world.advance();
-        world.sound();
+        world.assert_no_failure();
     }
     let server = &world.servers[subject];
     let busy = server.machine.last != world.core(leader).last() || server.snapshotting;
@@ -41,16 +41,18 @@ fn interrupted_after(steps: u64, voters: usize, leader_dies: bool) -> bool {
     world.crash(subject);
     world.start(subject);
     let server = &world.servers[subject];
-    let snapshot = server.disk.newest().map_or(EntryId::default(), |snapshot| snapshot.meta.last);
+    let snapshot = server.disk.newest_snapshot().map_or(EntryId::default(), |snapshot| snapshot.meta.last);
     assert_eq!(server.machine.last, snapshot, "the state is the snapshot's, and names its last entry");
     let leader = world.leader();
     let last = world.core(leader).last().index;
-    world.wait("the restarted server catches up", |world| world.servers[subject].machine.last.index >= last);
+    world.wait_for("the restarted server catches up", |world| {
+        world.servers[subject].machine.last.index >= last
+    });
     let machine = &world.servers[subject].machine;
     assert!(machine.values.starts_with(&before), "what was applied before is applied again, in that order");
     let once: BTreeSet<u64> = machine.values.iter().copied().collect();
     assert_eq!(once.len(), machine.values.len(), "a command was applied twice: {:?}", machine.values);
-    world.settles();
+    world.assert_converges();
     busy
 }
 

@@ -23,7 +23,7 @@ const LEFT: &str = "restores abandoned for the leader's shorter state";
 /// Of three servers, a leader restores alone; another is elected and tells nobody of its first entry; the restoring one comes back,
 /// leads again, and gives the third the restore, but nothing after it. Then it is cut off for good.
 fn undecided(behind: u64) -> Undecided {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let others: Vec<usize> = (0..3).filter(|node| *node != leader).collect();
     commit(&mut world, leader, 5);
@@ -33,10 +33,10 @@ fn undecided(behind: u64) -> Undecided {
     world.isolate(leader);
     let at = LogIndex(world.core(leader).last().index.0 + 20);
     world.restore_backup(leader, number, at);
-    world.wait("it takes the backup over", |world| world.count("restores adopted by a leader") > 0);
+    world.wait_for("it takes the backup over", |world| world.count("restores adopted by a leader") > 0);
     let at = world.core(leader).last().index.previous();
     no_appends(&mut world);
-    world.wait("another leads", |world| others.iter().any(|node| world.leads(*node)));
+    world.wait_for("another leads", |world| others.iter().any(|node| world.leads(*node)));
     let without = others.into_iter().find(|node| world.leads(*node)).expect("it does");
     let left = other_than(&world, &[leader, without]);
     assert!(world.core(without).last() > world.core(left).last());
@@ -52,8 +52,8 @@ fn undecided(behind: u64) -> Undecided {
             if prev.index >= at || entries.iter().any(|entry| entry.id.index > at));
         !later || (to == left && !std::mem::replace(&mut told, true))
     }));
-    world.wait("the restoring one leads again", |world| world.leads(leader));
-    world.wait("the third has the restore", |world| world.core(left).last().index == at);
+    world.wait_for("the restoring one leads again", |world| world.leads(leader));
+    world.wait_for("the third has the restore", |world| world.core(left).last().index == at);
     assert!(world.core(leader).commit_index() == at && world.core(without).last().index < at);
     world.network.heal();
     world.isolate(leader);
@@ -65,19 +65,19 @@ fn undecided(behind: u64) -> Undecided {
 fn d15_a_restore_that_was_never_decided_gives_way_to_a_leader_who_lacks_it() {
     let Undecided { mut world, without, left, at } = undecided(5);
     eventful();
-    world.wait("who lacks it leads", |world| world.leads(without));
-    world.wait("the other one leaves the restore", |world| world.count(LEFT) > 0);
+    world.wait_for("who lacks it leads", |world| world.leads(without));
+    world.wait_for("the other one leaves the restore", |world| world.count(LEFT) > 0);
     assert!(world.core(left).commit_index() < at);
     commit(&mut world, without, 3);
     world.network.heal();
-    world.wait("the restoring one leaves it, too", |world| world.count(LEFT) > 1);
-    world.settles();
+    world.wait_for("the restoring one leaves it, too", |world| world.count(LEFT) > 1);
+    world.assert_converges();
 }
 
 #[test]
 fn d15_a_crash_while_a_restore_is_left_brings_it_back_whole_and_it_is_left_again() {
     let Undecided { mut world, without, left, at } = undecided(5);
-    world.wait("the other one leaves the restore", |world| world.count(LEFT) > 0);
+    world.wait_for("the other one leaves the restore", |world| world.count(LEFT) > 0);
     let before = world.core(left).commit_index();
     assert!(world.core(left).is_abandoning_restore() && before < at);
     world.crash(left);
@@ -86,7 +86,7 @@ fn d15_a_crash_while_a_restore_is_left_brings_it_back_whole_and_it_is_left_again
     commit(&mut world, without, 3);
     assert!(world.count(LEFT) > 1 && !world.core(left).is_abandoning_restore());
     world.network.heal();
-    world.settles();
+    world.assert_converges();
 }
 
 /// A leader stands still while a backup is written, and leads no more when it is there. The backup goes again, and a restart finds what
@@ -95,7 +95,7 @@ fn d15_a_crash_while_a_restore_is_left_brings_it_back_whole_and_it_is_left_again
 fn d15_a_restore_that_comes_too_late_leaves_nothing_behind() {
     let mut late = 0;
     for seed in 1..=20 {
-        let mut world = World::new(Options { seed, ..Options::calm(3, 0) });
+        let mut world = World::new(Options { seed, ..Options::fault_free(3, 0) });
         let leader = world.leader();
         commit(&mut world, leader, 5);
         let number = world.back_up(leader);
@@ -112,7 +112,7 @@ fn d15_a_restore_that_comes_too_late_leaves_nothing_behind() {
             world.crash(leader);
             world.start(leader);
             assert_eq!(world.core(leader).last(), last);
-            world.settles();
+            world.assert_converges();
         }
     }
     assert!(late > 0, "some backup was written after leadership was lost");
@@ -121,7 +121,7 @@ fn d15_a_restore_that_comes_too_late_leaves_nothing_behind() {
 /// What only two of three hold is committed, one of them restores over it, and then leaves the restore for a snapshot that ends before.
 #[test]
 fn d15_who_has_left_a_restore_elects_nobody_that_lacks_what_it_acknowledged_before() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let restorer = world.leader();
     let behind = other_than(&world, &[restorer]);
     let holder = other_than(&world, &[restorer, behind]);
@@ -138,19 +138,19 @@ fn d15_who_has_left_a_restore_elects_nobody_that_lacks_what_it_acknowledged_befo
     world.isolate(restorer);
     assert!(world.core(holder).last().index == committed && world.core(holder).commit_index() < committed);
     world.restore_backup(restorer, number, LogIndex(committed.0 + 20));
-    world.wait("it takes the backup over", |world| world.count("restores adopted by a leader") > 0);
+    world.wait_for("it takes the backup over", |world| world.count("restores adopted by a leader") > 0);
     world.network.heal();
     world.isolate(restorer);
     world.filter =
         Some(Box::new(move |_, to, request| to != behind || !matches!(request, Request::Append { .. })));
-    world.wait("the holder leads", |world| world.leads(holder));
+    world.wait_for("the holder leads", |world| world.leads(holder));
     world.network.heal();
     let mut sent = false;
     world.filter = Some(Box::new(move |_, to, request| {
         sent |= to == restorer && matches!(request, Request::InstallSnapshot { .. });
         !matches!(request, Request::Append { .. }) || (to == restorer && !sent)
     }));
-    world.wait("the restore is left", |world| world.count(LEFT) > 0);
+    world.wait_for("the restore is left", |world| world.count(LEFT) > 0);
     assert!(world.core(restorer).last().index < committed && world.core(behind).last().index < committed);
     eventful();
     world.crash(holder);
@@ -158,5 +158,5 @@ fn d15_who_has_left_a_restore_elects_nobody_that_lacks_what_it_acknowledged_befo
     world.run_for(seconds(10));
     assert!(!world.leads(restorer) && !world.leads(behind), "nobody may lead");
     world.start(holder);
-    world.settles();
+    world.assert_converges();
 }

@@ -7,7 +7,7 @@ use simulation::mutant::Mutant;
 
 /// A round, with the defect that was planted if there is one.
 fn round(situation: &Situation, promoter: &dyn Promoter) -> Round {
-    Mutant::within(Mutant::planted(), || situation.round(promoter))
+    Mutant::with_enabled(Mutant::from_env(), || situation.round(promoter))
 }
 
 /// The written formula: with `dead` of `voters` dead nothing goes unless the others are a quorum, and then everybody who is

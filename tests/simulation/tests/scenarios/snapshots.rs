@@ -13,7 +13,7 @@ use crate::{commit, eventful, only_campaigns, other_than, seconds};
 
 /// Takes a snapshot every ten entries and keeps no log behind it.
 fn compacting(voters: usize, spares: usize) -> World {
-    let mut options = Options::calm(voters, spares);
+    let mut options = Options::fault_free(voters, spares);
     options.snapshot_every = 10;
     options.config.trailing_logs = 0;
     let mut world = World::new(options);
@@ -29,9 +29,9 @@ fn overtake(world: &mut World, before: impl FnOnce(&mut World, usize)) -> (usize
     world.isolate(old);
     before(world, old);
     let tail = world.core(old).last();
-    world.wait("it is durable there", |world| world.servers[old].disk.log.last() == tail);
+    world.wait_for("it is durable there", |world| world.servers[old].disk.log.last() == tail);
     only_campaigns(world, heir);
-    world.wait("another one leads", |world| world.leads(heir) && world.core(heir).is_ready());
+    world.wait_for("another one leads", |world| world.leads(heir) && world.core(heir).is_ready());
     commit(world, heir, 100);
     assert!(world.servers[heir].log.base.index > tail.index, "compacted beyond the old leader's log");
     (old, heir)
@@ -47,9 +47,9 @@ fn p01_a_snapshot_replaces_a_history_that_did_not_happen() {
     });
     world.network.heal();
     let last = world.core(heir).last();
-    world.wait("the old leader has the new history", |world| world.servers[old].machine.last == last);
+    world.wait_for("the old leader has the new history", |world| world.servers[old].machine.last == last);
     assert!(world.coverage["snapshots installed"] <= 2);
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn p01_a_snapshot_replaces_a_history_that_did_not_happen() {
 fn p02_d09_a_crash_before_the_log_is_reset_is_made_good_at_the_restart() {
     let mut repeated = 0;
     for seed in 1..=20 {
-        let mut options = Options::calm(3, 0);
+        let mut options = Options::fault_free(3, 0);
         options.seed = seed;
         options.snapshot_every = 10;
         options.config.trailing_logs = 0;
@@ -68,11 +68,11 @@ fn p02_d09_a_crash_before_the_log_is_reset_is_made_good_at_the_restart() {
             }
         });
         world.network.heal();
-        world.wait("the snapshot arrives", |world| world.coverage.contains_key("snapshots installed"));
+        world.wait_for("the snapshot arrives", |world| world.coverage.contains_key("snapshots installed"));
         world.crash(old);
         world.start(old);
         repeated += world.coverage.get("logs reset to a newer snapshot at a restart").copied().unwrap_or(0);
-        world.settles();
+        world.assert_converges();
     }
     assert!(repeated > 0, "some crash came between the two");
 }
@@ -80,7 +80,7 @@ fn p02_d09_a_crash_before_the_log_is_reset_is_made_good_at_the_restart() {
 #[test]
 fn p03_a_slow_state_machine_is_overtaken_by_a_snapshot() {
     let mut world = compacting(3, 0);
-    world.options.apply = seconds(3);
+    world.options.apply_time = seconds(3);
     let leader = world.leader();
     let behind = other_than(&world, &[leader]);
     commit(&mut world, leader, 3);
@@ -89,13 +89,13 @@ fn p03_a_slow_state_machine_is_overtaken_by_a_snapshot() {
     commit(&mut world, leader, 30);
     world.network.heal();
     let last = world.core(leader).last();
-    world.wait("it has everything", |world| world.servers[behind].machine.last == last);
+    world.wait_for("it has everything", |world| world.servers[behind].machine.last == last);
     assert!(world.count("snapshots installed") >= 1);
     for server in &world.servers {
         let values = &server.machine.values;
         assert!(values.is_sorted_by(|a, b| a < b), "{} applied a command twice: {values:?}", server.id());
     }
-    world.settles();
+    world.assert_converges();
 }
 
 /// Twenty times as long as a request may take, and longer, the receiver of a snapshot is busy with it: it answers its leader
@@ -104,7 +104,7 @@ fn p03_a_slow_state_machine_is_overtaken_by_a_snapshot() {
 fn p07_a_restore_that_outlasts_many_requests_is_waited_for_and_nothing_is_sent_again() {
     let mut long = 0;
     for seed in 1..=3 {
-        let mut options = Options { seed, snapshot_every: 10, ..Options::calm(3, 0) };
+        let mut options = Options { seed, snapshot_every: 10, ..Options::fault_free(3, 0) };
         options.config.trailing_logs = 0;
         let mut world = World::new(options);
         let leader = world.leader();
@@ -126,10 +126,10 @@ fn p07_a_restore_that_outlasts_many_requests_is_waited_for_and_nothing_is_sent_a
         let sent = world.count("snapshots sent");
         eventful();
         world.network.heal();
-        world.wait("a snapshot is on its way", |world| is_sent_a_snapshot(world, leader, behind));
-        world.options.apply = timeout * 100;
-        world.wait("it is stored", |world| world.core(behind).last().index >= snapshot);
-        world.options.apply = Duration::ZERO;
+        world.wait_for("a snapshot is on its way", |world| is_sent_a_snapshot(world, leader, behind));
+        world.options.apply_time = timeout * 100;
+        world.wait_for("it is stored", |world| world.core(behind).last().index >= snapshot);
+        world.options.apply_time = Duration::ZERO;
         let began = world.now;
         let earlier = Rc::new(Cell::new(0_u32));
         let counted = Rc::clone(&earlier);
@@ -153,7 +153,7 @@ fn p07_a_restore_that_outlasts_many_requests_is_waited_for_and_nothing_is_sent_a
         assert!(world.leads(leader) && world.core(leader).term() == term);
         long += u32::from(world.now.since(began) >= timeout * 20);
         commit(&mut world, leader, 3);
-        world.settles();
+        world.assert_converges();
     }
     assert!(long > 0, "some restore took twenty times as long as a request may");
 }
@@ -163,18 +163,18 @@ fn p04_p05_an_uncommitted_configuration_does_not_survive_the_snapshot_that_repla
     let mut world = compacting(3, 1);
     let (old, heir) = overtake(&mut world, |world, old| {
         let peer = world.servers[3].peer.clone();
-        world.change(old, ConfigurationChange::AddVoter { id: peer.id, address: peer.address });
+        world.change_membership(old, ConfigurationChange::AddVoter { id: peer.id, address: peer.address });
     });
     // Nobody has heard it yet, so it is a non-voter first.
     assert!(world.core(old).configuration().server(&world.servers[3].peer.id).is_some());
     world.network.heal();
     let last = world.core(heir).last();
-    world.wait("the old leader has the new history", |world| world.servers[old].machine.last == last);
+    world.wait_for("the old leader has the new history", |world| world.servers[old].machine.last == last);
     assert_eq!(world.core(old).configuration(), world.core(heir).configuration());
     world.crash(old);
     world.start(old);
     assert_eq!(world.core(old).configuration(), world.core(heir).configuration());
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
@@ -185,16 +185,16 @@ fn p08_p09_a_leader_without_a_log_serves_a_fresh_member_once() {
     world.start(0);
     world.leader();
     let peer = world.servers[1].peer.clone();
-    world.change(0, ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address });
+    world.change_membership(0, ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address });
     let last = world.core(0).last();
-    world.wait("the fresh member has everything", |world| {
+    world.wait_for("the fresh member has everything", |world| {
         world.servers[1].machine.last >= last || world.count("snapshots sent") > 1
     });
     for _ in 0..50 {
         assert_eq!(world.count("snapshots sent"), 1, "the log follows right after the snapshot");
         world.run_for(seconds(1) / 10);
     }
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
@@ -211,8 +211,8 @@ fn p12_an_older_snapshot_changes_nothing() {
     let term = world.core(leader).term();
     world.inject(leader, follower, Request::InstallSnapshot { term, meta: old });
     assert_eq!((world.core(follower).commit_index(), world.core(follower).last()), (commit_index, last));
-    assert!(matches!(world.said[..], [(_, Response::InstallSnapshot { success: true, .. })]));
-    world.settles();
+    assert!(matches!(world.injected_responses[..], [(_, Response::InstallSnapshot { success: true, .. })]));
+    world.assert_converges();
 }
 
 #[test]
@@ -229,9 +229,13 @@ fn r03_p14_a_request_that_begins_before_the_snapshot_is_no_conflict() {
     let term = world.core(leader).term();
     let request = Request::Append { term, prev: EntryId::default(), entries: early, commit: LogIndex::ZERO };
     world.inject(leader, follower, request);
-    assert!(matches!(world.said[..], [(_, Response::Append { success: true, .. })]), "{:?}", world.said);
+    assert!(
+        matches!(world.injected_responses[..], [(_, Response::Append { success: true, .. })]),
+        "{:?}",
+        world.injected_responses
+    );
     assert_eq!(world.core(follower).last(), last);
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
@@ -243,13 +247,13 @@ fn p16_a_candidate_takes_the_snapshot_it_needs() {
     // Nothing is kept for whom the leader has not heard for so long.
     world.run_for(seconds(1));
     commit(&mut world, leader, 40);
-    world.wait("it campaigns", |world| world.core(behind).role() == Role::Candidate);
+    world.wait_for("it campaigns", |world| world.core(behind).role() == Role::Candidate);
     world.network.heal();
     let last = world.core(leader).last();
-    world.wait("it has everything", |world| world.servers[behind].machine.last == last);
+    world.wait_for("it has everything", |world| world.servers[behind].machine.last == last);
     assert!(world.coverage["snapshots installed"] >= 1);
     assert!(world.leads(leader));
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
@@ -259,46 +263,46 @@ fn m09_a_member_that_falls_silent_can_be_removed_in_the_middle_of_a_snapshot() {
     commit(&mut world, leader, 30);
     let peer = world.servers[3].peer.clone();
     let add = ConfigurationChange::AddNonvoter { id: peer.id.clone(), address: peer.address };
-    let added = world.change(leader, add);
-    world.wait("it is added", |world| world.workload.outcome(added).is_some());
-    world.wait("a snapshot is on its way", |world| {
+    let added = world.change_membership(leader, add);
+    world.wait_for("it is added", |world| world.workload.outcome(added).is_some());
+    world.wait_for("a snapshot is on its way", |world| {
         world.core(leader).follower(&peer.id).is_some_and(|view| view.snapshotting)
     });
     world.isolate(3);
-    let removed = world.change(leader, ConfigurationChange::RemoveServer { id: peer.id.clone() });
-    world.wait("it is removed", |world| world.workload.outcome(removed).is_some());
+    let removed = world.change_membership(leader, ConfigurationChange::RemoveServer { id: peer.id.clone() });
+    world.wait_for("it is removed", |world| world.workload.outcome(removed).is_some());
     assert_eq!(world.core(leader).follower(&peer.id), None);
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
 fn m17_a_member_that_comes_back_is_not_stopped_by_its_own_removal_in_the_log() {
-    let mut world = World::calm(3, 1);
+    let mut world = World::fault_free(3, 1);
     let leader = world.leader();
     let peer = world.servers[3].peer.clone();
     for _ in 0..2 {
         let add = ConfigurationChange::AddVoter { id: peer.id.clone(), address: peer.address.clone() };
         for change in [add, ConfigurationChange::RemoveServer { id: peer.id.clone() }] {
             world.network.heal();
-            let request = world.change(leader, change);
-            world.wait("the change commits", |world| world.workload.outcome(request).is_some());
+            let request = world.change_membership(leader, change);
+            world.wait_for("the change commits", |world| world.workload.outcome(request).is_some());
         }
     }
     world.isolate(3);
     let add = ConfigurationChange::AddVoter { id: peer.id.clone(), address: peer.address.clone() };
-    world.change(leader, add);
+    world.change_membership(leader, add);
     world.run_for(seconds(1));
     world.network.heal();
     let last = world.core(leader).last();
-    world.wait("it replays all of it and stays", |world| world.servers[3].machine.last == last);
-    world.wait("it gets its vote", |world| world.core(3).configuration().is_voter(&peer.id));
-    world.settles();
+    world.wait_for("it replays all of it and stays", |world| world.servers[3].machine.last == last);
+    world.wait_for("it gets its vote", |world| world.core(3).configuration().is_voter(&peer.id));
+    world.assert_converges();
 }
 
 /// A member that has nothing, to which a snapshot takes half a second, while every few milliseconds a command is written:
 /// many more than the log keeps behind a snapshot.
 fn outrun(change: impl FnOnce(&mut Options)) -> (World, usize) {
-    let mut options = Options::calm(3, 1);
+    let mut options = Options::fault_free(3, 1);
     options.snapshot_every = 10;
     options.config.trailing_logs = 3;
     options.request_timeout = seconds(5);
@@ -309,8 +313,8 @@ fn outrun(change: impl FnOnce(&mut Options)) -> (World, usize) {
     let half = seconds(1) / 2;
     world.network.slow.insert((leader, 3), half);
     let peer = world.servers[3].peer.clone();
-    world.change(leader, ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address });
-    world.wait("a snapshot is on its way", |world| is_sent_a_snapshot(world, leader, 3));
+    world.change_membership(leader, ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address });
+    world.wait_for("a snapshot is on its way", |world| is_sent_a_snapshot(world, leader, 3));
     (world, leader)
 }
 
@@ -352,7 +356,7 @@ fn p11_a_snapshot_that_takes_longer_than_the_log_lasts_brings_its_receiver_up_to
     assert!(write_until_close(&mut world, leader, 5, 1000));
     commit(&mut world, leader, 20);
     assert!(world.servers[leader].log.base.index > sent, "then the log is let go");
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
@@ -373,7 +377,7 @@ fn p11_a_log_is_kept_for_a_slow_receiver_within_its_limit_and_then_a_newer_snaps
     assert_eq!(world.count("refused: overloaded"), 0, "nobody else waits for the slow one");
     world.network.slow.clear();
     assert!(write_until_close(&mut world, leader, 5, 2000), "it is brought up in the end");
-    world.settles();
+    world.assert_converges();
     assert!(world.count("snapshots sent") <= 4, "{} were sent", world.count("snapshots sent"));
 }
 
@@ -397,12 +401,12 @@ fn r03_a_request_that_reaches_from_before_the_snapshot_to_beyond_it_is_taken() {
     world.inject(leader, follower, request);
     world.run_for(seconds(1) / 100);
     assert!(
-        matches!(world.said[..], [(_, Response::Append { success: true, last_log, .. })] if last_log == last.index),
+        matches!(world.injected_responses[..], [(_, Response::Append { success: true, last_log, .. })] if last_log == last.index),
         "{:?}",
-        world.said
+        world.injected_responses
     );
     assert_eq!(world.core(follower).last(), last);
-    world.settles();
+    world.assert_converges();
 }
 
 /// The snapshot ends within the log of the old leader, where that log has another term: nothing of it may stay behind.
@@ -417,9 +421,9 @@ fn p01_a_snapshot_that_ends_within_another_history_replaces_all_of_it() {
         world.propose(old);
     }
     let tail = world.core(old).last();
-    world.wait("it is durable there", |world| world.servers[old].disk.log.last() == tail);
+    world.wait_for("it is durable there", |world| world.servers[old].disk.log.last() == tail);
     only_campaigns(&mut world, heir);
-    world.wait("another one leads", |world| world.leads(heir) && world.core(heir).is_ready());
+    world.wait_for("another one leads", |world| world.leads(heir) && world.core(heir).is_ready());
     commit(&mut world, heir, 15);
     world.run_for(seconds(1));
     let base = world.servers[heir].log.base;
@@ -427,20 +431,20 @@ fn p01_a_snapshot_that_ends_within_another_history_replaces_all_of_it() {
     assert!(there.is_some_and(|term| term != base.term), "{base} is within the old log: {there:?}");
     world.network.heal();
     let last = world.core(heir).last();
-    world.wait("the old leader has the new history", |world| world.servers[old].machine.last == last);
+    world.wait_for("the old leader has the new history", |world| world.servers[old].machine.last == last);
     assert!(world.count("snapshots installed") >= 1 && world.count("snapshots sent") <= 2);
-    world.settles();
+    world.assert_converges();
 }
 
 /// A snapshot is taken while a change of members is in the log and not committed; then that change is undone.
 #[test]
 fn p05_a_snapshot_names_the_configuration_at_its_last_entry() {
     for seed in 1..=5 {
-        let mut options = Options::calm(3, 1);
+        let mut options = Options::fault_free(3, 1);
         options.seed = seed;
         options.snapshot_every = 10;
         options.config.trailing_logs = 0;
-        options.apply = seconds(1) / 20;
+        options.apply_time = seconds(1) / 20;
         let mut world = World::new(options);
         let leader = world.leader();
         world.filter = Some(Box::new(|_, _, request| match request {
@@ -453,23 +457,23 @@ fn p05_a_snapshot_names_the_configuration_at_its_last_entry() {
             world.propose(leader);
         }
         let last = world.core(leader).last().index;
-        world.wait("they are committed and not applied", |world| {
+        world.wait_for("they are committed and not applied", |world| {
             world.core(leader).commit_index() >= last && world.servers[leader].machine.last.index < last
         });
         let peer = world.servers[3].peer.clone();
         let add = ConfigurationChange::AddNonvoter { id: peer.id.clone(), address: peer.address };
-        world.change(leader, add);
+        world.change_membership(leader, add);
         assert!(world.core(leader).configuration().server(&peer.id).is_some(), "in force");
-        world.wait("a snapshot is taken", |world| world.core(leader).snapshot().is_some());
+        world.wait_for("a snapshot is taken", |world| world.core(leader).snapshot().is_some());
         let taken = world.core(leader).snapshot().expect("just seen").clone();
         assert!(taken.configuration.server(&peer.id).is_none(), "not committed at {}", taken.last);
         assert!(taken.configuration_index <= taken.last.index);
         world.crash(leader);
         world.leader();
         world.start(leader);
-        world.wait("the change is undone", |world| {
+        world.wait_for("the change is undone", |world| {
             world.core(leader).configuration().server(&peer.id).is_none()
         });
-        world.settles();
+        world.assert_converges();
     }
 }

@@ -14,7 +14,7 @@ use crate::{changed, commit, eventful, is_vote, no_appends, only_campaigns, othe
 
 #[test]
 fn r05_neither_an_append_nor_a_heartbeat_moves_the_match_before_the_sync() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let slow = other_than(&world, &[leader]);
     world.run_for(seconds(1));
@@ -27,13 +27,13 @@ fn r05_neither_an_append_nor_a_heartbeat_moves_the_match_before_the_sync() {
     assert!(world.acknowledged(value), "the other follower is enough");
     assert_eq!(world.core(leader).follower(&id).map(|view| view.matched), before);
     world.crash(slow);
-    world.settles();
+    world.assert_converges();
 }
 
 /// What a follower acknowledged is on its way when it loses its disk. Its next life has answered by the time it arrives.
 #[test]
 fn r08_answers_of_an_earlier_life_prove_nothing() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let follower = if leader == 2 { 1 } else { 2 };
     commit(&mut world, leader, 5);
@@ -41,7 +41,7 @@ fn r08_answers_of_an_earlier_life_prove_nothing() {
     let id = world.servers[follower].peer.id.clone();
     let known = |world: &World| world.core(leader).follower(&id).expect("it is a member");
     let before = known(&world);
-    world.hold_answers = Some((follower, leader));
+    world.hold_responses = Some((follower, leader));
     eventful();
     for _ in 0..4 {
         commit(&mut world, leader, 1);
@@ -52,8 +52,8 @@ fn r08_answers_of_an_earlier_life_prove_nothing() {
     world.start(follower);
     world.filter =
         Some(Box::new(move |_, to, request| to != follower || !matches!(request, Request::Append { .. })));
-    world.hold_answers = None;
-    world.wait("its next life has answered", |world| known(world).incarnation != before.incarnation);
+    world.hold_responses = None;
+    world.wait_for("its next life has answered", |world| known(world).incarnation != before.incarnation);
     let matched = known(&world).matched;
     assert_eq!(matched.index, LogIndex(0), "of which nothing is known");
     world.release();
@@ -61,12 +61,12 @@ fn r08_answers_of_an_earlier_life_prove_nothing() {
         world.run_for(seconds(1) / 1000);
         assert_eq!(known(&world).matched, matched, "what its former life held says nothing");
     }
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
 fn r09_a_stale_refusal_takes_nothing_back() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     commit(&mut world, leader, 10);
     world.run_for(seconds(1));
@@ -84,13 +84,13 @@ fn r09_a_stale_refusal_takes_nothing_back() {
         world.step(leader, Input::Response { from: id.clone(), sequence: Sequence(sequence), response });
     }
     assert_eq!(world.core(leader).follower(&id).map(|view| view.matched), before);
-    world.settles();
+    world.assert_converges();
 }
 
 /// A refusal arrives for requests that are still on their way, and names less than is known to match.
 #[test]
 fn r09_a_refusal_that_names_less_than_matches_takes_nothing_back() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     commit(&mut world, leader, 10);
     world.run_for(seconds(1));
@@ -116,13 +116,13 @@ fn r09_a_refusal_that_names_less_than_matches_takes_nothing_back() {
         world.step(leader, Input::Response { from: id.clone(), sequence, response });
         assert_eq!(world.core(leader).follower(&id).map(|view| view.matched), before);
     }
-    world.settles();
+    world.assert_converges();
 }
 
 /// What waits for the disk when a newer term comes was asked for in the older one: no success of that is said any more.
 #[test]
 fn r18_what_waited_to_be_acknowledged_in_an_older_term_is_not_in_the_newer_one() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let follower = other_than(&world, &[leader]);
     let rival = other_than(&world, &[leader, follower]);
@@ -135,14 +135,14 @@ fn r18_what_waited_to_be_acknowledged_in_an_older_term_is_not_in_the_newer_one()
     let last = world.core(leader).last().index;
     let entries = world.core(leader).entries(last, last, usize::MAX);
     world.inject(leader, follower, Request::Append { term, prev, entries, commit: LogIndex(0) });
-    assert!(world.said.is_empty(), "its disk stands still");
+    assert!(world.injected_responses.is_empty(), "its disk stands still");
     world.inject(rival, follower, Request::Heartbeat { term: term.next(), features: Features(0) });
     world.run_for(seconds(2));
-    let acknowledged = world.said.iter().filter(
+    let acknowledged = world.injected_responses.iter().filter(
         |(_, said)| matches!(said, Response::Append { success: true, term: said, .. } if *said == term),
     );
-    assert_eq!(acknowledged.count(), 0, "{:?}", world.said);
-    world.settles();
+    assert_eq!(acknowledged.count(), 0, "{:?}", world.injected_responses);
+    world.assert_converges();
 }
 
 /// A disk fails for good under a leader with commands on their way: it says nothing more, another one leads, and nobody who
@@ -150,27 +150,27 @@ fn r18_what_waited_to_be_acknowledged_in_an_older_term_is_not_in_the_newer_one()
 #[test]
 fn d01_d04_a_leader_whose_disk_fails_is_silent_and_another_leads() {
     for seed in 1..=4 {
-        let mut world = World::new(Options { files: true, seed, ..Options::calm(3, 0) });
+        let mut world = World::new(Options { files: true, seed, ..Options::fault_free(3, 0) });
         let old = world.leader();
         commit(&mut world, old, 3);
         let mut random = stream(seed, "failures");
         world.servers[old].disk.files.as_mut().expect("real stores").fail_syncs(&mut random);
         let lost: Vec<u64> = (0..10).map(|_| world.propose(old)).collect();
         assert!(lost.iter().all(|value| !world.acknowledged(*value)));
-        world.wait("another one leads", |world| (0..3).any(|node| node != old && world.leads(node)));
+        world.wait_for("another one leads", |world| (0..3).any(|node| node != old && world.leads(node)));
         assert!(!world.leads(old) && world.servers[old].disk.failed);
         let new = world.leader();
         commit(&mut world, new, 3);
         world.run_for(seconds(5));
         assert!(world.leads(new), "who cannot write campaigns no more");
         assert!(world.workload.is_idle(), "everybody who waited is told: {:?}", world.workload.pending());
-        world.settles();
+        world.assert_converges();
     }
 }
 
 #[test]
 fn r11_a_whole_window_of_lost_requests_is_made_good_without_a_new_command() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let follower = other_than(&world, &[leader]);
     world.filter =
@@ -178,14 +178,14 @@ fn r11_a_whole_window_of_lost_requests_is_made_good_without_a_new_command() {
     commit(&mut world, leader, 40);
     let last = world.core(leader).last();
     world.filter = None;
-    world.wait("heartbeats bring it up to date", |world| world.servers[follower].machine.last == last);
-    world.settles();
+    world.wait_for("heartbeats bring it up to date", |world| world.servers[follower].machine.last == last);
+    world.assert_converges();
 }
 
 /// A follower's disk stands still for longer than a leader's may: that deposes nobody.
 #[test]
 fn r12_a_follower_whose_disk_stood_still_is_brought_up_again() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let follower = other_than(&world, &[leader]);
     let (term, limit) = (world.core(leader).term(), world.options.config.disk_stall_limit);
@@ -199,9 +199,9 @@ fn r12_a_follower_whose_disk_stood_still_is_brought_up_again() {
     }
     assert!(world.servers[follower].disk.log.last() < last, "it stands still");
     assert!(world.leads(leader) && world.core(leader).term() == term, "a follower's disk deposes nobody");
-    world.wait("it has everything", |world| world.servers[follower].disk.log.last() == last);
+    world.wait_for("it has everything", |world| world.servers[follower].disk.log.last() == last);
     assert!(world.leads(leader) && world.core(leader).term() == term);
-    world.settles();
+    world.assert_converges();
 }
 
 /// Two servers lead in turn, each on its own log only: the third one votes for whoever asks, and gets no entry. In the end
@@ -211,7 +211,7 @@ fn r12_a_follower_whose_disk_stood_still_is_brought_up_again() {
 fn r14_many_conflicting_terms_are_found_in_as_many_rounds() {
     const TERMS: u32 = 50;
     const EACH: u64 = 100;
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let first = world.leader();
     let second = other_than(&world, &[first]);
     let third = other_than(&world, &[first, second]);
@@ -225,10 +225,10 @@ fn r14_many_conflicting_terms_are_found_in_as_many_rounds() {
             Request::Append { .. } => false,
             _ => from == leader || !is_vote(request),
         }));
-        world.wait("it leads", |world| world.leads(leader));
+        world.wait_for("it leads", |world| world.leads(leader));
         world.propose_batch(leader, EACH);
         let tail = world.core(leader).last();
-        world.wait("its entries are durable", |world| world.servers[leader].disk.log.last() == tail);
+        world.wait_for("its entries are durable", |world| world.servers[leader].disk.log.last() == tail);
     }
     let conflicting = world.core(first).last().index.0;
     assert!(conflicting >= u64::from(TERMS) * EACH);
@@ -255,18 +255,18 @@ fn r14_many_conflicting_terms_are_found_in_as_many_rounds() {
     world.crash(second);
     world.network.heal();
     world.start(second);
-    world.wait("it leads once more", |world| world.leads(second));
+    world.wait_for("it leads once more", |world| world.leads(second));
     let last = world.core(second).last();
-    world.wait("the conflict is gone", |world| world.servers[first].disk.log.last() == last);
+    world.wait_for("the conflict is gone", |world| world.servers[first].disk.log.last() == last);
     assert!(rounds.get() <= terms + 2, "{} requests for {terms} terms", rounds.get());
     let full = u32::try_from(conflicting).expect("few") / 1024 + 1;
     assert!(others.get() <= full * 5 / 4, "{} requests for what {full} full ones hold", others.get());
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
 fn r16_what_was_acknowledged_survives_any_number_of_leaders() {
-    let mut world = World::calm(5, 0);
+    let mut world = World::fault_free(5, 0);
     for round in 0..10 {
         let leader = world.leader();
         commit(&mut world, leader, 3);
@@ -280,33 +280,34 @@ fn r16_what_was_acknowledged_survives_any_number_of_leaders() {
         world.leader();
         world.start(leader);
     }
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
 fn r17_what_follows_a_larger_configuration_needs_the_larger_quorum() {
-    let mut world = World::calm(1, 1);
+    let mut world = World::fault_free(1, 1);
     let peer = world.servers[1].peer.clone();
     let (id, address) = (peer.id.clone(), peer.address.clone());
-    let request = world.change(0, ConfigurationChange::AddNonvoter { id, address });
-    world.wait("it is known", |world| {
+    let request = world.change_membership(0, ConfigurationChange::AddNonvoter { id, address });
+    world.wait_for("it is known", |world| {
         world.workload.outcome(request).is_some()
             && world.core(0).follower(&peer.id).is_some_and(|view| view.incarnation.is_some())
     });
     world.isolate(1);
     eventful();
-    let request = world.change(0, ConfigurationChange::AddVoter { id: peer.id, address: peer.address });
+    let request =
+        world.change_membership(0, ConfigurationChange::AddVoter { id: peer.id, address: peer.address });
     let value = world.propose(0);
     world.run_for(seconds(1) / 5);
     assert!(!world.acknowledged(value), "one of two");
     world.network.heal();
-    world.wait("both have it", |world| world.workload.outcome(request).is_some());
-    world.settles();
+    world.wait_for("both have it", |world| world.workload.outcome(request).is_some());
+    world.assert_converges();
 }
 
 #[test]
 fn r18_a_write_that_ends_in_another_role_proves_nothing() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let old = world.leader();
     world.stall(old, seconds(3));
     for _ in 0..5 {
@@ -314,19 +315,19 @@ fn r18_a_write_that_ends_in_another_role_proves_nothing() {
     }
     no_appends(&mut world);
     world.isolate(old);
-    world.wait("another one leads", |world| (0..3).any(|node| node != old && world.leads(node)));
+    world.wait_for("another one leads", |world| (0..3).any(|node| node != old && world.leads(node)));
     world.filter = None;
     let new = (0..3).find(|node| *node != old && world.leads(*node)).expect("just seen");
-    world.wait("it can serve", |world| world.core(new).is_ready());
+    world.wait_for("it can serve", |world| world.core(new).is_ready());
     commit(&mut world, new, 3);
     world.network.heal();
     world.run_for(seconds(5));
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
 fn r19_everybody_who_waits_at_a_deposed_leader_is_told_once() {
-    let mut world = World::calm(3, 1);
+    let mut world = World::fault_free(3, 1);
     let old = world.leader();
     world.isolate(old);
     for _ in 0..100 {
@@ -334,18 +335,19 @@ fn r19_everybody_who_waits_at_a_deposed_leader_is_told_once() {
         world.read(old);
     }
     let peer = world.servers[3].peer.clone();
-    let change = world.change(old, ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address });
-    let transfer = world.transfer(old, None);
-    world.wait("it steps down", |world| !world.leads(old));
+    let change =
+        world.change_membership(old, ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address });
+    let transfer = world.transfer_leadership(old, None);
+    world.wait_for("it steps down", |world| !world.leads(old));
     assert_eq!(world.workload.outcome(change), Some(&Outcome::Refused(Refusal::LeadershipLost)));
     assert!(matches!(world.workload.outcome(transfer), Some(Outcome::Refused(_))));
     assert!(world.workload.is_idle(), "{:?}", world.workload.pending());
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
 fn r20_what_is_not_committed_is_bounded() {
-    let mut options = Options::calm(3, 0);
+    let mut options = Options::fault_free(3, 0);
     options.config.uncommitted_bytes_max = 2_000;
     let mut world = World::new(options);
     let leader = world.leader();
@@ -355,7 +357,7 @@ fn r20_what_is_not_committed_is_bounded() {
     }
     assert!(world.core(leader).log_bytes() < 4_000, "{} bytes", world.core(leader).log_bytes());
     assert!(world.coverage["refused: overloaded"] > 400);
-    world.settles();
+    world.assert_converges();
 }
 
 /// Leaders come and go while nothing can be committed, and each of them takes what it may: what is not committed stays
@@ -363,7 +365,7 @@ fn r20_what_is_not_committed_is_bounded() {
 #[test]
 fn r20_what_is_not_committed_is_bounded_over_changes_of_leader() {
     let limit = 2_000;
-    let mut options = Options::calm(3, 0);
+    let mut options = Options::fault_free(3, 0);
     options.config.uncommitted_bytes_max = limit;
     let mut world = World::new(options);
     let mut leader = world.leader();
@@ -373,7 +375,7 @@ fn r20_what_is_not_committed_is_bounded_over_changes_of_leader() {
     for _ in 0..8 {
         // Its entries reach one other server, whose answers do not come back; the third one only votes.
         let heir = other_than(&world, &[leader, third]);
-        world.hold_answers = Some((heir, leader));
+        world.hold_responses = Some((heir, leader));
         world.filter = Some(Box::new(move |from, to, request| match request {
             Request::Append { .. } => (from, to) == (leader, heir),
             _ => true,
@@ -395,19 +397,19 @@ fn r20_what_is_not_committed_is_bounded_over_changes_of_leader() {
             Request::Append { .. } => false,
             _ => from == heir || !is_vote(request),
         }));
-        world.wait("the heir leads", |world| world.leads(heir));
+        world.wait_for("the heir leads", |world| world.leads(heir));
         world.start(leader);
         leader = heir;
     }
-    world.hold_answers = None;
-    world.settles();
+    world.hold_responses = None;
+    world.assert_converges();
     let leader = world.leader();
     commit(&mut world, leader, 3);
 }
 
 #[test]
 fn r21_a_follower_that_stands_still_is_sent_a_window_and_no_more() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let slow = other_than(&world, &[leader]);
     world.run_for(seconds(1));
@@ -425,13 +427,13 @@ fn r21_a_follower_that_stands_still_is_sent_a_window_and_no_more() {
         world.run_for(seconds(1) / 1000);
     }
     assert!(sent.get() <= world.options.config.inflight_max, "{} requests", sent.get());
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
 fn r22_a_slow_state_machine_starves_no_heartbeat() {
-    let mut options = Options::calm(3, 0);
-    options.apply = seconds(3);
+    let mut options = Options::fault_free(3, 0);
+    options.apply_time = seconds(3);
     let mut world = World::new(options);
     let leader = world.leader();
     let term = world.core(leader).term();
@@ -441,12 +443,12 @@ fn r22_a_slow_state_machine_starves_no_heartbeat() {
     }
     assert!(world.leads(leader));
     assert_eq!(world.core(leader).term(), term);
-    world.settles();
+    world.assert_converges();
 }
 
 #[test]
 fn d03_a_leader_whose_disk_stands_still_makes_room() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let old = world.leader();
     let limit = world.options.config.disk_stall_limit;
     world.stall(old, limit * 4);
@@ -454,13 +456,13 @@ fn d03_a_leader_whose_disk_stands_still_makes_room() {
     world.run_for(limit + world.options.config.election_timeout * 6);
     assert!(!world.leads(old), "the watchdog on its oldest write");
     assert!((0..3).any(|node| node != old && world.leads(node)), "another one leads meanwhile");
-    world.settles();
+    world.assert_converges();
 }
 
 /// Nobody needs a leader that cannot write.
 #[test]
 fn d03_d04_a_server_whose_disk_stands_still_does_not_campaign() {
-    let mut world = World::calm(3, 0);
+    let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let stalled = other_than(&world, &[leader]);
     let limit = world.options.config.disk_stall_limit;
@@ -474,23 +476,23 @@ fn d03_d04_a_server_whose_disk_stands_still_does_not_campaign() {
         world.run_for(world.options.config.election_timeout / 2);
         assert_eq!((world.core(stalled).role(), world.core(stalled).term()), (Role::Follower, term));
     }
-    world.settles();
+    world.assert_converges();
 }
 
 /// Three members without a vote, a voter that loses its own, and one of the three that has moved.
 #[test]
 fn m10_learners_are_served_while_voters_and_an_address_change() {
-    let mut world = World::calm(3, 3);
+    let mut world = World::fault_free(3, 3);
     let leader = world.leader();
     for node in 3..6 {
         let peer = world.servers[node].peer.clone();
         let add = ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address };
-        let request = world.change(leader, add);
-        world.wait("it is added", |world| world.workload.outcome(request).is_some());
+        let request = world.change_membership(leader, add);
+        world.wait_for("it is added", |world| world.workload.outcome(request).is_some());
     }
     eventful();
     world.crash(4);
-    world.readdress(4, "elsewhere:7000");
+    world.set_address(4, "elsewhere:7000");
     world.start(4);
     let gone = other_than(&world, &[leader]);
     let id = world.servers[gone].peer.id.clone();
@@ -499,16 +501,17 @@ fn m10_learners_are_served_while_voters_and_an_address_change() {
         ConfigurationChange::DemoteVoter { id: id.clone() },
         ConfigurationChange::AddNonvoter { id: moved.id.clone(), address: moved.address.clone() },
     ] {
-        let request = world.change(leader, change);
-        world.wait("the change commits", |world| changed(world, request));
+        let request = world.change_membership(leader, change);
+        world.wait_for("the change commits", |world| changed(world, request));
     }
     commit(&mut world, leader, 5);
     let last = world.core(leader).last();
-    world
-        .wait("all six have everything", |world| (0..6).all(|node| world.servers[node].machine.last == last));
+    world.wait_for("all six have everything", |world| {
+        (0..6).all(|node| world.servers[node].machine.last == last)
+    });
     let members = world.core(leader).configuration();
     assert_eq!(members.server(&id).map(|server| server.suffrage), Some(Suffrage::Nonvoter));
     assert_eq!(members.server(&moved.id).map(|server| &server.address), Some(&moved.address));
     assert_eq!(members.servers().len(), 6, "who moves is no new member");
-    world.settles();
+    world.assert_converges();
 }

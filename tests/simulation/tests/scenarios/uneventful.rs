@@ -6,33 +6,37 @@ use std::panic::catch_unwind;
 use simulation::check::liveness;
 use simulation::mutant::Mutant;
 use simulation::options::Options;
-use simulation::pilot::Flight;
+use simulation::pilot::AutopilotSettings;
 use simulation::world::World;
 
 /// A way in which stories begin, and its name.
 type Beginning = (&'static str, fn() -> Options);
 
 const BEGINNINGS: [Beginning; 8] = [
-    ("one server", || Options::calm(1, 0)),
-    ("three servers", || Options::calm(3, 1)),
-    ("five servers", || Options::calm(5, 0)),
-    ("a server that founds alone", || Options { bootstrap_all: false, ..Options::calm(3, 0) }),
+    ("one server", || Options::fault_free(1, 0)),
+    ("three servers", || Options::fault_free(3, 1)),
+    ("five servers", || Options::fault_free(5, 0)),
+    ("a server that founds alone", || Options { bootstrap_all: false, ..Options::fault_free(3, 0) }),
     ("leases", || {
-        let mut options = Options::calm(3, 0);
+        let mut options = Options::fault_free(3, 0);
         options.config.lease_reads = true;
         options
     }),
     ("no pre-vote", || {
-        let mut options = Options::calm(3, 0);
+        let mut options = Options::fault_free(3, 0);
         options.config.pre_vote = false;
         options
     }),
     ("snapshots", || {
-        let mut options = Options { snapshot_every: 10, ..Options::calm(3, 0) };
+        let mut options = Options { snapshot_every: 10, ..Options::fault_free(3, 0) };
         options.config.trailing_logs = 0;
         options
     }),
-    ("autopilot", || Options { autopilot: Some(Flight::calm()), files: false, ..Options::calm(3, 1) }),
+    ("autopilot", || Options {
+        autopilot: Some(AutopilotSettings::fault_free()),
+        files: false,
+        ..Options::fault_free(3, 1)
+    }),
 ];
 
 /// Whether all is well in the end.
@@ -48,7 +52,7 @@ fn ends_well(options: Options) -> bool {
             return false;
         }
     }
-    world.settle();
+    world.check_convergence();
     world.failure.is_none()
 }
 
@@ -56,7 +60,7 @@ fn ends_well(options: Options) -> bool {
 pub(crate) fn spoilt_by(defect: Mutant, flown: bool) -> Option<&'static str> {
     let spoils = |begin: fn() -> Options| {
         let options = begin();
-        let files = options.files && !defect.spoils_disk();
+        let files = options.files && !defect.alters_disk();
         let options = Options { mutant: Some(defect), files, ..options };
         // A core that finds itself in an impossible state panics.
         options.autopilot.is_some() == flown && !catch_unwind(|| ends_well(options)).unwrap_or(false)

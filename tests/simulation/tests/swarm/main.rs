@@ -6,17 +6,22 @@ use std::sync::LazyLock;
 
 use simulation::mutant::Mutant;
 use simulation::options::Options;
-use simulation::swarm::{Totals, caused_by_defect, hunt, hunt_by, run, some_of, swarm, swarm_of};
+use simulation::swarm::{Totals, caused_by_defect, detect, detect_with, run, seed_count, swarm, swarm_with};
 
 const EVENTS: u64 = 2500;
 
 /// What the fixed seeds came to.
 static FIXED: LazyLock<Totals> =
-    LazyLock::new(|| swarm(1_000_000..1_000_000 + some_of(400), EVENTS, 2, |_| {}));
+    LazyLock::new(|| swarm(1_000_000..1_000_000 + seed_count(400), EVENTS, 2, |_| {}));
 
 /// The same with autopilot.
 static FIXED_WITH_AUTOPILOT: LazyLock<Totals> = LazyLock::new(|| {
-    swarm_of(1_000_000..1_000_000 + some_of(200), 2, |seed| Options::flown(seed, 2 * EVENTS), |_| {})
+    swarm_with(
+        1_000_000..1_000_000 + seed_count(200),
+        2,
+        |seed| Options::with_autopilot(seed, 2 * EVENTS),
+        |_| {},
+    )
 });
 
 #[test]
@@ -29,7 +34,7 @@ fn no_invariant_breaks_under_the_fixed_seeds() {
         .map(|(seed, failure)| {
             format!(
                 "{}: {}\n  cargo run --release -p simulation -- replay --seed {seed} --events {EVENTS}",
-                failure.check, failure.sentence
+                failure.checker, failure.message
             )
         })
         .collect();
@@ -47,8 +52,8 @@ fn no_rule_of_autopilot_breaks_under_the_fixed_seeds() {
             let replay = "cargo run --release -p simulation -- replay --autopilot";
             format!(
                 "{}: {}\n  {replay} --seed {seed} --events {}",
-                failure.check,
-                failure.sentence,
+                failure.checker,
+                failure.message,
                 2 * EVENTS
             )
         })
@@ -59,7 +64,7 @@ fn no_rule_of_autopilot_breaks_under_the_fixed_seeds() {
 /// Every effect of every core, every byte on every disk and every count are the same in two runs, and not in a third one.
 fn is_decided_by_its_seed(seeds: std::ops::Range<u64>, shape: impl Fn(u64) -> Options) {
     for seed in seeds {
-        let exactly = |seed| run(Options { exact: true, ..shape(seed) });
+        let exactly = |seed| run(Options { full_hash: true, ..shape(seed) });
         let (first, second, other) = (exactly(seed), exactly(seed), exactly(seed + 100));
         assert_eq!((first.hash, first.events, first.time), (second.hash, second.events, second.time));
         assert_eq!(first.coverage, second.coverage);
@@ -69,12 +74,12 @@ fn is_decided_by_its_seed(seeds: std::ops::Range<u64>, shape: impl Fn(u64) -> Op
 
 #[test]
 fn a_seed_decides_everything_about_autopilot() {
-    is_decided_by_its_seed(7..7 + some_of(6), |seed| Options::flown(seed, EVENTS / 2));
+    is_decided_by_its_seed(7..7 + seed_count(6), |seed| Options::with_autopilot(seed, EVENTS / 2));
 }
 
 #[test]
 fn a_seed_decides_everything() {
-    is_decided_by_its_seed(7..7 + some_of(10), |seed| Options {
+    is_decided_by_its_seed(7..7 + seed_count(10), |seed| Options {
         files: seed % 4 > 0,
         ..Options::from_seed(seed, EVENTS)
     });
@@ -82,8 +87,8 @@ fn a_seed_decides_everything() {
 
 /// Those of these defects that this build has: only the copy of the tree that `sim planted` makes has those of the cores.
 fn here<const N: usize>(names: [&str; N]) -> Vec<Mutant> {
-    let named = |name| Mutant::named(name).unwrap_or_else(|| panic!("there is no defect {name}"));
-    let present: Vec<Mutant> = names.map(named).into_iter().filter(|mutant| mutant.is_here()).collect();
+    let named = |name| Mutant::from_name(name).unwrap_or_else(|| panic!("there is no defect {name}"));
+    let present: Vec<Mutant> = names.map(named).into_iter().filter(|mutant| mutant.is_available()).collect();
     assert!(!present.is_empty(), "this build has none of {names:?}");
     present
 }
@@ -100,7 +105,7 @@ fn planted_defects_are_found() {
         "no-grace",
         "orders-lost",
     ]) {
-        let found = hunt(mutant, 0..40, 4000);
+        let found = detect(mutant, 0..40, 4000);
         assert!(found.is_some(), "{} is not found in 40 seeds", mutant.name());
     }
 }
@@ -110,7 +115,7 @@ fn a_seed_that_fails_anyway_finds_no_defect() {
     // No election succeeds when every message takes longer than its timeout.
     let delay = std::time::Duration::from_secs(60);
     let mutant = Some(Mutant::AckForged);
-    let broken = Options { events: 100, delay: (delay, delay), mutant, ..Options::calm(3, 0) };
+    let broken = Options { events: 100, delay: (delay, delay), mutant, ..Options::fault_free(3, 0) };
     assert!(run(broken.clone()).failure.is_some());
     assert_eq!(caused_by_defect(broken), None);
 }
@@ -126,7 +131,7 @@ fn the_specification_alone_finds_planted_defects() {
         "configuration-at-commit",
         "vote-forgotten",
     ]) {
-        let found = hunt_by(mutant, 0..40, EVENTS, Some("specification"));
+        let found = detect_with(mutant, 0..40, EVENTS, Some("specification"));
         assert!(found.is_some(), "{} is not found in 40 seeds", mutant.name());
     }
 }

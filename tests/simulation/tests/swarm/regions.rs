@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use simulation::catalogue;
 use simulation::coverage::regions::{AUTOPILOT, OUT_OF_REACH, REGIONS};
 use simulation::options::Options;
-use simulation::swarm::{is_thorough, swarm_of};
+use simulation::swarm::{is_thorough, swarm_with};
 
 use super::{EVENTS, FIXED, FIXED_WITH_AUTOPILOT};
 
@@ -89,7 +89,7 @@ fn every_region_within_reach_is_entered() {
         }
         let first = 1_000_400 + portion * 100;
         let shape = |seed| Options { files: seed % 2 == 0, ..Options::from_seed(seed, 2 * EVENTS) };
-        let more = swarm_of(first..first + 100, 2, shape, |_| {});
+        let more = swarm_with(first..first + 100, 2, shape, |_| {});
         missing.retain(|region| !more.regions.contains_key(region));
     }
     assert!(missing.is_empty(), "no seed enters {missing:?}");

@@ -7,8 +7,8 @@ use autopilot::{Config, State};
 use raft::{Configuration, ServerId, Suffrage};
 
 use crate::check::Verdict;
-use crate::pilot::policy::Wilful;
-use crate::pilot::{Fleet, Flight, Pilot, Policy};
+use crate::pilot::policy::Reckless;
+use crate::pilot::{AutopilotSettings, AutopilotTask, Fleet, Policy};
 use crate::server::SimServer;
 
 /// Whether the members are what the policy and the orders want of the machines that are left. Below the number of voters that
@@ -17,39 +17,40 @@ use crate::server::SimServer;
 /// # Errors
 /// Who is missing, or is there and should not be.
 pub fn reached(
-    flight: &Flight,
+    settings: &AutopilotSettings,
     fleet: &Fleet,
     servers: &[SimServer],
     leader: usize,
-    pilot: &Pilot,
+    task: &AutopilotTask,
 ) -> Verdict {
-    let (size, hand) = (pilot.state.stable_size, &pilot.hand);
+    let (size, hand) = (task.state.stable_size, &task.overrides);
     let core = servers[leader].core.as_ref().ok_or("the leader is down")?;
     let configuration = core.configuration();
     if configuration.is_joint() || core.configuration_index() > core.commit_index() {
         return Err("a change is under way".to_owned());
     }
-    let gone: BTreeSet<&ServerId> = fleet.gone.iter().map(|node| servers[*node].id()).collect();
+    let gone: BTreeSet<&ServerId> = fleet.terminated.iter().map(|node| servers[*node].id()).collect();
     let dead = configuration.servers().iter().filter(|server| gone.contains(&server.id));
     let dead: Vec<_> =
-        dead.filter(|server| !is_last_of_its_zone(flight, configuration, servers, server)).collect();
+        dead.filter(|server| !is_last_of_its_zone(settings, configuration, servers, server)).collect();
     let up = |id: &ServerId| servers.iter().any(|server| server.id() == id && server.is_up());
     let witnesses = configuration.servers().iter().filter(|member| up(&member.id)).count() - 1;
-    if witnesses >= flight.config.health.witnesses {
-        dead_are_out(&flight.config, configuration, &dead, size)?;
+    if witnesses >= settings.config.health.witnesses {
+        dead_are_out(&settings.config, configuration, &dead, size)?;
     }
-    drained_are_done(pilot, configuration, servers[leader].id())?;
+    drained_are_done(task, configuration, servers[leader].id())?;
     let held = |id: &ServerId| hand.cordoned.contains_key(id) || hand.drained.contains_key(id);
     for (node, server) in servers.iter().enumerate() {
-        if fleet.gone.contains(&node) || fleet.kept_out.contains(&node) {
+        if fleet.terminated.contains(&node) || fleet.excluded.contains(&node) {
             continue;
         }
         let suffrage = configuration.server(server.id()).map(|member| member.suffrage);
-        let wants_vote = !flight.policy.is_choosy() && !flight.policy.is_replica(node) && !held(server.id());
+        let wants_vote =
+            !settings.policy.is_selective() && !settings.policy.is_replica(node) && !held(server.id());
         match suffrage {
             None => return Err(format!("{} lives and is no member", server.id())),
             Some(Suffrage::Nonvoter) if wants_vote => {
-                let blocked = pilot.state.server(server.id()).and_then(|server| server.blocked_by.as_ref());
+                let blocked = task.state.server(server.id()).and_then(|server| server.blocked_by.as_ref());
                 return Err(format!("{} has no vote: {blocked:?}", server.id()));
             }
             Some(_) => {}
@@ -57,8 +58,9 @@ pub fn reached(
     }
     let (members, votes) = (configuration.servers().len(), configuration.voters_count());
     let free = configuration.servers().iter().filter(|member| !held(&member.id)).count();
-    let wanted = members.min(Wilful::VOTERS).min(free.max(1))..=Wilful::VOTERS.max(flight.config.min_quorum);
-    if flight.policy == Policy::Wilful && dead.is_empty() && !wanted.contains(&votes) {
+    let wanted =
+        members.min(Reckless::VOTERS).min(free.max(1))..=Reckless::VOTERS.max(settings.config.min_quorum);
+    if settings.policy == Policy::Reckless && dead.is_empty() && !wanted.contains(&votes) {
         return Err(format!("{votes} of {members} members vote"));
     }
     Ok(())
@@ -66,12 +68,12 @@ pub fn reached(
 
 /// Whether the policy keeps it so that its zone counts.
 fn is_last_of_its_zone(
-    flight: &Flight,
+    settings: &AutopilotSettings,
     configuration: &Configuration,
     servers: &[SimServer],
     dead: &raft::Server,
 ) -> bool {
-    let Some(chosen) = flight.policy.ready_made() else { return false };
+    let Some(chosen) = settings.policy.builtin() else { return false };
     let zone = |id: &ServerId| {
         let node = servers.iter().position(|server| server.id() == id)?;
         (!chosen.is_replica(node)).then_some(node % chosen.zones)
@@ -82,10 +84,10 @@ fn is_last_of_its_zone(
 }
 
 /// Whoever is drained has neither vote nor leadership, or the last round said why not.
-fn drained_are_done(pilot: &Pilot, configuration: &Configuration, leader: &ServerId) -> Verdict {
+fn drained_are_done(task: &AutopilotTask, configuration: &Configuration, leader: &ServerId) -> Verdict {
     let takes = [Action::Demote, Action::Transfer];
-    for id in pilot.hand.drained.keys() {
-        let refused = pilot.plan.decisions.iter().any(|decision| {
+    for id in task.overrides.drained.keys() {
+        let refused = task.plan.decisions.iter().any(|decision| {
             decision.server == *id && decision.verdict == Decided::Refused && takes.contains(&decision.action)
         });
         if (configuration.is_voter(id) || id == leader) && !refused {

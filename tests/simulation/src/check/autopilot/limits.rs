@@ -157,10 +157,10 @@ fn corroborated(watch: &Watch, inputs: &Inputs, config: &Config, step: &Step) ->
     let required = config.health.witnesses;
     let Some(id) = unasked(inputs, step).filter(|_| required > 0) else { return Ok(()) };
     let words = watch.words.get(id).map_or(&[][..], Vec::as_slice);
-    let speakers: BTreeMap<&ServerId, bool> = words.iter().map(|word| (&word.by, word.dead)).collect();
+    let speakers: BTreeMap<&ServerId, bool> = words.iter().map(|word| (&word.witness, word.dead)).collect();
     let dead = speakers.values().filter(|dead| **dead).count();
-    let honest = words.iter().filter(|word| word.dead && !word.lies).count();
-    let liars = words.iter().filter(|word| word.lies).count();
+    let honest = words.iter().filter(|word| word.dead && !word.is_lie).count();
+    let liars = words.iter().filter(|word| word.is_lie).count();
     let enough = dead >= required && dead > speakers.len() - dead;
     if enough && (honest > 0 || liars >= required) {
         return Ok(());

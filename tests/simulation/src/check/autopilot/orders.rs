@@ -11,11 +11,11 @@ use autopilot::{Config, ServerId, Step};
 use super::Observed;
 use super::decision::Found;
 use crate::check::Verdict;
-use crate::pilot::people::{Kept, Promise, Promised};
+use crate::pilot::people::{Guarantee, GuaranteeKind, StoredLedger};
 
 /// Whether what a ledger says about health and limits may be believed: it is of an earlier term, young enough, and not ahead.
 #[must_use]
-pub fn has_history(kept: &Kept, inputs: &Inputs, age: Duration) -> bool {
+pub fn has_history(kept: &StoredLedger, inputs: &Inputs, age: Duration) -> bool {
     let young = age <= Ledger::AGE_MAX;
     young && kept.term < inputs.term && kept.configuration <= inputs.view.configuration_index
 }
@@ -25,16 +25,16 @@ pub fn has_history(kept: &Kept, inputs: &Inputs, age: Duration) -> bool {
 /// # Errors
 /// The first that is broken.
 pub fn decided(
-    binding: &[Promise],
+    binding: &[Guarantee],
     observed: &Observed,
     inputs: &Inputs,
     step: &Step,
     repair: bool,
 ) -> Found {
     for promise in binding {
-        if breaks(&promise.what, inputs, step) {
-            let given = promise.given.0;
-            return Err(("a_orders", format!("{step}, though at {given} was promised: {:?}", promise.what)));
+        if breaks(&promise.kind, inputs, step) {
+            let given = promise.given_at.0;
+            return Err(("a_orders", format!("{step}, though at {given} was promised: {:?}", promise.kind)));
         }
     }
     if let Some(left) = misses_released(binding, observed, inputs, step) {
@@ -45,24 +45,24 @@ pub fn decided(
     }
     let default = Config::default();
     let config = inputs.config.as_ref().unwrap_or(&default);
-    let count = |what: &Promised| binding.iter().filter(|promise| promise.what == *what).count();
+    let count = |what: &GuaranteeKind| binding.iter().filter(|promise| promise.kind == *what).count();
     let (removal, changes) = (&config.removal, &config.changes);
     let (takes, votes) = match step {
         Step::Remove { class, .. } => (true, class.is_voter()),
         Step::Swap { class, .. } => (class.is_some(), class.is_some()),
         _ => (false, false),
     };
-    let spent = count(&Promised::Spent);
+    let spent = count(&GuaranteeKind::BudgetSpent);
     if takes && removal.budget > 0 && spent >= removal.budget {
         return Err(("a_budget", format!("{step}, after {spent} within {:?}", removal.window)));
     }
-    if votes && count(&Promised::Cooling) > 0 {
+    if votes && count(&GuaranteeKind::CoolDown) > 0 {
         return Err((
             "a_budget",
             format!("{step}, less than {:?} after another dead voter", removal.cool_down),
         ));
     }
-    let stepped = count(&Promised::Stepped);
+    let stepped = count(&GuaranteeKind::RateSpent);
     if changes.max > 0 && stepped >= changes.max {
         return Err(("a_rate", format!("{step}, after {stepped} steps within {:?}", changes.window)));
     }
@@ -71,18 +71,23 @@ pub fn decided(
 
 /// How many healthy voters a step that takes a vote away leaves, without those who were told that they may stop, if that is no
 /// quorum.
-fn misses_released(binding: &[Promise], observed: &Observed, inputs: &Inputs, step: &Step) -> Option<usize> {
+fn misses_released(
+    binding: &[Guarantee],
+    observed: &Observed,
+    inputs: &Inputs,
+    step: &Step,
+) -> Option<usize> {
     let before = &inputs.view.configuration;
     let after = step
         .apply(before)
         .ok()
         .filter(|_| step.demoted_or_removed().is_some_and(|id| before.is_voter(id)))?;
-    let released = |id: &ServerId| binding.iter().any(|p| p.what == Promised::Released(id.clone()));
+    let released = |id: &ServerId| binding.iter().any(|p| p.kind == GuaranteeKind::StopApproved(id.clone()));
     let left = after.voters().filter(|voter| observed.is_healthy(&voter.id) && !released(&voter.id)).count();
     (left < after.quorum()).then_some(left)
 }
 
-fn breaks(promised: &Promised, inputs: &Inputs, step: &Step) -> bool {
+fn breaks(promised: &GuaranteeKind, inputs: &Inputs, step: &Step) -> bool {
     let raised = match step {
         Step::Promote { id, .. } | Step::Swap { id, .. } | Step::Transfer { id } => Some(id),
         Step::Demote { .. } | Step::Remove { .. } => None,
@@ -94,9 +99,11 @@ fn breaks(promised: &Promised, inputs: &Inputs, step: &Step) -> bool {
     // Who is drained is not left alone: it is to lose its vote.
     let drained = |id: &ServerId| inputs.hand.drained.contains_key(id);
     match promised {
-        Promised::Cordoned(id) | Promised::Drained(id) | Promised::Released(id) => raised == Some(id),
-        Promised::Paused | Promised::Maintained(None) => true,
-        Promised::Maintained(Some(id)) => raised == Some(id) || (lowered == Some(id) && !drained(id)),
+        GuaranteeKind::Cordoned(id) | GuaranteeKind::Drained(id) | GuaranteeKind::StopApproved(id) => {
+            raised == Some(id)
+        }
+        GuaranteeKind::Paused | GuaranteeKind::Maintenance(None) => true,
+        GuaranteeKind::Maintenance(Some(id)) => raised == Some(id) || (lowered == Some(id) && !drained(id)),
         _ => false,
     }
 }
@@ -105,13 +112,14 @@ fn breaks(promised: &Promised, inputs: &Inputs, step: &Step) -> bool {
 ///
 /// # Errors
 /// It is.
-pub fn admitted(binding: &[Promise], id: &ServerId, life: Option<u64>) -> Verdict {
+pub fn admitted(binding: &[Guarantee], id: &ServerId, life: Option<u64>) -> Verdict {
     let same = |buried: Option<u64>| match (buried, life) {
         (Some(buried), Some(now)) => now <= buried,
         _ => true,
     };
-    let held =
-        binding.iter().find(|p| matches!(&p.what, Promised::Buried(other, at) if other == id && same(*at)));
+    let held = binding
+        .iter()
+        .find(|p| matches!(&p.kind, GuaranteeKind::Tombstoned(other, at) if other == id && same(*at)));
     match held {
         Some(promise) => Err(format!("{id} comes back in its life {life:?}: {promise:?}")),
         None => Ok(()),
