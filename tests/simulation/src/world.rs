@@ -3,6 +3,7 @@
 
 mod aftermath;
 mod compaction;
+mod delivery;
 mod departures;
 mod directed;
 mod ending;
@@ -21,30 +22,30 @@ mod refusals;
 mod repairs;
 mod report;
 mod restores;
+mod step;
 mod upgrades;
-mod watched;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft::core::{Effect, EntryKind, Input, ReplyToken, Request, Response, Role, Sequence};
+use raft::core::{EntryKind, Input, Request, Response};
 use raft::{ClusterId, Configuration, LogIndex, Server, Time};
 use rand::RngExt;
 
 use crate::check::clusters::Clusters;
-use crate::check::{Checks, Step, Verdict, memory, stability, stalled};
+use crate::check::{Checks, Verdict};
 use crate::clock::Clock;
-use crate::coverage::{Regions, StateBefore};
-use crate::machine::{Snapshot, StateMachine};
+use crate::coverage::Regions;
+use crate::machine::StateMachine;
 use crate::mutant::Mutant;
 use crate::nemesis::Nemesis;
 use crate::network::Network;
 use crate::options::Options;
 use crate::pilot::Fleet;
-use crate::random::{Random, between, drift, fold_debug, fold_number, stream};
-use crate::server::{CoreState, ReceivedRequest, SimServer};
+use crate::random::{Random, between, drift, fold_number, stream};
+use crate::server::SimServer;
 use crate::spec::trace::Trace;
 use crate::workload::Workload;
 
@@ -410,13 +411,7 @@ impl World {
             | Event::DeleteRejectedSnapshot { .. }) => self.handle_restore_event(event),
             Event::Control(control) => self.handle_control_event(*control),
             Event::ClientInput { node, generation, input } => {
-                // Cancel a membership change if a server was lost while it waited in the socket: it could add that
-                // server.
-                let too_late =
-                    self.servers.iter().any(|server| server.lost) && self.workload.cancel_change(&input);
-                if self.is_current(node, generation) && !too_late {
-                    self.step(node, *input);
-                }
+                self.deliver_client_input(node, generation, *input);
             }
             Event::StaleClockRead { node, generation, clock } => {
                 self.on_stale_clock_read(node, generation, clock);
@@ -424,21 +419,10 @@ impl World {
             Event::LeaseReadDue { node, generation, read } => {
                 self.on_lease_read_due(node, generation, read);
             }
-            Event::Client => {
-                if self.faults_enabled {
-                    self.run_client();
-                }
-            }
-            Event::Fault => {
-                if self.faults_enabled {
-                    self.inject_fault();
-                }
-            }
-            Event::FaultStep(step) => {
-                if self.faults_enabled {
-                    self.run_fault_step(step);
-                }
-            }
+            Event::Client | Event::Fault | Event::FaultStep(_) if !self.faults_enabled => {}
+            Event::Client => self.run_client(),
+            Event::Fault => self.inject_fault(),
+            Event::FaultStep(step) => self.run_fault_step(step),
             Event::ReadAtDeposedLeader { node, until } => self.read_at_deposed_leader(node, until),
             Event::HealNetwork => {
                 self.network.cuts.clear();
@@ -496,219 +480,6 @@ impl World {
         let generation = server.generation;
         self.servers[node].next_wake = Some(at);
         self.schedule_at(at, Event::Wake { node, generation });
-    }
-
-    fn deliver_request(&mut self, node: usize, received: ReceivedRequest, snapshot: Option<Snapshot>) {
-        let sender = (received.from, received.generation, received.sequence);
-        if !self.servers[node].is_up() || self.servers[node].disk.failed {
-            let after = self.options.delay.1;
-            self.schedule(
-                after,
-                Event::RequestFailed { node: sender.0, generation: sender.1, sequence: sender.2 },
-            );
-            return;
-        }
-        let stored = snapshot.as_ref().map(|snapshot| snapshot.meta.last);
-        if let Some(mut snapshot) = snapshot {
-            if self.options.mutant == Some(Mutant::SnapshotStale)
-                && let Some(older) = self.servers[received.from].disk.snapshots.first()
-            {
-                snapshot.state = older.state.clone();
-            }
-            if !self.store_received_snapshot(node, snapshot) {
-                let after = self.options.delay.1;
-                let (node, generation, sequence) = sender;
-                return self.schedule(after, Event::RequestFailed { node, generation, sequence });
-            }
-        }
-        self.next_token += 1;
-        let reply = ReplyToken(self.next_token);
-        let from = self.servers[received.from].peer.clone();
-        let (request, expected_peer) = (received.request.clone(), received.expected_peer);
-        if request == Request::ReadIndex {
-            self.checks.contact.read_index(reply, self.now);
-        }
-        self.report_cluster_id(node, &received);
-        self.servers[node].received.insert(reply, received);
-        self.step(node, Input::Request { from, request, reply, regard: expected_peer });
-        if let Some(last) = stored {
-            self.discard_if_rejected(node, last);
-        }
-    }
-
-    /// Stores a received snapshot. Returns false if the disk failed.
-    fn store_received_snapshot(&mut self, node: usize, snapshot: Snapshot) -> bool {
-        self.check_snapshot(node, &snapshot);
-        match self.servers[node].disk.store_snapshot(snapshot) {
-            Ok(Some(meta)) => {
-                let verdict = self.specification.stored(node, &meta);
-                self.check("specification", verdict);
-            }
-            Ok(None) => {
-                self.cover("snapshots that could not be stored");
-                return false;
-            }
-            Err(message) => self.check("disk", Err(message)),
-        }
-        true
-    }
-
-    fn check_snapshot(&mut self, node: usize, snapshot: &Snapshot) {
-        let id = self.servers[node].peer.id.as_str();
-        let verdict = self.checks.state_machine_safety.stored(id, snapshot);
-        let same_cluster = self.checks.clusters.holds(id, &snapshot.state);
-        self.check("state_machine_safety", verdict);
-        self.check("clusters", same_cluster);
-    }
-
-    fn deliver_response(
-        &mut self,
-        node: usize,
-        generation: u64,
-        from: usize,
-        sequence: Sequence,
-        response: Response,
-    ) {
-        if !self.is_current(node, generation) {
-            return self.cover("responses to an earlier process generation");
-        }
-        self.checks.contact.answered(node, generation, sequence, self.servers[node].clock.local(self.now));
-        if self.servers[node].sent.remove(&sequence).is_none() {
-            self.cover("responses after a timeout");
-        }
-        let mut sequence = sequence;
-        if self.options.mutant == Some(Mutant::AnswersMixedUp)
-            && let Some((other, _)) =
-                self.servers[node].sent.iter().next_back().filter(|(_, to)| **to == from)
-        {
-            sequence = *other;
-        }
-        let from = self.servers[from].peer.id.clone();
-        self.step(node, Input::Response { from, sequence, response });
-    }
-
-    fn fail_request(&mut self, node: usize, generation: u64, sequence: Sequence) {
-        if !self.is_current(node, generation) {
-            return;
-        }
-        if let Some(to) = self.servers[node].sent.remove(&sequence) {
-            self.checks.contact.gives_up(node, generation, sequence);
-            let to = self.servers[to].peer.id.clone();
-            self.step(node, Input::SendFailed { to, sequence });
-        }
-    }
-
-    /// Steps a core, performs its effects, and checks all invariants.
-    pub fn step(&mut self, node: usize, input: Input) {
-        let local = self.servers[node].clock.local(self.now);
-        self.step_at(node, local, input);
-    }
-
-    /// Like [`World::step`], with a local time that may be stale.
-    pub(crate) fn step_at(&mut self, node: usize, local: Time, input: Input) {
-        if self.failure.is_some() {
-            return;
-        }
-        self.trace(|| format!("{} <- {input:?}", self.servers[node].peer.id));
-        let SimServer { core: Some(core), unconfirmed_writes, .. } = &mut self.servers[node] else {
-            return;
-        };
-        if let Input::Persisted { through } = &input {
-            unconfirmed_writes.retain(|(write, _)| write > through);
-        }
-        self.checks.changes.asked(core, &input);
-        if let Input::Transfer { request, .. } = &input {
-            self.checks.transfers.asked(*request, node, local);
-        }
-        // The leader confirms a follower's read, so only the usual staleness check applies to that.
-        if let Input::Read { request } | Input::LeaseRead { request } = &input
-            && core.role() == Role::Leader
-        {
-            self.checks.contact.reads(*request, self.now);
-        }
-        let (before, coverage_before, input_copy) =
-            (CoreState::of(core), StateBefore::of(core), input.clone());
-        let stability_check = stability::Asked::of(core, &input, local, self.options.config.election_timeout);
-        let mut effects = Vec::new();
-        core.step(local, input, &mut effects);
-        if let Some(Err(message)) = stability_check.map(|check| check.judge(core, &effects)) {
-            self.check("stability", Err(message));
-        }
-        if !self.input_is_foreign {
-            self.enter_regions(node, coverage_before, &input_copy, &effects);
-        }
-        let spec_verdict =
-            self.check_specification(node, Some(&input_copy).filter(|_| !self.input_is_foreign), &effects);
-        self.perform_effects(node, before, effects);
-        self.snapshot_on_demand(node);
-        // With a stale clock reading, a server cannot know how long it has been without contact.
-        if local == self.servers[node].clock.local(self.now) && self.servers[node].is_up() {
-            self.check_time_bounds(node, before, local);
-            if matches!(input_copy, Input::Tick) {
-                self.check_timers(node, local);
-            }
-        }
-        self.check("specification", spec_verdict);
-    }
-
-    /// Checks the deadlines that a server must have met when it handles a tick.
-    fn check_timers(&mut self, node: usize, local: Time) {
-        let (Some(core), config) = (&self.servers[node].core, &self.options.config) else { return };
-        let slowest_response = self.checks.contact.slowest_response(node);
-        let verdict =
-            self.checks.transfers.ticked(node, core, local, config.election_timeout, slowest_response);
-        self.check("transfer", verdict);
-    }
-
-    fn check_time_bounds(&mut self, node: usize, before: CoreState, local: Time) {
-        let step = Step { node, now: self.now, before, commits: Vec::new(), servers: &self.servers };
-        let config = &self.options.config;
-        // A leader checks its quorum contact once per heartbeat interval.
-        let bound = config.election_timeout + config.heartbeat_interval;
-        let verdicts = [
-            ("stalled", stalled::stepped(&step, local, config)),
-            ("memory", memory::stepped(&step, config)),
-            ("lease_void", {
-                let transferring = self.checks.transfers.hands_over(node);
-                self.checks.lease_void.stepped(&step, local, transferring, config)
-            }),
-            ("contact", self.checks.contact.stepped(&step, local, bound, config.election_timeout)),
-        ];
-        verdicts.into_iter().for_each(|(checker, verdict)| self.check(checker, verdict));
-    }
-
-    fn perform_effects(&mut self, node: usize, before: CoreState, effects: Vec<Effect>) {
-        let commits = Step::commits_of(before, &effects);
-        for effect in effects {
-            if self.failure.is_some() {
-                return;
-            }
-            self.trace(|| format!("{}    -> {effect:?}", self.servers[node].peer.id));
-            if self.options.full_hash {
-                self.hash = fold_debug(self.hash, &effect);
-            }
-            self.perform(node, before, effect);
-        }
-        let step = Step { node, now: self.now, before, commits, servers: &self.servers };
-        let verdict = self.checks.stepped(&step);
-        if let Err((checker, message)) = verdict {
-            self.check(checker, Err(message));
-        }
-        let Some(core) = &self.servers[node].core else { return };
-        let after = CoreState::of(core);
-        for number in [
-            self.now.as_nanos(),
-            node as u64,
-            after.term.0,
-            after.last.index.0,
-            after.commit.0,
-            after.applied.0,
-        ] {
-            self.hash = fold_number(self.hash, number);
-        }
-        self.servers[node].highest_term = self.servers[node].highest_term.max(after.term);
-        self.schedule_wake(node);
-        self.follow_leadership(node);
     }
 
     /// Handles events until `condition` holds. Returns false on a timeout or an invariant violation.

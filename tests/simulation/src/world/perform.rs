@@ -113,20 +113,7 @@ impl World {
         {
             self.record_announced_term(node, term);
         }
-        if let Request::Vote { term, .. } = &request {
-            let server = &self.servers[node];
-            let verdict = self.checks.one_vote.votes(server, *term, &server.peer.id);
-            if let Some(core) = &server.core {
-                self.checks.incarnation.campaigns(node, *term, core.configuration(), core.last());
-            }
-            self.check("one_vote", verdict);
-        }
-        if let (Request::TimeoutNow { .. }, Some(core)) = (&request, &self.servers[node].core) {
-            let verdict = transfer::tells(core, to);
-            self.checks.lease_void.tells(node, core.term());
-            self.check("transfer", verdict);
-        }
-        self.check("poisoned", poisoned::asks(&self.servers[node], &request));
+        self.check_outgoing_request(node, to, &request);
         let generation = self.servers[node].generation;
         let sent = Sent { at: self.now, shown: self.servers[node].clock.local(self.now) };
         self.checks.contact.asks(node, generation, sequence, target, sent);
@@ -175,6 +162,23 @@ impl World {
             let snapshot = snapshot.clone().map(Box::new);
             self.schedule(delay, Event::Request { node: target, received, snapshot });
         }
+    }
+
+    fn check_outgoing_request(&mut self, node: usize, to: &Peer, request: &Request) {
+        if let Request::Vote { term, .. } = request {
+            let server = &self.servers[node];
+            let verdict = self.checks.one_vote.votes(server, *term, &server.peer.id);
+            if let Some(core) = &server.core {
+                self.checks.incarnation.campaigns(node, *term, core.configuration(), core.last());
+            }
+            self.check("one_vote", verdict);
+        }
+        if let (Request::TimeoutNow { .. }, Some(core)) = (request, &self.servers[node].core) {
+            let verdict = transfer::tells(core, to);
+            self.checks.lease_void.tells(node, core.term());
+            self.check("transfer", verdict);
+        }
+        self.check("poisoned", poisoned::asks(&self.servers[node], request));
     }
 
     /// Handles a request to an address where its receiver no longer is. Another server there refuses it; otherwise it

@@ -1,0 +1,123 @@
+//! Delivers requests, responses, request failures and client inputs to the cores.
+
+use raft::core::{Input, ReplyToken, Request, Response, Sequence};
+
+use super::{Event, World};
+use crate::machine::Snapshot;
+use crate::mutant::Mutant;
+use crate::server::ReceivedRequest;
+
+impl World {
+    pub(super) fn deliver_request(
+        &mut self,
+        node: usize,
+        received: ReceivedRequest,
+        snapshot: Option<Snapshot>,
+    ) {
+        let sender = (received.from, received.generation, received.sequence);
+        if !self.servers[node].is_up() || self.servers[node].disk.failed {
+            let after = self.options.delay.1;
+            self.schedule(
+                after,
+                Event::RequestFailed { node: sender.0, generation: sender.1, sequence: sender.2 },
+            );
+            return;
+        }
+        let stored = snapshot.as_ref().map(|snapshot| snapshot.meta.last);
+        if let Some(mut snapshot) = snapshot {
+            if self.options.mutant == Some(Mutant::SnapshotStale)
+                && let Some(older) = self.servers[received.from].disk.snapshots.first()
+            {
+                snapshot.state = older.state.clone();
+            }
+            if !self.store_received_snapshot(node, snapshot) {
+                let after = self.options.delay.1;
+                let (node, generation, sequence) = sender;
+                return self.schedule(after, Event::RequestFailed { node, generation, sequence });
+            }
+        }
+        self.next_token += 1;
+        let reply = ReplyToken(self.next_token);
+        let from = self.servers[received.from].peer.clone();
+        let (request, expected_peer) = (received.request.clone(), received.expected_peer);
+        if request == Request::ReadIndex {
+            self.checks.contact.read_index(reply, self.now);
+        }
+        self.report_cluster_id(node, &received);
+        self.servers[node].received.insert(reply, received);
+        self.step(node, Input::Request { from, request, reply, regard: expected_peer });
+        if let Some(last) = stored {
+            self.discard_if_rejected(node, last);
+        }
+    }
+
+    /// Stores a received snapshot. Returns false if the disk failed.
+    pub(super) fn store_received_snapshot(&mut self, node: usize, snapshot: Snapshot) -> bool {
+        self.check_snapshot(node, &snapshot);
+        match self.servers[node].disk.store_snapshot(snapshot) {
+            Ok(Some(meta)) => {
+                let verdict = self.specification.stored(node, &meta);
+                self.check("specification", verdict);
+            }
+            Ok(None) => {
+                self.cover("snapshots that could not be stored");
+                return false;
+            }
+            Err(message) => self.check("disk", Err(message)),
+        }
+        true
+    }
+
+    pub(super) fn check_snapshot(&mut self, node: usize, snapshot: &Snapshot) {
+        let id = self.servers[node].peer.id.as_str();
+        let verdict = self.checks.state_machine_safety.stored(id, snapshot);
+        let same_cluster = self.checks.clusters.holds(id, &snapshot.state);
+        self.check("state_machine_safety", verdict);
+        self.check("clusters", same_cluster);
+    }
+
+    pub(super) fn deliver_response(
+        &mut self,
+        node: usize,
+        generation: u64,
+        from: usize,
+        sequence: Sequence,
+        response: Response,
+    ) {
+        if !self.is_current(node, generation) {
+            return self.cover("responses to an earlier process generation");
+        }
+        self.checks.contact.answered(node, generation, sequence, self.servers[node].clock.local(self.now));
+        if self.servers[node].sent.remove(&sequence).is_none() {
+            self.cover("responses after a timeout");
+        }
+        let mut sequence = sequence;
+        if self.options.mutant == Some(Mutant::AnswersMixedUp)
+            && let Some((other, _)) =
+                self.servers[node].sent.iter().next_back().filter(|(_, to)| **to == from)
+        {
+            sequence = *other;
+        }
+        let from = self.servers[from].peer.id.clone();
+        self.step(node, Input::Response { from, sequence, response });
+    }
+
+    pub(super) fn fail_request(&mut self, node: usize, generation: u64, sequence: Sequence) {
+        if !self.is_current(node, generation) {
+            return;
+        }
+        if let Some(to) = self.servers[node].sent.remove(&sequence) {
+            self.checks.contact.gives_up(node, generation, sequence);
+            let to = self.servers[to].peer.id.clone();
+            self.step(node, Input::SendFailed { to, sequence });
+        }
+    }
+
+    pub(super) fn deliver_client_input(&mut self, node: usize, generation: u64, input: Input) {
+        // Cancel a membership change if a server was lost while it waited in the socket: it could add that server.
+        let too_late = self.servers.iter().any(|server| server.lost) && self.workload.cancel_change(&input);
+        if self.is_current(node, generation) && !too_late {
+            self.step(node, input);
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Steps a core, and feeds the step to the checkers, the specification and the coverage regions.
+
+use raft::Time;
+use raft::core::{Effect, Input, Role};
+
+use super::World;
+use crate::check::{Step, Verdict, memory, stability, stalled};
+use crate::coverage::{ObservedStep, StateBefore};
+use crate::random::{fold_debug, fold_number};
+use crate::server::{CoreState, SimServer};
+use crate::spec::trace::Made;
+
+impl World {
+    /// Steps a core, performs its effects, and checks all invariants.
+    pub fn step(&mut self, node: usize, input: Input) {
+        let local = self.servers[node].clock.local(self.now);
+        self.step_at(node, local, input);
+    }
+
+    /// Like [`World::step`], with a local time that may be stale.
+    pub(crate) fn step_at(&mut self, node: usize, local: Time, input: Input) {
+        if self.failure.is_some() {
+            return;
+        }
+        self.trace(|| format!("{} <- {input:?}", self.servers[node].peer.id));
+        let SimServer { core: Some(core), unconfirmed_writes, .. } = &mut self.servers[node] else {
+            return;
+        };
+        if let Input::Persisted { through } = &input {
+            unconfirmed_writes.retain(|(write, _)| write > through);
+        }
+        self.checks.changes.asked(core, &input);
+        if let Input::Transfer { request, .. } = &input {
+            self.checks.transfers.asked(*request, node, local);
+        }
+        // The leader confirms a follower's read, so only the usual staleness check applies to that.
+        if let Input::Read { request } | Input::LeaseRead { request } = &input
+            && core.role() == Role::Leader
+        {
+            self.checks.contact.reads(*request, self.now);
+        }
+        let (before, coverage_before, input_copy) =
+            (CoreState::of(core), StateBefore::of(core), input.clone());
+        let stability_check = stability::Asked::of(core, &input, local, self.options.config.election_timeout);
+        let mut effects = Vec::new();
+        core.step(local, input, &mut effects);
+        if let Some(Err(message)) = stability_check.map(|check| check.judge(core, &effects)) {
+            self.check("stability", Err(message));
+        }
+        if !self.input_is_foreign {
+            self.enter_regions(node, coverage_before, &input_copy, &effects);
+        }
+        let spec_verdict =
+            self.check_specification(node, Some(&input_copy).filter(|_| !self.input_is_foreign), &effects);
+        self.perform_effects(node, before, effects);
+        self.snapshot_on_demand(node);
+        // With a stale clock reading, a server cannot know how long it has been without contact.
+        if local == self.servers[node].clock.local(self.now) && self.servers[node].is_up() {
+            self.check_time_bounds(node, before, local);
+            if matches!(input_copy, Input::Tick) {
+                self.check_timers(node, local);
+            }
+        }
+        self.check("specification", spec_verdict);
+    }
+
+    /// Checks the deadlines that a server must have met when it handles a tick.
+    fn check_timers(&mut self, node: usize, local: Time) {
+        let (Some(core), config) = (&self.servers[node].core, &self.options.config) else { return };
+        let slowest_response = self.checks.contact.slowest_response(node);
+        let verdict =
+            self.checks.transfers.ticked(node, core, local, config.election_timeout, slowest_response);
+        self.check("transfer", verdict);
+    }
+
+    fn check_time_bounds(&mut self, node: usize, before: CoreState, local: Time) {
+        let step = Step { node, now: self.now, before, commits: Vec::new(), servers: &self.servers };
+        let config = &self.options.config;
+        // A leader checks its quorum contact once per heartbeat interval.
+        let bound = config.election_timeout + config.heartbeat_interval;
+        let verdicts = [
+            ("stalled", stalled::stepped(&step, local, config)),
+            ("memory", memory::stepped(&step, config)),
+            ("lease_void", {
+                let transferring = self.checks.transfers.hands_over(node);
+                self.checks.lease_void.stepped(&step, local, transferring, config)
+            }),
+            ("contact", self.checks.contact.stepped(&step, local, bound, config.election_timeout)),
+        ];
+        verdicts.into_iter().for_each(|(checker, verdict)| self.check(checker, verdict));
+    }
+
+    pub(super) fn perform_effects(&mut self, node: usize, before: CoreState, effects: Vec<Effect>) {
+        let commits = Step::commits_of(before, &effects);
+        for effect in effects {
+            if self.failure.is_some() {
+                return;
+            }
+            self.trace(|| format!("{}    -> {effect:?}", self.servers[node].peer.id));
+            if self.options.full_hash {
+                self.hash = fold_debug(self.hash, &effect);
+            }
+            self.perform(node, before, effect);
+        }
+        let step = Step { node, now: self.now, before, commits, servers: &self.servers };
+        let verdict = self.checks.stepped(&step);
+        if let Err((checker, message)) = verdict {
+            self.check(checker, Err(message));
+        }
+        let Some(core) = &self.servers[node].core else { return };
+        let after = CoreState::of(core);
+        for number in [
+            self.now.as_nanos(),
+            node as u64,
+            after.term.0,
+            after.last.index.0,
+            after.commit.0,
+            after.applied.0,
+        ] {
+            self.hash = fold_number(self.hash, number);
+        }
+        self.servers[node].highest_term = self.servers[node].highest_term.max(after.term);
+        self.schedule_wake(node);
+        self.follow_leadership(node);
+    }
+
+    fn enter_regions(&mut self, node: usize, before: StateBefore, input: &Input, effects: &[Effect]) {
+        let Self { now, servers, network, options, regions, .. } = self;
+        let (now, Some(core)) = (*now, &servers[node].core) else { return };
+        regions.on_step(&ObservedStep { now, node, before, input, core, effects, servers, network, options });
+    }
+
+    /// Checks a core's step against the specification. Callers record this verdict last, because the other checkers
+    /// give more precise messages.
+    pub(super) fn check_specification(
+        &mut self,
+        node: usize,
+        input: Option<&Input>,
+        effects: &[Effect],
+    ) -> Verdict {
+        let SimServer { core: Some(core), received, .. } = &self.servers[node] else { return Ok(()) };
+        self.specification.stepped(input, &Made { node, core, effects, received })
+    }
+}
