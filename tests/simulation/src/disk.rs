@@ -15,9 +15,9 @@ use raft::{Configuration, EntryId, LogIndex, ServerId, Term, Time};
 use rand::RngExt;
 
 use self::files::Files;
-use crate::machine::Snapshot;
 use crate::mutant::Mutant;
 use crate::random::{Random, chance};
+use crate::state_machine::Snapshot;
 
 /// A log rebuilt from a core's writes. Each server has one for its in-memory log and one for its durable log.
 #[derive(Clone, Debug, Default)]

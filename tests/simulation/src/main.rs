@@ -1,7 +1,7 @@
 //! The simulator's command line: `swarm`, `replay`, `mutants`, `explore`.
 #![allow(clippy::disallowed_methods, reason = "the wall clock only measures the simulator's speed")]
 
-mod search;
+mod explore;
 
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -141,7 +141,7 @@ fn main() -> ExitCode {
         "replay" => replay(&arguments),
         "mutants" => mutants(&arguments),
         "planted" => plant::cargo(&arguments.0),
-        "explore" => search::run_explore(&arguments),
+        "explore" => explore::run_explore(&arguments),
         _ => Err(USAGE.to_owned()),
     };
     match outcome {

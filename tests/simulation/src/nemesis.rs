@@ -1,7 +1,7 @@
 //! Injects random faults: crashes, restarts, partitions, pauses, clock faults, bursts of message loss, and disks that
 //! slow down, stall, fail to sync, fill up or corrupt data.
 
-mod strikes;
+mod compound_faults;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::options::Options;
 use crate::random::{Random, between, chance, stream};
 use crate::world::{Event, World};
 
-pub use strikes::FaultStep;
+pub use compound_faults::FaultStep;
 
 /// The source of random faults.
 #[derive(Debug)]

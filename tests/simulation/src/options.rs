@@ -6,8 +6,8 @@ use std::time::Duration;
 use rand::RngExt;
 
 use crate::conditions::Conditions;
+use crate::control_plane::{AutopilotSettings, BuiltinPolicies, Policy};
 use crate::mutant::Mutant;
-use crate::pilot::{AutopilotSettings, BuiltinPolicies, Policy};
 use crate::random::{between, chance, stream};
 
 /// The parameters of one run.

@@ -10,7 +10,7 @@ use raft::{EntryId, Incarnation, LogIndex, ServerId, Term, Time};
 use crate::clock::Clock;
 use crate::disk::{Disk, LogImage};
 use crate::linearizable::Key;
-use crate::machine::StateMachine;
+use crate::state_machine::StateMachine;
 
 /// A summary of a core's state, captured before or after a step.
 #[derive(Clone, Copy, Debug)]

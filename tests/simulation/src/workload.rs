@@ -1,7 +1,7 @@
 //! Simulated clients: commands with unique values, reads, membership changes and leadership transfers.
 
+mod batch_changes;
 mod lease;
-mod several;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,27 +1,27 @@
 //! One simulation run: the event queue, the virtual clock and the servers. Events are handled one at a time in time
 //! order, and schedule their consequences as new events.
 
-mod aftermath;
+mod autopilot_driver;
 mod compaction;
+mod convergence;
 mod delivery;
 mod departures;
-mod directed;
-mod ending;
+mod effects;
 mod engine;
 mod event;
 mod fleet;
-mod flying;
 mod identity;
-mod lives;
 mod neighbour;
-mod operator;
-mod orders;
-mod perform;
+mod overrides;
 mod probing;
+mod processes;
 mod refusals;
 mod repairs;
+mod replacement;
 mod report;
 mod restores;
+mod scripted;
+mod stability;
 mod step;
 mod upgrades;
 
@@ -37,16 +37,16 @@ use rand::RngExt;
 use crate::check::clusters::Clusters;
 use crate::check::{Checks, Verdict};
 use crate::clock::Clock;
+use crate::control_plane::Fleet;
 use crate::coverage::Regions;
-use crate::machine::StateMachine;
 use crate::mutant::Mutant;
 use crate::nemesis::Nemesis;
 use crate::network::Network;
 use crate::options::Options;
-use crate::pilot::Fleet;
 use crate::random::{Random, between, drift, fold_number, stream};
 use crate::server::SimServer;
 use crate::spec::trace::Trace;
+use crate::state_machine::StateMachine;
 use crate::workload::Workload;
 
 pub use event::Event;

@@ -19,7 +19,7 @@ use std::time::Duration;
 use autopilot::{LogIndex, ServerId, Step};
 use raft::Time;
 
-use crate::pilot::people::{StoredLedger, WitnessReport};
+use crate::control_plane::operators::{StoredLedger, WitnessReport};
 pub use limits::Flaps;
 pub use observed::Observed;
 

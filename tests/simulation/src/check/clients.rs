@@ -7,7 +7,7 @@ use raft::{EntryId, LogIndex};
 
 use super::Verdict;
 use super::commit::Commit;
-use crate::machine::StateMachine;
+use crate::state_machine::StateMachine;
 
 /// What a client knows of its command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

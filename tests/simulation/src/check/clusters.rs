@@ -7,7 +7,7 @@ use raft::core::{EntryKind, Write};
 use raft::{Configuration, LogIndex};
 
 use super::Verdict;
-use crate::machine::{StateMachine, value};
+use crate::state_machine::{StateMachine, value};
 
 /// How many values clients of one cluster may write.
 const VALUES: u64 = 1 << 32;

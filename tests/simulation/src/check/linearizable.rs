@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use raft::{EntryId, Time};
 
 use crate::linearizable::{self, Action, Answer, End, Key, Operation, Value, check, shorten};
-use crate::machine::StateMachine;
 use crate::register::Registers;
+use crate::state_machine::StateMachine;
 
 /// Steps of the search for each key; histories of a run need some hundreds.
 const STEPS: u64 = 20_000;

@@ -6,7 +6,7 @@ use raft::EntryId;
 use raft::core::Write;
 
 use super::{Step, Verdict};
-use crate::machine::fingerprint;
+use crate::state_machine::fingerprint;
 
 /// For every entry ever written: what it holds and which entry stands before it. Equal for all who write it, so by
 /// induction the prefixes are equal.

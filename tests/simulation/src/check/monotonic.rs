@@ -5,7 +5,7 @@ use raft::LogIndex;
 use raft::core::{Role, Write};
 
 use super::{Step, Verdict};
-use crate::machine::Snapshot;
+use crate::state_machine::Snapshot;
 
 /// Judges one step.
 ///

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use raft::{EntryId, LogIndex, Term};
 
 use super::Verdict;
-use crate::machine::{Snapshot, StateMachine};
+use crate::state_machine::{Snapshot, StateMachine};
 
 /// The state after every index, as the first server had it; for each history that a snapshot from outside began, and for the
 /// first one, from its beginning on.

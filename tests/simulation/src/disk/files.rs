@@ -20,8 +20,8 @@ use raft::testing::{Always, CrashChoice, Kept, LostPages, MemoryFileSystem, Torn
 use raft::{EntryId, ServerId};
 use rand::RngExt;
 
-use crate::machine::{Snapshot, StateMachine};
 use crate::random::{Random, chance};
+use crate::state_machine::{Snapshot, StateMachine};
 
 /// How many snapshots are retained.
 pub(super) const RETAIN: usize = 3;

@@ -8,7 +8,7 @@ use rand::seq::IndexedRandom;
 
 use super::Operator;
 use crate::check::truth::RECOVERY;
-use crate::pilot::{AutopilotSettings, Policy};
+use crate::control_plane::{AutopilotSettings, Policy};
 use crate::random::{between, chance};
 
 /// The time in which a new server becomes a spare: it joins, stabilizes, and the next reconcile sees it.

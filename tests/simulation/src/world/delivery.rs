@@ -3,9 +3,9 @@
 use raft::core::{Input, ReplyToken, Request, Response, Sequence};
 
 use super::{Event, World};
-use crate::machine::Snapshot;
 use crate::mutant::Mutant;
 use crate::server::ReceivedRequest;
+use crate::state_machine::Snapshot;
 
 impl World {
     pub(super) fn deliver_request(

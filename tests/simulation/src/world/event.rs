@@ -3,10 +3,10 @@
 use raft::core::{Input, Response, Sequence, WriteId};
 use raft::{ClusterId, EntryId, LogIndex, Time};
 
-use crate::machine::Snapshot;
+use crate::control_plane::ControlEvent;
 use crate::nemesis::FaultStep;
-use crate::pilot::ControlEvent;
 use crate::server::{PendingRead, ReceivedRequest};
+use crate::state_machine::Snapshot;
 use crate::world::{ForeignMessage, Repair};
 
 /// A simulation event.

@@ -13,9 +13,9 @@ use rand::RngExt;
 use super::{Event, World};
 use crate::check::autopilot::goal;
 use crate::check::liveness;
+use crate::control_plane::operators::GuaranteeKind;
+use crate::control_plane::{ApplicationFaults, ControlEvent, FalseStatus, Policy, Stage};
 use crate::disk::Disk;
-use crate::pilot::people::GuaranteeKind;
-use crate::pilot::{ApplicationFaults, ControlEvent, FalseStatus, Policy, Stage};
 use crate::random::{between, chance};
 use crate::workload::ClientRequest;
 
@@ -46,7 +46,7 @@ impl World {
         }
         let generation = self.servers[node].generation;
         let gossip = self.fleet.gossip.entry(node).or_default();
-        *gossip = crate::pilot::Gossip { generation, ..crate::pilot::Gossip::default() };
+        *gossip = crate::control_plane::Gossip { generation, ..crate::control_plane::Gossip::default() };
         gossip.last_contact.insert(node, self.now);
         gossip.generations.insert(node, generation);
         self.choose_version(node);

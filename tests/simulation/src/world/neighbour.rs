@@ -14,10 +14,10 @@ use rand::RngExt;
 
 use super::{Event, Failure, World};
 use crate::check::liveness;
-use crate::machine::Snapshot;
 use crate::options::Options;
 use crate::random::between;
 use crate::server::ReceivedRequest;
+use crate::state_machine::Snapshot;
 use crate::workload::ClientRequest;
 
 /// Added to a sender's index to mark it as a server of the other cluster.

@@ -5,8 +5,8 @@ use raft::Time;
 use raft::core::Input;
 
 use super::World;
+use crate::control_plane::{ControlEvent, Stage};
 use crate::mutant::Mutant;
-use crate::pilot::{ControlEvent, Stage};
 use crate::workload::ClientRequest;
 
 impl World {

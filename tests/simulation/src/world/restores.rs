@@ -9,11 +9,11 @@ use raft::{EntryId, LogIndex};
 use rand::RngExt;
 
 use super::{Event, World};
-use crate::machine::{Snapshot, StateMachine};
 use crate::mutant::Mutant;
 use crate::nemesis::FaultStep;
 use crate::random::{between, chance};
 use crate::server::{PendingRestore, SimServer};
+use crate::state_machine::{Snapshot, StateMachine};
 use crate::workload::ClientRequest;
 
 /// The maximum number of backups, besides the empty state.

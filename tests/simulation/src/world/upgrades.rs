@@ -9,8 +9,8 @@ use promoter_plugins::{UpgradeInfo, UpgradeMode, UpgradeStatus};
 use super::{Event, World};
 use crate::check::autopilot::policies::Seen;
 use crate::check::liveness;
+use crate::control_plane::{AutopilotTask, ControlEvent};
 use crate::mutant::Mutant;
-use crate::pilot::{AutopilotTask, ControlEvent};
 use crate::random::{between, chance};
 
 /// The version that a cluster is bootstrapped with.

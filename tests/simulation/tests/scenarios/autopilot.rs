@@ -7,7 +7,7 @@ use autopilot::Severity;
 use raft::core::{Input, Request};
 use raft::{ConfigurationChange, LogIndex, Suffrage};
 use simulation::check::autopilot::goal;
-use simulation::pilot::{ControlEvent, Policy};
+use simulation::control_plane::{ControlEvent, Policy};
 use simulation::world::{Event, World};
 
 use crate::{changed, commit, eventful, no_appends, seconds};
@@ -536,7 +536,7 @@ fn a_joiner_that_installs_a_snapshot_is_not_taken_for_dead() {
 #[test]
 fn a_joiner_that_died_before_its_snapshot_arrived_is_taken_out() {
     let mut options = simulation::options::Options::fault_free(3, 0);
-    let mut settings = simulation::pilot::AutopilotSettings::fault_free();
+    let mut settings = simulation::control_plane::AutopilotSettings::fault_free();
     settings.config.health.joining = seconds(3);
     options.autopilot = Some(settings);
     (options.files, options.snapshot_every, options.config.trailing_logs) = (false, 10, 0);

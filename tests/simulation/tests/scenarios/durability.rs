@@ -1,7 +1,7 @@
 //! Hung disks under autopilot's default limits and intervals.
 
 use simulation::check::truth::{DETECTION, RECOVERY};
-use simulation::pilot::{AutopilotSettings, Policy};
+use simulation::control_plane::{AutopilotSettings, Policy};
 use simulation::world::World;
 
 use crate::{commit, eventful, other_than, seconds};

@@ -7,9 +7,9 @@ use std::time::Duration;
 use autopilot::NodeStatus;
 use autopilot::overrides::OverrideRequest;
 use autopilot::plan::{Action, Verdict};
+use simulation::control_plane::AutopilotSettings;
+use simulation::control_plane::operators::WitnessLie;
 use simulation::mutant::Mutant;
-use simulation::pilot::AutopilotSettings;
-use simulation::pilot::people::WitnessLie;
 use simulation::world::World;
 
 use crate::{commit, other_than, seconds};

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use promoter_plugins::Policies;
 use simulation::conditions::Conditions;
+use simulation::control_plane::{AutopilotSettings, BuiltinPolicies, Policy};
 use simulation::options::Options;
-use simulation::pilot::{AutopilotSettings, BuiltinPolicies, Policy};
 use simulation::world::World;
 
 use crate::{other_than, seconds};

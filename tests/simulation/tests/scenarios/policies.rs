@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use promoter_plugins::{Policies, Upgrade, Zones};
+use simulation::control_plane::{BuiltinPolicies, Policy};
 use simulation::options::Options;
-use simulation::pilot::{BuiltinPolicies, Policy};
 use simulation::swarm::run;
 use simulation::world::World;
 

@@ -4,9 +4,9 @@
 use std::panic::catch_unwind;
 
 use simulation::check::liveness;
+use simulation::control_plane::AutopilotSettings;
 use simulation::mutant::Mutant;
 use simulation::options::Options;
-use simulation::pilot::AutopilotSettings;
 use simulation::world::World;
 
 /// A way in which stories begin, and its name.

@@ -7,8 +7,8 @@ use autopilot::{Config, State};
 use raft::{Configuration, ServerId, Suffrage};
 
 use crate::check::Verdict;
-use crate::pilot::policy::Reckless;
-use crate::pilot::{AutopilotSettings, AutopilotTask, Fleet, Policy};
+use crate::control_plane::policy::Reckless;
+use crate::control_plane::{AutopilotSettings, AutopilotTask, Fleet, Policy};
 use crate::server::SimServer;
 
 /// Whether the members are what the policy and the orders want of the machines that are left. Below the number of voters that

@@ -11,7 +11,7 @@ use autopilot::{Config, ServerId, Step};
 use super::Observed;
 use super::decision::Found;
 use crate::check::Verdict;
-use crate::pilot::people::{Guarantee, GuaranteeKind, StoredLedger};
+use crate::control_plane::operators::{Guarantee, GuaranteeKind, StoredLedger};
 
 /// Whether what a ledger says about health and limits may be believed: it is of an earlier term, young enough, and not ahead.
 #[must_use]

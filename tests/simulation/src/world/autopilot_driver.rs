@@ -21,8 +21,8 @@ use super::{Event, World};
 use crate::check::autopilot::accepted::Engine;
 use crate::check::autopilot::policies::Seen;
 use crate::check::autopilot::{Watch, decision, limits};
+use crate::control_plane::{AutopilotTask, ControlEvent, QueryResults, Stage};
 use crate::mutant::Mutant;
-use crate::pilot::{AutopilotTask, ControlEvent, QueryResults, Stage};
 use crate::random::{between, chance, fold_number};
 use crate::workload::ClientRequest;
 

@@ -17,9 +17,11 @@ use rand::RngExt;
 use super::World;
 use crate::check::autopilot::{decision, orders};
 use crate::check::liveness;
+use crate::control_plane::operators::{
+    Guarantee, GuaranteeKind, SKEW, StoredLedger, WitnessLie, WitnessReport,
+};
+use crate::control_plane::{ControlEvent, Stage};
 use crate::mutant::Mutant;
-use crate::pilot::people::{Guarantee, GuaranteeKind, SKEW, StoredLedger, WitnessLie, WitnessReport};
-use crate::pilot::{ControlEvent, Stage};
 use crate::random::{between, chance};
 
 /// How long an operator waits before retrying when the leader is busy or missing.

@@ -7,8 +7,8 @@ use raft::core::{ExpectedPeer, Input, RaftCore, ReplyToken, Request, RequestId, 
 
 use super::World;
 use crate::check::liveness;
+use crate::control_plane::AutopilotSettings;
 use crate::options::Options;
-use crate::pilot::AutopilotSettings;
 use crate::server::ReceivedRequest;
 use crate::workload::ClientRequest;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use autopilot::{Changes, KnownServer, Promoter, PromoterInput, ServerState, StablePromoter};
 use promoter_plugins::ReadReplicas;
 
-use super::ready_made::BuiltinPolicies;
+use super::builtin_policies::BuiltinPolicies;
 
 /// The policy that selects voters.
 #[derive(Clone, Debug, PartialEq, Eq)]

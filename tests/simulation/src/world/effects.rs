@@ -11,10 +11,10 @@ use raft::core::{
 use super::{Event, World};
 use crate::check::contact::Sent;
 use crate::check::{Step, acks_durable, poisoned, transfer};
-use crate::machine::{Snapshot, value};
 use crate::mutant::Mutant;
 use crate::random::{between, chance};
 use crate::server::{CoreState, ReceivedRequest};
+use crate::state_machine::{Snapshot, value};
 
 impl World {
     pub(super) fn perform(&mut self, node: usize, before: CoreState, effect: Effect) {

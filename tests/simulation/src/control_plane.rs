@@ -4,9 +4,9 @@
 //! Events take the place of the tokio driver's tasks and deadlines. This module defines the state and the events;
 //! [`crate::world`] handles them.
 
-pub mod people;
+pub mod builtin_policies;
+pub mod operators;
 pub mod policy;
-pub mod ready_made;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,10 +23,10 @@ use rand::RngExt;
 
 use crate::check::autopilot::Watch;
 use crate::random::{Random, between, chance, stream};
-pub use people::Operators;
-use people::WitnessLie;
+pub use builtin_policies::BuiltinPolicies;
+pub use operators::Operators;
+use operators::WitnessLie;
 pub use policy::Policy;
-pub use ready_made::BuiltinPolicies;
 
 /// The share of runs that use the built-in policies, per mille.
 const BUILTIN_PER_MILLE: u32 = 300;
