@@ -91,7 +91,9 @@ pub struct Config {
     /// that keeps its own state gets only the entries after the snapshot. It is still restored unless the
     /// snapshot store [records](crate::storage::SnapshotStore::is_applied) that it holds that snapshot, and
     /// always if it [needs it](crate::StateMachine::needs_restore). A state machine that
-    /// [reports a checkpoint](crate::StateMachine::load_checkpoint) does not need this setting.
+    /// [reports a checkpoint](crate::StateMachine::load_checkpoint) does not need this setting; any other must skip
+    /// the entries that it already has. A custom snapshot store needs `mark_applied`, `clear_applied` and
+    /// `is_applied`, or every start restores.
     pub restore_on_start: bool,
     /// Stop the server once its removal from the cluster is committed. Default false: it keeps running as a
     /// passive follower that can be added again.

@@ -13,6 +13,20 @@
 //! Reading order: [`Input`] and [`Effect`], [`Request`] and [`Response`], this file, `election`, `follower`,
 //! `leader`, `membership`, `cluster`, `incarnation`, `catch_up`, `transfer`, `applied`, `read`,
 //! `follower_read`, `lease`, `snapshot`, `compaction`, `restore`.
+//!
+//! # Names in etcd's raft and the MIT labs
+//!
+//! | there | here |
+//! |---|---|
+//! | `Step`, `Tick` | `RaftCore::step`, `RaftCore::next_wake` |
+//! | `Ready`, `Advance` | `Effect`, `Input::Persisted`, `Input::Applied`; the core itself keeps the order |
+//! | `ProposeConfChange`, `TransferLeadership`, `ReadIndex` | `Input::Change`, `Input::ChangeMembership`, `Input::Transfer`, `Input::Read` |
+//! | `ReportUnreachable`, `ReportSnapshot` | `Input::SendFailed` |
+//! | learners | `Suffrage::Nonvoter` |
+//! | `Make` with `ApplyMsg` | `stream::channel`, `ApplyStream` |
+//! | `Start(command)` | `Raft::submit` |
+//! | `Snapshot`, `CondInstallSnapshot` | `ApplyStream::compact`, `ApplyStream::install_if_newer` |
+//! | `Persister` | `MemoryLog::copy` |
 
 mod applied;
 mod catch_up;

@@ -21,6 +21,43 @@ use crate::transport::SnapshotState;
 
 /// A handle to a running server. Cheap to clone and usable from any task. The server stops when the last
 /// handle is dropped or [`Raft::shutdown`] is called; a [`WeakRaft`](crate::WeakRaft) does not count.
+///
+/// # Guarantees
+///
+/// * **Every call returns**, at the latest on shutdown: succeeded, definitely not applied, or unknown.
+///   `ProposeError::may_be_applied` and `ChangeError::may_be_applied` distinguish the last two.
+/// * **Shutdown is bounded.** `shutdown` gives the disk and state machine five seconds, then detaches their
+///   threads. The directory is then free, and the server is no longer leader.
+/// * **Backpressure bounds memory.** A leader rejects proposals while too much is uncommitted
+///   (`uncommitted_bytes_max`), or while its state machine and snapshots lag (`log_bytes_max`). A follower with a
+///   full in-memory log rejects entries until it has capacity. The others continue, and the leader retries with
+///   each heartbeat.
+/// * **Each payload has its own buffer**, shared by log and state machine. To retain a small part, copy it: a slice
+///   keeps the whole buffer alive.
+/// * **Panics are failures.** A panic in the state machine or log counts as a storage failure; one while storing a
+///   snapshot fails only that snapshot.
+/// * **Commands are applied on a dedicated thread**, so a state machine may block. One that returns true from
+///   `never_blocks` is applied on the server's own task, which is faster over TCP.
+/// * **A state machine cannot wait for its own server.** Such a call fails immediately. If the state machine waits
+///   for another thread making the call, all blocked calls return after `apply_stall_limit`.
+/// * **Snapshots include every write acknowledged** before `snapshot` was called. A snapshot found corrupt when a
+///   follower needs it is retaken.
+///
+/// # Other operations
+///
+/// | call | purpose |
+/// |---|---|
+/// | `restore` | replaces the cluster's state with a backup, which `snapshot` and `open_snapshot` create |
+/// | `sessions` | applies each request exactly once. A session is identified by its opening index and a client-chosen random number. Its last request and response are replicated |
+/// | `metrics`, `leadership` | show the latest state, at least as recent as any completed call. Readers never block the server |
+/// | `observe` | a bounded event stream; slow readers miss the oldest events and are told how many |
+/// | `request_digests`, `digest` | hash every state machine at one index. The request is a barrier with the extension `RDg1`, which older servers ignore. `set_quarantined` and `begin_rebuild` replace a state that differs |
+/// | `verify_leader` | confirms leadership with a quorum, without waiting for the state machine |
+/// | `reload_config` | changes timeouts and snapshot thresholds until shutdown |
+/// | `propose_all` | proposes a batch at lower cost, waiting for capacity. The applied commands are always a prefix, except that commands above `command_bytes_max` fail individually |
+/// | `submit` | returns once a command has a log index |
+/// | `stream` | delivers committed commands to an application that keeps its own state. A snapshot replaces that state, even if the state is newer |
+/// | `testing` | stores with fault injection |
 #[derive(Clone)]
 pub struct Raft {
     pub(super) inner: Arc<Inner>,
