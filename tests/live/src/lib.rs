@@ -24,21 +24,6 @@ struct Promoters;
 #[doc = include_str!("../../../docs/guides/library.md")]
 struct Library;
 
-/// The program in docs/design/raft.md runs.
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/design/raft.md")]
-struct Embedding;
-
-/// The program in docs/guides/election.md compiles.
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/guides/election.md")]
-struct Election;
-
-/// The program for etcd in docs/guides/engines.md compiles.
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/guides/engines.md")]
-struct Engines;
-
 /// The programs in docs/guides/node.md compile.
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/guides/node.md")]

@@ -240,7 +240,7 @@ mod tests {
         }
     }
 
-    /// The migration steps of docs/operations/operations.md.
+    /// The migration steps of docs/operations/gossip-encryption.md.
     #[test]
     fn adjacent_rotation_steps_interoperate() {
         let enabling = [

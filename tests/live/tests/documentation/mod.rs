@@ -70,7 +70,7 @@ fn check(path: &str) -> usize {
         let cluster = Cluster::start_with(3, |number, agent| {
             agent.flags.extend(long_timeout.map(str::to_owned));
             // The runbook for zones assumes that every server has one.
-            agent.flags.extend(path.ends_with("operations.md").then(|| format!("--zone=zone-{number}")));
+            agent.flags.extend(path.ends_with("sizing.md").then(|| format!("--zone=zone-{number}")));
         });
         for example in &all_examples {
             cluster.wait_until_stable();
@@ -95,7 +95,19 @@ fn check(path: &str) -> usize {
 #[test]
 #[ignore = "slow"]
 fn cli_reference_examples_match() {
-    assert!(check("docs/reference/cli.md") >= 35);
+    assert!(check("docs/reference/cli.md") >= 20);
+}
+
+#[test]
+#[ignore = "slow"]
+fn cli_transcript_matches() {
+    assert!(check("tests/live/tests/documentation/cli.md") >= 30);
+}
+
+#[test]
+#[ignore = "slow"]
+fn http_api_transcript_matches_on_every_server() {
+    assert!(check("tests/live/tests/documentation/http-api.md") >= 40);
 }
 
 #[test]
@@ -112,13 +124,14 @@ fn readme_examples_match() {
 #[test]
 #[ignore = "slow"]
 fn runbook_examples_match() {
-    assert!(check("docs/operations/operations.md") >= 5);
-    assert!(check("docs/operations/backups.md") >= 2);
+    for page in ["maintenance", "sizing", "failures", "backups"] {
+        assert!(check(&format!("docs/operations/{page}.md")) >= 2, "{page}");
+    }
 }
 
 #[test]
 fn reference_samples_match_their_patterns() {
-    for path in ["docs/reference/cli.md", "docs/reference/http-api.md"] {
+    for path in ["docs/reference/cli.md", "docs/reference/http-api.md", "docs/operations/backups.md"] {
         for Example { line, result, sample, .. } in examples(&document(path)) {
             let expected = result.unwrap_or_default();
             let displayed = sample.as_ref().unwrap_or(&expected);

@@ -15,7 +15,7 @@ const TARGETS: &str = r#"["10.0.0.1:8500", "10.0.0.2:8500", "10.0.0.3:8500"]"#;
 
 #[test]
 fn every_alert_is_tested_and_documented() {
-    let (rules, guide) = (document("docs/alerts.yml"), document("docs/operations/operations.md"));
+    let (rules, guide) = (document("docs/alerts.yml"), document("docs/operations/monitoring.md"));
     let names: Vec<&str> = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
     assert!(!names.is_empty());
     for name in names {
@@ -82,9 +82,8 @@ impl Drop for Prometheus {
 
 /// Returns the first code block of this kind in the guide's monitoring section.
 fn documented(kind: &str) -> String {
-    let guide = document("docs/operations/operations.md");
-    let (_, section) = guide.split_once("## Watch a cluster").expect("the section");
-    let (_, block) = section.split_once(&format!("```{kind}\n")).expect("the block");
+    let guide = document("docs/operations/monitoring.md");
+    let (_, block) = guide.split_once(&format!("```{kind}\n")).expect("the block");
     block.split_once("```").expect("the end of the block").0.to_owned()
 }
 

@@ -1,4 +1,4 @@
-//! Runs "Secure a three-server cluster" from docs/operations/operations.md, with a directory and a loopback address per
+//! Runs "Secure a three-server cluster" from docs/operations/tls.md, with a directory and a loopback address per
 //! machine.
 
 use std::path::Path;
@@ -32,8 +32,8 @@ fn shell(dir: &Path, line: &str) -> Command {
 
 #[test]
 fn documented_ten_lines_secure_a_cluster() {
-    let text = document("docs/operations/operations.md");
-    let block = text.split("```sh locked\n").nth(1).and_then(|rest| rest.split("```").next());
+    let text = document("docs/operations/tls.md");
+    let block = text.split("```sh secured\n").nth(1).and_then(|rest| rest.split("```").next());
     // Loopback addresses that nothing else uses.
     let number = std::process::id();
     let net = format!("127.{}.{}.", 1 + number % 250, 1 + number / 250 % 250);

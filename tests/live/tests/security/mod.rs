@@ -122,8 +122,8 @@ fn paths() -> Vec<String> {
         "node/src/disk/mod.rs",
         "node/src/membership/endpoints/mod.rs",
         "node/src/monitor/certificates.rs",
-        "node/src/pilot/links.rs",
-        "node/src/pilot/witnesses.rs",
+        "node/src/integration/links.rs",
+        "node/src/integration/witnesses.rs",
         "node/src/server/endpoints.rs",
     ];
     let source = tables
