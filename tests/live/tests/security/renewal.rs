@@ -14,10 +14,11 @@ fn expiry_note(cluster: &Cluster) -> Option<String> {
 }
 
 fn reload(agent: &Agent) {
+    let reloads = || agent.log().matches("reloaded the configuration").count();
+    let before = reloads();
     agent.signal("HUP");
     wait_for("the configuration to be reloaded", || {
-        let log = agent.log_tail();
-        if log.contains("reloaded the configuration") { Ok(()) } else { Err(log) }
+        if reloads() > before { Ok(()) } else { Err(agent.log_tail()) }
     });
 }
 
