@@ -20,7 +20,7 @@ pub(crate) fn version() -> Outcome {
 /// The statistics in the `agent/self` response.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Figures {
+struct SelfResponse {
     stats: BTreeMap<String, BTreeMap<String, String>>,
 }
 
@@ -32,7 +32,7 @@ pub(crate) fn info(common: &CommonArgs) -> Result<Outcome, CommandError> {
 fn info_from(client: &Client, format: Format) -> Result<Outcome, CommandError> {
     let request = Request::new(Method::Get, "/agent/self");
     let body = client.fetch(&request)?;
-    let response: Figures = client.decode(&request, &body)?;
+    let response: SelfResponse = client.decode(&request, &body)?;
     if format == Format::Json {
         return Ok(Outcome::text(json(&serde_json::to_vec(&response.stats).expect("text is always JSON"))));
     }

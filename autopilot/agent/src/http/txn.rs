@@ -30,13 +30,13 @@ pub(super) const BODY_BYTES_MAX: usize = 1 << 20;
 
 /// The requested operations. Parsing stops at the limit.
 #[derive(Debug)]
-struct Operations(Vec<WantedOperation>);
+struct Operations(Vec<OperationBody>);
 
 /// One requested operation. Only KV operations are supported.
 #[derive(Debug, Deserialize)]
-struct WantedOperation {
+struct OperationBody {
     #[serde(rename = "KV", alias = "kv", alias = "Kv")]
-    kv: Option<WantedKv>,
+    kv: Option<KvBody>,
     /// The remaining fields; an object here is another kind of operation.
     #[serde(flatten)]
     others: BTreeMap<String, Value>,
@@ -45,7 +45,7 @@ struct WantedOperation {
 /// Parsed as Go, and so Consul, does: names may be lowercase, null means absent, and unknown fields are ignored.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct WantedKv {
+struct KvBody {
     #[serde(alias = "verb")]
     verb: String,
     #[serde(alias = "key")]
@@ -234,14 +234,14 @@ fn parse(body: &[u8]) -> Result<Vec<Step>, ApiError> {
     checked.collect()
 }
 
-fn operation(requested: WantedOperation) -> Result<Step, ApiError> {
+fn operation(requested: OperationBody) -> Result<Step, ApiError> {
     let bad = |text: String| Err(ApiError::BadRequest(text));
     let only_kv = |found: &str| bad(format!("only KV is supported, not {found}: there is no catalog"));
     if let Some((name, _)) = requested.others.iter().find(|(_, value)| value.is_object()) {
         return only_kv(&format!("{name:?}"));
     }
     let Some(requested) = requested.kv else { return only_kv("nothing") };
-    let WantedKv { verb, key, value, flags, index, session, namespace, partition } = requested;
+    let KvBody { verb, key, value, flags, index, session, namespace, partition } = requested;
     let (key, flags, index) = (key.unwrap_or_default(), flags.unwrap_or(0), index.unwrap_or(0));
     if let Some(space) =
         [namespace, partition].into_iter().flatten().find(|s| !["", "default"].contains(&s.as_str()))
