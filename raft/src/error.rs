@@ -6,7 +6,7 @@ use thiserror::Error;
 
 use crate::config::ConfigError;
 use crate::core::Peer;
-use crate::driver::shown;
+
 use crate::storage::StorageError;
 
 /// Why a server did not start. Acknowledged data is unchanged; a snapshot that was never acknowledged may
@@ -422,7 +422,7 @@ pub enum ReloadError {
 }
 
 fn other_cluster(server: &ServerId, own: Option<ClusterId>, theirs: Option<ClusterId>) -> String {
-    let (own, theirs) = (shown(own), shown(theirs));
+    let (own, theirs) = (format_cluster_id(own), format_cluster_id(theirs));
     format!(
         "{server} belongs to another cluster ({theirs}, this one is {own}); clear its data directory to let it join this one"
     )
@@ -433,4 +433,8 @@ fn not_leader(leader: Option<&Peer>) -> String {
         || "not the leader, and no leader is known".to_owned(),
         |peer| format!("not the leader; the leader is {} at {}", peer.id, peer.address),
     )
+}
+
+pub(crate) fn format_cluster_id(cluster: Option<ClusterId>) -> String {
+    cluster.map_or_else(|| "none".to_owned(), |id| id.to_string())
 }

@@ -12,7 +12,7 @@ use super::requests::waiters::Waiter;
 use super::state::Actor;
 use super::state::foreign_peers::Probe;
 use crate::core::{ExpectedPeer, Input, Peer, Request, RequestId, Role, Sequence};
-use crate::error::ChangeError;
+use crate::error::{ChangeError, format_cluster_id};
 use crate::transport::{Responder, SendError};
 
 /// How many foreign servers are remembered, so that each is reported once.
@@ -60,8 +60,8 @@ impl Actor {
             target: "raft::driver::strangers",
             server = %server.id,
             address = %server.address,
-            own_cluster = %shown(own),
-            its_cluster = %shown(theirs),
+            own_cluster = %format_cluster_id(own),
+            its_cluster = %format_cluster_id(theirs),
             "peer belongs to another cluster, so requests are rejected in both directions: correct its \
                 address, or clear the data directory of the server that should join the other cluster"
         );
@@ -151,11 +151,6 @@ impl Actor {
         let (server, own) = (probe.to.clone(), self.core.cluster());
         let _ = reply.send(Err(ChangeError::OtherCluster { server, own, theirs }));
     }
-}
-
-/// Formats a cluster id for messages.
-pub(crate) fn shown(cluster: Option<ClusterId>) -> String {
-    cluster.map_or_else(|| "none".to_owned(), |id| id.to_string())
 }
 
 /// Returns the servers that a change adds, unless they are already members.

@@ -55,5 +55,3 @@ pub use repair::Rebuild;
 pub use requests::replies::Applied;
 pub use stats::Stats;
 pub use weak_handle::WeakRaft;
-
-pub(crate) use foreign_peers::shown;

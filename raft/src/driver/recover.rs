@@ -12,13 +12,12 @@ use tokio::sync::oneshot;
 use tracing::warn;
 
 use super::disk::{self, SharedLog};
-use super::foreign_peers::shown;
 use super::handle::Raft;
 use super::repair;
 use super::requests::repair::{Action, Recovery, RepairReply, Source};
 use super::state::{Actor, Membership};
 use crate::core::{HardState, Persisted, Refusal, SnapshotMeta, Write};
-use crate::error::{RepairError, SnapshotError};
+use crate::error::{RepairError, SnapshotError, format_cluster_id};
 use crate::recovery;
 use crate::state_machine::StateMachine;
 use crate::state_machine::persistence::RestoreFailure;
@@ -148,7 +147,7 @@ impl Actor {
         (self.dispatched_index, self.membership) = (last.index, Membership::Unknown);
         (self.repair.is_quarantined, self.repair.pause) = (false, None);
         self.apply.digests.replaced(last.index);
-        warn!(%last, cluster = %shown(self.core.cluster()), "continuing in a recovered cluster");
+        warn!(%last, cluster = %format_cluster_id(self.core.cluster()), "continuing in a recovered cluster");
         Ok(())
     }
 
