@@ -18,6 +18,26 @@ use crate::model::{
 use crate::promoter::Promoter;
 
 /// The consensus engine of this server.
+///
+/// # Rules for an adapter
+///
+/// 1. `view` is a consistent snapshot. The configuration index increases with every membership change, but not for
+///    no-ops.
+/// 2. `stats` holds each member's last durable index, including the leader's. Omit what you cannot measure, and
+///    return an error once the engine has stopped. List members receiving a snapshot in `installing`.
+/// 3. Implement `write_noop`. Without it, a hung disk in an idle cluster goes unnoticed. Implement `latencies` if
+///    the engine measures them.
+/// 4. Report conditions that prevent writes in `alarms`. Implement `finish_joint_change` if the engine can stay in
+///    a joint configuration.
+/// 5. A change returns once committed, and is idempotent. On failure, return `OutcomeUnknown` unless nothing can
+///    have changed.
+/// 6. Disable unsupported operations in `capabilities`, and return `Unsupported` from them. Without
+///    `compare_and_set`, autopilot passes no expected index: reread the members before a change, and compare them
+///    with your last `view`.
+/// 7. Any call may be cancelled. Run a multi-step change in its own task.
+///
+/// `testing::cluster_conformance` and `testing::fault_conformance` check these rules on real servers.
+/// [`ClusterView`] has an example of a view.
 #[async_trait]
 pub trait Cluster: Send + Sync + 'static {
     /// Returns the operations that the engine supports. Default: all except atomic multi-member changes.
@@ -228,7 +248,8 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
     ///
     /// # Errors
     /// If the ledger is currently unavailable. The call is retried in every round. Until it succeeds, autopilot
-    /// stores no ledger, rejects operator overrides and makes no automatic changes.
+    /// stores no ledger and makes no automatic changes. Operator overrides, `safe_to_stop`, `plan`, `admit` and
+    /// `tombstones` fail with a retryable error.
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
         Ok(None)
     }
@@ -236,8 +257,10 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
     /// Stores the ledger where the next leader can load it, for example in the replicated state machine, and
     /// returns once it is stored.
     ///
-    /// Called after every reconcile, and before autopilot acknowledges an operator override, a positive
-    /// safe-to-stop check or a requested removal. Calls are made one at a time. A cancelled call that completes
+    /// Called after every reconcile, when a standby becomes stable, and before autopilot acknowledges an operator
+    /// override, a positive safe-to-stop check or a requested removal.
+    ///
+    /// Calls are made one at a time. A cancelled call that completes
     /// late must not overwrite a later one. The default stores nothing, so overrides and the promoter's memory
     /// are lost on failover. The first of them raises the finding `ledger-not-stored`.
     ///
@@ -261,6 +284,11 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
 }
 
 /// An encoded ledger and its age, as loaded by the application.
+///
+/// Leaders share no clock, so a ledger holds times relative to its creation, and the application reports lower and
+/// upper bounds on its age. Overrides age by the lower bound, so they may expire late by that uncertainty, and
+/// early only by skew beyond what the application assumes. The agent assumes one second; if it observes more, the
+/// age counts as unknown.
 #[derive(Clone, Debug)]
 pub struct StoredLedger {
     /// The output of [`Ledger::encode`]. The application need not validate it: if decoding fails, autopilot

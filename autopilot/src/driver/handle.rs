@@ -29,6 +29,23 @@ pub enum Status {
 }
 
 /// A handle to one run of autopilot on the leader. Cheap to clone; dropping it does not stop anything.
+///
+/// # Calls to the engine, application and promoter
+///
+/// Every such call runs on its own thread with a timeout (`Intervals::query`, or `Intervals::change` for changes).
+/// A blocked call keeps its thread and prevents further calls of its kind, even in later runs of the same builder.
+/// `stop` does not wait for it; to exit without waiting, end the runtime with `shutdown_background`. If the
+/// promoter panics or times out, no vote changes.
+///
+/// # Events
+///
+/// Every change, override and refusal is a numbered event with actor, reason and term. A change also carries the
+/// old and new configurations, and a hash that identifies its inputs in the recorded rounds. A failed change is
+/// reported as `failed`. A change of unknown outcome is reported and counted once a later poll confirms it. A run
+/// also reports the transfer or leader removal that ends it; use `Autopilot::transfer_leadership`, so that a
+/// transfer has an event. Subscribers receive events through a bounded channel, the application once per round and
+/// at the end of a run. `audit` holds the last 1,024 changes of the run. The last 64 pass to the next leader, in
+/// `inherited_audit`. A healthy leader stores a `transferring` entry before it transfers leadership.
 #[derive(Clone)]
 pub struct Autopilot {
     pub(super) shared: Arc<Shared>,
@@ -170,6 +187,8 @@ impl Autopilot {
 
     /// Returns a handle whose requests skip the gate, the last check of every change. They can remove a server that the
     /// quorum needs or that still replicates, and move a member that still responds. The engine's own checks remain.
+    ///
+    /// An engine with an address provider may already reach a member at its new address; use this to record that address.
     #[must_use]
     pub fn force(&self) -> Self {
         Self { forced: true, ..self.clone() }

@@ -30,6 +30,39 @@ impl Default for Capabilities {
 }
 
 /// A cluster as one server sees it.
+///
+/// The view of a leader with one follower:
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use autopilot::health::ServerStats;
+/// use autopilot::membership::{Configuration, EntryId};
+/// use autopilot::{ClusterView, LogIndex, Server, Term};
+///
+/// let durable = |index, contact| ServerStats {
+///     last_contact: Some(contact),
+///     last_term: Term(3),
+///     last_index: LogIndex(index),
+/// };
+/// let view = ClusterView {
+///     id: "n1".into(),
+///     term: Term(3),
+///     leader: Some("n1".into()),
+///     is_leader: true,
+///     ready: true, // it has committed an entry of its own term
+///     configuration: Configuration::new(vec![Server::voter("n1", "a:8300"), Server::nonvoter("n2", "b:8300")]),
+///     configuration_index: LogIndex(7),
+///     configuration_committed: true,
+///     last: EntryId::new(3, 120), // the end of its own log
+///     stats: [
+///         ("n1".into(), durable(120, Duration::ZERO)),
+///         ("n2".into(), durable(118, Duration::from_millis(40))),
+///     ]
+///     .into(),
+///     installing: Default::default(),
+/// };
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ClusterView {
     /// The local server.

@@ -40,6 +40,46 @@ pub trait TestCluster: Send + Sync {
 ///
 /// # Panics
 /// If the adapter breaks a rule. The message names the rule.
+///
+/// # Example
+///
+/// ```no_run
+/// # #[cfg(feature = "raft")] mod example {
+/// use std::sync::Arc;
+///
+/// use autopilot::testing::{TestCluster, cluster_conformance};
+/// use autopilot::{Cluster, Server, ServerAddress, ServerId};
+/// # type Adapter = raft::Raft;
+/// # async fn start_three_voters() -> Vec<Arc<Adapter>> { unreachable!() }
+/// # async fn start_server(_: &str) -> Arc<Adapter> { unreachable!() }
+///
+/// struct Servers(Vec<Arc<Adapter>>);
+///
+/// #[async_trait::async_trait]
+/// impl TestCluster for Servers {
+///     fn adapters(&self) -> Vec<Arc<dyn Cluster>> {
+///         self.0.iter().map(|adapter| adapter.clone() as Arc<dyn Cluster>).collect()
+///     }
+///
+///     fn newcomer(&self) -> (ServerId, ServerAddress) {
+///         ("n4".into(), "127.0.0.1:8304".into())
+///     }
+///
+///     async fn start_newcomer(&mut self) {
+///         self.0.push(start_server("n4").await);
+///     }
+///
+///     async fn kill(&mut self, server: &Server) {
+///         let at = self.0.iter().position(|adapter| *adapter.id() == server.id).expect("it runs");
+///         self.0.remove(at).shutdown().await;
+///     }
+/// }
+///
+/// async fn adapter_conforms() {
+///     cluster_conformance(&mut Servers(start_three_voters().await)).await;
+/// }
+/// # }
+/// ```
 pub async fn cluster_conformance(servers: &mut dyn TestCluster) {
     let (_, first) = leader(servers, "three voters are in contact", |view| in_contact(view) == 3).await;
     assert_eq!(first.configuration.voters_count(), 3, "the suite begins with three voters");
