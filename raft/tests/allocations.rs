@@ -1,5 +1,4 @@
-//! How often the hot paths ask for memory, so that nobody slows them by accident: a batch costs the same,
-//! however many commands are in it.
+//! Allocation counts of the hot paths: a batch allocates equally often however many commands it has.
 
 use std::collections::VecDeque;
 
@@ -9,13 +8,13 @@ use raft::transport::retell_request;
 use raft::transport::wire::{AppendEntriesRequest, Header, Limits, Log, RequestFrame, TimeFormat};
 use raft::{Config, Configuration, Server, Time};
 
-/// Three cores with disks and a network that take no time.
+/// Three cores whose disks and network have no latency.
 struct Cluster {
     cores: Vec<RaftCore>,
     now: Time,
     inputs: VecDeque<(usize, Input)>,
     effects: Vec<Effect>,
-    /// Who sent which request, by the token of its answer.
+    /// The sender and sequence number of each request, indexed by reply token.
     asked: Vec<(usize, Sequence)>,
 }
 
@@ -26,7 +25,7 @@ impl Cluster {
             let peer = Peer::new(id.to_string().as_str(), id.to_string().as_str());
             RaftCore::restore(peer, &Config::default(), id as u64, now, Persisted::default(), &mut effects)
         };
-        let cores: Vec<RaftCore> = (0..3).map(core).collect::<Result<_, _>>().expect("nothing on disk");
+        let cores: Vec<RaftCore> = (0..3).map(core).collect::<Result<_, _>>().unwrap();
         let members = (0..3).map(|id: usize| Server::voter(id.to_string(), id.to_string()));
         let configuration = Configuration::new(members.collect());
         let found = Input::Bootstrap { request: RequestId(0), configuration };
@@ -34,8 +33,7 @@ impl Cluster {
         let mut cluster = Self { cores, now, inputs, effects, asked: Vec::new() };
         while !cluster.cores[0].is_ready() {
             cluster.settle();
-            cluster.now =
-                cluster.cores.iter().map(RaftCore::next_wake).min().expect("three").max(cluster.now);
+            cluster.now = cluster.cores.iter().map(RaftCore::next_wake).min().unwrap().max(cluster.now);
             cluster.inputs.extend((0..3).map(|at| (at, Input::Tick)));
         }
         cluster.settle();
@@ -53,13 +51,13 @@ impl Cluster {
                     Effect::Send { to, sequence, request, regard } => {
                         let (from, reply) =
                             (self.cores[at].me().clone(), ReplyToken(self.asked.len() as u64));
-                        let to = to.id.as_str().parse().expect("a number");
+                        let to = to.id.as_str().parse().unwrap();
                         self.asked.push((at, sequence));
                         let request = Input::Request { from, request, reply, regard: Some(regard) };
                         self.inputs.push_back((to, request));
                     }
                     Effect::Respond { reply, response } => {
-                        let (asker, sequence) = self.asked[usize::try_from(reply.0).expect("small")];
+                        let (asker, sequence) = self.asked[usize::try_from(reply.0).unwrap()];
                         let from = self.cores[at].me().id.clone();
                         self.inputs.push_back((asker, Input::Response { from, sequence, response }));
                     }
@@ -72,7 +70,7 @@ impl Cluster {
         }
     }
 
-    /// What it takes until a batch of so many commands is committed.
+    /// Counts the allocations needed to commit a batch of `count` commands.
     fn allocations(&mut self, count: usize) -> u64 {
         let commands = vec![(Bytes::from_static(b"command"), Bytes::new()); count];
         let before = self.cores[0].commit_index();
@@ -84,21 +82,21 @@ impl Cluster {
 }
 
 #[test]
-fn a_batch_of_any_size_allocates_as_often_in_the_core() {
+fn core_allocations_are_independent_of_batch_size() {
     let mut cluster = Cluster::new();
-    // Queues grow to their size.
+    // Warm up, so that the queues reach their final capacity.
     for _ in 0..20 {
         cluster.allocations(500);
     }
-    let few = (0..20).map(|_| cluster.allocations(1)).min().expect("some");
-    let many = (0..20).map(|_| cluster.allocations(500)).min().expect("some");
-    assert!(few <= 60, "{few} for one command");
-    // Blocks of the three logs.
-    assert!(many <= few + 6, "{many} for 500 commands, {few} for one");
+    let few = (0..20).map(|_| cluster.allocations(1)).min().unwrap();
+    let many = (0..20).map(|_| cluster.allocations(500)).min().unwrap();
+    assert!(few <= 60, "{few} allocations for one command");
+    // The three logs may allocate new blocks.
+    assert!(many <= few + 6, "{many} allocations for 500 commands, {few} for one");
 }
 
 #[test]
-fn a_message_is_written_without_allocating_and_read_with_one_buffer_for_each_command() {
+fn codec_allocates_only_per_decoded_command() {
     let frame = |count: u64| {
         let entry =
             |index| Log { index, term: 1, data: Some(Bytes::from_static(b"command")), ..Log::default() };
@@ -124,12 +122,12 @@ fn a_message_is_written_without_allocating_and_read_with_one_buffer_for_each_com
         frame(count).encode(TimeFormat::Legacy, &mut bytes);
         let bytes = bytes.freeze();
         let read = || {
-            let frame = RequestFrame::decode(&bytes, &Limits::default()).expect("it was just written");
-            retell_request(frame, &Limits::default()).expect("it makes sense")
+            let frame = RequestFrame::decode(&bytes, &Limits::default()).unwrap();
+            retell_request(frame, &Limits::default()).unwrap()
         };
         allocation_counter::measure(|| drop(read())).count_total
     };
     let (one, many) = (cost(1), cost(501));
-    assert!(one <= 20, "{one} for a message with one command");
-    assert!(many <= one + 500 + 20, "{many} for 501 commands, {one} for one");
+    assert!(one <= 20, "{one} allocations for a message with one command");
+    assert!(many <= one + 500 + 20, "{many} allocations for 501 commands, {one} for one");
 }

@@ -1,5 +1,5 @@
-//! What an application may do with a server in its own process: keep metrics in hand, write while leadership moves, and call the
-//! server from its state machine. None of it stops the server, and what was answered shows.
+//! An embedding application may hold borrowed metrics, write during a leadership transfer, and call the server from its
+//! state machine. None of this blocks the server, and the metrics reflect every call that has returned.
 
 use std::future::Future;
 use std::io;
@@ -51,14 +51,14 @@ async fn alone_with(machine: impl StateMachine, executor: Executor, config: Conf
         .seed(1)
         .start()
         .await
-        .expect("a server starts");
+        .unwrap();
     let one = Configuration::new(vec![Server::voter("a", address("a"))]);
-    raft.bootstrap(one).await.expect("a fresh cluster");
-    raft.metrics().wait_for(|metrics| metrics.ready).await.expect("running");
+    raft.bootstrap(one).await.unwrap();
+    raft.metrics().wait_for(|metrics| metrics.ready).await.unwrap();
     raft
 }
 
-/// Every call of the handle, and whoever else looks at the metrics, while some of them are borrowed.
+/// Checks that neither calls nor other watchers block while metrics are borrowed.
 async fn holds_nothing_up(raft: Raft) {
     let _alive = watchdog("a call while metrics are borrowed");
     let (first, second) = (raft.metrics(), raft.metrics());
@@ -66,16 +66,16 @@ async fn holds_nothing_up(raft: Raft) {
     assert!(matches!(leadership.next().await, Some(Leadership::Leader { .. })));
     let (seen, seen_too) = (first.borrow(), second.borrow());
     for _ in 0..10 {
-        raft.propose("x").await.expect("it leads");
+        raft.propose("x").await.unwrap();
         tokio::time::sleep(Duration::from_millis(30)).await;
     }
     assert!(seen.last.index.0 <= 3 && seen_too.last.index.0 <= 3, "what was borrowed stays as it was");
-    kept.wait_for(|metrics| metrics.applied_index.0 >= 12).await.expect("others are told");
+    kept.wait_for(|metrics| metrics.applied_index.0 >= 12).await.unwrap();
     assert!(raft.metrics().borrow().last > seen.last, "and who looks again sees the newest");
-    raft.linearizable_read().await.expect("it leads");
-    raft.reload_config(raft.reloadable_config()).await.expect("the same tunables");
-    raft.snapshot().await.expect("something new");
-    let index = raft.add_nonvoter("b".into(), address("b").into(), None).await.expect("it leads");
+    raft.linearizable_read().await.unwrap();
+    raft.reload_config(raft.reloadable_config()).await.unwrap();
+    raft.snapshot().await.unwrap();
+    let index = raft.add_nonvoter("b".into(), address("b").into(), None).await.unwrap();
     assert_eq!((kept.borrow().configuration_index, raft.configuration().index), (index, index));
     assert_eq!(raft.transfer_leadership(None).await, Err(TransferError::InvalidTarget));
     raft.shutdown().await;
@@ -83,27 +83,27 @@ async fn holds_nothing_up(raft: Raft) {
     assert!(leadership.next().await.is_none_or(|seen| seen == Leadership::Follower { leader: None }));
     drop((seen, seen_too));
     let mut first = first;
-    first.wait_for(|metrics| metrics.role == Role::Follower).await.expect("the last of them");
+    first.wait_for(|metrics| metrics.role == Role::Follower).await.unwrap();
     while first.changed().await.is_ok() {}
 }
 
 #[tokio::test]
-async fn metrics_that_are_kept_borrowed_hold_nothing_up() {
+async fn borrowed_metrics_do_not_block() {
     holds_nothing_up(alone(Executor::threads()).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metrics_that_are_kept_borrowed_hold_nothing_up_on_several_threads() {
+async fn borrowed_metrics_do_not_block_multi_threaded() {
     holds_nothing_up(alone(Executor::threads()).await).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn metrics_that_are_kept_borrowed_hold_nothing_up_on_a_paused_clock() {
+async fn borrowed_metrics_do_not_block_with_paused_clock() {
     holds_nothing_up(alone(Executor::tasks(|_| Duration::ZERO)).await).await;
 }
 
 #[tokio::test]
-async fn who_was_told_that_leadership_moved_finds_it_so() {
+async fn completed_transfer_is_visible_in_metrics() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     for _ in 0..20 {
         let old = cluster.leader().await.raft.clone();
@@ -120,7 +120,7 @@ async fn who_was_told_that_leadership_moved_finds_it_so() {
 }
 
 #[tokio::test]
-async fn who_is_told_that_a_server_does_not_lead_finds_it_so() {
+async fn not_leader_error_is_visible_in_metrics() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let old = cluster.leader().await;
     let kept = old.raft.metrics();
@@ -131,7 +131,7 @@ async fn who_is_told_that_a_server_does_not_lead_finds_it_so() {
 }
 
 #[tokio::test]
-async fn a_stopped_server_leads_nobody() {
+async fn stopped_server_reports_follower_role() {
     let raft = alone(Executor::threads()).await;
     let (mut kept, mut leadership) = (raft.metrics(), raft.leadership());
     assert!(matches!(leadership.next().await, Some(Leadership::Leader { .. })));
@@ -144,41 +144,48 @@ async fn a_stopped_server_leads_nobody() {
     while let Some(seen) = leadership.next().await {
         assert_eq!(seen, Leadership::Follower { leader: None });
     }
-    assert!(kept.wait_for(|metrics| metrics.role == Role::Leader).await.is_err(), "it never will");
+    assert!(
+        kept.wait_for(|metrics| metrics.role == Role::Leader).await.is_err(),
+        "a stopped server became leader"
+    );
 }
 
-/// The heir does not answer, so that the hand-over takes its time and comes to nothing.
+/// The target is isolated, so the transfer times out.
 #[tokio::test]
-async fn commands_wait_while_leadership_is_handed_over_in_vain() {
+async fn proposals_wait_out_failed_transfer() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let leader = cluster.leader().await;
-    let heir = cluster.nodes.iter().find(|node| node.id != leader.id).expect("three servers");
+    let heir = cluster.nodes.iter().find(|node| node.id != leader.id).unwrap();
     cluster.network.isolate(address(heir.id));
     let raft = &leader.raft;
     let transfer = raft.transfer_leadership(Some(heir.id.into()));
     let writes = async {
         let first = raft.propose("first");
         let (first, placed, barrier) = tokio::join!(first, raft.submit("second"), raft.barrier());
-        (first, placed.expect("it leads on").applied().await, barrier)
+        (first, placed.expect("the leader should stay").applied().await, barrier)
     };
     let (transfer, (first, second, barrier)) =
-        in_time("all of it", async { tokio::join!(transfer, writes) }).await;
+        in_time("the transfer and the writes", async { tokio::join!(transfer, writes) }).await;
     assert_eq!(transfer, Err(TransferError::Failed));
-    let ids =
-        [first.expect("it leads on").id, second.expect("it leads on").id, barrier.expect("it leads on")];
+    let ids = [
+        first.expect("the leader should stay").id,
+        second.expect("the leader should stay").id,
+        barrier.expect("the leader should stay"),
+    ];
     assert!(ids.is_sorted(), "{ids:?}");
     assert_eq!(lines(leader), ["first", "second"]);
 }
 
 #[tokio::test]
-async fn who_writes_while_leadership_is_handed_over_is_told_the_next_leader() {
+async fn proposal_during_transfer_is_redirected_to_target() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     for number in 0..20 {
         let old = cluster.leader().await;
-        let heir = cluster.nodes.iter().find(|node| node.id != old.id).expect("three servers");
+        let heir = cluster.nodes.iter().find(|node| node.id != old.id).unwrap();
         let transfer = old.raft.transfer_leadership(Some(heir.id.into()));
         let write = old.raft.propose(number.to_string());
-        let (transfer, write) = in_time("both", async { tokio::join!(transfer, write) }).await;
+        let (transfer, write) =
+            in_time("the transfer and the write", async { tokio::join!(transfer, write) }).await;
         if transfer.is_ok() {
             let Err(ProposeError::NotLeader { leader: Some(leader) }) = write else { panic!("{write:?}") };
             assert_eq!(leader.id, heir.id.into());
@@ -194,7 +201,7 @@ type Answers = (
     Result<(), SnapshotError>,
 );
 
-/// Everything that waits for the state machine.
+/// Makes every call that waits for the state machine.
 async fn ask(raft: Raft) -> Answers {
     tokio::join!(
         async { raft.propose("more").await.map(drop) },
@@ -205,11 +212,11 @@ async fn ask(raft: Raft) -> Answers {
     )
 }
 
-/// Asks its own server when it applies the command `ask`, and waits for the answers.
+/// Calls its own server while applying the command `ask`, and waits for the results.
 #[derive(Clone, Default)]
 struct Asking {
     server: Arc<OnceLock<(Raft, Handle)>>,
-    /// By way of a task.
+    /// Whether the calls are made from a separate task.
     elsewhere: bool,
     answers: Arc<Mutex<Option<Answers>>>,
 }
@@ -217,17 +224,17 @@ struct Asking {
 impl StateMachine for Asking {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
         if commands.iter().any(|command| command.data == "ask") {
-            let (raft, runtime) = self.server.get().expect("it was told").clone();
+            let (raft, runtime) = self.server.get().unwrap().clone();
             let answers = if self.elsewhere {
                 let (sender, answers) = std::sync::mpsc::channel();
                 runtime.spawn(async move { sender.send(ask(raft).await) });
-                answers.recv().expect("every call ends")
+                answers.recv().unwrap()
             } else {
-                let placed = runtime.block_on(raft.submit("later")).expect("this waits for the log alone");
+                let placed = runtime.block_on(raft.submit("later")).unwrap();
                 assert_eq!(runtime.block_on(placed.applied()), Err(ProposeError::OutcomeUnknown));
                 runtime.block_on(ask(raft))
             };
-            *self.answers.lock().expect("not poisoned") = Some(answers);
+            *self.answers.lock().unwrap() = Some(answers);
         }
         vec![Bytes::new(); commands.len()]
     }
@@ -244,15 +251,15 @@ impl StateMachine for Asking {
 async fn answers_to(machine: Asking, config: Config) -> Answers {
     let raft = alone_with(machine.clone(), Executor::threads(), config).await;
     assert!(machine.server.set((raft.clone(), Handle::current())).is_ok());
-    in_time("applying", raft.propose("ask")).await.expect("it leads");
-    in_time("the next command", raft.propose("x")).await.expect("it goes on");
+    in_time("the reentrant command", raft.propose("ask")).await.unwrap();
+    in_time("the next command", raft.propose("x")).await.expect("the server should keep accepting commands");
     raft.shutdown().await;
-    let answers = machine.answers.lock().expect("not poisoned").take();
-    answers.expect("it asked")
+    let answers = machine.answers.lock().unwrap().take();
+    answers.unwrap()
 }
 
 #[tokio::test]
-async fn a_state_machine_that_asks_its_own_server_is_told_that_it_cannot() {
+async fn reentrant_calls_from_state_machine_are_rejected() {
     let answers =
         answers_to(Asking::default(), Config { apply_stall_limit: None, ..Config::default() }).await;
     assert_eq!(
@@ -267,7 +274,7 @@ async fn a_state_machine_that_asks_its_own_server_is_told_that_it_cannot() {
 }
 
 #[tokio::test]
-async fn a_state_machine_that_waits_for_its_server_on_another_thread_does_not_wait_for_good() {
+async fn reentrant_calls_via_task_do_not_deadlock() {
     let machine = Asking { elsewhere: true, ..Asking::default() };
     let answers =
         answers_to(machine, Config { apply_stall_limit: Some(Duration::ZERO), ..Config::default() }).await;

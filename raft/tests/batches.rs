@@ -6,12 +6,12 @@ use raft::{Config, ProposeError};
 use crate::cluster_support::{Cluster, lines, text};
 
 #[tokio::test]
-async fn a_batch_is_applied_in_its_order_and_each_command_gets_its_answer() {
+async fn batch_is_applied_in_order_with_individual_responses() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let leader = cluster.leader().await;
     let commands: Vec<String> = (0..100).map(|n| format!("command {n}")).collect();
     let answers = leader.raft.propose_all(commands.clone()).await;
-    let answers: Vec<_> = answers.into_iter().map(|answer| answer.expect("a leader")).collect();
+    let answers: Vec<_> = answers.into_iter().map(|answer| answer.unwrap()).collect();
     assert!(answers.iter().map(|applied| text(&applied.response)).eq((0..100).map(|n| n.to_string())));
     assert!(answers.windows(2).all(|pair| pair[0].id < pair[1].id));
     cluster.wait_for("replication", |node| lines(node) == commands).await;
@@ -19,11 +19,11 @@ async fn a_batch_is_applied_in_its_order_and_each_command_gets_its_answer() {
 }
 
 #[tokio::test]
-async fn a_command_that_is_too_large_is_left_out_of_its_batch() {
+async fn oversized_command_is_excluded_from_batch() {
     let config = Config { command_bytes_max: 10, proposal_queue: 4, ..Config::default() };
     let cluster = Cluster::bootstrapped(&["a"], config).await;
     let leader = cluster.leader().await;
-    // More than may wait at a time: it goes piece by piece.
+    // The batch exceeds the proposal queue, so it is submitted in parts.
     let commands = (0..11).map(|n| if n % 5 == 2 { "x".repeat(11) } else { n.to_string() });
     let answers = leader.raft.propose_all(commands).await;
     for (n, answer) in answers.iter().enumerate() {
@@ -34,21 +34,21 @@ async fn a_command_that_is_too_large_is_left_out_of_its_batch() {
 }
 
 #[tokio::test]
-async fn who_does_not_lead_refuses_every_command_of_a_batch() {
+async fn follower_rejects_every_command_of_batch() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let leader = cluster.leader().await.id;
-    let other = cluster.nodes.iter().find(|node| node.id != leader).expect("three servers");
+    let other = cluster.nodes.iter().find(|node| node.id != leader).unwrap();
     let answers = other.raft.propose_all(["one", "two"]).await;
     assert_eq!(answers.len(), 2);
     for answer in answers {
-        let error = answer.expect_err("it follows");
+        let error = answer.expect_err("a follower should reject commands");
         assert!(matches!(error, ProposeError::NotLeader { .. }) && !error.may_be_applied(), "{error}");
     }
     other.raft.shutdown().await;
     assert_eq!(other.raft.propose_all(["three"]).await, [Err(ProposeError::Stopped)]);
 }
 
-/// Limits that a batch reaches many times over.
+/// Limits that a batch exceeds many times over.
 fn small() -> Config {
     Config {
         append_bytes_max: 1 << 10,
@@ -72,7 +72,7 @@ async fn concurrent_batches_beyond_every_limit_wait_for_capacity() {
         tokio::spawn(async move { raft.propose_all(commands).await })
     };
     for batch in names.iter().map(propose).collect::<Vec<_>>() {
-        assert_eq!(batch.await.expect("no panic").into_iter().find_map(Result::err), None);
+        assert_eq!(batch.await.unwrap().into_iter().find_map(Result::err), None);
     }
     for name in &names {
         assert!(lines(leader).into_iter().filter(|line| line.starts_with(name)).eq(numbered(name, 100)));
@@ -80,18 +80,18 @@ async fn concurrent_batches_beyond_every_limit_wait_for_capacity() {
 }
 
 #[tokio::test]
-async fn the_applied_commands_are_a_prefix_when_leadership_moves_away_and_back() {
+async fn batch_applies_prefix_across_leadership_changes() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], small()).await;
     let first = cluster.leader().await;
     let commands = numbered("command", 5000);
     let disturb = async {
         cluster.wait_for("the first commands", |node| !lines(node).is_empty()).await;
-        first.raft.transfer_leadership(None).await.expect("two other voters");
-        cluster.leader().await.raft.transfer_leadership(Some(first.id.into())).await.expect("a voter");
+        first.raft.transfer_leadership(None).await.unwrap();
+        cluster.leader().await.raft.transfer_leadership(Some(first.id.into())).await.unwrap();
     };
     let (answers, ()) = tokio::join!(first.raft.propose_all(commands.clone()), disturb);
     let leader = cluster.leader().await;
-    leader.raft.barrier().await.expect("a leader");
+    leader.raft.barrier().await.unwrap();
     let applied = lines(leader);
     assert_eq!(applied, commands[..applied.len()]);
     let (before, after) = answers.split_at(applied.len());

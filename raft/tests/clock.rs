@@ -1,5 +1,4 @@
-//! The clock by which a server judges, where it leaps and the runtime's timers do not: as after the machine was suspended. And where
-//! it goes back, as none should.
+//! A server's clock jumps while the runtime's timers do not: forward, as after a suspend, or backward, which is a fault.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +12,7 @@ use crate::cluster_support::{Cluster, Journal, address};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// The system's clock, which the test can have leap; an hour ahead at first.
+/// The system clock plus an adjustable offset, initially one hour.
 #[derive(Clone)]
 struct Leaping(Arc<AtomicU64>);
 
@@ -25,11 +24,11 @@ impl Leaping {
     }
 
     fn leap(&self, time: Duration) {
-        self.0.fetch_add(u64::try_from(time.as_nanos()).expect("short"), Ordering::SeqCst);
+        self.0.fetch_add(u64::try_from(time.as_nanos()).unwrap(), Ordering::SeqCst);
     }
 
     fn leap_back(&self, time: Duration) {
-        self.0.fetch_sub(u64::try_from(time.as_nanos()).expect("short"), Ordering::SeqCst);
+        self.0.fetch_sub(u64::try_from(time.as_nanos()).unwrap(), Ordering::SeqCst);
     }
 
     fn clock(&self) -> Clock {
@@ -38,7 +37,7 @@ impl Leaping {
     }
 }
 
-/// A server on such a clock that leads itself.
+/// Starts a single-voter cluster on a [`JumpingClock`].
 async fn alone(network: &MemoryNetwork, config: &Config) -> (Raft, Leaping) {
     let time = Leaping::new();
     let raft = Raft::builder("a", Journal::default())
@@ -49,28 +48,28 @@ async fn alone(network: &MemoryNetwork, config: &Config) -> (Raft, Leaping) {
         .executor(Executor::threads().with_clock(time.clock()))
         .start()
         .await
-        .expect("a server starts");
+        .unwrap();
     let only = Configuration::new(vec![Server::voter("a", address("a"))]);
-    raft.bootstrap(only).await.expect("a fresh cluster");
+    raft.bootstrap(only).await.unwrap();
     let mut metrics = raft.metrics();
-    metrics.wait_for(|now| now.role == Role::Leader && now.ready).await.expect("it runs");
+    metrics.wait_for(|now| now.role == Role::Leader && now.ready).await.unwrap();
     (raft, time)
 }
 
-/// One that leads two on the system's.
+/// Starts a leader on a [`JumpingClock`] and two followers on the cluster's clock.
 async fn leader(config: &Config) -> (Cluster, Raft, Leaping) {
     let cluster = Cluster::new(&["b", "c"], config.clone()).await;
     let (raft, time) = alone(&cluster.network, config).await;
     for id in ["b", "c"] {
-        raft.add_voter(id.into(), address(id).into(), None).await.expect("a leader");
+        raft.add_voter(id.into(), address(id).into(), None).await.unwrap();
     }
     (cluster, raft, time)
 }
 
-/// A permission to read by lease.
+/// Retries until a read is served by a valid lease.
 async fn permission(raft: &Raft) -> LeaseRead {
     loop {
-        let read = raft.lease_read().await.expect("it leads");
+        let read = raft.lease_read().await.unwrap();
         if read.is_by_lease() && read.is_valid() {
             return read;
         }
@@ -78,27 +77,27 @@ async fn permission(raft: &Raft) -> LeaseRead {
 }
 
 #[tokio::test]
-async fn l06_a_suspended_leader_finds_its_lease_void_and_steps_down() {
+async fn l06_suspended_leader_loses_lease_and_steps_down() {
     let config = Config { lease_reads: true, ..Config::default() };
     let (cluster, raft, time) = leader(&config).await;
     let read = permission(&raft).await;
     let mut leadership = raft.leadership();
     assert!(matches!(leadership.next().await, Some(Leadership::Leader { .. })));
-    // So that nobody can vouch for it afterwards.
+    // Prevents followers from renewing the lease.
     cluster.network.isolate(address("a"));
 
     time.leap(config.election_timeout);
 
-    assert!(!read.is_valid(), "a lease that was given before counts what the clock did since");
+    assert!(!read.is_valid(), "the lease should expire when the clock jumps");
     if let Ok(read) = raft.lease_read().await {
-        panic!("served by nobody's word: {read:?}");
+        panic!("an isolated leader served a read: {read:?}");
     }
     let change = tokio::time::timeout(config.election_timeout / 2, leadership.next()).await;
     assert!(matches!(change, Ok(Some(Leadership::Follower { .. }))), "{change:?}");
 }
 
 #[tokio::test]
-async fn l06_a_clock_that_goes_back_voids_the_lease_and_what_was_allowed_by_it() {
+async fn l06_backward_clock_jump_invalidates_lease() {
     let config = Config { lease_reads: true, ..Config::default() };
     let (raft, time) = alone(&MemoryNetwork::new(), &config).await;
     let mut faults = raft.observe(|seen| matches!(seen, Observation::ClockWentBack { .. }));
@@ -106,11 +105,11 @@ async fn l06_a_clock_that_goes_back_voids_the_lease_and_what_was_allowed_by_it()
 
     time.leap_back(HOUR);
 
-    assert!(!read.is_valid(), "nobody can tell how much of the lease is left");
-    let read = raft.lease_read().await.expect("a quorum confirms that it leads");
+    assert!(!read.is_valid(), "the lease should be invalid after a backward jump");
+    let read = raft.lease_read().await.expect("the read should fall back to a quorum check");
     assert!(!read.is_by_lease());
     assert!(matches!(faults.next().await, Some(Observation::ClockWentBack { .. })));
     time.leap(HOUR);
-    let read = raft.lease_read().await.expect("a quorum confirms that it leads");
-    assert!(!read.is_by_lease(), "not in this term any more");
+    let read = raft.lease_read().await.expect("the read should fall back to a quorum check");
+    assert!(!read.is_by_lease(), "leases should stay disabled for the rest of the term");
 }

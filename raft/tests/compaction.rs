@@ -143,7 +143,7 @@ impl Cluster {
             .count()
     }
 
-    /// Has every server drop its whole log, which holds `count` commands.
+    /// Makes every server drop its whole log, which holds `count` commands.
     async fn checkpoint(&self, count: u64) {
         for (id, raft) in &self.running {
             assert_eq!(self.count(id).await, count);
@@ -163,7 +163,7 @@ async fn restart_with_blocked_replay(cluster: &mut Cluster, id: &'static str) {
 }
 
 #[tokio::test]
-async fn a_long_log_is_replayed_from_disk() {
+async fn long_log_is_replayed_from_disk() {
     let mut cluster = Cluster::new(&["a"], Counter::default).await;
     cluster.write(10, 100).await;
     cluster.running["a"].snapshot().await.unwrap();
@@ -189,7 +189,7 @@ async fn a_long_log_is_replayed_from_disk() {
 }
 
 #[tokio::test]
-async fn a_leaders_snapshot_ends_a_replay() {
+async fn leader_snapshot_ends_replay() {
     let mut cluster = Cluster::new(&["a", "b", "c"], Counter::default).await;
     for _ in 0..30 {
         cluster.write(1, 100_000).await;
@@ -209,7 +209,7 @@ async fn a_leaders_snapshot_ends_a_replay() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn the_log_grows_with_the_state_but_not_in_memory() {
+async fn log_grows_with_state_on_disk_only() {
     let mut cluster = Cluster::new(&["a"], || Counter { padding: 110 * MIB, ..Counter::default() }).await;
     let first = cluster.running["a"].snapshot().await.unwrap().last.index;
     for _ in 0..105 {
@@ -239,7 +239,7 @@ async fn slow_commands_keep_the_log_short() {
 }
 
 #[tokio::test]
-async fn a_durable_state_is_written_only_for_a_follower() {
+async fn durable_state_is_snapshotted_only_for_followers() {
     let mut cluster = Cluster::durable(&["a", "b", "c"]).await;
     cluster.stop("c").await;
     cluster.write(30_000, 1).await;
@@ -248,7 +248,11 @@ async fn a_durable_state_is_written_only_for_a_follower() {
     }
     cluster.checkpoint(30_000).await;
     cluster.write(1, 1).await;
-    assert_eq!((cluster.snapshots("a"), cluster.snapshots("b")), (0, 0), "c is down, and needs none yet");
+    assert_eq!(
+        (cluster.snapshots("a"), cluster.snapshots("b")),
+        (0, 0),
+        "no snapshot is needed while c is down"
+    );
 
     cluster.stop("b").await;
     for id in ["b", "c"] {
@@ -260,7 +264,7 @@ async fn a_durable_state_is_written_only_for_a_follower() {
 }
 
 #[tokio::test]
-async fn a_checkpoint_replaces_older_snapshots() {
+async fn checkpoint_replaces_older_snapshots() {
     let cluster = Cluster::durable(&["a", "b"]).await;
     cluster.running["a"].snapshot().await.unwrap();
     cluster.write(1, 1).await;
@@ -269,7 +273,7 @@ async fn a_checkpoint_replaces_older_snapshots() {
 }
 
 #[tokio::test]
-async fn a_missing_database_is_damage_after_a_checkpoint() {
+async fn missing_database_after_checkpoint_is_damage() {
     let mut cluster = Cluster::durable(&["a", "b", "c"]).await;
     cluster.write(5, 1).await;
     cluster.checkpoint(5).await;
@@ -281,7 +285,7 @@ async fn a_missing_database_is_damage_after_a_checkpoint() {
 }
 
 #[tokio::test]
-async fn the_last_voter_keeps_a_copy() {
+async fn last_voter_keeps_snapshot() {
     let mut cluster = Cluster::durable(&["a", "b"]).await;
     cluster.write(5, 1).await;
     cluster.checkpoint(5).await;
@@ -321,7 +325,7 @@ async fn quorum_recovery_continues_from_a_checkpoint() {
 }
 
 #[tokio::test]
-async fn a_crash_at_any_step_of_a_checkpoint_loses_nothing() {
+async fn crash_during_checkpoint_loses_nothing() {
     let mut cluster = Cluster::durable(&["a", "b", "c"]).await;
     for _ in 0..3 {
         cluster.write(30, 100).await;
@@ -343,7 +347,7 @@ async fn a_crash_at_any_step_of_a_checkpoint_loses_nothing() {
             let started = fs.operations();
             fs.stop_after(Some(operations));
             if cluster.running["c"].compact_to_checkpoint().await.is_ok() {
-                // It waits for the earlier writes.
+                // A rewrite waits for all earlier writes.
                 let _ = cluster.running["c"].rewrite_log().await;
             }
             cluster.stop("c").await;

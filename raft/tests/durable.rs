@@ -67,14 +67,14 @@ fn recorder(failing: &'static str) -> (Hook, Steps) {
     let steps = Steps::default();
     let recorded = Arc::clone(&steps);
     let hook = move |step| {
-        recorded.lock().expect("no panic").push(step);
+        recorded.lock().unwrap().push(step);
         if step == failing { Err(io::Error::other("disk full")) } else { Ok(()) }
     };
     (Arc::new(hook), steps)
 }
 
 fn count(steps: &Steps, step: &str) -> usize {
-    steps.lock().expect("no panic").iter().filter(|seen| **seen == step).count()
+    steps.lock().unwrap().iter().filter(|seen| **seen == step).count()
 }
 
 async fn start(folder: &Path, database: &str, hook: Hook) -> Result<Raft, server::Error> {
@@ -83,67 +83,74 @@ async fn start(folder: &Path, database: &str, hook: Hook) -> Result<Raft, server
 }
 
 #[tokio::test]
-async fn a_restart_neither_restores_nor_replays_and_remembers_responses() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let raft = start(folder.path(), "db", recorder("").0).await.expect("a start");
-    let mut session = Session::open(&raft).await.expect("a leader");
-    session.request("a=1").send(&raft).await.expect("a leader");
+async fn restart_skips_restore_and_replay_but_keeps_sessions() {
+    let folder = tempfile::tempdir().unwrap();
+    let raft = start(folder.path(), "db", recorder("").0).await.unwrap();
+    let mut session = Session::open(&raft).await.unwrap();
+    session.request("a=1").send(&raft).await.unwrap();
     // The snapshot ends in an entry that the state machine never sees.
-    raft.barrier().await.expect("a leader");
-    raft.snapshot().await.expect("something new");
+    raft.barrier().await.unwrap();
+    raft.snapshot().await.unwrap();
     raft.shutdown().await;
 
     let request = session.request("a=2");
     for applies in [1, 0, 0] {
         let (hook, steps) = recorder("");
-        let raft = start(folder.path(), "db", hook).await.expect("a start");
-        assert_eq!(request.send(&raft).await.expect("a known session").response, "2");
+        let raft = start(folder.path(), "db", hook).await.unwrap();
+        assert_eq!(request.send(&raft).await.expect("the session should survive the restart").response, "2");
         assert_eq!((count(&steps, "restore"), count(&steps, "apply")), (0, applies));
         raft.shutdown().await;
     }
 }
 
 #[tokio::test]
-async fn a_failed_apply_stops_the_server_and_is_repeated_after_a_restart() {
+async fn failed_apply_stops_server_and_repeats_after_restart() {
     for failing in ["apply", "commit"] {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let raft = start(folder.path(), "db", recorder(failing).0).await.expect("a start");
-        assert!(raft.propose("a=1").await.expect_err("the disk is full").may_be_applied());
-        raft.metrics().wait_for(|metrics| metrics.storage_failed).await.expect("it runs");
+        let folder = tempfile::tempdir().unwrap();
+        let raft = start(folder.path(), "db", recorder(failing).0).await.unwrap();
+        assert!(
+            raft.propose("a=1")
+                .await
+                .expect_err("the injected error should fail the proposal")
+                .may_be_applied()
+        );
+        raft.metrics().wait_for(|metrics| metrics.storage_failed).await.unwrap();
         raft.shutdown().await;
-        let raft = start(folder.path(), "db", recorder("").0).await.expect("a start");
-        assert_eq!(raft.propose("a=2").await.expect("a leader").response, "2", "{failing}");
+        let raft = start(folder.path(), "db", recorder("").0).await.unwrap();
+        assert_eq!(raft.propose("a=2").await.unwrap().response, "2", "{failing}");
         raft.shutdown().await;
     }
 }
 
 #[tokio::test]
-async fn a_database_without_its_log_is_refused() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let raft = start(folder.path(), "db", recorder("").0).await.expect("a start");
-    raft.propose("a=1").await.expect("a leader");
+async fn database_without_log_is_rejected() {
+    let folder = tempfile::tempdir().unwrap();
+    let raft = start(folder.path(), "db", recorder("").0).await.unwrap();
+    raft.propose("a=1").await.unwrap();
     raft.shutdown().await;
-    std::fs::remove_dir_all(folder.path().join("raft")).expect("it exists");
-    let error = start(folder.path(), "db", recorder("").0).await.expect_err("a foreign state");
+    std::fs::remove_dir_all(folder.path().join("raft")).unwrap();
+    let error = start(folder.path(), "db", recorder("").0)
+        .await
+        .expect_err("the state should be rejected as foreign");
     assert!(matches!(error.downcast_ref(), Some(StartError::ForeignState { .. })), "{error}");
 }
 
 #[tokio::test]
-async fn a_forced_recovery_applies_nothing_twice() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let raft = start(folder.path(), "db", recorder("").0).await.expect("a start");
-    raft.propose("a=1").await.expect("a leader");
+async fn forced_recovery_applies_nothing_twice() {
+    let folder = tempfile::tempdir().unwrap();
+    let raft = start(folder.path(), "db", recorder("").0).await.unwrap();
+    raft.propose("a=1").await.unwrap();
     raft.shutdown().await;
     {
-        let mut directory = DataDirectory::open(folder.path().join("raft")).expect("unlocked");
-        let mut log = directory.log(LogOptions::default()).expect("a log");
-        let snapshots = directory.snapshots(2).expect("snapshots");
-        let mut machine = SessionStateMachine::new(Store::open(&folder.path().join("db")).expect("unlocked"));
+        let mut directory = DataDirectory::open(folder.path().join("raft")).unwrap();
+        let mut log = directory.log(LogOptions::default()).unwrap();
+        let snapshots = directory.snapshots(2).unwrap();
+        let mut machine = SessionStateMachine::new(Store::open(&folder.path().join("db")).unwrap());
         let alone = Configuration::new(vec![Server::voter("n1", "n1:1")]);
-        raft::recovery::recover_cluster(&mut log, &snapshots, &mut machine, &alone).expect("a recovery");
+        raft::recovery::recover_cluster(&mut log, &snapshots, &mut machine, &alone).unwrap();
     }
-    let raft = start(folder.path(), "db", recorder("").0).await.expect("a start");
-    assert_eq!(raft.propose("a=2").await.expect("a leader").response, "2");
+    let raft = start(folder.path(), "db", recorder("").0).await.unwrap();
+    assert_eq!(raft.propose("a=2").await.unwrap().response, "2");
     raft.shutdown().await;
 }
 
@@ -151,7 +158,7 @@ async fn a_forced_recovery_applies_nothing_twice() {
 async fn run_until_crash(folder: &Path, at: usize) -> Result<(), server::Error> {
     let steps = Mutex::new(0..);
     let crash = move |step| {
-        if steps.lock().expect("no panic").next() == Some(at) {
+        if steps.lock().unwrap().next() == Some(at) {
             println!("crashed in {step}");
             std::process::abort();
         }
@@ -172,53 +179,52 @@ async fn run_until_crash(folder: &Path, at: usize) -> Result<(), server::Error> 
 /// Restarts the server and returns its state with the sessions.
 async fn state_after_restart(folder: &Path, database: &str) -> Vec<u8> {
     let machine =
-        Arc::new(Mutex::new(SessionStateMachine::new(Store::open(&folder.join(database)).expect("whole"))));
-    let raft = server::start(folder, Shared(Arc::clone(&machine))).await.expect("a start");
+        Arc::new(Mutex::new(SessionStateMachine::new(Store::open(&folder.join(database)).unwrap())));
+    let raft = server::start(folder, Shared(Arc::clone(&machine))).await.unwrap();
     raft.shutdown().await;
     let mut state = Vec::new();
-    machine.lock().expect("no panic").snapshot()(&mut state).expect("written");
+    machine.lock().unwrap().snapshot()(&mut state).unwrap();
     state
 }
 
-/// Lets the test look at a state machine that the server owns.
+/// Lets the test inspect a state machine that the server owns.
 struct Shared(Arc<Mutex<SessionStateMachine<Store>>>);
 
 impl StateMachine for Shared {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
-        self.0.lock().expect("no panic").apply(commands)
+        self.0.lock().unwrap().apply(commands)
     }
 
     fn load_checkpoint(&mut self) -> io::Result<Option<Checkpoint>> {
-        self.0.lock().expect("no panic").load_checkpoint()
+        self.0.lock().unwrap().load_checkpoint()
     }
 
     fn commit_checkpoint(&mut self, checkpoint: &Checkpoint) -> io::Result<()> {
-        self.0.lock().expect("no panic").commit_checkpoint(checkpoint)
+        self.0.lock().unwrap().commit_checkpoint(checkpoint)
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        self.0.lock().expect("no panic").snapshot()
+        self.0.lock().unwrap().snapshot()
     }
 
     fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
-        self.0.lock().expect("no panic").restore(state)
+        self.0.lock().unwrap().restore(state)
     }
 }
 
 /// The test runs itself as a child process that crashes. The database must then equal one rebuilt from the log.
 #[tokio::test]
-async fn a_crash_at_any_step_loses_nothing_and_repeats_nothing() {
-    const NAME: &str = "durable::a_crash_at_any_step_loses_nothing_and_repeats_nothing";
+async fn crash_at_any_step_applies_commands_exactly_once() {
+    const NAME: &str = "durable::crash_at_any_step_applies_commands_exactly_once";
     if let (Ok(at), Some(folder)) = (std::env::var("CRASH_AT"), std::env::var_os("CRASH_IN")) {
-        return run_until_crash(folder.as_ref(), at.parse().expect("a number")).await.expect("no failure");
+        return run_until_crash(folder.as_ref(), at.parse().unwrap()).await.unwrap();
     }
     let mut printed = String::new();
     for at in 0.. {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let mut child = Command::new(std::env::current_exe().expect("a path"));
+        let folder = tempfile::tempdir().unwrap();
+        let mut child = Command::new(std::env::current_exe().unwrap());
         child.args(["--exact", NAME, "--nocapture"]).current_dir(folder.path());
-        let output =
-            child.env("CRASH_AT", at.to_string()).env("CRASH_IN", folder.path()).output().expect("it runs");
+        let output = child.env("CRASH_AT", at.to_string()).env("CRASH_IN", folder.path()).output().unwrap();
         let stdout = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success() || stdout.contains("crashed in"), "step {at}: {output:?}");
         printed += &stdout;
@@ -236,33 +242,32 @@ async fn a_crash_at_any_step_loses_nothing_and_repeats_nothing() {
 
 /// The state machine implements none of the methods for checkpoints.
 #[tokio::test]
-async fn with_restore_on_start_off_a_failed_restore_is_repeated_once() {
+async fn failed_restore_repeats_once_without_restore_on_start() {
     let cluster = Cluster::bootstrapped(&["a"], Config { trailing_logs: 0, ..Config::default() }).await;
     let leader = &cluster.leader().await.raft;
-    leader.propose("one").await.expect("a leader");
-    leader.snapshot().await.expect("something new");
+    leader.propose("one").await.unwrap();
+    leader.snapshot().await.unwrap();
 
-    let (journal, log, folder) =
-        (Journal::default(), MemoryLog::new(), tempfile::tempdir().expect("a directory"));
+    let (journal, log, folder) = (Journal::default(), MemoryLog::new(), tempfile::tempdir().unwrap());
     let follower = async |network: &MemoryNetwork, hook| {
         Raft::builder("b", Hooked(Journal(Arc::clone(&journal.0)), hook))
             .config(Config { restore_on_start: false, ..Config::default() })
             .log_store(log.clone())
-            .snapshots(raft::storage::FileSnapshots::open(folder.path(), 2).expect("a directory"))
+            .snapshots(raft::storage::FileSnapshots::open(folder.path(), 2).unwrap())
             .transport(network.transport(address("b")))
             .start()
             .await
-            .expect("a start")
+            .unwrap()
     };
     let failing = follower(&cluster.network, recorder("restore").0).await;
-    leader.add_nonvoter("b".into(), address("b").into(), None).await.expect("a leader");
-    failing.metrics().wait_for(|metrics| metrics.storage_failed).await.expect("it runs");
+    leader.add_nonvoter("b".into(), address("b").into(), None).await.unwrap();
+    failing.metrics().wait_for(|metrics| metrics.storage_failed).await.unwrap();
     failing.shutdown().await;
 
     for restores in [1, 0] {
         let (hook, steps) = recorder("");
         follower(&MemoryNetwork::new(), hook).await.shutdown().await;
         assert_eq!(count(&steps, "restore"), restores);
-        assert_eq!(*journal.0.lock().expect("no panic"), ["one"]);
+        assert_eq!(*journal.0.lock().unwrap(), ["one"]);
     }
 }

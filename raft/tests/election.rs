@@ -1,4 +1,4 @@
-//! The driver of `raft::election`, with a network in memory that speaks JSON.
+//! The driver of `raft::election`, over an in-memory network that encodes messages as JSON.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -15,7 +15,7 @@ struct Memory(Arc<Mutex<BTreeMap<String, Election>>>);
 impl ElectionRpc for Memory {
     async fn send(&self, peer: &str, request: Request) -> Result<Response, Box<dyn Error + Send + Sync>> {
         let text = serde_json::to_string(&request)?;
-        let peer = self.0.lock().unwrap().get(peer).cloned().ok_or("nobody is there")?;
+        let peer = self.0.lock().unwrap().get(peer).cloned().ok_or("unknown peer")?;
         let answer = serde_json::to_string(&peer.receive(serde_json::from_str(&text)?))?;
         Ok(serde_json::from_str(&answer)?)
     }
@@ -42,11 +42,11 @@ async fn leader(servers: &[Election]) -> Election {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(Duration::from_secs(60), found).await.expect("a leader")
+    timeout(Duration::from_secs(60), found).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_stops_or_resigns_is_followed_by_another_one_and_everybody_is_told() {
+async fn stopped_or_resigned_leader_is_replaced_and_reported() {
     let memory = Memory::default();
     let mut servers = IDS.map(|id| start(&memory, id, &IDS)).to_vec();
     let (tell, mut told) = mpsc::unbounded_channel();
@@ -55,7 +55,7 @@ async fn who_stops_or_resigns_is_followed_by_another_one_and_everybody_is_told()
         server.on_change(move |leader| drop(tell.send(leader.map(str::to_owned))));
     }
     let first = leader(&servers).await;
-    let id = first.leader().expect("itself");
+    let id = first.leader().unwrap();
     while told.recv().await != Some(Some(id.clone())) {}
 
     let mut changes = first.changes();
@@ -74,21 +74,21 @@ async fn who_stops_or_resigns_is_followed_by_another_one_and_everybody_is_told()
 }
 
 #[tokio::test]
-async fn peers_change_while_a_server_leads() {
+async fn peers_can_change_while_leading() {
     let memory = Memory::default();
     let first = start(&memory, "n1", &["n1"]);
     leader(std::slice::from_ref(&first)).await;
     let second = start(&memory, "n2", &["n1", "n2"]);
     first.set_peers(["n1", "n2"]).unwrap();
     let mut changes = second.changes();
-    while changes.next().await.expect("it runs").leader.is_none() {}
+    while changes.next().await.unwrap().leader.is_none() {}
     assert_eq!(first.set_peers(["n2"]), Err(ElectionError::NotAPeer { id: "n1".into() }));
     assert_eq!(first.state().peers, ["n1", "n2"]);
 }
 
-/// Dropped handles end a server as a crash does: the others notice.
+/// Dropping the last handle stops a server. To its peers this looks like a crash.
 #[tokio::test]
-async fn a_server_without_a_handle_takes_no_part() {
+async fn dropping_last_handle_stops_server() {
     let memory = Memory::default();
     let server = start(&memory, "n1", &["n1"]);
     leader(std::slice::from_ref(&server)).await;

@@ -1,4 +1,4 @@
-//! Runs the examples as `cargo test` built them: they are what a user tries first.
+//! Runs the example binaries that `cargo test` built, because users try them first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader};
@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 fn example(name: &str) -> Command {
-    let mut path = std::env::current_exe().expect("a test has a path");
+    let mut path = std::env::current_exe().unwrap();
     path.pop();
     path.set_file_name("examples");
     path.push(name);
@@ -18,21 +18,21 @@ fn example(name: &str) -> Command {
 }
 
 fn run(name: &str) -> String {
-    let output = example(name).output().expect("it runs");
+    let output = example(name).output().unwrap();
     assert!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 #[test]
-fn three_servers_survive_the_loss_of_their_leader() {
+fn three_servers_survive_leader_loss() {
     assert!(run("three_servers").contains("the sum is 20"));
 }
 
 #[test]
-fn a_durable_state_survives_restarts() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+fn durable_state_survives_restarts() {
+    let folder = tempfile::tempdir().unwrap();
     for run in 1..=3 {
-        let output = example("durable").arg(folder.path()).output().expect("it runs");
+        let output = example("durable").arg(folder.path()).output().unwrap();
         assert_eq!(String::from_utf8_lossy(&output.stdout), format!("this is run {run}\n"));
     }
 }
@@ -44,14 +44,14 @@ fn three_bare_cores_agree_on_a_command() {
 }
 
 #[test]
-fn a_job_runs_on_the_leader_only() {
+fn job_runs_only_on_leader() {
     let printed = run("only_on_leader");
     let lines: Vec<_> = printed.lines().collect();
     assert!(lines.len() == 3 && lines[0].ends_with("does the job"), "{printed}");
     assert!(lines.iter().all(|line| *line == lines[0]), "{printed}");
 }
 
-/// A process of the example `election`, and whom it last took for the leader. Ends with the test.
+/// A process of the `election` example, and the leader that it last printed. Killed on drop.
 struct Process {
     child: Child,
     leader: Arc<Mutex<String>>,
@@ -59,14 +59,13 @@ struct Process {
 
 impl Process {
     fn start(address: &str, peers: &[String]) -> Self {
-        let mut child =
-            example("election").arg(address).args(peers).stdout(Stdio::piped()).spawn().expect("it runs");
-        let output = BufReader::new(child.stdout.take().expect("its output"));
+        let mut child = example("election").arg(address).args(peers).stdout(Stdio::piped()).spawn().unwrap();
+        let output = BufReader::new(child.stdout.take().unwrap());
         let leader = Arc::new(Mutex::new(String::from("nobody")));
         let shown = Arc::clone(&leader);
         thread::spawn(move || {
             for line in output.lines().map_while(Result::ok) {
-                line.trim_start_matches("leader: ").clone_into(&mut shown.lock().expect("text"));
+                line.trim_start_matches("leader: ").clone_into(&mut shown.lock().unwrap());
             }
         });
         Self { child, leader }
@@ -80,11 +79,10 @@ impl Drop for Process {
     }
 }
 
-/// Waits until one of these leads, as all of them say.
+/// Waits until all processes agree on a leader among them.
 fn agreed(processes: &BTreeMap<String, Process>) -> String {
     for _ in 0..6000 {
-        let leaders: BTreeSet<_> =
-            processes.values().map(|p| p.leader.lock().expect("text").clone()).collect();
+        let leaders: BTreeSet<_> = processes.values().map(|p| p.leader.lock().unwrap().clone()).collect();
         if let Some(leader) =
             leaders.first().filter(|leader| leaders.len() == 1 && processes.contains_key(*leader))
         {
@@ -96,9 +94,9 @@ fn agreed(processes: &BTreeMap<String, Process>) -> String {
 }
 
 #[test]
-fn three_processes_elect_one_and_another_one_when_it_is_killed() {
-    let free = || TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let peers = [free(), free(), free()].map(|port| port.local_addr().expect("an address").to_string());
+fn election_processes_replace_killed_leader() {
+    let free = || TcpListener::bind("127.0.0.1:0").unwrap();
+    let peers = [free(), free(), free()].map(|port| port.local_addr().unwrap().to_string());
     let mut processes: BTreeMap<_, _> =
         peers.iter().map(|address| (address.clone(), Process::start(address, &peers))).collect();
     let first = agreed(&processes);

@@ -1,4 +1,4 @@
-//! Linearizable reads on servers that do not lead, through the handle.
+//! Linearizable reads on followers, through the handle.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ fn followers<'a>(cluster: &'a Cluster, leader: &Node) -> Vec<&'a Node> {
     cluster.nodes.iter().filter(|node| node.id != leader.id).collect()
 }
 
-/// Reads until it is told something else than that the leader is not known well enough yet.
+/// Reads, and retries while the leader or its features are still unknown.
 async fn read(raft: &Raft) -> Result<raft::LogIndex, ReadError> {
     let settled = async {
         loop {
@@ -24,69 +24,69 @@ async fn read(raft: &Raft) -> Result<raft::LogIndex, ReadError> {
             }
         }
     };
-    timeout(Duration::from_secs(30), settled).await.expect("every read ends")
+    timeout(Duration::from_secs(30), settled).await.unwrap()
 }
 
 #[tokio::test]
-async fn a_follower_shows_what_was_acknowledged_before_it_was_asked() {
+async fn follower_read_sees_acknowledged_writes() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let leader = cluster.leader().await;
     for follower in followers(&cluster, leader) {
-        read(&follower.raft).await.expect("it knows the leader");
+        read(&follower.raft).await.unwrap();
     }
     for number in 0..50 {
-        let applied = leader.raft.propose(format!("{number}")).await.expect("a leader");
+        let applied = leader.raft.propose(format!("{number}")).await.unwrap();
         for follower in followers(&cluster, leader) {
-            let index = follower.raft.linearizable_read().await.expect("the leader answers");
+            let index = follower.raft.linearizable_read().await.unwrap();
             assert!(index >= applied.id.index);
-            assert_eq!(lines(follower).len(), number + 1, "what was just acknowledged is here");
+            assert_eq!(lines(follower).len(), number + 1, "the acknowledged write is missing");
         }
     }
 }
 
 #[tokio::test]
-async fn a_non_voter_reads_and_a_server_without_a_leader_says_so() {
+async fn nonvoter_reads_once_it_knows_leader() {
     let mut cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let fresh = cluster.start("d", Default::default(), Default::default()).await;
     assert_eq!(fresh.raft.linearizable_read().await, Err(ReadError::NotLeader { leader: None }));
     let leader = cluster.leader().await.raft.clone();
-    leader.add_nonvoter("d".into(), address("d").into(), None).await.expect("a leader");
-    leader.propose("x").await.expect("a leader");
-    read(&fresh.raft).await.expect("it follows the leader");
+    leader.add_nonvoter("d".into(), address("d").into(), None).await.unwrap();
+    leader.propose("x").await.unwrap();
+    read(&fresh.raft).await.unwrap();
     assert_eq!(lines(&fresh), ["x"]);
     cluster.nodes.push(fresh);
 }
 
 #[tokio::test]
-async fn reads_end_when_the_leader_is_cut_off_with_those_who_ask_it() {
+async fn follower_read_fails_in_minority_partition() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c", "d", "e"], Config::default()).await;
     let old = cluster.leader().await;
     let beside = followers(&cluster, old)[0];
-    read(&beside.raft).await.expect("it knows the leader");
+    read(&beside.raft).await.unwrap();
     for other in followers(&cluster, old).into_iter().filter(|node| node.id != beside.id) {
         for here in [old, beside] {
             cluster.network.cut(address(here.id), address(other.id));
             cluster.network.cut(address(other.id), address(here.id));
         }
     }
-    let refused = timeout(Duration::from_secs(30), beside.raft.linearizable_read()).await.expect("it ends");
+    let refused = timeout(Duration::from_secs(30), beside.raft.linearizable_read()).await.unwrap();
     assert!(
         matches!(refused, Err(ReadError::Unconfirmed | ReadError::NotLeader { .. })),
-        "nobody confirms anything here: {refused:?}"
+        "a minority should not confirm a read: {refused:?}"
     );
     cluster.network.heal();
-    cluster.leader().await.raft.propose("x").await.expect("a leader");
+    cluster.leader().await.raft.propose("x").await.unwrap();
     while read(&beside.raft).await.is_err() {}
     assert_eq!(lines(beside), ["x"]);
 }
 
 #[tokio::test]
-async fn a_follower_that_stops_tells_its_readers() {
+async fn follower_shutdown_fails_pending_reads() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let leader = cluster.leader().await;
     let follower = followers(&cluster, leader)[0].raft.clone();
-    read(&follower).await.expect("it knows the leader");
-    // Answers do not come back, so that reads wait.
+    read(&follower).await.unwrap();
+    // Drops the leader's responses, so that reads stay pending.
     cluster.network.cut(address(leader.id), address(follower.id().as_str()));
     let waiting: Vec<_> = (0..20)
         .map(|_| {
@@ -97,7 +97,7 @@ async fn a_follower_that_stops_tells_its_readers() {
     tokio::task::yield_now().await;
     follower.shutdown().await;
     for read in waiting {
-        let ended = timeout(Duration::from_secs(30), read).await.expect("it ends").expect("no panic");
+        let ended = timeout(Duration::from_secs(30), read).await.unwrap().unwrap();
         assert!(ended.is_err());
     }
 }
@@ -106,7 +106,7 @@ async fn a_follower_that_stops_tells_its_readers() {
 async fn followers_read_over_tcp() {
     let mut servers = Vec::new();
     for id in ["a", "b", "c"] {
-        let transport = TcpTransport::bind("127.0.0.1:0", TcpOptions::default()).await.expect("a port");
+        let transport = TcpTransport::bind("127.0.0.1:0", TcpOptions::default()).await.unwrap();
         let journal = crate::cluster_support::Journal::default();
         let commands = journal.0.clone();
         let raft = Raft::builder(id, journal)
@@ -116,12 +116,12 @@ async fn followers_read_over_tcp() {
             .transport(transport)
             .start()
             .await
-            .expect("it starts");
+            .unwrap();
         servers.push((raft, commands));
     }
     let members =
         servers.iter().map(|(raft, _)| Server::voter(raft.id().as_str(), raft.address().as_str())).collect();
-    servers[0].0.bootstrap(Configuration::new(members)).await.expect("fresh");
+    servers[0].0.bootstrap(Configuration::new(members)).await.unwrap();
     for number in 0..20 {
         // Whoever leads takes the command; everybody then shows it.
         let proposed = async {
@@ -134,10 +134,10 @@ async fn followers_read_over_tcp() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        timeout(Duration::from_secs(30), proposed).await.expect("some server leads");
+        timeout(Duration::from_secs(30), proposed).await.unwrap();
         for (raft, commands) in &servers {
             while read(raft).await.is_err() {}
-            assert!(commands.lock().expect("not poisoned").len() > number);
+            assert!(commands.lock().unwrap().len() > number);
         }
     }
 }

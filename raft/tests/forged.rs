@@ -1,4 +1,4 @@
-//! Requests of servers that are no leader and no member, at a follower that hears its leader.
+//! Forged requests, mostly from non-members, sent to a follower that has a live leader.
 
 use bytes::Bytes;
 use raft::core::{
@@ -21,8 +21,7 @@ fn follower() -> RaftCore {
     };
     let me = Peer::new("b", "b:1");
     let mut effects = Vec::new();
-    let mut core = RaftCore::restore(me, &Config::default(), 1, Time::ZERO, persisted, &mut effects)
-        .expect("a whole log");
+    let mut core = RaftCore::restore(me, &Config::default(), 1, Time::ZERO, persisted, &mut effects).unwrap();
     ask(&mut core, "a", Request::Heartbeat { term: Term(5), features: Features(0) });
     assert_eq!(core.leader(), Some(&Peer::new("a", "a:1")));
     core
@@ -39,49 +38,48 @@ fn ask_as(core: &mut RaftCore, from: &str, request: Request, regard: Option<Expe
     effects
 }
 
-/// A campaign that skips the rule about a live leader is one that this leader asked for: the next term, by a voter.
+/// Only a campaign that the leader requested may bypass the live-leader check: a voter's, for the next term.
 #[test]
-fn a_stranger_that_claims_a_transfer_does_not_lift_the_term() {
+fn unknown_peer_claiming_transfer_cannot_raise_term() {
     let mut core = follower();
     let last = EntryId::new(1 << 61, 1 << 61);
     ask(&mut core, "stranger", Request::Vote { term: Term(1 << 62), last, transfer: true });
     assert_eq!(core.term(), Term(5));
 }
 
-/// From the last term that the wire carries no election leads on, for the next one is refused everywhere: one such
-/// message would end the cluster.
+/// No election can follow the highest term that the wire format allows, so adopting it would halt the cluster.
 #[test]
-fn one_message_does_not_use_up_all_terms() {
+fn single_message_cannot_exhaust_terms() {
     for from in ["stranger", "a"] {
         let mut core = follower();
         ask(&mut core, from, Request::Heartbeat { term: Term((1 << 63) - 1), features: Features(0) });
-        assert!(core.term() < Term(1 << 62), "{from} lifted the term to {}", core.term());
+        assert!(core.term() < Term(1 << 62), "{from} raised the term to {}", core.term());
     }
 }
 
-/// A term has one leader. Entries of another would stand where the leader's stand, under the same term and index.
+/// Entries from a second leader would conflict with the real leader's under the same term and index.
 #[test]
-fn a_second_leader_of_the_same_term_is_not_followed() {
+fn second_leader_in_same_term_is_ignored() {
     let mut core = follower();
     let forged = Entry::new(EntryId::new(5, 3), EntryKind::Command, Bytes::from_static(b"forged"));
     let prev = EntryId::new(5, 2);
     let commit = LogIndex(3);
     ask(&mut core, "rival", Request::Append { term: Term(5), prev, entries: vec![forged], commit });
-    assert_eq!(core.last(), prev, "the forged entry was taken");
+    assert_eq!(core.last(), prev, "the forged entry was appended");
     assert_eq!(core.leader(), Some(&Peer::new("a", "a:1")));
 }
 
 #[test]
-fn a_stranger_cannot_become_the_leader_to_start_a_campaign() {
+fn unknown_peer_cannot_trigger_campaign() {
     let mut core = follower();
     ask(&mut core, "rival", Request::Heartbeat { term: Term(5), features: Features(0) });
     ask(&mut core, "rival", Request::TimeoutNow { term: Some(Term(5)) });
     assert_eq!((core.role(), core.term()), (Role::Follower, Term(5)));
 }
 
-/// Each server that believes it would begin another life, and the cluster would have no voters left.
+/// Every server that believed the claim would start a new incarnation, leaving the cluster without voters.
 #[test]
-fn the_word_of_a_stranger_that_something_was_lost_is_not_believed() {
+fn data_loss_claim_from_untrusted_sender_is_ignored() {
     let last = EntryId::new(1 << 61, 1 << 61);
     let regard = Some(ExpectedPeer { held: LogIndex(1 << 62), ..ExpectedPeer::default() });
     for (from, request) in [
@@ -101,7 +99,7 @@ fn the_word_of_a_stranger_that_something_was_lost_is_not_believed() {
 }
 
 #[test]
-fn the_word_of_the_leader_or_a_voter_that_something_was_lost_is_believed() {
+fn data_loss_claim_from_leader_or_voter_is_accepted() {
     let last = EntryId::new(5, 9);
     let regard = Some(ExpectedPeer { held: LogIndex(9), ..ExpectedPeer::default() });
     for (from, request) in [
@@ -115,9 +113,9 @@ fn the_word_of_the_leader_or_a_voter_that_something_was_lost_is_believed() {
     }
 }
 
-/// Whatever is taken becomes what this server starts from for ever.
+/// An installed snapshot becomes the state from which this server always restarts.
 #[test]
-fn a_snapshot_that_no_leader_can_have_sent_is_not_taken() {
+fn snapshot_with_impossible_metadata_is_rejected() {
     let mut core = follower();
     let voters = core.configuration().clone();
     let sound = SnapshotMeta {

@@ -1,4 +1,4 @@
-//! A server whose disk is full waits for room; it neither fails nor acknowledges anything.
+//! A server with a full disk waits for space. It neither fails nor acknowledges writes.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use raft::{Config, Configuration, Raft, Server};
 use crate::cluster_support::{Journal, address};
 
 #[tokio::test]
-async fn a_command_for_which_there_is_no_room_is_acknowledged_once_there_is() {
+async fn proposal_waits_for_disk_space() {
     let fs = crate::storage_support::disk();
     let journal = Journal::default();
     let patient = Config { disk_stall_limit: Duration::from_secs(3600), ..Config::default() };
@@ -21,26 +21,24 @@ async fn a_command_for_which_there_is_no_room_is_acknowledged_once_there_is() {
         .transport(MemoryNetwork::new().transport(address("a")))
         .start()
         .await
-        .expect("a server starts");
-    raft.bootstrap(Configuration::new(vec![Server::voter("a", address("a"))]))
-        .await
-        .expect("a fresh cluster");
-    raft.metrics().wait_for(|metrics| metrics.ready).await.expect("it runs");
-    raft.propose("before").await.expect("there is room");
+        .unwrap();
+    raft.bootstrap(Configuration::new(vec![Server::voter("a", address("a"))])).await.unwrap();
+    raft.metrics().wait_for(|metrics| metrics.ready).await.unwrap();
+    raft.propose("before").await.unwrap();
 
     fs.set_capacity(Some(fs.used()));
     let mut proposal = pin!(raft.propose("meanwhile"));
     let waited = tokio::time::timeout(Duration::from_secs(1), proposal.as_mut()).await;
-    assert!(waited.is_err() && journal.0.lock().expect("sound").len() == 1, "{waited:?}");
+    assert!(waited.is_err() && journal.0.lock().unwrap().len() == 1, "{waited:?}");
     assert!(!raft.metrics().borrow().storage_failed);
     fs.set_capacity(None);
-    proposal.await.expect("there is room again");
-    assert_eq!(*journal.0.lock().expect("sound"), ["before", "meanwhile"]);
+    proposal.await.expect("the proposal should succeed once there is space");
+    assert_eq!(*journal.0.lock().unwrap(), ["before", "meanwhile"]);
 
-    // Nobody waits for room in order to stop.
+    // Shutdown does not wait for disk space.
     fs.set_capacity(Some(fs.used()));
     let mut proposal = pin!(raft.propose("never"));
     let _ = tokio::time::timeout(Duration::from_millis(500), proposal.as_mut()).await;
     raft.shutdown().await;
-    proposal.await.expect_err("it stopped");
+    proposal.await.expect_err("shutdown should fail the proposal");
 }

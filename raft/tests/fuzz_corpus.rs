@@ -1,7 +1,7 @@
-//! The fuzz targets on a stable compiler: over the committed corpus, and over small changes of every file in it.
+//! Runs the fuzz targets on a stable compiler, over the committed corpus and small mutations of every file in it.
 //!
-//! `raft/fuzz/corpus/<target>/` holds seeds made from recorded messages and from what the stores write, and may hold what a
-//! fuzzer found. `FUZZ_SEEDS=write` writes the seeds anew; `FUZZ_ROUNDS` says how many changes of each file are tried.
+//! `raft/fuzz/corpus/<target>/` holds seeds built from recorded messages and store output, and any inputs that a fuzzer
+//! found. `FUZZ_SEEDS=write` regenerates the seeds; `FUZZ_ROUNDS` sets the number of mutations per file.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -29,9 +29,9 @@ mod bodies;
 
 use bodies::{Notes, Random, STATE, TARGETS, snapshot_of};
 
-/// How many changed forms of each file are tried: a second or two in all without optimisation.
+/// Mutations per file. Takes a second or two in total in a debug build.
 const ROUNDS: usize = 50;
-/// Recorded messages above this are left to the tests that read the recordings.
+/// Larger recorded messages are only covered by the `wire_vectors` tests.
 const SEED_BYTES_MAX: usize = 1500;
 
 type Corpus = BTreeMap<(&'static str, String), Vec<u8>>;
@@ -42,12 +42,12 @@ fn folder() -> PathBuf {
 
 fn recorded(file: &str) -> Vec<(String, Value, Vec<u8>)> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/wire").join(file);
-    let text = fs::read_to_string(&path).expect("recorded messages");
+    let text = fs::read_to_string(&path).unwrap();
     let vectors = text.lines().map(|line| {
-        let vector: Value = serde_json::from_str(line).expect("JSON");
+        let vector: Value = serde_json::from_str(line).unwrap();
         let bytes = vector.get("frame_base64").unwrap_or(&vector["data_base64"]);
-        let bytes = STANDARD.decode(bytes.as_str().expect("text")).expect("base64");
-        (vector["name"].as_str().expect("a name").to_owned(), vector, bytes)
+        let bytes = STANDARD.decode(bytes.as_str().unwrap()).unwrap();
+        (vector["name"].as_str().unwrap().to_owned(), vector, bytes)
     });
     vectors.filter(|(.., bytes)| bytes.len() <= SEED_BYTES_MAX).collect()
 }
@@ -60,11 +60,11 @@ const CALLS: [(&str, &str); 5] = [
     ("RequestPreVote", "request_pre_vote"),
 ];
 
-/// Where a recorded message belongs, and as what.
+/// Adds a recorded message to the seeds of the matching target.
 fn add_message(seeds: &mut Corpus, name: &str, vector: &Value, bytes: &[u8]) {
     if vector["direction"] == "response" {
-        let known = CALLS.iter().position(|(call, _)| vector["rpc"] == *call).expect("a known call");
-        let call = u8::try_from(known).expect("five calls");
+        let known = CALLS.iter().position(|(call, _)| vector["rpc"] == *call).unwrap();
+        let call = u8::try_from(known).unwrap();
         seeds.insert(("response", format!("{}-{name}", CALLS[known].1)), [&[call], bytes].concat());
     } else if let Some((first, rest)) = bytes.split_first()
         && let Some((_, target)) = CALLS.get(usize::from(*first))
@@ -79,7 +79,7 @@ fn wire_seeds(seeds: &mut Corpus) {
         for direction in ["request", "response"] {
             let messages = recorded(&format!("{target}_{direction}.jsonl"));
             if direction == "request" {
-                stream.extend_from_slice(&messages.first().expect("some").2);
+                stream.extend_from_slice(&messages.first().unwrap().2);
             }
             for (name, vector, bytes) in &messages {
                 add_message(seeds, name, vector, bytes);
@@ -139,9 +139,9 @@ fn storage_seeds(seeds: &mut Corpus) {
         seeds.insert(("log_last_segment", format!("segment-{sequence}")), bytes.clone());
         seeds.insert(("log_middle_segment", format!("segment-{sequence}")), bytes);
     }
-    // Behind the preamble and the frames' headers stand plain records.
+    // Plain records follow the preamble and each frame header.
     let body = |bytes: &[u8]| -> Vec<u8> {
-        let length = u32::from_le_bytes(bytes[32..36].try_into().expect("four bytes"));
+        let length = u32::from_le_bytes(bytes[32..36].try_into().unwrap());
         bytes[40..40 + length as usize].to_vec()
     };
     let mut frames = 0;
@@ -150,7 +150,7 @@ fn storage_seeds(seeds: &mut Corpus) {
         let starts = (16..bytes.len()).step_by(8).filter(|at| bytes[*at..].starts_with(b"LGFR"));
         for at in starts {
             let records = body(&bytes[at..]);
-            // A segment's start may not stand in the middle of one.
+            // Skips segment-start records, which are invalid in the middle of a segment.
             if !records.is_empty() && records[0] != 0x05 {
                 seeds.insert(("log_records", format!("frame-{frames}")), records);
                 frames += 1;
@@ -172,7 +172,7 @@ fn storage_seeds(seeds: &mut Corpus) {
         let bytes = bodies::store_snapshot(&MemoryFileSystem::new(), &meta);
         seeds.insert(("snapshot_meta", name.to_owned()), bytes);
     }
-    // How much of the state of the target is there, and its checksum; and more than that.
+    // The length and checksum of a partial snapshot: empty, too long, and malformed.
     for (name, held) in
         [("nothing", "0 0000000000000000"), ("too-much", "18446744073709551615 1"), ("odd", "x")]
     {
@@ -180,13 +180,12 @@ fn storage_seeds(seeds: &mut Corpus) {
     }
     for bound in [false, true] {
         let fs = MemoryFileSystem::new();
-        let mut directory =
-            DataDirectory::open_on(std::sync::Arc::new(fs.clone()), "data").expect("a new disk");
+        let mut directory = DataDirectory::open_on(std::sync::Arc::new(fs.clone()), "data").unwrap();
         if bound {
-            directory.bind_id(&"server-1".into()).expect("the first");
-            directory.log(LogOptions::default()).expect("made");
+            directory.bind_id(&"server-1".into()).unwrap();
+            directory.log(LogOptions::default()).unwrap();
         }
-        let bytes = fs.content(Path::new("data/identity")).expect("made");
+        let bytes = fs.content(Path::new("data/identity")).unwrap();
         seeds.insert(("identity", if bound { "bound" } else { "new" }.to_owned()), bytes);
     }
 }
@@ -232,17 +231,17 @@ fn state_machine_seeds(seeds: &mut Corpus) {
 fn committed() -> Corpus {
     let mut corpus = Corpus::new();
     for (target, _) in TARGETS {
-        for entry in fs::read_dir(folder().join(target)).expect("every target has a corpus") {
-            let entry = entry.expect("readable");
-            let name = entry.file_name().into_string().expect("plain names");
-            corpus.insert((target, name), fs::read(entry.path()).expect("readable"));
+        for entry in fs::read_dir(folder().join(target)).expect("every target should have a corpus") {
+            let entry = entry.unwrap();
+            let name = entry.file_name().into_string().unwrap();
+            corpus.insert((target, name), fs::read(entry.path()).unwrap());
         }
     }
     corpus
 }
 
 #[test]
-fn the_corpus_holds_the_seeds_and_stays_small() {
+fn corpus_contains_seeds_and_stays_small() {
     let mut seeds = Corpus::new();
     wire_seeds(&mut seeds);
     storage_seeds(&mut seeds);
@@ -250,8 +249,8 @@ fn the_corpus_holds_the_seeds_and_stays_small() {
     if std::env::var("FUZZ_SEEDS").is_ok_and(|value| value == "write") {
         for ((target, name), bytes) in &seeds {
             let path = folder().join(target);
-            fs::create_dir_all(&path).expect("writable");
-            fs::write(path.join(name), bytes).expect("writable");
+            fs::create_dir_all(&path).unwrap();
+            fs::write(path.join(name), bytes).unwrap();
         }
     }
     let corpus = committed();
@@ -265,7 +264,7 @@ fn the_corpus_holds_the_seeds_and_stays_small() {
     assert!(bytes < 300 << 10, "the corpus has {bytes} bytes");
 }
 
-/// Bytes that decide something in one of the formats: markers with lengths, extremes of numbers.
+/// Byte sequences that are significant in one of the formats: length markers and extreme numbers.
 const TELLING: [&[u8]; 12] = [
     b"\xff\xff\xff\xff",
     b"\xff\xff\xff\xff\xff\xff\xff\xff",
@@ -281,7 +280,7 @@ const TELLING: [&[u8]; 12] = [
     b"\xc0",
 ];
 
-/// One to four small changes.
+/// Applies one to four small mutations.
 fn changed(original: &[u8], other: &[u8], random: &mut Random) -> Vec<u8> {
     let mut bytes = original.to_vec();
     for _ in 0..=random.below(4) {
@@ -312,12 +311,12 @@ fn changed(original: &[u8], other: &[u8], random: &mut Random) -> Vec<u8> {
 
 fn try_one((target, body): (&str, bodies::Body), what: &str, bytes: &[u8]) {
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| body(bytes))) {
-        eprintln!("{target} fails over {what}: {}", STANDARD.encode(bytes));
+        eprintln!("{target} failed on {what}: {}", STANDARD.encode(bytes));
         resume_unwind(panic);
     }
 }
 
-/// The most address space that this process had so far, in bytes; `None` where the system does not say.
+/// The peak virtual memory size of this process in bytes, or `None` if the system does not report it.
 fn address_space_peak() -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find(|line| line.starts_with("VmPeak:"))?;
@@ -325,7 +324,7 @@ fn address_space_peak() -> Option<u64> {
 }
 
 #[test]
-fn no_input_breaks_a_target_or_makes_it_take_memory() {
+fn targets_survive_mutations_in_bounded_memory() {
     let rounds = std::env::var("FUZZ_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(ROUNDS);
     let corpus = committed();
     let before = address_space_peak();
@@ -337,11 +336,11 @@ fn no_input_breaks_a_target_or_makes_it_take_memory() {
             for round in 0..rounds {
                 let other = files[random.below(files.len())].1;
                 let input = changed(bytes, other, &mut random);
-                try_one(target, &format!("change {round} of {name}"), &input);
+                try_one(target, &format!("mutation {round} of {name}"), &input);
             }
         }
     }
-    // A length of 2^32 that was believed would show even if no byte of the memory was touched.
+    // Allocating for a bogus length of 2^32 shows up here even if the memory is never touched.
     if let (Some(before), Some(after)) = (before, address_space_peak()) {
         assert!(after - before < 1 << 30, "the address space grew by {} bytes", after - before);
     }

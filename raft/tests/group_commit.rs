@@ -1,4 +1,4 @@
-//! Many commands share one sync: what becomes of them when it fails (catalogue D02).
+//! Failure of a sync that many commands share (catalogue D02).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,15 +31,15 @@ impl LogStore for Gated {
 
 /// The commands that a log holds.
 fn commands(log: &MemoryLog) -> BTreeSet<String> {
-    let entries = log.clone().recover().expect("memory").entries;
+    let entries = log.clone().recover().unwrap().entries;
     let commands = entries.iter().filter(|entry| entry.kind == EntryKind::Command);
     commands.map(|entry| crate::cluster_support::text(&entry.data)).collect()
 }
 
-/// One sync of many fails, once, and the next would succeed. Everybody whose command was in it, or behind it, is told that it
-/// is not known to be applied; nobody is acknowledged by a later one.
+/// One sync fails, and the next would succeed. Every proposal in or after the failed write gets an error, and no later sync
+/// acknowledges it.
 #[tokio::test]
-async fn d02_whoever_waits_for_a_sync_that_failed_is_told_and_no_later_one_acknowledges() {
+async fn d02_failed_sync_fails_all_waiting_proposals() {
     for spared in 0..4 {
         let (faults, gate, log) = (Faults::new(), Gate::default(), MemoryLog::new());
         let journal = Journal::default();
@@ -50,16 +50,16 @@ async fn d02_whoever_waits_for_a_sync_that_failed_is_told_and_no_later_one_ackno
             .transport(MemoryNetwork::new().transport(address("a")))
             .start()
             .await
-            .expect("a server starts");
+            .unwrap();
         let one = Configuration::new(vec![Server::voter("a", address("a"))]);
-        raft.bootstrap(one).await.expect("a fresh cluster");
-        raft.metrics().wait_for(|metrics| metrics.ready).await.expect("running");
-        raft.propose("before").await.expect("a leader");
+        raft.bootstrap(one).await.unwrap();
+        raft.metrics().wait_for(|metrics| metrics.ready).await.unwrap();
+        raft.propose("before").await.unwrap();
 
         faults.fail(Operation::Write, spared);
         let mut waiting = JoinSet::new();
         for wave in 0..6 {
-            // All of a wave is in one write, behind the one that is held up.
+            // While the gate blocks one write, the rest of the wave accumulates into the next.
             gate.set(true);
             for n in 0..20 {
                 let raft = raft.clone();
@@ -74,7 +74,7 @@ async fn d02_whoever_waits_for_a_sync_that_failed_is_told_and_no_later_one_ackno
         let (mut refused, mut total) = (0, 121);
         let all = async {
             while let Some(done) = waiting.join_next().await {
-                let (command, outcome) = done.expect("no panic");
+                let (command, outcome) = done.unwrap();
                 match outcome {
                     Ok(_) => drop(acknowledged.insert(command)),
                     Err(ProposeError::OutcomeUnknown) => refused += 1,
@@ -85,8 +85,8 @@ async fn d02_whoever_waits_for_a_sync_that_failed_is_told_and_no_later_one_ackno
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, all).await.expect("every waiter is answered");
-        // On a slow machine all of them may have been in fewer writes.
+        tokio::time::timeout(PATIENCE, all).await.unwrap();
+        // On a slow machine the waves may have needed too few writes to reach the fault.
         while faults.failed() == 0 {
             match raft.propose(format!("more {total}")).await {
                 Ok(_) => drop(acknowledged.insert(format!("more {total}"))),
@@ -94,16 +94,16 @@ async fn d02_whoever_waits_for_a_sync_that_failed_is_told_and_no_later_one_ackno
             }
             total += 1;
         }
-        assert_eq!(faults.failed(), 1, "the sync failed once, and none was tried after it");
+        assert_eq!(faults.failed(), 1, "expected exactly one failed sync");
         let durable = commands(&log);
         assert!(acknowledged.is_subset(&durable), "{:?}", acknowledged.difference(&durable));
         assert_eq!(acknowledged.len() + refused, total);
         assert!(refused > 0);
-        assert_eq!(durable, acknowledged, "nothing was written after the failure");
+        assert_eq!(durable, acknowledged, "the log should hold exactly the acknowledged commands");
         assert!(raft.metrics().borrow().storage_failed);
-        raft.propose("after").await.expect_err("the disk is working again, the server is not");
+        raft.propose("after").await.expect_err("the server should stay failed after the disk recovers");
         let applied: BTreeSet<String> =
-            journal.0.lock().expect("not poisoned").iter().map(crate::cluster_support::text).collect();
+            journal.0.lock().unwrap().iter().map(crate::cluster_support::text).collect();
         assert_eq!(applied, acknowledged);
         raft.shutdown().await;
     }

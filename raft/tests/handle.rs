@@ -27,32 +27,32 @@ async fn in_time<T>(what: &str, future: impl Future<Output = T>) -> T {
 }
 
 #[tokio::test]
-async fn observers_see_what_happens_and_only_what_they_asked_for() {
+async fn observers_receive_only_matching_observations() {
     let config = Config { trailing_logs: 0, ..Config::default() };
     let mut cluster = Cluster::new(&["a", "b", "c"], config).await;
     let mut everything = cluster.nodes[0].raft.observe(|_| true);
     let mut roles = cluster.nodes[0].raft.observe(|seen| matches!(seen, Observation::Role { .. }));
     let one = Configuration::new(vec![Server::voter("a", address("a"))]);
-    cluster.nodes[0].raft.bootstrap(one.clone()).await.expect("a fresh cluster");
+    cluster.nodes[0].raft.bootstrap(one.clone()).await.unwrap();
     let a = cluster.leader().await.raft.clone();
     let mut saw = Vec::new();
-    a.add_voter("b".into(), address("b").into(), None).await.expect("a leader");
-    a.snapshot().await.expect("something new");
-    // Not there before, so it needs the snapshot.
-    a.add_nonvoter("c".into(), address("c").into(), None).await.expect("a leader");
+    a.add_voter("b".into(), address("b").into(), None).await.unwrap();
+    a.snapshot().await.unwrap();
+    // A new server needs the snapshot.
+    a.add_nonvoter("c".into(), address("c").into(), None).await.unwrap();
     cluster.wait_for("catching up", |node| node.raft.metrics().borrow().commit_index >= LogIndex(4)).await;
-    a.remove_server("c".into(), None).await.expect("a leader");
+    a.remove_server("c".into(), None).await.unwrap();
     cluster.network.isolate(address("b"));
     while !saw.iter().any(|o| matches!(o, Observation::ContactFailed { .. })) {
-        saw.push(in_time("the observation", everything.next()).await.expect("running"));
+        saw.push(in_time("the observation", everything.next()).await.unwrap());
     }
 
     let has = |what: &str, wanted: &dyn Fn(&Observation) -> bool| {
         assert!(saw.iter().any(wanted), "{what} is missing: {saw:#?}");
     };
-    has("leading", &|o| matches!(o, Observation::Role { role: Role::Leader, .. }));
+    has("the leader role", &|o| matches!(o, Observation::Role { role: Role::Leader, .. }));
     has("the leader", &|o| matches!(o, Observation::Leader { leader: Some(peer) } if peer.id == "a".into()));
-    has("being ready", &|o| matches!(o, Observation::Ready { .. }));
+    has("readiness", &|o| matches!(o, Observation::Ready { .. }));
     let first = Observation::Configuration { index: LogIndex(1), configuration: one };
     has("the first configuration", &|o| *o == first);
     let b = Observation::PeerAdded { server: Server::nonvoter("b", address("b")) };
@@ -60,14 +60,14 @@ async fn observers_see_what_happens_and_only_what_they_asked_for() {
     let voter = |server: &Server| {
         server.id == "b".into() && server.suffrage == Suffrage::Voter && server.incarnation.0 > 0
     };
-    has("its vote", &|o| matches!(o, Observation::PeerChanged { server } if voter(server)));
+    has("the promotion", &|o| matches!(o, Observation::PeerChanged { server } if voter(server)));
     let c = Observation::PeerRemoved { server: Server::nonvoter("c", address("c")) };
     has("the removal", &|o| *o == c);
     has("the snapshot", &|o| matches!(o, Observation::SnapshotTaken { .. }));
-    has("sending it", &|o| matches!(o, Observation::SnapshotSent { to } if *to == "c".into()));
-    has("the silence", &|o| *o == Observation::ContactFailed { id: "b".into() });
+    has("the snapshot transfer", &|o| matches!(o, Observation::SnapshotSent { to } if *to == "c".into()));
+    has("the contact failure", &|o| *o == Observation::ContactFailed { id: "b".into() });
     let times = saw.iter().filter(|o| matches!(o, Observation::ContactFailed { .. })).count();
-    assert_eq!(times, 1, "once until it answers again");
+    assert_eq!(times, 1, "a contact failure should be reported once");
     assert_eq!(everything.dropped(), 0);
 
     cluster.network.heal();
@@ -79,21 +79,21 @@ async fn observers_see_what_happens_and_only_what_they_asked_for() {
         assert!(matches!(seen, Observation::Role { .. }), "{seen:?}");
         count += 1;
     }
-    assert!(count >= 2, "a candidate, then the leader");
-    assert!(a.observe(|_| true).next().await.is_none(), "a stopped server has nothing to tell");
+    assert!(count >= 2, "expected candidate, then leader");
+    assert!(a.observe(|_| true).next().await.is_none(), "a stopped server should emit no observations");
 }
 
 async fn sees(observer: &mut Observer, what: &str, wanted: impl Fn(&Observation) -> bool) {
-    in_time(what, async { while !wanted(&observer.next().await.expect("running")) {} }).await;
+    in_time(what, async { while !wanted(&observer.next().await.unwrap()) {} }).await;
 }
 
 #[tokio::test]
-async fn observers_see_followers_come_back_and_who_asks_for_votes() {
+async fn observers_see_contact_changes_and_vote_requests() {
     let mut cluster = Cluster::bootstrapped(&["a"], Config::default()).await;
     let node = cluster.start("b", MemoryLog::new(), MemorySnapshots::default()).await;
     cluster.nodes.push(node);
     let [a, b] = [0, 1].map(|position| cluster.nodes[position].raft.clone());
-    a.add_nonvoter("b".into(), address("b").into(), None).await.expect("a leader");
+    a.add_nonvoter("b".into(), address("b").into(), None).await.unwrap();
     let mut seen = a.observe(|_| true);
     cluster.network.isolate(address("b"));
     let id = ServerId::from("b");
@@ -101,65 +101,65 @@ async fn observers_see_followers_come_back_and_who_asks_for_votes() {
     cluster.network.heal();
     sees(&mut seen, "the end of it", |o| *o == Observation::ContactResumed { id: id.clone() }).await;
 
-    a.add_voter("b".into(), address("b").into(), None).await.expect("it answers");
+    a.add_voter("b".into(), address("b").into(), None).await.unwrap();
     let term = Term(a.stats().term.0 + 1);
-    in_time("the transfer", a.transfer_leadership(Some("b".into()))).await.expect("a live target");
+    in_time("the transfer", a.transfer_leadership(Some("b".into()))).await.unwrap();
     let from = Peer::new("b", address("b"));
     let vote = Observation::VoteRequested { from, term, pre_vote: false };
     sees(&mut seen, "the vote", |o| *o == vote).await;
-    // The transfer ends with the vote, which may be before b knows that it won.
-    in_time("leading", b.metrics().wait_for(|m| m.role == Role::Leader)).await.expect("running");
+    // The transfer returns after the vote, possibly before b knows that it won.
+    in_time("leading", b.metrics().wait_for(|m| m.role == Role::Leader)).await.unwrap();
     cluster.network.isolate(address("b"));
-    in_time("stepping down", b.metrics().wait_for(|m| m.role != Role::Leader)).await.expect("running");
+    in_time("stepping down", b.metrics().wait_for(|m| m.role != Role::Leader)).await.unwrap();
     let pre_vote = |o: &Observation| matches!(o, Observation::VoteRequested { pre_vote: true, .. });
     let (mut seen, mut seen_by_b) = (a.observe(pre_vote), b.observe(pre_vote));
     cluster.network.heal();
-    in_time("a question", async {
+    in_time("a pre-vote request", async {
         tokio::select! { _ = seen.next() => {} _ = seen_by_b.next() => {} }
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn observers_learn_that_the_terms_run_out_while_there_are_some() {
+async fn observers_are_warned_before_terms_run_out() {
     for (before, alarmed) in [((1 << 62) - 3, false), ((1 << 62) - 1, true), ((1 << 63) - 10, true)] {
         let one = Configuration::new(vec![Server::voter("a", address("a"))]);
         let first = Entry::new(EntryId::new(1, 1), EntryKind::Configuration(one), Bytes::new());
         let hard_state = Some(HardState { term: Term(before), ..HardState::default() });
         let mut log = MemoryLog::new();
-        log.write(&[Write { hard_state, entries: vec![first], ..Write::default() }]).expect("it fits");
+        log.write(&[Write { hard_state, entries: vec![first], ..Write::default() }]).unwrap();
         let builder =
             Raft::builder("a", Journal::default()).log_store(log).snapshots(MemorySnapshots::default());
         let transport = MemoryNetwork::new().transport(address("a"));
-        let raft = builder.transport(transport).start().await.expect("a server starts");
+        let raft = builder.transport(transport).start().await.unwrap();
         let mut alarms = raft.observe(|seen| matches!(seen, Observation::TermsRunOut { .. }));
-        raft.metrics().wait_for(|metrics| metrics.ready).await.expect("it leads");
-        raft.propose("still possible").await.expect("it leads");
+        raft.metrics().wait_for(|metrics| metrics.ready).await.unwrap();
+        raft.propose("still possible").await.unwrap();
         raft.shutdown().await;
         assert_eq!(alarms.next().await.is_some(), alarmed, "after term {before}");
     }
 }
 
 #[tokio::test]
-async fn a_slow_observer_misses_the_oldest_and_learns_how_many() {
+async fn slow_observer_drops_oldest_and_counts_them() {
     let cluster = Cluster::bootstrapped(&["a"], Config { trailing_logs: 0, ..Config::default() }).await;
     let raft = &cluster.nodes[0].raft;
     let mut slow = raft.observe(|_| true);
     for _ in 0..300 {
-        raft.propose("x").await.expect("a leader");
-        raft.snapshot().await.expect("something new");
+        raft.propose("x").await.unwrap();
+        raft.snapshot().await.unwrap();
     }
     assert!(slow.next().await.is_some());
     assert!(slow.dropped() >= 300 - 256, "{}", slow.dropped());
 }
 
 #[tokio::test]
-async fn figures_have_the_keys_and_formats_of_the_original() {
+async fn stats_match_hashicorp_raft_format() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let leader = cluster.leader().await;
-    leader.raft.propose("x").await.expect("a leader");
+    leader.raft.propose("x").await.unwrap();
     cluster.wait_for("replication", |node| lines(node) == ["x"]).await;
-    let follower = cluster.nodes.iter().find(|node| node.id != leader.id).expect("three servers");
+    let follower = cluster.nodes.iter().find(|node| node.id != leader.id).unwrap();
     cluster.wait_for("metrics", |node| node.raft.stats().applied_index >= LogIndex(3)).await;
 
     let stats = leader.raft.stats();
@@ -203,11 +203,11 @@ async fn figures_have_the_keys_and_formats_of_the_original() {
 }
 
 #[tokio::test]
-async fn only_a_leader_with_a_quorum_is_verified() {
+async fn verify_leader_requires_leader_with_quorum() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let leader = cluster.leader().await;
-    leader.raft.verify_leader().await.expect("a quorum answers");
-    let follower = cluster.nodes.iter().find(|node| node.id != leader.id).expect("three servers");
+    leader.raft.verify_leader().await.unwrap();
+    let follower = cluster.nodes.iter().find(|node| node.id != leader.id).unwrap();
     assert!(matches!(follower.raft.verify_leader().await, Err(ReadError::NotLeader { .. })));
     cluster.network.isolate(address(leader.id));
     let refused = in_time("the verification", leader.raft.verify_leader()).await;
@@ -215,11 +215,11 @@ async fn only_a_leader_with_a_quorum_is_verified() {
 }
 
 #[tokio::test]
-async fn tunables_change_while_the_server_runs() {
+async fn config_reloads_at_runtime() {
     let cluster = Cluster::bootstrapped(&["a"], Config::default()).await;
     let raft = &cluster.nodes[0].raft;
     for n in 0..20 {
-        raft.propose(format!("{n}")).await.expect("a leader");
+        raft.propose(format!("{n}")).await.unwrap();
     }
     assert_eq!(raft.stats().last_snapshot.index, LogIndex::ZERO);
     let before = raft.reloadable_config();
@@ -232,15 +232,15 @@ async fn tunables_change_while_the_server_runs() {
     let endless = raft::ReloadableConfig { heartbeat_interval: Duration::MAX, ..before.clone() };
     let refused = raft.reload_config(endless).await;
     assert!(matches!(&refused, Err(ReloadError::Config(error)) if error.name == "heartbeat_interval"));
-    assert_eq!(raft.reloadable_config(), before, "nothing was changed");
+    assert_eq!(raft.reloadable_config(), before, "a rejected reload changed the config");
 
     let wanted = raft::ReloadableConfig { snapshot_threshold: 10, trailing_logs: 3, ..before };
-    raft.reload_config(wanted.clone()).await.expect("in bounds");
+    raft.reload_config(wanted.clone()).await.unwrap();
     assert_eq!(raft.reloadable_config(), wanted);
-    raft.propose("one more").await.expect("a leader");
+    raft.propose("one more").await.unwrap();
     cluster.wait_for("a snapshot", |node| node.raft.stats().last_snapshot.index > LogIndex(10)).await;
-    // Of some twenty entries, three stay before the snapshot.
-    let entries = |node: &Node| node.log.clone().recover().expect("memory").entries.len();
+    // Of about twenty entries, three are kept before the snapshot.
+    let entries = |node: &Node| node.log.clone().recover().unwrap().entries.len();
     cluster.wait_for("a shorter log", |node| entries(node) <= 3 + 1).await;
     raft.shutdown().await;
     assert_eq!(raft.reload_config(wanted).await, Err(ReloadError::Stopped));
@@ -285,7 +285,7 @@ impl Transport for Counting {
 }
 
 #[tokio::test(start_paused = true)]
-async fn heartbeats_and_elections_go_by_the_tunables_of_now() {
+async fn heartbeats_and_elections_use_reloaded_timeouts() {
     let network = MemoryNetwork::new();
     let sent = Arc::<AtomicU64>::default();
     let mut servers = Vec::new();
@@ -298,43 +298,43 @@ async fn heartbeats_and_elections_go_by_the_tunables_of_now() {
             .seed(seed)
             .start()
             .await
-            .expect("a server starts");
+            .unwrap();
         servers.push(raft);
     }
     let members = ["a", "b", "c"].map(|id| Server::voter(id, address(id)));
-    servers[0].bootstrap(Configuration::new(members.to_vec())).await.expect("a fresh cluster");
-    in_time("the election", servers[0].metrics().wait_for(|m| m.leader.is_some())).await.expect("running");
+    servers[0].bootstrap(Configuration::new(members.to_vec())).await.unwrap();
+    in_time("the election", servers[0].metrics().wait_for(|m| m.leader.is_some())).await.unwrap();
     let heartbeats = async || {
         let before = sent.load(Ordering::Relaxed);
         tokio::time::sleep(Duration::from_secs(30)).await;
         sent.load(Ordering::Relaxed) - before
     };
-    // One for each of two followers, every 50 ms, then every second.
+    // One heartbeat to each of two followers: every 50 ms at first, every second after the reload.
     let often = heartbeats().await;
     assert!((1_000..=1_400).contains(&often), "{often}");
     for raft in &servers {
         let (heartbeat_interval, election_timeout) = (Duration::from_secs(1), Duration::from_secs(4));
         let wanted =
             raft::ReloadableConfig { heartbeat_interval, election_timeout, ..raft.reloadable_config() };
-        raft.reload_config(wanted).await.expect("in bounds");
+        raft.reload_config(wanted).await.unwrap();
     }
     let rarely = heartbeats().await;
     assert!((30..=75).contains(&rarely), "{rarely}");
-    // Nobody campaigns for four seconds after the leader was heard last.
-    let leader = servers.iter().position(|raft| raft.stats().role == Role::Leader).expect("a leader");
+    // No follower campaigns within four seconds of its last contact with the leader.
+    let leader = servers.iter().position(|raft| raft.stats().role == Role::Leader).unwrap();
     let gone = servers.remove(leader);
     let term = gone.stats().term;
     gone.shutdown().await;
     tokio::time::sleep(Duration::from_secs(2)).await;
-    assert!(servers.iter().all(|raft| raft.stats().term == term), "too early");
+    assert!(servers.iter().all(|raft| raft.stats().term == term), "an election started too early");
     in_time("the election", servers[0].metrics().wait_for(|m| m.term > term && m.leader.is_some()))
         .await
-        .expect("running");
+        .unwrap();
 }
 
-/// The count is looked at once or twice the interval after the last snapshot, at another moment on every server.
+/// The entry count is checked between one and two intervals after the last snapshot, at a different time on each server.
 #[tokio::test(start_paused = true)]
-async fn snapshots_by_count_come_at_a_random_moment_after_the_interval() {
+async fn snapshot_interval_is_jittered() {
     let interval = Duration::from_secs(10);
     let mut delays = Vec::new();
     for seed in 0..5 {
@@ -347,18 +347,16 @@ async fn snapshots_by_count_come_at_a_random_moment_after_the_interval() {
             .seed(seed)
             .start()
             .await
-            .expect("a server starts");
+            .unwrap();
         let began = tokio::time::Instant::now();
         let one = Configuration::new(vec![Server::voter("a", address("a"))]);
-        raft.bootstrap(one).await.expect("a fresh cluster");
-        in_time("the election", raft.metrics().wait_for(|m| m.ready)).await.expect("running");
+        raft.bootstrap(one).await.unwrap();
+        in_time("the election", raft.metrics().wait_for(|m| m.ready)).await.unwrap();
         let mut last = began;
         for _ in 0..3 {
             let before = raft.stats().last_snapshot.index;
-            raft.propose("x").await.expect("a leader");
-            in_time("the snapshot", raft.metrics().wait_for(|m| m.snapshot_index > before))
-                .await
-                .expect("running");
+            raft.propose("x").await.unwrap();
+            in_time("the snapshot", raft.metrics().wait_for(|m| m.snapshot_index > before)).await.unwrap();
             delays.push(last.elapsed());
             last = tokio::time::Instant::now();
         }
@@ -374,7 +372,7 @@ async fn snapshots_by_count_come_at_a_random_moment_after_the_interval() {
 }
 
 #[tokio::test]
-async fn the_election_timeout_stays_while_leases_rest_on_it() {
+async fn election_timeout_cannot_be_reloaded_with_lease_reads() {
     let cluster = Cluster::bootstrapped(&["a"], Config { lease_reads: true, ..Config::default() }).await;
     let raft = &cluster.nodes[0].raft;
     let before = raft.reloadable_config();
@@ -386,7 +384,7 @@ async fn the_election_timeout_stays_while_leases_rest_on_it() {
     );
     raft.reload_config(raft::ReloadableConfig { trailing_logs: 1, ..before })
         .await
-        .expect("no lease rests on it");
+        .expect("other fields should still reload");
 }
 
 struct GatedLog(MemoryLog, Gate);
@@ -459,13 +457,13 @@ async fn fragile(others: &[&str]) -> Fragile {
         .transport(Hanging(network.transport(address("a")), Arc::clone(&hanging)))
         .start()
         .await
-        .expect("a server starts");
+        .unwrap();
     let mut running = Vec::new();
     let mut members = vec![Server::voter("a", address("a"))];
     for id in others {
         members.push(Server::voter(*id, address(id)));
         let other = Raft::builder(*id, Journal::default())
-            // They vote and never campaign in the time of a test.
+            // The others vote, but never campaign during a test.
             .config(Config {
                 election_timeout: Duration::from_secs(60),
                 disk_stall_limit: Duration::from_secs(60),
@@ -476,19 +474,19 @@ async fn fragile(others: &[&str]) -> Fragile {
             .transport(network.transport(address(id)))
             .start()
             .await
-            .expect("a server starts");
+            .unwrap();
         running.push(other);
     }
-    raft.bootstrap(Configuration::new(members)).await.expect("a fresh cluster");
-    in_time("the election", raft.metrics().wait_for(|metrics| metrics.ready)).await.expect("running");
-    raft.propose("before").await.expect("a leader");
+    raft.bootstrap(Configuration::new(members)).await.unwrap();
+    in_time("the election", raft.metrics().wait_for(|metrics| metrics.ready)).await.unwrap();
+    raft.propose("before").await.unwrap();
     Fragile { raft, disk, machine, hanging, _others: running }
 }
 
-/// Kinds of calls.
+/// The number of calls that [`spawn_every_call`] makes.
 const KINDS: usize = 14;
 
-/// One of every kind of call; each tells only that it ended.
+/// Spawns one call of every kind. Each task returns the call's name and ignores its result.
 fn every_call(calls: &mut JoinSet<&'static str>, raft: &Raft) {
     macro_rules! call {
         ($name:literal, $raft:ident => $call:expr) => {{
@@ -519,7 +517,7 @@ async fn all_end(mut calls: JoinSet<&'static str>) {
     let mut ended = Vec::new();
     in_time("a call", async {
         while let Some(call) = calls.join_next().await {
-            ended.push(call.expect("no panic"));
+            ended.push(call.unwrap());
         }
     })
     .await;
@@ -527,7 +525,7 @@ async fn all_end(mut calls: JoinSet<&'static str>) {
 }
 
 #[tokio::test]
-async fn stopping_ends_with_a_disk_that_hangs() {
+async fn shutdown_completes_with_hung_disk() {
     let fragile = fragile(&[]).await;
     fragile.disk.set(true);
     let mut calls = JoinSet::new();
@@ -540,7 +538,7 @@ async fn stopping_ends_with_a_disk_that_hangs() {
 }
 
 #[tokio::test]
-async fn stopping_ends_with_a_state_machine_that_hangs() {
+async fn shutdown_completes_with_hung_state_machine() {
     let fragile = fragile(&[]).await;
     fragile.machine.set(true);
     let stuck = tokio::spawn({
@@ -549,48 +547,51 @@ async fn stopping_ends_with_a_state_machine_that_hangs() {
     });
     let committed = fragile.raft.metrics().borrow().commit_index;
     let mut metrics = fragile.raft.metrics();
-    in_time("the commit", metrics.wait_for(|m| m.commit_index > committed)).await.expect("running");
+    in_time("the commit", metrics.wait_for(|m| m.commit_index > committed)).await.unwrap();
     let mut calls = JoinSet::new();
     every_call(&mut calls, &fragile.raft);
     tokio::task::yield_now().await;
     in_time("stopping", fragile.raft.shutdown()).await;
     all_end(calls).await;
-    let stuck = in_time("the stuck proposal", stuck).await.expect("no panic").expect_err("never applied");
-    assert!(stuck.may_be_applied(), "{stuck}: it was committed");
+    let stuck =
+        in_time("the stuck proposal", stuck).await.unwrap().expect_err("the command should not be applied");
+    assert!(stuck.may_be_applied(), "the command was committed, but the error is: {stuck}");
     fragile.machine.set(false);
 }
 
 #[tokio::test]
-async fn calls_end_and_stopping_too_with_a_transport_that_hangs() {
+async fn calls_and_shutdown_complete_with_hung_transport() {
     let fragile = fragile(&["b", "c"]).await;
     fragile.hanging.store(true, Ordering::Relaxed);
     let mut calls = JoinSet::new();
     every_call(&mut calls, &fragile.raft);
     let refused = in_time("the proposal", fragile.raft.propose("x")).await;
-    assert!(refused.is_err(), "without a quorum nothing is committed: {refused:?}");
+    assert!(refused.is_err(), "committed without a quorum: {refused:?}");
     in_time("stopping", fragile.raft.shutdown()).await;
     all_end(calls).await;
 }
 
 #[tokio::test]
-async fn a_state_machine_that_panics_stops_the_server_aloud() {
+async fn state_machine_panic_is_reported_and_fails_calls() {
     let fragile = fragile(&[]).await;
     let mut observer = fragile.raft.observe(|seen| matches!(seen, Observation::StorageFailed { .. }));
-    let lost = in_time("the proposal", fragile.raft.propose("panic")).await.expect_err("never applied");
+    let lost = in_time("the proposal", fragile.raft.propose("panic"))
+        .await
+        .expect_err("the command should not be applied");
     assert!(lost.may_be_applied(), "{lost}");
     let told = in_time("the observation", observer.next()).await;
     assert!(
         matches!(&told, Some(Observation::StorageFailed { reason }) if reason.contains("panicked")),
         "{told:?}"
     );
-    in_time("the metrics", fragile.raft.metrics().wait_for(|m| m.storage_failed)).await.expect("running");
+    in_time("the metrics", fragile.raft.metrics().wait_for(|m| m.storage_failed)).await.unwrap();
     let mut calls = JoinSet::new();
     every_call(&mut calls, &fragile.raft);
     all_end(calls).await;
     in_time("stopping", fragile.raft.shutdown()).await;
 }
 
-/// Proposes to leaders that are cut off until one of them cannot say what became of it.
+/// Proposes to isolated leaders until one returns `OutcomeUnknown`.
 async fn until_unknown(cluster: &Cluster) -> Vec<(String, Result<Applied, ProposeError>)> {
     let mut outcomes = Vec::new();
     loop {
@@ -606,7 +607,7 @@ async fn until_unknown(cluster: &Cluster) -> Vec<(String, Result<Applied, Propos
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         cluster.network.heal();
-        let outcome = proposal.await.expect("no panic");
+        let outcome = proposal.await.unwrap();
         let unknown = outcome == Err(ProposeError::OutcomeUnknown);
         outcomes.push((data, outcome));
         if unknown {
@@ -615,9 +616,9 @@ async fn until_unknown(cluster: &Cluster) -> Vec<(String, Result<Applied, Propos
     }
 }
 
-/// Catalogue R19: leaders are cut off and a server stops while hundreds of calls wait.
+/// Catalogue R19: leaders are isolated and a server stops while hundreds of calls are pending.
 #[tokio::test]
-async fn every_call_ends_once_and_says_truly_whether_it_was_applied() {
+async fn every_call_completes_once_with_accurate_outcome() {
     let config = Config { snapshot_threshold: 40, trailing_logs: 5, ..Config::default() };
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], config).await;
     let mut proposals = JoinSet::new();
@@ -656,7 +657,7 @@ async fn every_call_ends_once_and_says_truly_whether_it_was_applied() {
     let mut outcomes = Vec::new();
     in_time("a proposal", async {
         while let Some(outcome) = proposals.join_next().await {
-            outcomes.push(outcome.expect("no panic"));
+            outcomes.push(outcome.unwrap());
         }
     })
     .await;
@@ -666,7 +667,7 @@ async fn every_call_ends_once_and_says_truly_whether_it_was_applied() {
     let mut cluster = cluster;
     cluster.nodes.retain(|node| node.id != stopped);
     let raft = cluster.leader().await.raft.clone();
-    raft.propose("the end").await.expect("two of three");
+    raft.propose("the end").await.expect("two of three should be a quorum");
     cluster.wait_for("the end", |node| lines(node).iter().any(|line| line == "the end")).await;
     let applied = lines(&cluster.nodes[0]);
     let (mut done, mut refused, mut unknown) = (0, 0, 0);
@@ -678,11 +679,11 @@ async fn every_call_ends_once_and_says_truly_whether_it_was_applied() {
                 done += 1;
             }
             Err(error) if !error.may_be_applied() => {
-                assert_eq!(times, 0, "{data}: {error}, and yet it was applied");
+                assert_eq!(times, 0, "{data} was applied despite: {error}");
                 refused += 1;
             }
             Err(error) => {
-                assert!(times <= 1, "{data}: {error}, and it was applied {times} times");
+                assert!(times <= 1, "{data} was applied {times} times after: {error}");
                 assert_eq!(error, ProposeError::OutcomeUnknown);
                 unknown += 1;
             }
@@ -692,11 +693,11 @@ async fn every_call_ends_once_and_says_truly_whether_it_was_applied() {
 }
 
 #[tokio::test]
-async fn one_of_three_servers_goes_on_alone_after_recovery() {
-    let dir = tempfile::tempdir().expect("a directory");
+async fn single_server_recovers_from_peers_file() {
+    let dir = tempfile::tempdir().unwrap();
     let network = MemoryNetwork::new();
     let start = |id: &'static str, network: MemoryNetwork| {
-        let mut data = DataDirectory::open(dir.path().join(id)).expect("a directory");
+        let mut data = DataDirectory::open(dir.path().join(id)).unwrap();
         let recovered = recovery::recover_from_file(
             &mut data,
             &id.into(),
@@ -704,17 +705,17 @@ async fn one_of_three_servers_goes_on_alone_after_recovery() {
             2,
             &mut Journal::default(),
         )
-        .expect("a good file or none");
+        .unwrap();
         async move {
             let journal = Journal::default();
             let commands = Arc::clone(&journal.0);
             let raft = Raft::builder(id, journal)
-                .log_store(data.log(LogOptions::default()).expect("a log"))
-                .snapshots(data.snapshots(2).expect("snapshots"))
+                .log_store(data.log(LogOptions::default()).unwrap())
+                .snapshots(data.snapshots(2).unwrap())
                 .transport(network.transport(address(id)))
                 .start()
                 .await
-                .expect("a server starts");
+                .unwrap();
             (raft, commands, recovered)
         }
     };
@@ -723,17 +724,17 @@ async fn one_of_three_servers_goes_on_alone_after_recovery() {
         servers.push(start(id, network.clone()).await.0);
     }
     let three = ["a", "b", "c"].map(|id| Server::voter(id, address(id)));
-    servers[0].bootstrap(Configuration::new(three.to_vec())).await.expect("a fresh cluster");
+    servers[0].bootstrap(Configuration::new(three.to_vec())).await.unwrap();
     let mut leader = 0;
     for n in 0..30 {
         if n == 29 {
-            // What two of two acknowledge is on the disk of the one that will be recovered.
+            // With only two servers left, the last command must reach the disk of the one that is recovered.
             servers[2].shutdown().await;
         }
         loop {
             match servers[leader].propose(format!("{n}")).await {
                 Ok(_) => break,
-                // Possibly applied twice, which the comparison below forgives.
+                // The command may be applied twice; the comparison below removes duplicates.
                 Err(_) => leader = (leader + 1) % 3,
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -744,26 +745,26 @@ async fn one_of_three_servers_goes_on_alone_after_recovery() {
     }
 
     let file = dir.path().join("a").join(recovery::PEERS_FILE);
-    std::fs::write(&file, r#"[{"id": "a", "address": "a:1"}]"#).expect("a file");
+    std::fs::write(&file, r#"[{"id": "a", "address": "a:1"}]"#).unwrap();
     let network = MemoryNetwork::new();
     let (a, commands, recovered) = start("a", network.clone()).await;
     assert!(recovered.is_some() && !file.exists());
-    in_time("the election", a.metrics().wait_for(|metrics| metrics.ready)).await.expect("running");
+    in_time("the election", a.metrics().wait_for(|metrics| metrics.ready)).await.unwrap();
     let expected: Vec<String> = (0..30).map(|n| n.to_string()).collect();
     let content = |commands: &Mutex<Vec<Bytes>>| -> Vec<String> {
-        let mut all = commands.lock().expect("not poisoned").clone();
+        let mut all = commands.lock().unwrap().clone();
         all.dedup();
         all.iter().map(|line| String::from_utf8_lossy(line).into_owned()).collect()
     };
     assert_eq!(content(&commands), expected);
     assert_eq!(a.configuration().configuration.servers().len(), 1);
 
-    // A cleared server joins and receives everything.
-    std::fs::remove_dir_all(dir.path().join("b")).expect("it was there");
+    // A wiped server joins and catches up.
+    std::fs::remove_dir_all(dir.path().join("b")).unwrap();
     let (b, commands, _) = start("b", network).await;
-    a.add_voter("b".into(), address("b").into(), None).await.expect("a leader");
-    let end = a.propose("after").await.expect("a leader").id.index;
-    in_time("catching up", b.metrics().wait_for(|m| m.applied_index >= end)).await.expect("running");
+    a.add_voter("b".into(), address("b").into(), None).await.unwrap();
+    let end = a.propose("after").await.unwrap().id.index;
+    in_time("catching up", b.metrics().wait_for(|m| m.applied_index >= end)).await.unwrap();
     assert_eq!(content(&commands), [expected, vec!["after".to_owned()]].concat());
     for server in [a, b] {
         server.shutdown().await;
@@ -771,26 +772,26 @@ async fn one_of_three_servers_goes_on_alone_after_recovery() {
 }
 
 #[tokio::test]
-async fn servers_can_be_added_and_removed_by_address_alone() {
+async fn compat_changes_membership_by_address() {
     let cluster = Cluster::new(&["a:1", "b:1", "c:1"], Config::default()).await;
     let one = Configuration::new(vec![Server::voter("a:1", address("a:1"))]);
-    cluster.nodes[0].raft.bootstrap(one).await.expect("a fresh cluster");
+    cluster.nodes[0].raft.bootstrap(one).await.unwrap();
     let raft = cluster.leader().await.raft.clone();
     let at = |id: &str| ServerAddress::from(address(id));
     let voters = || -> Vec<ServerAddress> {
         raft.configuration().configuration.voters().map(|server| server.address.clone()).collect()
     };
-    let added = compat::add_peer(&raft, at("b")).await.expect("a leader");
-    assert_eq!(compat::add_peer(&raft, at("b")).await, Ok(added), "once is enough");
+    let added = compat::add_peer(&raft, at("b")).await.unwrap();
+    assert_eq!(compat::add_peer(&raft, at("b")).await, Ok(added), "adding a peer again should be a no-op");
     assert_eq!(voters(), [at("a"), at("b")]);
-    assert!(raft.configuration().configuration.is_voter(&"b:1".into()), "the id is the address");
-    compat::set_peers(&raft, &[at("a"), at("c")]).await.expect("a leader");
+    assert!(raft.configuration().configuration.is_voter(&"b:1".into()), "the id should equal the address");
+    compat::set_peers(&raft, &[at("a"), at("c")]).await.unwrap();
     assert_eq!(voters(), [at("a"), at("c")]);
-    compat::remove_peer(&raft, &at("c")).await.expect("a leader");
+    compat::remove_peer(&raft, &at("c")).await.unwrap();
     let behind = &cluster.nodes[1].raft;
     assert!(matches!(compat::remove_peer(behind, &at("x")).await, Err(ChangeError::NotLeader { .. })));
     assert!(matches!(compat::add_peer(behind, at("a")).await, Err(ChangeError::NotLeader { .. })));
-    let same = compat::remove_peer(&raft, &at("x")).await.expect("nothing to do");
+    let same = compat::remove_peer(&raft, &at("x")).await.expect("a no-op should succeed");
     assert_eq!(same, raft.configuration().index);
     assert_eq!(voters(), [at("a")]);
 }

@@ -44,38 +44,38 @@ impl StateMachine for Counter {
 
 async fn start(counter: &Counter, log: &MemoryLog, snapshots: &MemorySnapshots) -> Raft {
     let builder = Raft::builder("a", counter.clone()).log_store(log.clone()).snapshots(snapshots.clone());
-    let raft = builder.transport(MemoryNetwork::new().transport("a:1")).start().await.expect("it starts");
+    let raft = builder.transport(MemoryNetwork::new().transport("a:1")).start().await.unwrap();
     // After a restart the server is already bootstrapped.
     let _ = raft.bootstrap(Configuration::new(vec![Server::voter("a", "a:1")])).await;
-    raft.metrics().wait_for(|metrics| metrics.ready).await.expect("it runs");
+    raft.metrics().wait_for(|metrics| metrics.ready).await.unwrap();
     raft
 }
 
 #[tokio::test]
-async fn commands_are_applied_once_and_in_order_across_snapshots_and_a_restart() {
+async fn commands_apply_once_across_snapshots_and_restart() {
     let (counter, log, snapshots) = (Counter::default(), MemoryLog::new(), MemorySnapshots::default());
     let raft = start(&counter, &log, &snapshots).await;
     for count in 1..=300 {
-        assert_eq!(raft.propose("x").await.expect("a leader").response, format!("{count} false"));
-        raft.linearizable_read().await.expect("a leader");
+        assert_eq!(raft.propose("x").await.unwrap().response, format!("{count} false"));
+        raft.linearizable_read().await.unwrap();
         if count % 120 == 0 {
-            raft.snapshot().await.expect("a snapshot");
+            raft.snapshot().await.unwrap();
         }
     }
     let large = raft.propose_all(vec![Bytes::from(vec![0; 64 << 10]); 200]).await;
     for (result, count) in large.into_iter().zip(301..) {
-        assert!(result.expect("a leader").response.starts_with(format!("{count} ").as_bytes()));
+        assert!(result.unwrap().response.starts_with(format!("{count} ").as_bytes()));
     }
     raft.shutdown().await;
-    assert_eq!(Arc::strong_count(&counter.0), 1, "the shutdown drops the state machine");
+    assert_eq!(Arc::strong_count(&counter.0), 1, "shutdown should drop the state machine");
     let raft = start(&Counter::default(), &log, &snapshots).await;
-    assert!(raft.propose("x").await.expect("a leader").response.starts_with(b"501 "));
+    assert!(raft.propose("x").await.unwrap().response.starts_with(b"501 "));
 }
 
 #[tokio::test]
-async fn a_panic_is_a_storage_failure_and_the_caller_gets_an_error() {
+async fn panic_fails_proposal_and_reports_storage_failure() {
     let raft = start(&Counter::default(), &MemoryLog::new(), &MemorySnapshots::default()).await;
     let proposed = tokio::time::timeout(Duration::from_secs(60), raft.propose("panic")).await;
-    assert!(proposed.expect("it returns").expect_err("it fails").may_be_applied());
-    raft.metrics().wait_for(|metrics| metrics.storage_failed).await.expect("the server keeps running");
+    assert!(proposed.unwrap().unwrap_err().may_be_applied());
+    raft.metrics().wait_for(|metrics| metrics.storage_failed).await.unwrap();
 }

@@ -1,4 +1,4 @@
-//! The log on disk appends without allocating: what it needs it keeps from one write to the next.
+//! The file log reuses its buffers, so appends do not allocate.
 
 use bytes::Bytes;
 use raft::EntryId;
@@ -6,7 +6,7 @@ use raft::core::{Entry, EntryKind, Write};
 use raft::storage::{FileLog, LogOptions, LogStore, StdFileSystem};
 
 #[test]
-fn an_append_allocates_nothing_however_many_entries_it_has() {
+fn append_does_not_allocate_after_warm_up() {
     let directory = tempfile::tempdir().unwrap();
     let mut log = FileLog::new(StdFileSystem::shared(), directory.path(), LogOptions::default());
     log.recover().unwrap();
@@ -19,7 +19,7 @@ fn an_append_allocates_nothing_however_many_entries_it_has() {
         last += entries;
         allocation_counter::measure(|| log.write(&writes).unwrap()).count_total
     };
-    assert!(allocations(64) > 0, "the first needs a buffer");
+    assert!(allocations(64) > 0, "the first append should allocate a buffer");
     for entries in [1, 64, 7, 64] {
         assert_eq!(allocations(entries), 0, "{entries} entries");
     }

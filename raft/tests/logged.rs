@@ -10,23 +10,23 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-/// The events so far.
+/// The events captured so far.
 #[derive(Clone, Default)]
 pub(crate) struct Lines(Arc<Mutex<Vec<String>>>);
 
 impl Lines {
-    /// Whether one event says all of this.
+    /// Whether a single event contains all of `parts`.
     pub(crate) fn say(&self, parts: &[&str]) -> bool {
-        let lines = self.0.lock().expect("not poisoned");
+        let lines = self.0.lock().unwrap();
         lines.iter().any(|line| parts.iter().all(|part| line.contains(part)))
     }
 
     fn push(&self, line: String) {
-        self.0.lock().expect("not poisoned").push(line);
+        self.0.lock().unwrap().push(line);
     }
 
     pub(crate) fn taken(&self) -> Vec<String> {
-        std::mem::take(&mut *self.0.lock().expect("not poisoned"))
+        std::mem::take(&mut *self.0.lock().unwrap())
     }
 }
 
@@ -34,7 +34,7 @@ struct Text(String);
 
 impl Visit for Text {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
-        write!(self.0, " {}={value:?}", field.name()).expect("a string takes everything");
+        write!(self.0, " {}={value:?}", field.name()).unwrap();
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
@@ -43,12 +43,12 @@ impl Visit for Text {
 }
 
 thread_local! {
-    /// What was logged by this thread, if it asked.
+    /// The events of this thread, if it called [`capture_thread`].
     static HERE: OnceCell<Lines> = const { OnceCell::new() };
 }
 
 struct Collector {
-    /// Of every thread; if there is none, each thread that asks has its own.
+    /// Receives the events of all threads. If `None`, only threads that opted in are captured, each separately.
     all: Option<Lines>,
 }
 
@@ -78,17 +78,17 @@ impl Subscriber for Collector {
     fn exit(&self, _: &Id) {}
 }
 
-/// Starts collecting, for the rest of the process.
+/// Captures the events of all threads for the rest of the process.
 pub(crate) fn start() -> Lines {
     let lines = Lines::default();
     collect_into(Some(lines.clone()));
     lines
 }
 
-/// Starts collecting what this thread does, for the rest of the process.
+/// Captures the events of the current thread for the rest of the process.
 ///
-/// Every thread is listened to from then on: a subscriber of one thread alone misses what another thread reached first,
-/// since the place in the program then remembers that nobody wants to hear of it.
+/// This still installs a global subscriber. A thread-local one would miss callsites that another thread reached first,
+/// because `tracing` caches that no subscriber is interested in them.
 pub(crate) fn start_here() -> Lines {
     static STARTED: Once = Once::new();
     STARTED.call_once(|| collect_into(None));
@@ -100,7 +100,8 @@ pub(crate) fn start_here() -> Lines {
 }
 
 fn collect_into(all: Option<Lines>) {
-    tracing::subscriber::set_global_default(Collector { all }).expect("the first in this process");
-    // For what was reached while it was being installed.
+    tracing::subscriber::set_global_default(Collector { all })
+        .expect("no other subscriber should be installed");
+    // Covers callsites that were reached during the installation.
     tracing::callsite::rebuild_interest_cache();
 }

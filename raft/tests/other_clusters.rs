@@ -1,4 +1,4 @@
-//! Two clusters whose servers meet: by a wrong address, by an old disk, or because each server was told to found one.
+//! Servers of different clusters meet: through a wrong address, an old disk, or because every server was bootstrapped.
 
 use std::time::Duration;
 
@@ -17,13 +17,13 @@ fn voters(ids: &[&str]) -> Configuration {
 }
 
 #[tokio::test]
-async fn a_server_of_another_cluster_becomes_no_member_and_both_sides_are_told() {
+async fn foreign_server_is_rejected_and_both_sides_notified() {
     let ours = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
-    // On the same network, at addresses of its own.
+    // On the same network, at a different address.
     let stranger = ours.start("x", MemoryLog::new(), MemorySnapshots::default()).await;
-    stranger.raft.bootstrap(voters(&["x"])).await.expect("a fresh server");
-    in_time("leading", stranger.raft.metrics().wait_for(|metrics| metrics.ready)).await.expect("it runs");
-    stranger.raft.propose("theirs").await.expect("it leads itself");
+    stranger.raft.bootstrap(voters(&["x"])).await.unwrap();
+    in_time("leading", stranger.raft.metrics().wait_for(|metrics| metrics.ready)).await.unwrap();
+    stranger.raft.propose("theirs").await.unwrap();
 
     let leader = ours.leader().await;
     let told = |raft: &raft::Raft| raft.observe(|seen| matches!(seen, Observation::OtherCluster { .. }));
@@ -46,70 +46,71 @@ async fn a_server_of_another_cluster_becomes_no_member_and_both_sides_are_told()
             "{said}"
         );
     }
-    assert_eq!(leader.raft.configuration(), before, "nothing was changed");
-    let Some(Observation::OtherCluster { server, own: seen, .. }) = in_time("word here", here.next()).await
+    assert_eq!(leader.raft.configuration(), before, "the configuration changed");
+    let Some(Observation::OtherCluster { server, own: seen, .. }) =
+        in_time("the leader's observation", here.next()).await
     else {
-        panic!("the leader says who it was");
+        panic!("the leader should report the foreign server");
     };
     assert_eq!((server.id, seen), ("x".into(), own));
     let Some(Observation::OtherCluster { server, theirs: seen, .. }) =
-        in_time("word there", there.next()).await
+        in_time("the foreign server's observation", there.next()).await
     else {
-        panic!("the other server says who asked");
+        panic!("the foreign server should report the leader");
     };
     assert_eq!((server.id, seen), (leader.id.into(), own));
-    stranger.raft.propose("more of theirs").await.expect("it goes on");
-    leader.raft.propose("ours").await.expect("so does this one");
+    stranger.raft.propose("more of theirs").await.expect("the server should keep accepting commands");
+    leader.raft.propose("ours").await.unwrap();
     assert_eq!(lines(&stranger), ["theirs", "more of theirs"]);
 }
 
 #[tokio::test]
-async fn an_old_disk_under_a_members_name_takes_nothing_over() {
+async fn old_disk_under_member_id_cannot_take_over() {
     let old = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     for number in 0..50 {
-        old.leader().await.raft.propose(format!("old {number}")).await.expect("a leader");
+        old.leader().await.raft.propose(format!("old {number}")).await.unwrap();
     }
     let mut disks = Vec::new();
     for node in &old.nodes {
         node.raft.shutdown().await;
         disks.push(node.log.clone());
     }
-    // The same names and addresses, and two of three disks are new.
+    // The same ids and addresses, but two of the three disks are new.
     let new = Cluster::new(&["a", "b"], Config::default()).await;
-    new.nodes[0].raft.bootstrap(voters(&["a", "b", "c"])).await.expect("a fresh server");
-    new.leader().await.raft.propose("new").await.expect("two of three");
+    new.nodes[0].raft.bootstrap(voters(&["a", "b", "c"])).await.unwrap();
+    new.leader().await.raft.propose("new").await.expect("two of three should be a quorum");
     let left_over = new.start("c", disks.remove(2), MemorySnapshots::default()).await;
     let mut told = left_over.raft.observe(|seen| matches!(seen, Observation::OtherCluster { .. }));
-    in_time("word of it", told.next()).await.expect("it runs");
-    new.leader().await.raft.propose("newer").await.expect("two of three go on");
+    in_time("the observation", told.next()).await.unwrap();
+    new.leader().await.raft.propose("newer").await.expect("two of three should be a quorum");
     assert_eq!(lines(new.leader().await), ["new", "newer"]);
     assert!(lines(&left_over).iter().all(|command| command.starts_with("old")), "{:?}", lines(&left_over));
 }
 
 #[tokio::test]
-async fn founders_that_were_all_told_the_same_members_are_one_cluster() {
+async fn identically_bootstrapped_servers_form_one_cluster() {
     for _ in 0..10 {
         let cluster = Cluster::new(&["a", "b", "c"], Config::default()).await;
         for node in &cluster.nodes {
-            // Who has met the first leader already is no founder any more.
+            // Fails on a server that the first leader has already contacted.
             let _ = node.raft.bootstrap(voters(&["a", "b", "c"])).await;
         }
         let leader = cluster.leader().await;
-        leader.raft.propose("one for all").await.expect("a quorum");
-        let id = leader.raft.configuration().configuration.cluster().expect("founded by this version");
+        leader.raft.propose("one for all").await.unwrap();
+        let id = leader.raft.configuration().configuration.cluster().unwrap();
         for node in &cluster.nodes {
             let joined = |metrics: &std::sync::Arc<raft::Metrics>| {
                 metrics.configuration.cluster() == Some(id) && metrics.applied_index >= metrics.last.index
             };
-            in_time("one id", node.raft.metrics().wait_for(joined)).await.expect("it runs");
-            in_time("a read", node.raft.linearizable_read()).await.expect("a member");
+            in_time("a common cluster id", node.raft.metrics().wait_for(joined)).await.unwrap();
+            in_time("a read", node.raft.linearizable_read()).await.unwrap();
             assert_eq!(lines(node).len(), 1, "{}", node.id);
         }
     }
 }
 
 #[tokio::test]
-async fn a_cluster_of_an_older_version_gets_an_id_once_all_its_servers_are_there() {
+async fn legacy_cluster_gets_id_once_all_servers_respond() {
     let cluster = Cluster::new(&[], Config::default()).await;
     let log = || {
         let entry =
@@ -129,23 +130,27 @@ async fn a_cluster_of_an_older_version_gets_an_id_once_all_its_servers_are_there
     })
     .await;
     let index = ready.raft.configuration().index;
-    ready.raft.propose("before").await.expect("two of three");
-    assert_eq!(ready.raft.configuration().configuration.cluster(), None, "one may be of the older version");
+    ready.raft.propose("before").await.expect("two of three should be a quorum");
+    assert_eq!(
+        ready.raft.configuration().configuration.cluster(),
+        None,
+        "no id should be assigned while a server may be of the older version"
+    );
     let c = start("c").await;
     let named = |metrics: &std::sync::Arc<raft::Metrics>| metrics.configuration.cluster().is_some();
     let mut ids = Vec::new();
     for node in [&a, &b, &c] {
-        let metrics = in_time("an id", node.raft.metrics().wait_for(named)).await.expect("it runs").clone();
+        let metrics = in_time("an id", node.raft.metrics().wait_for(named)).await.unwrap().clone();
         ids.push(metrics.configuration.cluster());
     }
     assert!(ids[0] == ids[1] && ids[1] == ids[2], "{ids:?}");
-    // Who looked at the members before can change them as if nothing had happened: they are the same.
-    ready.raft.demote_voter("c".into(), Some(index)).await.expect("the members are as they were");
+    // Assigning the id does not invalidate a compare-and-set on the earlier configuration: the members are the same.
+    ready.raft.demote_voter("c".into(), Some(index)).await.expect("the expected index should still match");
 }
 
-/// It got its state from a leader that keeps no ids, and is the only one with the newest entry.
+/// The member got its state from a leader without cluster ids, and is the only one with the latest entry.
 #[tokio::test]
-async fn a_member_that_has_to_learn_the_id_is_not_taken_for_a_stranger() {
+async fn member_without_cluster_id_is_not_foreign() {
     let cluster = Cluster::new(&[], Config::default()).await;
     let id = ClusterId::bootstrapped(7);
     let log = |id: ClusterId, commands: u64| {
@@ -165,7 +170,7 @@ async fn a_member_that_has_to_learn_the_id_is_not_taken_for_a_stranger() {
     let led = |metrics: &std::sync::Arc<raft::Metrics>| {
         metrics.ready && metrics.configuration.cluster() == Some(id)
     };
-    in_time("its election", c.raft.metrics().wait_for(led)).await.expect("it runs");
+    in_time("its election", c.raft.metrics().wait_for(led)).await.unwrap();
     let word = tokio::time::timeout(Duration::ZERO, told.next()).await;
     assert!(word.is_err(), "{word:?}");
 }

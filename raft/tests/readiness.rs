@@ -1,4 +1,4 @@
-//! Leaders whose application cannot serve (catalogue L12).
+//! Leaders whose state machine hangs or fails (catalogue L12).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,11 +40,11 @@ async fn three_on(network: &MemoryNetwork, config: &Config, executors: [Executor
             .executor(executor)
             .start()
             .await
-            .expect("a server starts");
+            .unwrap();
         nodes.push(Node { raft, journal, gate });
     }
     let members = ["a", "b", "c"].map(|id| Server::voter(id, address(id)));
-    nodes[0].raft.bootstrap(Configuration::new(members.to_vec())).await.expect("a fresh cluster");
+    nodes[0].raft.bootstrap(Configuration::new(members.to_vec())).await.unwrap();
     nodes
 }
 
@@ -65,13 +65,13 @@ async fn leader(nodes: &[Node]) -> usize {
 }
 
 fn lines(node: &Node) -> Vec<String> {
-    node.journal.0.lock().expect("not poisoned").iter().map(crate::cluster_support::text).collect()
+    node.journal.0.lock().unwrap().iter().map(crate::cluster_support::text).collect()
 }
 
 /// The machine of a new leader hangs over what earlier leaders committed: for as long as it leads all the same it serves no read of any
 /// kind; then every one of them sees everything.
 #[tokio::test]
-async fn l12_a_leader_that_has_not_applied_what_was_committed_serves_no_read() {
+async fn l12_leader_serves_no_read_until_caught_up() {
     let config = Config { lease_reads: true, ..Config::default() };
     let network = MemoryNetwork::new();
     let nodes = three(&network, &config).await;
@@ -79,10 +79,10 @@ async fn l12_a_leader_that_has_not_applied_what_was_committed_serves_no_read() {
     let heir = (old + 1) % 3;
     nodes[heir].gate.set(true);
     for n in 0..5 {
-        nodes[old].raft.propose(format!("{n}")).await.expect("a leader");
+        nodes[old].raft.propose(format!("{n}")).await.unwrap();
     }
     let id = nodes[heir].raft.id().clone();
-    nodes[old].raft.transfer_leadership(Some(id)).await.expect("it has the log");
+    nodes[old].raft.transfer_leadership(Some(id)).await.unwrap();
     let new = in_time("the heir leads", async {
         let mut metrics = nodes[heir].raft.metrics();
         metrics
@@ -90,13 +90,13 @@ async fn l12_a_leader_that_has_not_applied_what_was_committed_serves_no_read() {
             .await
             .map(|m| m.commit_index)
     });
-    let committed = new.await.expect("running");
+    let committed = new.await.unwrap();
     let (confirmed, leased, barrier) = {
         let raft = nodes[heir].raft.clone();
         let (for_lease, for_barrier) = (raft.clone(), raft.clone());
         (
-            tokio::spawn(async move { raft.linearizable_read().await.expect("it still leads") }),
-            tokio::spawn(async move { for_lease.lease_read().await.expect("it still leads").index }),
+            tokio::spawn(async move { raft.linearizable_read().await.expect("the leader should stay") }),
+            tokio::spawn(async move { for_lease.lease_read().await.expect("the leader should stay").index }),
             tokio::spawn(async move { for_barrier.barrier().await.is_ok() }),
         )
     };
@@ -104,22 +104,22 @@ async fn l12_a_leader_that_has_not_applied_what_was_committed_serves_no_read() {
     assert!(!confirmed.is_finished() && !leased.is_finished() && !barrier.is_finished());
     assert_eq!(lines(&nodes[heir]), Vec::<String>::new());
     nodes[heir].gate.set(false);
-    let confirmed = in_time("the read", confirmed).await.expect("no panic");
-    let leased = in_time("the lease read", leased).await.expect("no panic");
+    let confirmed = in_time("the read", confirmed).await.unwrap();
+    let leased = in_time("the lease read", leased).await.unwrap();
     assert!(confirmed >= committed && leased >= committed, "{confirmed}, {leased}, {committed}");
-    assert!(in_time("the barrier", barrier).await.expect("no panic"));
+    assert!(in_time("the barrier", barrier).await.unwrap());
     assert_eq!(lines(&nodes[heir]), ["0", "1", "2", "3", "4"]);
     for node in &nodes {
         node.raft.shutdown().await;
     }
 }
 
-/// The machine of the leader hangs, and those of the others do not: leadership moves to one of them, which serves. The command over
-/// which it hung is answered when it is done.
+/// Only the leader's state machine hangs, so leadership moves to a follower, which serves. The stalled command still gets its
+/// response once it is applied.
 #[tokio::test(start_paused = true)]
-async fn l12_a_leader_whose_state_machine_hangs_hands_over_and_the_heir_serves() {
+async fn l12_hung_state_machine_transfers_leadership() {
     let config = Config::default();
-    let limit = config.apply_stall_limit.expect("on by default");
+    let limit = config.apply_stall_limit.unwrap();
     let hangs: [Arc<AtomicBool>; 3] = Default::default();
     let executors = hangs.clone().map(|hangs| {
         Executor::tasks(move |at| match at {
@@ -133,45 +133,44 @@ async fn l12_a_leader_whose_state_machine_hangs_hands_over_and_the_heir_serves()
     hangs[old].store(true, Ordering::SeqCst);
     let raft = nodes[old].raft.clone();
     let command = tokio::spawn(async move { raft.propose("slow").await });
-    let Some(Observation::ApplyStalled { stalled, to }) = in_time("its leadership", stalls.next()).await
-    else {
-        panic!("it stopped");
+    let Some(Observation::ApplyStalled { stalled, to }) = in_time("the stall", stalls.next()).await else {
+        panic!("the leader stopped");
     };
     assert!(stalled > limit);
-    let heir = nodes.iter().find(|node| *node.raft.id() == to).expect("a member");
+    let heir = nodes.iter().find(|node| *node.raft.id() == to).unwrap();
     let mut metrics = heir.raft.metrics();
     let leads = metrics.wait_for(|metrics| metrics.role == Role::Leader && metrics.ready);
-    drop(in_time("the heir leads", leads).await.expect("running"));
-    in_time("a read there", heir.raft.linearizable_read()).await.expect("it leads");
+    drop(in_time("the heir leads", leads).await.unwrap());
+    in_time("a read on the new leader", heir.raft.linearizable_read()).await.unwrap();
     assert_eq!(lines(heir), ["slow"]);
-    assert!(!command.is_finished(), "nobody can answer for a machine that has not");
+    assert!(!command.is_finished(), "the proposal returned before it was applied");
     hangs[old].store(false, Ordering::SeqCst);
-    in_time("the command", command).await.expect("no panic").expect("it was committed and applied");
+    in_time("the command", command).await.unwrap().expect("the stalled command should succeed");
     for node in &nodes {
         node.raft.shutdown().await;
     }
 }
 
-/// The machine of the leader fails, and those of the others do not: leadership moves, and reads are served there.
+/// Only the leader's state machine fails, so leadership moves to a follower.
 #[tokio::test]
-async fn l12_a_leader_whose_state_machine_fails_gives_up_and_another_serves() {
+async fn l12_failed_state_machine_steps_leader_down() {
     let network = MemoryNetwork::new();
     let nodes = three(&network, &Config::default()).await;
     let old = leader(&nodes).await;
-    nodes[old].raft.propose("kept").await.expect("a leader");
-    // The others come to this command when the first one has failed over it.
+    nodes[old].raft.propose("kept").await.unwrap();
+    // Holds the followers back, so that only the leader panics on the next command.
     let others = [(old + 1) % 3, (old + 2) % 3];
     others.iter().for_each(|other| nodes[*other].gate.set(true));
     let raft = nodes[old].raft.clone();
     let outcome = in_time("the command", raft.propose("panic")).await;
-    assert!(outcome.is_err_and(|error| error.may_be_applied()), "nobody can tell what became of it");
+    assert!(outcome.is_err_and(|error| error.may_be_applied()), "the outcome should be unknown");
     in_time("it gives up", async {
         let mut metrics = raft.metrics();
         metrics.wait_for(|metrics| metrics.storage_failed && metrics.role != Role::Leader).await.map(drop)
     })
     .await
-    .expect("running");
-    assert!(raft.linearizable_read().await.is_err(), "and serves nothing");
+    .unwrap();
+    assert!(raft.linearizable_read().await.is_err(), "a failed server served a read");
     assert!(raft.lease_read().await.is_err());
     let new = leader(&nodes).await;
     assert_ne!(new, old);

@@ -1,4 +1,4 @@
-//! What a server makes of the disk that an interrupted write left, as the simulator found it.
+//! Restoring the core from the state that an interrupted write left. Most cases were found by the simulator.
 
 use bytes::Bytes;
 use raft::core::{
@@ -13,7 +13,7 @@ fn members(ids: &[&str]) -> Configuration {
 
 /// Seed 4188 of the swarm with 20,000 events: a leader's snapshot was durable, the reset of the log before it was not.
 #[test]
-fn a_configuration_in_a_log_that_a_newer_snapshot_replaces_does_not_count() {
+fn configuration_in_superseded_log_is_ignored() {
     let (committed, stale) = (members(&["a", "b", "c"]), members(&["a", "b", "c", "d"]));
     let entry = |index| {
         let kind = if index == 601 { EntryKind::Configuration(stale.clone()) } else { EntryKind::Noop };
@@ -34,18 +34,17 @@ fn a_configuration_in_a_log_that_a_newer_snapshot_replaces_does_not_count() {
     };
     let me = Peer { id: "d".into(), address: "d:1".into() };
     let mut effects = Vec::new();
-    let core = RaftCore::restore(me, &Config::default(), 1, Time::ZERO, persisted, &mut effects)
-        .expect("a state that a crash leaves");
+    let core = RaftCore::restore(me, &Config::default(), 1, Time::ZERO, persisted, &mut effects).unwrap();
     assert_eq!((core.last(), core.commit_index()), (snapshot.last, snapshot.last.index));
     assert_eq!((core.configuration_index(), core.configuration()), (LogIndex(273), &committed));
     let resets =
         |effect: &Effect| matches!(effect, Effect::Persist(write) if write.reset_to == Some(snapshot.last));
-    assert!(effects.iter().any(resets), "the old log goes");
+    assert!(effects.iter().any(resets), "the old log should be reset");
 }
 
-/// `RestoreCommittedLogs` of hashicorp/raft: a server that finds nobody applies what it knew to be committed.
+/// hashicorp/raft's `RestoreCommittedLogs`: a server applies the entries known to be committed without contacting a peer.
 #[test]
-fn what_was_known_to_be_committed_is_applied_before_anybody_is_heard() {
+fn persisted_commit_index_is_applied_on_restart() {
     let restarted = |commit| {
         let entry = |index, kind| Entry::new(EntryId::new(1, index), kind, Bytes::new());
         let mut entries = vec![entry(1, EntryKind::Configuration(members(&["a", "b", "c"])))];
@@ -54,8 +53,7 @@ fn what_was_known_to_be_committed_is_applied_before_anybody_is_heard() {
         let persisted = Persisted { hard_state, entries, commit: LogIndex(commit), ..Persisted::default() };
         let mut effects = Vec::new();
         let me = Peer::new("a", "a:1");
-        let core = RaftCore::restore(me, &Config::default(), 1, Time::ZERO, persisted, &mut effects)
-            .expect("a sound disk");
+        let core = RaftCore::restore(me, &Config::default(), 1, Time::ZERO, persisted, &mut effects).unwrap();
         let told = effects.iter().find_map(|effect| match effect {
             Effect::Commit { through } => Some(through.0),
             _ => None,
@@ -63,22 +61,22 @@ fn what_was_known_to_be_committed_is_applied_before_anybody_is_heard() {
         (core.commit_index().0, told)
     };
     assert_eq!(restarted(4), (4, Some(4)));
-    assert_eq!(restarted(0), (0, None), "a store that does not say");
-    assert_eq!(restarted(9), (6, Some(6)), "no further than the log goes");
+    assert_eq!(restarted(0), (0, None), "a store without a commit index should commit nothing");
+    assert_eq!(restarted(9), (6, Some(6)), "the commit index should be clamped to the log");
 }
 
-/// Seed 5888 of the swarm with 20,000 events: a server from an old copy learns that it lost something while its vote is being
+/// Swarm seed 5888 with 20,000 events: a server restored from an old copy detects its data loss while its vote is being
 /// written.
 #[test]
-fn a_vote_of_a_life_that_is_over_does_not_leave() {
+fn vote_of_previous_incarnation_is_not_sent() {
     let entry =
         Entry::new(EntryId::new(1, 1), EntryKind::Configuration(members(&["a", "b", "c"])), Bytes::new());
     let hard_state = HardState { term: Term(1), ..HardState::default() };
     let persisted = Persisted { hard_state, entries: vec![entry], ..Persisted::default() };
     let mut effects = Vec::new();
     let config = Config::default();
-    let mut core = RaftCore::restore(Peer::new("a", "a:1"), &config, 1, Time::ZERO, persisted, &mut effects)
-        .expect("a sound disk");
+    let mut core =
+        RaftCore::restore(Peer::new("a", "a:1"), &config, 1, Time::ZERO, persisted, &mut effects).unwrap();
     let now = Time::ZERO + config.election_timeout;
     let ask = |request, from, held, reply| Input::Request {
         from: Peer::new(from, format!("{from}:1")),
@@ -90,7 +88,7 @@ fn a_vote_of_a_life_that_is_over_does_not_leave() {
     core.step(now, ask(Request::Vote { term: Term(2), last, transfer: false }, "b", 0, 1), &mut effects);
     assert_eq!(core.hard_state().voted_for, Some("b".into()));
     core.step(now, ask(Request::Vote { term: Term(3), last, transfer: false }, "c", 5, 2), &mut effects);
-    assert!(!core.incarnation().is_bootstrap(), "it held five entries once");
+    assert!(!core.incarnation().is_bootstrap(), "the lost entries should start a new incarnation");
     core.step(now, Input::Persisted { through: WriteId(2) }, &mut effects);
     let answers = |token: u64| {
         effects

@@ -1,4 +1,4 @@
-//! Sessions over whole servers.
+//! Client sessions on running clusters.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
@@ -41,11 +41,11 @@ async fn three_with<S: StateMachine>(
             .executor(Executor::threads().with_clock(clock.clone()))
             .start()
             .await
-            .expect("a server starts");
+            .unwrap();
         servers.push((raft, commands));
     }
     let members = ["a", "b", "c"].map(|id| Server::voter(id, address(id)));
-    servers[0].0.bootstrap(Configuration::new(members.to_vec())).await.expect("a fresh cluster");
+    servers[0].0.bootstrap(Configuration::new(members.to_vec())).await.unwrap();
     servers
 }
 
@@ -88,45 +88,45 @@ async fn send(
     in_time("a request", sending).await
 }
 
-/// Catalogue R23: the same request goes to every leader there is until one answers.
+/// Catalogue R23: the same request is sent to successive leaders until one responds.
 #[tokio::test]
-async fn r23_a_request_takes_effect_once_through_changes_of_leader() {
+async fn r23_request_applies_once_across_leader_changes() {
     let network = MemoryNetwork::new();
     let servers = three(&network).await;
-    let mut session = Session::open(&leader(&servers).await).await.expect("a leader");
+    let mut session = Session::open(&leader(&servers).await).await.unwrap();
     let mut unknown = 0;
     for n in 0..12 {
         let request = session.request(format!("{n}"));
         let to = leader(&servers).await;
         if n % 3 == 1 {
-            // Nothing comes back to the leader: the followers have the command, and its client does not know.
+            // Drops all messages to the leader: the followers get the command, but the client gets no acknowledgement.
             for id in ["a", "b", "c"] {
                 network.cut(address(id), to.address().clone());
             }
         }
         let response = send(&request, &to, &servers, &network, &mut unknown).await;
-        assert_eq!(response.response, n.to_string(), "the journal's answer is the command's place in it");
+        assert_eq!(response.response, n.to_string(), "the response should be the command's position");
         let again = send(&request, &to, &servers, &network, &mut unknown).await;
-        assert_eq!(again.response, response.response, "asked again, it answers the same");
+        assert_eq!(again.response, response.response, "a retry should get the same response");
     }
-    assert!(unknown > 0, "the outcome was unknown now and then");
+    assert!(unknown > 0, "no attempt had an unknown outcome");
     let expected: Vec<Bytes> = (0..12).map(|n: u32| n.to_string().into()).collect();
     let end = session.request("the end");
     let to = leader(&servers).await;
     let end = send(&end, &to, &servers, &network, &mut unknown).await.id.index;
     for (raft, commands) in &servers {
-        in_time("agreement", raft.metrics().wait_for(|m| m.applied_index >= end)).await.expect("running");
-        assert_eq!(commands.lock().expect("not poisoned")[..12], expected);
-        assert_eq!(commands.lock().expect("not poisoned").len(), 13);
+        in_time("agreement", raft.metrics().wait_for(|m| m.applied_index >= end)).await.unwrap();
+        assert_eq!(commands.lock().unwrap()[..12], expected);
+        assert_eq!(commands.lock().unwrap().len(), 13);
     }
 }
 
-/// Sees every command on its way to the state machine, as a proxy sees requests on their way to the leader.
+/// Records every command before it is applied, as a proxy could record requests.
 struct Tap<S>(S, Arc<Mutex<Vec<Entry>>>);
 
 impl<S: StateMachine> StateMachine for Tap<S> {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
-        self.1.lock().expect("not poisoned").extend(commands.iter().cloned());
+        self.1.lock().unwrap().extend(commands.iter().cloned());
         self.0.apply(commands)
     }
 
@@ -139,49 +139,47 @@ impl<S: StateMachine> StateMachine for Tap<S> {
     }
 }
 
-/// Catalogue R23, a proxy: every request reaches the leader three times at once, and everything that ever passed comes again
-/// later, also after a change of leader.
+/// Catalogue R23 with a faulty proxy: every request reaches the leader three times at once and is replayed later, even after
+/// a leader change.
 #[tokio::test]
-async fn r23_requests_that_a_proxy_repeats_and_delays_take_effect_once() {
+async fn r23_duplicated_and_delayed_requests_apply_once() {
     let network = MemoryNetwork::new();
     let passed = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&passed);
     let servers =
         three_with(&network, move |journal| Tap(SessionStateMachine::new(journal), Arc::clone(&seen))).await;
-    let mut session = Session::open(&leader(&servers).await).await.expect("a leader");
+    let mut session = Session::open(&leader(&servers).await).await.unwrap();
     for n in 0..8 {
         let to = leader(&servers).await;
         let request = session.request(format!("{n}"));
         let answers = tokio::join!(request.send(&to), request.send(&to), request.send(&to));
         for answer in [answers.0, answers.1, answers.2] {
-            assert_eq!(answer.expect("a leader").response, n.to_string(), "the place of the command");
+            assert_eq!(answer.unwrap().response, n.to_string(), "wrong position");
         }
         if n % 4 == 3 {
-            in_time("a change of leader", to.transfer_leadership(None)).await.expect("a live voter");
+            in_time("a change of leader", to.transfer_leadership(None)).await.unwrap();
         }
-        let earlier: Vec<Entry> = passed.lock().expect("not poisoned").clone();
+        let earlier: Vec<Entry> = passed.lock().unwrap().clone();
         let to = leader(&servers).await;
         for entry in earlier {
             let late = to.propose_with(entry.data, entry.extensions);
-            // It opens a session, or repeats, or is overtaken: what it does to the state is looked at below.
-            in_time("a late request", late).await.expect("a leader");
-            passed.lock().expect("not poisoned").clear();
+            // The replay opens a session, is a duplicate, or is outdated. Its effect on the state is checked below.
+            in_time("a late request", late).await.unwrap();
+            passed.lock().unwrap().clear();
         }
     }
     let to = leader(&servers).await;
-    let end = in_time("the end", to.barrier()).await.expect("a leader");
+    let end = in_time("the barrier", to.barrier()).await.unwrap();
     for (raft, commands) in &servers {
-        in_time("agreement", raft.metrics().wait_for(|m| m.applied_index >= end.index))
-            .await
-            .expect("running");
+        in_time("agreement", raft.metrics().wait_for(|m| m.applied_index >= end.index)).await.unwrap();
         let expected: Vec<Bytes> = (0..8).map(|n: u32| n.to_string().into()).collect();
-        assert_eq!(*commands.lock().expect("not poisoned"), expected);
+        assert_eq!(*commands.lock().unwrap(), expected);
     }
 }
 
-/// What the sessions are for: without them the same clients do apply commands twice.
+/// The control case: without sessions, the same retries apply commands twice.
 #[tokio::test]
-async fn without_a_session_a_command_that_is_tried_again_may_be_applied_twice() {
+async fn retry_without_session_may_apply_twice() {
     let network = MemoryNetwork::new();
     let servers = three_with(&network, |journal| journal).await;
     let mut twice = false;
@@ -195,13 +193,13 @@ async fn without_a_session_a_command_that_is_tried_again_may_be_applied_twice() 
             tokio::time::sleep(Duration::from_millis(5)).await;
             to = leader(&servers).await;
         }
-        to.barrier().await.expect("a leader");
-        let index = servers.iter().position(|(raft, _)| raft.id() == to.id()).expect("one of them");
-        let applied = servers[index].1.lock().expect("not poisoned").clone();
+        to.barrier().await.unwrap();
+        let index = servers.iter().position(|(raft, _)| raft.id() == to.id()).unwrap();
+        let applied = servers[index].1.lock().unwrap().clone();
         twice = applied.iter().collect::<BTreeSet<_>>().len() < applied.len();
         if twice {
             break;
         }
     }
-    assert!(twice, "the story of the test above comes about");
+    assert!(twice, "no retry was applied twice");
 }

@@ -25,16 +25,16 @@ async fn cluster() -> Vec<Raft> {
             .snapshots(MemorySnapshots::default())
             .transport(network.transport(id))
             .executor(Executor::tasks(delay));
-        servers.push(builder.start().await.expect("it starts"));
+        servers.push(builder.start().await.unwrap());
     }
     let leader = &servers[0];
-    leader.bootstrap(Configuration::new(vec![Server::voter("a", "a")])).await.expect("a new cluster");
-    leader.metrics().wait_for(|metrics| metrics.ready).await.expect("it runs");
+    leader.bootstrap(Configuration::new(vec![Server::voter("a", "a")])).await.unwrap();
+    leader.metrics().wait_for(|metrics| metrics.ready).await.unwrap();
     for id in &ids[1..] {
-        leader.add_voter((*id).into(), (*id).into(), None).await.expect("a leader");
+        leader.add_voter((*id).into(), (*id).into(), None).await.unwrap();
     }
-    leader.barrier().await.expect("a leader");
-    assert!(leader.lease_read().await.expect("a leader").is_by_lease());
+    leader.barrier().await.unwrap();
+    assert!(leader.lease_read().await.unwrap().is_by_lease());
     assert!(shared(leader).is_some_and(|read| read.is_valid()));
     servers
 }
@@ -48,23 +48,23 @@ fn shared(raft: &Raft) -> Option<LeaseRead> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_includes_a_write_that_a_follower_has_already_shown() {
+async fn read_includes_write_visible_on_follower() {
     let servers = cluster().await;
-    let write = servers[0].submit("x").await.expect("a leader").id.index;
-    while servers[1].linearizable_read().await.expect("a leader") < write {}
+    let write = servers[0].submit("x").await.unwrap().id.index;
+    while servers[1].linearizable_read().await.unwrap() < write {}
     assert!(shared(&servers[0]).is_none(), "the leader has not applied the write");
     let (first, second) = tokio::join!(servers[0].lease_read(), async {
         tokio::time::sleep(APPLY_TIME / 100).await;
         shared(&servers[0])
     });
     assert!(second.is_none(), "a read that waits for the state machine is not shared");
-    assert_eq!(first.expect("a leader").index, write);
+    assert_eq!(first.unwrap().index, write);
 }
 
 #[tokio::test(start_paused = true)]
 async fn no_read_is_shared_after_a_transfer() {
     let servers = cluster().await;
-    servers[0].transfer_leadership(None).await.expect("a successor");
+    servers[0].transfer_leadership(None).await.unwrap();
     assert!(shared(&servers[0]).is_none());
 }
 
@@ -76,11 +76,11 @@ async fn no_read_is_shared_after_a_shutdown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_is_renewed_before_its_lease_expires() {
+async fn read_is_renewed_before_lease_expires() {
     let servers = cluster().await;
     let step = Config::default().election_timeout / 10;
     for _ in 0..30 {
-        let read = servers[0].lease_read().await.expect("a leader");
+        let read = servers[0].lease_read().await.unwrap();
         tokio::time::sleep(step).await;
         assert!(read.is_by_lease() && read.is_valid());
     }

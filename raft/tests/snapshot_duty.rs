@@ -1,4 +1,4 @@
-//! What becomes of snapshots when something else happens meanwhile: another leader, another snapshot, a panic, a stop.
+//! Snapshots that race with a leader change, another snapshot, a panic or a shutdown.
 
 use std::io::{self, Read, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -45,7 +45,7 @@ async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 struct Tapped {
     inner: MemoryTransport,
     inbox: Arc<Mutex<Option<Inbox>>>,
-    /// Snapshots that were to be sent, where the test keeps them back.
+    /// Outgoing snapshots, collected here instead of being sent if `holds_snapshots` is set.
     states: Arc<Mutex<Vec<SnapshotState>>>,
     keeps: bool,
     panics: Arc<AtomicBool>,
@@ -63,8 +63,8 @@ impl Tapped {
     }
 
     fn put(&self, incoming: Incoming) {
-        let inbox = self.inbox.lock().expect("not poisoned").clone().expect("started");
-        assert!(inbox.try_send(incoming).is_ok(), "there is room");
+        let inbox = self.inbox.lock().unwrap().clone().unwrap();
+        assert!(inbox.try_send(incoming).is_ok(), "the inbox is full");
     }
 
     async fn ask(&self, from: &str, request: Request) -> Option<Response> {
@@ -88,16 +88,16 @@ impl Tapped {
         self.ask(from, Request::Heartbeat { term: Term(term), features: Features::default() }).await;
     }
 
-    /// Sends a snapshot, which is taken.
+    /// Sends a whole snapshot, and asserts that it is installed.
     async fn installed(&self, from: &str, term: u64, meta: &SnapshotMeta, state: &'static str) {
         let (chunks, answer) = self.install(from, term, meta);
-        chunks.send(Ok(Bytes::from_static(state.as_bytes()))).await.expect("it is read");
+        chunks.send(Ok(Bytes::from_static(state.as_bytes()))).await.unwrap();
         drop(chunks);
-        let answer = in_time("the answer", answer).await.expect("it is answered");
+        let answer = in_time("the answer", answer).await.unwrap();
         assert!(matches!(answer, Response::InstallSnapshot { success: true, .. }), "{answer:?}");
     }
 
-    /// Begins to send a snapshot. Gives what takes its state, and its answer.
+    /// Starts sending a snapshot. Returns the sender for its chunks and the receiver for the response.
     fn install(
         &self,
         from: &str,
@@ -121,7 +121,7 @@ impl Tapped {
 
 impl Transport for Tapped {
     fn start(&self, local: Peer, inbox: Inbox) {
-        *self.inbox.lock().expect("not poisoned") = Some(inbox.clone());
+        *self.inbox.lock().unwrap() = Some(inbox.clone());
         self.inner.start(local, inbox);
     }
 
@@ -130,7 +130,7 @@ impl Transport for Tapped {
     }
 
     fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: ExpectedPeer) {
-        assert!(!self.panics.load(Ordering::Relaxed), "told to");
+        assert!(!self.panics.load(Ordering::Relaxed), "injected panic");
         self.inner.send(to, sequence, request, regard);
     }
 
@@ -144,7 +144,7 @@ impl Transport for Tapped {
         checksum: Option<u64>,
     ) {
         if self.keeps {
-            self.states.lock().expect("not poisoned").push(state);
+            self.states.lock().unwrap().push(state);
         } else {
             self.inner.send_snapshot(to, sequence, request, regard, state, checksum);
         }
@@ -155,12 +155,12 @@ impl Transport for Tapped {
     }
 
     fn shutdown(&self) {
-        *self.inbox.lock().expect("not poisoned") = None;
+        *self.inbox.lock().unwrap() = None;
         self.inner.shutdown();
     }
 }
 
-/// Snapshots in memory that wait, fail and panic when a test wants it.
+/// An in-memory snapshot store that blocks, fails or panics on demand.
 #[derive(Clone, Default)]
 struct Moody {
     inner: MemorySnapshots,
@@ -168,21 +168,21 @@ struct Moody {
     removing: Gate,
     panics: Arc<AtomicBool>,
     removes_nothing: Arc<AtomicBool>,
-    /// A snapshot is whole and about to be durable.
+    /// Set when a snapshot is fully written and about to become durable.
     ending: Arc<AtomicBool>,
-    /// What is there cannot be read until something is stored.
+    /// Makes stored snapshots unreadable until the next one is stored.
     damaged: Arc<AtomicBool>,
 }
 
 impl Moody {
     fn latest_index(&self) -> Option<LogIndex> {
-        self.inner.latest().expect("memory").map(|meta| meta.last.index)
+        self.inner.latest().unwrap().map(|meta| meta.last.index)
     }
 }
 
 impl SnapshotStore for Moody {
     fn create(&self, meta: &SnapshotMeta) -> Result<Box<dyn SnapshotSink>, StorageError> {
-        assert!(!self.panics.load(Ordering::Relaxed), "told to");
+        assert!(!self.panics.load(Ordering::Relaxed), "injected panic");
         Ok(Box::new(MoodySink(self.inner.create(meta)?, self.clone())))
     }
 
@@ -200,7 +200,7 @@ impl SnapshotStore for Moody {
     fn remove(&self, last: EntryId) -> Result<(), StorageError> {
         self.removing.pass();
         if self.removes_nothing.load(Ordering::Relaxed) {
-            return Err(StorageError::io("remove", "a snapshot", io::Error::other("told to")));
+            return Err(StorageError::io("remove", "a snapshot", io::Error::other("injected error")));
         }
         self.inner.remove(last)
     }
@@ -265,13 +265,13 @@ async fn start(
         .executor(Executor::threads().with_clock(steady_clock()))
         .start()
         .await
-        .expect("a server starts")
+        .unwrap()
 }
 
 async fn lead(raft: &Raft, ids: &[&str]) {
     let members = ids.iter().map(|id| Server::voter(*id, address(id))).collect();
-    raft.bootstrap(Configuration::new(members)).await.expect("a fresh cluster");
-    in_time("the election", raft.metrics().wait_for(|metrics| metrics.ready)).await.expect("running");
+    raft.bootstrap(Configuration::new(members)).await.unwrap();
+    in_time("the election", raft.metrics().wait_for(|metrics| metrics.ready)).await.unwrap();
 }
 
 fn members() -> Configuration {
@@ -298,43 +298,43 @@ fn meta(term: u64, index: u64, state: &str) -> SnapshotMeta {
 }
 
 fn lines(journal: &Journal) -> Vec<String> {
-    journal.0.lock().expect("not poisoned").iter().map(text).collect()
+    journal.0.lock().unwrap().iter().map(text).collect()
 }
 
 /// The snapshot of a leader that restored something while another one was elected: a restart would drop the log for it.
 #[tokio::test]
-async fn a_snapshot_that_came_too_late_leaves_nothing_behind() {
+async fn late_snapshot_from_old_leader_is_removed() {
     let (log, snapshots, journal) = (MemoryLog::new(), MemorySnapshots::default(), Journal::default());
     let network = MemoryNetwork::new();
     let tapped = Tapped::new(&network, "f");
     let raft = start("f", journal.clone(), log.clone(), snapshots.clone(), tapped.clone()).await;
     tapped.append("l", 5, EntryId::default(), entries(), 2).await;
     let (chunks, answer) = tapped.install("l", 5, &meta(5, 1000, "late\n"));
-    chunks.send(Ok(Bytes::from_static(b"la"))).await.expect("it is read");
+    chunks.send(Ok(Bytes::from_static(b"la"))).await.unwrap();
     tapped.append("m", 6, EntryId::new(5, 2), vec![command(6, 3)], 3).await;
-    chunks.send(Ok(Bytes::from_static(b"te\n"))).await.expect("it is read");
+    chunks.send(Ok(Bytes::from_static(b"te\n"))).await.unwrap();
     drop(chunks);
-    let answer = in_time("the answer", answer).await.expect("it is answered");
+    let answer = in_time("the answer", answer).await.unwrap();
     assert!(matches!(answer, Response::InstallSnapshot { success: false, .. }), "{answer:?}");
-    until("the removal", || snapshots.latest().expect("memory").is_none()).await;
-    // The newer leader's is taken all the same.
+    until("the removal", || snapshots.latest().unwrap().is_none()).await;
+    // The new leader's snapshot is still installed.
     let (chunks, answer) = tapped.install("m", 6, &meta(6, 2000, "new\n"));
-    chunks.send(Ok(Bytes::from_static(b"new\n"))).await.expect("it is read");
+    chunks.send(Ok(Bytes::from_static(b"new\n"))).await.unwrap();
     drop(chunks);
-    let answer = in_time("the answer", answer).await.expect("it is answered");
+    let answer = in_time("the answer", answer).await.unwrap();
     assert!(matches!(answer, Response::InstallSnapshot { success: true, .. }), "{answer:?}");
     until("the state", || lines(&journal) == ["new"]).await;
     raft.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_snapshot_that_came_too_late_before_a_crash_is_passed_over() {
-    // Stale by an entry before its last one, and by one in its place.
+async fn late_snapshot_stored_before_crash_is_skipped() {
+    // The snapshot is contradicted by an entry before its last index, or by one at that index.
     for entries_after in [1, 2000] {
         let (mut log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
         let mut all = entries();
         all.extend((3..3 + entries_after).map(|index| command(6, index)));
-        let last = all.last().expect("some").id;
+        let last = all.last().unwrap().id;
         let hard_state = HardState { term: Term(6), ..HardState::default() };
         let write = raft::core::Write {
             id: WriteId(1),
@@ -342,32 +342,32 @@ async fn a_snapshot_that_came_too_late_before_a_crash_is_passed_over() {
             entries: all,
             ..raft::core::Write::default()
         };
-        log.write(&[write]).expect("memory");
+        log.write(&[write]).unwrap();
         let stored = [meta(5, 2, "right\n"), meta(5, 1000, "late\n"), meta(5, 1001, "later\n")];
         for (meta, state) in stored.iter().zip(["right\n", "late\n", "later\n"]).take(2) {
-            let mut sink = snapshots.create(meta).expect("memory");
-            sink.write_all(state.as_bytes()).expect("memory");
-            sink.finish().expect("memory");
+            let mut sink = snapshots.create(meta).unwrap();
+            sink.write_all(state.as_bytes()).unwrap();
+            sink.finish().unwrap();
         }
         let journal = Journal::default();
         let tapped = Tapped::new(&MemoryNetwork::new(), "f");
         let raft = start("f", journal.clone(), log, snapshots.clone(), tapped).await;
-        assert_eq!(raft.metrics().borrow().last, last, "what was acknowledged is there");
+        assert_eq!(raft.metrics().borrow().last, last, "acknowledged entries were lost");
         assert_eq!(lines(&journal), ["right"]);
-        assert_eq!(snapshots.latest().expect("memory").map(|meta| meta.last), Some(EntryId::new(5, 2)));
+        assert_eq!(snapshots.latest().unwrap().map(|meta| meta.last), Some(EntryId::new(5, 2)));
         raft.shutdown().await;
     }
 }
 
-/// A restore that nobody else has now, and a leader whose log and snapshot end before it.
+/// No other server has the restored state, and the new leader's log and snapshot end before it.
 #[tokio::test]
-async fn a_restore_that_was_never_decided_is_left_for_the_leaders_shorter_state() {
+async fn uncommitted_restore_yields_to_leader_state() {
     let (log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
     let (journal, network) = (Journal::default(), MemoryNetwork::new());
     let tapped = Tapped::new(&network, "f");
     let raft = start("f", journal.clone(), log.clone(), snapshots.clone(), tapped.clone()).await;
     tapped.append("l", 5, EntryId::default(), entries(), 2).await;
-    raft.snapshot().await.expect("something new");
+    raft.snapshot().await.unwrap();
     tapped.installed("l", 6, &meta(6, 118, "restored\n"), "restored\n").await;
     until("the restored state", || lines(&journal) == ["restored"]).await;
 
@@ -382,44 +382,44 @@ async fn a_restore_that_was_never_decided_is_left_for_the_leaders_shorter_state(
     until("the leader's state", || lines(&journal) == ["right"]).await;
     assert_eq!(raft.metrics().borrow().last, EntryId::new(5, 2));
     tapped.append("m", 91, EntryId::new(5, 2), vec![command(91, 3)], 3).await;
-    until("what follows", || lines(&journal) == ["right", "3@91"]).await;
+    until("the next command", || lines(&journal) == ["right", "3@91"]).await;
     raft.shutdown().await;
 
     let journal = Journal::default();
     let raft = start("f", journal.clone(), log, snapshots.clone(), Tapped::new(&network, "f")).await;
-    until("the same after a restart", || lines(&journal) == ["right", "3@91"]).await;
-    assert_eq!(snapshots.latest().expect("memory").map(|meta| meta.last), Some(EntryId::new(5, 2)));
+    until("the state after the restart", || lines(&journal) == ["right", "3@91"]).await;
+    assert_eq!(snapshots.latest().unwrap().map(|meta| meta.last), Some(EntryId::new(5, 2)));
     raft.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_newer_leaders_snapshot_does_not_wait_for_an_older_ones() {
+async fn newer_leader_snapshot_preempts_older_transfer() {
     let (snapshots, journal) = (MemorySnapshots::default(), Journal::default());
     let tapped = Tapped::new(&MemoryNetwork::new(), "f");
     let raft = start("f", journal.clone(), MemoryLog::new(), snapshots.clone(), tapped.clone()).await;
     let (older, no_answer) = tapped.install("l", 5, &meta(5, 1000, "old\n"));
-    older.send(Ok(Bytes::from_static(b"o"))).await.expect("it is read");
+    older.send(Ok(Bytes::from_static(b"o"))).await.unwrap();
     let (newer, answer) = tapped.install("m", 6, &meta(6, 900, "new\n"));
-    newer.send(Ok(Bytes::from_static(b"new\n"))).await.expect("it is read");
+    newer.send(Ok(Bytes::from_static(b"new\n"))).await.unwrap();
     drop(newer);
-    let answer = in_time("the answer", answer).await.expect("it is answered");
+    let answer = in_time("the answer", answer).await.unwrap();
     assert!(matches!(answer, Response::InstallSnapshot { success: true, .. }), "{answer:?}");
-    assert!(in_time("the end", no_answer).await.is_err());
+    assert!(in_time("the older transfer to fail", no_answer).await.is_err());
     assert!(older.is_closed());
     until("the state", || lines(&journal) == ["new"]).await;
-    assert_eq!(snapshots.latest().expect("memory").map(|meta| meta.last), Some(EntryId::new(6, 900)));
+    assert_eq!(snapshots.latest().unwrap().map(|meta| meta.last), Some(EntryId::new(6, 900)));
     raft.shutdown().await;
 }
 
-/// A leader that is its own quorum, a learner, and the state of the snapshot that is on its way there.
+/// Returns a single-voter leader, its transport, a non-voter, and the reader of the snapshot being sent to the non-voter.
 async fn sending() -> (Raft, Tapped, Raft, SnapshotState) {
     let network = MemoryNetwork::new();
     let tapped = Tapped { keeps: true, ..Tapped::new(&network, "a") };
     let raft =
         start("a", Journal::default(), MemoryLog::new(), MemorySnapshots::default(), tapped.clone()).await;
     lead(&raft, &["a"]).await;
-    raft.propose("x".repeat(1000)).await.expect("a leader");
-    raft.snapshot().await.expect("something new");
+    raft.propose("x".repeat(1000)).await.unwrap();
+    raft.snapshot().await.unwrap();
     let learner = start(
         "n",
         Journal::default(),
@@ -428,31 +428,31 @@ async fn sending() -> (Raft, Tapped, Raft, SnapshotState) {
         network.transport(address("n")),
     )
     .await;
-    raft.add_nonvoter("n".into(), address("n").into(), None).await.expect("a leader");
-    until("a snapshot", || !tapped.states.lock().expect("not poisoned").is_empty()).await;
-    let mut state = tapped.states.lock().expect("not poisoned").remove(0);
-    assert_eq!(state.read(&mut [0; 10]).expect("memory"), 10);
+    raft.add_nonvoter("n".into(), address("n").into(), None).await.unwrap();
+    until("a snapshot", || !tapped.states.lock().unwrap().is_empty()).await;
+    let mut state = tapped.states.lock().unwrap().remove(0);
+    assert_eq!(state.read(&mut [0; 10]).unwrap(), 10);
     (raft, tapped, learner, state)
 }
 
 #[tokio::test]
-async fn a_leader_that_is_deposed_ends_the_snapshots_on_their_way() {
+async fn deposed_leader_aborts_outgoing_snapshots() {
     let (raft, tapped, _learner, mut state) = sending().await;
     let term = raft.metrics().borrow().term;
     tapped.heartbeat("z", term.0 + 1).await;
     assert_eq!(raft.metrics().borrow().role, Role::Follower);
-    let error = state.read(&mut [0; 10]).expect_err("nobody wants the rest");
+    let error = state.read(&mut [0; 10]).expect_err("the transfer should be aborted");
     assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted);
     raft.shutdown().await;
 }
 
-/// What is restored may wait for the very server that is busy with the old state.
+/// Committing the restore may need the very server that is still receiving the old state.
 #[tokio::test]
-async fn a_restore_ends_the_snapshots_on_their_way() {
+async fn restore_aborts_outgoing_snapshots() {
     let (raft, _tapped, _learner, mut state) = sending().await;
     let outside = meta(3, 500, "new\n");
-    in_time("the restore", raft.restore(outside, &b"new\n"[..])).await.expect("it leads");
-    let error = state.read(&mut [0; 10]).expect_err("nobody wants the rest");
+    in_time("the restore", raft.restore(outside, &b"new\n"[..])).await.unwrap();
+    let error = state.read(&mut [0; 10]).expect_err("the transfer should be aborted");
     assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted);
     raft.shutdown().await;
 }
@@ -461,31 +461,31 @@ struct Panics;
 
 impl Read for Panics {
     fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
-        panic!("told to");
+        panic!("injected panic");
     }
 }
 
 #[tokio::test]
-async fn what_panics_while_a_snapshot_is_stored_is_an_error_and_not_the_end() {
+async fn panic_while_storing_snapshot_is_recoverable() {
     let store = Moody::default();
     let network = MemoryNetwork::new();
     let raft =
         start("a", Journal::default(), MemoryLog::new(), store.clone(), network.transport("a:1")).await;
     lead(&raft, &["a"]).await;
-    raft.propose("x").await.expect("a leader");
+    raft.propose("x").await.unwrap();
     let outside = SnapshotMeta { size: 5, ..SnapshotMeta::default() };
     let refused = in_time("the restore", raft.restore(outside.clone(), Panics)).await;
-    assert!(matches!(&refused, Err(error) if error.to_string().contains("told to")), "{refused:?}");
-    in_time("a proposal", raft.propose("y")).await.expect("it goes on");
+    assert!(matches!(&refused, Err(error) if error.to_string().contains("told to")), "injected panic");
+    in_time("a proposal", raft.propose("y")).await.expect("the server should keep accepting commands");
 
     store.panics.store(true, Ordering::Relaxed);
     let refused = in_time("the restore", raft.restore(outside.clone(), io::repeat(b'x').take(5))).await;
     assert!(matches!(refused, Err(RestoreError::Storage(_))), "{refused:?}");
     let refused = in_time("the snapshot", raft.snapshot()).await;
     assert!(matches!(refused, Err(SnapshotError::Storage(_))), "{refused:?}");
-    in_time("a proposal", raft.propose("z")).await.expect("it goes on");
+    in_time("a proposal", raft.propose("z")).await.expect("the server should keep accepting commands");
     store.panics.store(false, Ordering::Relaxed);
-    in_time("the snapshot", raft.snapshot()).await.expect("something new");
+    in_time("the snapshot", raft.snapshot()).await.unwrap();
     raft.shutdown().await;
 
     let tapped = Tapped::new(&network, "f");
@@ -495,15 +495,15 @@ async fn what_panics_while_a_snapshot_is_stored_is_an_error_and_not_the_end() {
     assert!(in_time("the answer", answer).await.is_err());
     store.panics.store(false, Ordering::Relaxed);
     let (chunks, answer) = tapped.install("l", 50, &meta(50, 1000, "x"));
-    chunks.send(Ok(Bytes::from_static(b"x"))).await.expect("it is read");
+    chunks.send(Ok(Bytes::from_static(b"x"))).await.unwrap();
     drop(chunks);
-    let answer = in_time("the answer", answer).await.expect("it is answered");
+    let answer = in_time("the answer", answer).await.unwrap();
     assert!(matches!(answer, Response::InstallSnapshot { success: true, .. }), "{answer:?}");
     raft.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_server_whose_task_ended_by_a_defect_counts_as_stopped() {
+async fn server_with_panicked_task_reports_shutdown() {
     let network = MemoryNetwork::new();
     let tapped = Tapped::new(&network, "a");
     let raft =
@@ -512,13 +512,13 @@ async fn a_server_whose_task_ended_by_a_defect_counts_as_stopped() {
     tapped.panics.store(true, Ordering::Relaxed);
     let end = raft.add_nonvoter("n".into(), address("n").into(), None);
     assert!(in_time("the change", end).await.is_err());
-    until("the end", || raft.stats().to_map()["state"] == "Shutdown").await;
+    until("the shutdown", || raft.stats().to_map()["state"] == "Shutdown").await;
     in_time("stopping", raft.shutdown()).await;
 }
 
-/// A snapshot that is being written when another one is asked for lacks what was acknowledged since it was begun.
+/// A snapshot that is already being written lacks the commands acknowledged since it started, so it cannot be reused.
 #[tokio::test]
-async fn a_snapshot_holds_everything_acknowledged_before_it_was_asked_for() {
+async fn snapshot_includes_all_previously_acknowledged_commands() {
     let machine = SlowWriter::default();
     let network = MemoryNetwork::new();
     let raft = start(
@@ -530,7 +530,7 @@ async fn a_snapshot_holds_everything_acknowledged_before_it_was_asked_for() {
     )
     .await;
     lead(&raft, &["a"]).await;
-    raft.propose("early").await.expect("a leader");
+    raft.propose("early").await.unwrap();
     machine.1.set(true);
     let ask = || {
         let raft = raft.clone();
@@ -538,26 +538,26 @@ async fn a_snapshot_holds_everything_acknowledged_before_it_was_asked_for() {
     };
     let first = ask();
     until("the snapshot", || machine.2.load(Ordering::Relaxed)).await;
-    let late = raft.propose("late").await.expect("a leader").id;
+    let late = raft.propose("late").await.unwrap().id;
     let second = ask();
     sleep(Duration::from_millis(50)).await;
     machine.1.set(false);
-    let first = in_time("the first", first).await.expect("no panic").expect("something new");
-    let second = in_time("the second", second).await.expect("no panic").expect("something new");
+    let first = in_time("the first snapshot", first).await.unwrap().unwrap();
+    let second = in_time("the second snapshot", second).await.unwrap().unwrap();
     assert!(first.last < late, "{first:?}");
     assert!(second.last >= late, "{second:?}");
     raft.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_for_a_snapshot_ends_when_a_leaders_snapshot_takes_the_place_of_the_state() {
+async fn pending_snapshot_request_ends_after_install() {
     let (journal, gate) = (Journal::default(), Gate::default());
     let tapped = Tapped::new(&MemoryNetwork::new(), "f");
     let machine = GatedMachine(journal.clone(), gate.clone());
     let raft = start("f", machine, MemoryLog::new(), MemorySnapshots::default(), tapped.clone()).await;
     gate.set(true);
     tapped.append("l", 5, EntryId::default(), entries(), 2).await;
-    in_time("the commit", raft.metrics().wait_for(|m| m.commit_index == LogIndex(2))).await.expect("running");
+    in_time("the commit", raft.metrics().wait_for(|m| m.commit_index == LogIndex(2))).await.unwrap();
     let asked = tokio::spawn({
         let raft = raft.clone();
         async move { raft.snapshot().await }
@@ -565,33 +565,33 @@ async fn a_call_for_a_snapshot_ends_when_a_leaders_snapshot_takes_the_place_of_t
     sleep(Duration::from_millis(50)).await;
     assert!(!asked.is_finished());
     let (chunks, answer) = tapped.install("l", 5, &meta(5, 1000, "new\n"));
-    chunks.send(Ok(Bytes::from_static(b"new\n"))).await.expect("it is read");
+    chunks.send(Ok(Bytes::from_static(b"new\n"))).await.unwrap();
     drop(chunks);
-    in_time("the answer", answer).await.expect("it is answered");
+    in_time("the answer", answer).await.unwrap();
     gate.set(false);
-    let end = in_time("the snapshot", asked).await.expect("no panic");
+    let end = in_time("the snapshot", asked).await.unwrap();
     assert!(matches!(end, Err(SnapshotError::NothingNew)), "{end:?}");
     until("the state", || lines(&journal) == ["new"]).await;
     raft.shutdown().await;
 }
 
-/// The writer of a snapshot holds the directory; a handle that is left does not.
+/// A snapshot writer keeps the directory locked, but a remaining handle does not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_has_stopped_has_let_go_of_its_directory() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let mut directory = DataDirectory::open(folder.path()).expect("new");
+async fn shutdown_releases_data_directory() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut directory = DataDirectory::open(folder.path()).unwrap();
     let machine = SlowWriter::default();
     let raft = start(
         "a",
         machine.clone(),
-        directory.log(LogOptions::default()).expect("a log"),
-        directory.snapshots(2).expect("snapshots"),
+        directory.log(LogOptions::default()).unwrap(),
+        directory.snapshots(2).unwrap(),
         MemoryNetwork::new().transport(address("a")),
     )
     .await;
     drop(directory);
     lead(&raft, &["a"]).await;
-    raft.propose("x").await.expect("a leader");
+    raft.propose("x").await.unwrap();
     machine.1.set(true);
     let asked = tokio::spawn({
         let raft = raft.clone();
@@ -603,17 +603,17 @@ async fn a_server_that_has_stopped_has_let_go_of_its_directory() {
         async move { raft.shutdown().await }
     });
     sleep(Duration::from_millis(100)).await;
-    assert!(!stopping.is_finished(), "the snapshot is being written");
+    assert!(!stopping.is_finished(), "shutdown should wait for the snapshot writer");
     machine.1.set(false);
-    in_time("stopping", stopping).await.expect("no panic");
-    assert!(matches!(asked.await.expect("no panic"), Err(SnapshotError::Stopped)));
-    DataDirectory::open(folder.path()).expect("nobody uses it");
-    assert!(raft.open_snapshot(EntryId::new(1, 3)).await.is_err(), "it has stopped");
+    in_time("stopping", stopping).await.unwrap();
+    assert!(matches!(asked.await.unwrap(), Err(SnapshotError::Stopped)));
+    DataDirectory::open(folder.path()).expect("the directory should be unlocked");
+    assert!(raft.open_snapshot(EntryId::new(1, 3)).await.is_err(), "a stopped server opened a snapshot");
 }
 
-/// The state of a restore is durable when its leader is deposed. Until it is gone, a restart would take it.
+/// The leader is deposed just as its restored state becomes durable. Until that state is removed, a restart would load it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_that_comes_too_late_is_refused_once_nothing_is_left_of_it() {
+async fn deposed_restore_fails_only_after_cleanup() {
     for removable in [true, false] {
         let store = Moody::default();
         let tapped = Tapped::new(&MemoryNetwork::new(), "a");
@@ -633,9 +633,9 @@ async fn a_restore_that_comes_too_late_is_refused_once_nothing_is_left_of_it() {
         store.finishing.set(false);
         until("the snapshot", || store.latest_index().is_some()).await;
         sleep(Duration::from_millis(100)).await;
-        assert!(!restoring.is_finished(), "a restart would still find it");
+        assert!(!restoring.is_finished(), "the restore returned before its snapshot was removed");
         store.removing.set(false);
-        let end = in_time("the restore", restoring).await.expect("no panic");
+        let end = in_time("the restore", restoring).await.unwrap();
         if removable {
             assert!(matches!(end, Err(RestoreError::NotLeader { .. })), "{end:?}");
             assert_eq!(store.latest_index(), None);
@@ -647,9 +647,9 @@ async fn a_restore_that_comes_too_late_is_refused_once_nothing_is_left_of_it() {
     }
 }
 
-/// Nothing is written meanwhile, so there is nothing new to take a snapshot of.
+/// No commands are applied in between, so a snapshot would normally be skipped as redundant.
 #[tokio::test]
-async fn a_snapshot_that_is_damaged_is_taken_again_for_a_follower_that_needs_it() {
+async fn damaged_snapshot_is_retaken_for_follower() {
     let network = MemoryNetwork::new();
     let mut servers = Vec::new();
     for id in ["a", "b", "c"] {
@@ -662,10 +662,10 @@ async fn a_snapshot_that_is_damaged_is_taken_again_for_a_follower_that_needs_it(
     network.isolate(address("c"));
     let leader = &servers[0].0;
     for n in 0..10 {
-        leader.propose(n.to_string()).await.expect("a leader");
+        leader.propose(n.to_string()).await.unwrap();
     }
-    let taken = leader.snapshot().await.expect("something new");
-    until("it is in force", || leader.metrics().borrow().snapshot_index == taken.last.index).await;
+    let taken = leader.snapshot().await.unwrap();
+    until("the snapshot", || leader.metrics().borrow().snapshot_index == taken.last.index).await;
     servers[0].1.damaged.store(true, Ordering::Relaxed);
     network.heal();
     until("the state", || lines(&servers[2].2).len() == 10).await;

@@ -1,5 +1,5 @@
-//! Snapshots as bytes on a socket: refused in the middle, cut at any place, mixed with another leader's, and begun anew after
-//! a restart (catalogue P10, P15).
+//! Snapshot transfers over real sockets: rejected midway, interrupted at any point, concurrent with another leader's, and
+//! repeated after a restart (catalogue P10, P15).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -32,24 +32,24 @@ impl Node {
     /// A server over real files and a real socket; the others dial `advertise`, if it is given.
     async fn start(id: &str, folder: &Path, at: &str, advertise: Option<String>) -> Self {
         let journal = Journal::default();
-        let mut directory = DataDirectory::open(folder.join(id)).expect("nobody uses it");
+        let mut directory = DataDirectory::open(folder.join(id)).expect("the directory should be unlocked");
         let options = TcpOptions { advertise: advertise.map(Into::into), ..TcpOptions::default() };
         let config = Config { trailing_logs: 0, ..Config::default() };
         let raft = Raft::builder(id, journal.clone())
             .config(config)
-            .log_store(directory.log(LogOptions::default()).expect("a log"))
-            .snapshots(directory.snapshots(2).expect("snapshots"))
-            .transport(TcpTransport::bind(at, options).await.expect("the port is free"))
+            .log_store(directory.log(LogOptions::default()).unwrap())
+            .snapshots(directory.snapshots(2).unwrap())
+            .transport(TcpTransport::bind(at, options).await.unwrap())
             .start()
             .await
-            .expect("a server starts");
+            .unwrap();
         Self { raft, journal }
     }
 
     async fn leading_alone(id: &str, folder: &Path) -> Self {
         let node = Self::start(id, folder, "127.0.0.1:0", None).await;
         let one = Configuration::new(vec![Server::voter(id, node.raft.address().clone())]);
-        node.raft.bootstrap(one).await.expect("a fresh cluster");
+        node.raft.bootstrap(one).await.unwrap();
         node.until("it leads", |metrics| metrics.ready).await;
         node
     }
@@ -57,7 +57,7 @@ impl Node {
     async fn until(&self, what: &str, holds: impl FnMut(&Arc<raft::Metrics>) -> bool) {
         let mut metrics = self.raft.metrics();
         let waited = timeout(PATIENCE, metrics.wait_for(holds)).await;
-        waited.unwrap_or_else(|_| panic!("{what}: never")).expect("the server runs");
+        waited.unwrap_or_else(|_| panic!("{what}: never")).unwrap();
     }
 
     /// Sends a snapshot until it is taken, as a leader does: while another one comes in there is no answer.
@@ -73,11 +73,11 @@ impl Node {
                 }
             }
         };
-        timeout(PATIENCE, sending).await.expect("the snapshot is taken");
+        timeout(PATIENCE, sending).await.unwrap();
     }
 
     fn lines(&self) -> Vec<String> {
-        self.journal.0.lock().expect("not poisoned").iter().map(crate::cluster_support::text).collect()
+        self.journal.0.lock().unwrap().iter().map(crate::cluster_support::text).collect()
     }
 
     fn address(&self) -> String {
@@ -102,7 +102,7 @@ fn encoded(frame: &RequestFrame) -> Bytes {
     out.freeze()
 }
 
-/// The head of a snapshot of voters `a` and `c`, of whom one sends it, with `to` as their non-voter.
+/// The request head of a snapshot whose configuration has the voters `a` and `c`, and `to` as a non-voter.
 fn snapshot(from: &str, to: &str, term: u64, last: (u64, u64), size: usize) -> Bytes {
     snapshot_of(header(from, to), from, to, term, last, size)
 }
@@ -126,12 +126,12 @@ fn snapshot_of(header: Header, from: &str, to: &str, term: u64, last: (u64, u64)
         peers: Some(wire::encode_peers(Some(&[]))),
         configuration: Some(configuration.encode()),
         configuration_index: 1,
-        size: i64::try_from(size).expect("small"),
+        size: i64::try_from(size).unwrap(),
         checksum: None,
     }))
 }
 
-/// A request that means nothing to a server that went on, and is answered all the same.
+/// A stale request that changes nothing but still gets a response.
 fn stale_pre_vote(header: Header) -> Bytes {
     encoded(&RequestFrame::RequestPreVote(RequestPreVoteRequest {
         header,
@@ -142,7 +142,7 @@ fn stale_pre_vote(header: Header) -> Bytes {
 }
 
 async fn dial(address: &str) -> TcpStream {
-    TcpStream::connect(address).await.expect("the server listens")
+    TcpStream::connect(address).await.unwrap()
 }
 
 /// Everything that comes up to the end of a connection.
@@ -150,7 +150,7 @@ async fn rest_of(stream: &mut TcpStream) -> BytesMut {
     let mut got = BytesMut::new();
     // A connection closed with unread bytes ends in a reset, which is as good an end.
     let reading = async { while matches!(stream.read_buf(&mut got).await, Ok(read) if read > 0) {} };
-    timeout(PATIENCE, reading).await.expect("the connection is closed");
+    timeout(PATIENCE, reading).await.expect("the connection should be closed");
     got
 }
 
@@ -159,7 +159,7 @@ async fn rest_of(stream: &mut TcpStream) -> BytesMut {
 async fn talk(address: &str, parts: &[&[u8]], calls: &[Call]) -> (Vec<ResponseFrame>, usize) {
     let mut stream = dial(address).await;
     for part in parts {
-        // The server may close while this is being sent.
+        // The server may close the connection during the write.
         let _ = stream.write_all(part).await;
     }
     let _ = stream.shutdown().await;
@@ -172,7 +172,7 @@ async fn answers(stream: &mut TcpStream, calls: &[Call]) -> (Vec<ResponseFrame>,
     frames.space().extend_from_slice(&got);
     let mut answers = Vec::new();
     for call in calls {
-        match frames.take_response(*call).expect("an answer of that kind") {
+        match frames.take_response(*call).unwrap() {
             Some(answer) => answers.push(answer),
             None => break,
         }
@@ -183,20 +183,20 @@ async fn answers(stream: &mut TcpStream, calls: &[Call]) -> (Vec<ResponseFrame>,
 fn installed(answers: &[ResponseFrame]) -> Option<(bool, u64)> {
     match answers.first()?.body.as_ref()? {
         ResponseBody::InstallSnapshot(body) => Some((body.success, body.term)),
-        other => panic!("no answer to a snapshot: {other:?}"),
+        other => panic!("expected an InstallSnapshot response: {other:?}"),
     }
 }
 
-/// The body of a refused snapshot consists of requests. None of them is read as one: it is drained to its last byte, or the
-/// connection ends.
+/// The body of the rejected snapshot consists of valid requests. None may be parsed as one: the server either drains the body
+/// completely or closes the connection.
 #[tokio::test]
-async fn p10_a_snapshot_that_is_refused_in_the_middle_of_its_body_spoils_no_framing() {
-    let folder = tempfile::tempdir().expect("a directory");
+async fn p10_rejected_snapshot_does_not_break_framing() {
+    let folder = tempfile::tempdir().unwrap();
     let node = Node::leading_alone("b", folder.path()).await;
     let named =
         Header { epoch: node.raft.configuration().configuration.raw_cluster_id(), ..header("x", "b") };
     let command = stale_pre_vote(named.clone());
-    // A server of another kind names no receiver, and reads no answer before it has written everything.
+    // A hashicorp/raft server does not name the receiver, and reads no response until it has written everything.
     let other = Header { to: None, ..named.clone() };
     let (some, much) = ((10 << 20) / command.len(), (20 << 20) / command.len());
     for (header, copies, drained) in [
@@ -210,43 +210,46 @@ async fn p10_a_snapshot_that_is_refused_in_the_middle_of_its_body_spoils_no_fram
         let head = snapshot_of(header.clone(), "x", "b", 0, (0, 1 << 40), body.len());
         let calls = [Call::InstallSnapshot, Call::RequestPreVote];
         let (answers, more) = talk(&node.address(), &[&head, &body, &command], &calls).await;
-        assert_eq!(more, 0, "{copies} copies: one answer for each request");
+        assert_eq!(more, 0, "{copies} copies: expected one response per request");
         if drained {
-            assert_eq!(answers.len(), 2, "{copies} copies: the connection goes on");
+            assert_eq!(answers.len(), 2, "{copies} copies: the connection should stay open");
             assert!(matches!(installed(&answers), Some((false, _))), "{:?}", answers[0]);
             let refused =
                 matches!(&answers[1].body, Some(ResponseBody::RequestPreVote(body)) if !body.granted);
             assert!(refused, "{copies} copies: {:?}", answers[1]);
         } else {
-            assert!(answers.len() <= 1, "{copies} copies: too much to be read away, so the connection ends");
+            assert!(
+                answers.len() <= 1,
+                "{copies} copies: too large to drain, so the connection should close"
+            );
             assert!(!matches!(installed(&answers), Some((true, _))));
         }
-        node.raft.propose(format!("after {copies}")).await.expect("a leader");
+        node.raft.propose(format!("after {copies}")).await.unwrap();
     }
-    assert_eq!(node.lines().len(), 5, "nothing of it was taken for a command");
+    assert_eq!(node.lines().len(), 5, "part of a snapshot body was applied");
     assert_eq!(node.raft.stats().last_snapshot.index, LogIndex(0));
     node.raft.shutdown().await;
 }
 
-/// What a proxy does with the next connections that carry a snapshot.
+/// How the proxy interrupts a snapshot transfer.
 #[derive(Clone, Copy, Debug)]
 enum Cut {
-    /// Only so many bytes reach the receiver.
+    /// Only this many bytes reach the receiver.
     After(u64),
-    /// All of it arrives, and no answer comes back.
+    /// The whole snapshot arrives, but the final response is dropped.
     Answer,
 }
 
-/// What a proxy has seen of snapshots.
+/// The snapshot traffic that passed through the proxy.
 #[derive(Default)]
 struct Seen {
-    /// How many there were.
+    /// The number of transfers started.
     begun: AtomicUsize,
-    /// Bytes that were passed on.
+    /// The number of bytes forwarded.
     bytes: AtomicU64,
 }
 
-/// Stands before `target`: cuts the first snapshots as told, passes everything else on.
+/// Forwards connections to `target`, and applies `cuts` to the first snapshot transfers.
 async fn proxy(listener: TcpListener, target: String, cuts: Vec<Cut>, seen: Arc<Seen>) {
     loop {
         let Ok((from, _)) = listener.accept().await else { return };
@@ -258,7 +261,7 @@ async fn proxy(listener: TcpListener, target: String, cuts: Vec<Cut>, seen: Arc<
             if from.peek(&mut kind).await.is_err() {
                 return;
             }
-            // The type byte of InstallSnapshot; each has a connection of its own.
+            // The type byte of InstallSnapshot. Each snapshot uses its own connection.
             let snapshot = kind[0] == 2;
             let cut = if snapshot { cuts.get(seen.begun.fetch_add(1, Ordering::SeqCst)) } else { None };
             let (mut reads, mut writes) = from.split();
@@ -271,7 +274,7 @@ async fn proxy(listener: TcpListener, target: String, cuts: Vec<Cut>, seen: Arc<
                     }
                 }
                 Some(Cut::After(bytes)) => {
-                    // Where the receiver is asked from which byte on, its word passes.
+                    // Lets the receiver's resume offset through.
                     let (mut answers, mut onward) = to.split();
                     let mut there = (&mut reads).take(*bytes);
                     tokio::select! {
@@ -284,7 +287,7 @@ async fn proxy(listener: TcpListener, target: String, cuts: Vec<Cut>, seen: Arc<
                 Some(Cut::Answer) => {
                     let (mut answers, mut onward) = to.split();
                     let mut answer = [0; 256];
-                    // The first word is from which byte on the state is wanted.
+                    // The first response carries the resume offset.
                     let second = async {
                         let length = answers.read(&mut answer).await?;
                         writes.write_all(&answer[..length]).await?;
@@ -302,33 +305,33 @@ async fn proxy(listener: TcpListener, target: String, cuts: Vec<Cut>, seen: Arc<
 }
 
 #[tokio::test]
-async fn p10_a_snapshot_that_is_cut_anywhere_is_sent_again_until_it_is_there() {
-    let folder = tempfile::tempdir().expect("a directory");
+async fn p10_interrupted_snapshot_is_retried_until_installed() {
+    let folder = tempfile::tempdir().unwrap();
     let leader = Node::leading_alone("a", folder.path()).await;
     let mut expected = Vec::new();
     for n in 0..300 {
         let line = format!("{n} {}", "x".repeat(5_000));
-        leader.raft.propose(line.clone()).await.expect("a leader");
+        leader.raft.propose(line.clone()).await.unwrap();
         expected.push(line);
     }
-    leader.raft.snapshot().await.expect("something new");
+    leader.raft.snapshot().await.unwrap();
 
-    let front = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = front.local_addr().expect("bound").to_string();
-    let behind = TcpListener::bind(KEPT_PORT).await.and_then(|l| l.local_addr()).expect("a free port");
+    let front = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = front.local_addr().unwrap().to_string();
+    let behind = TcpListener::bind(KEPT_PORT).await.and_then(|l| l.local_addr()).unwrap();
     let behind = behind.to_string();
     let member = Node::start("d", folder.path(), &behind, Some(address.clone())).await;
     let seen = Arc::new(Seen::default());
     let cuts = vec![Cut::After(1), Cut::After(150), Cut::After(70_000), Cut::After(1_400_000), Cut::Answer];
     let planned = cuts.len();
     tokio::spawn(proxy(front, behind, cuts, Arc::clone(&seen)));
-    leader.raft.add_nonvoter("d".into(), address.into(), None).await.expect("a leader");
+    leader.raft.add_nonvoter("d".into(), address.into(), None).await.unwrap();
     expected.push("the last".to_owned());
-    let last = leader.raft.propose("the last").await.expect("a leader").id.index;
+    let last = leader.raft.propose("the last").await.unwrap().id.index;
     member.until("it has everything", |metrics| metrics.applied_index >= last).await;
-    assert!(seen.begun.load(Ordering::SeqCst) >= planned, "every cut was made");
+    assert!(seen.begun.load(Ordering::SeqCst) >= planned, "not every cut was applied");
     assert_eq!(member.lines(), expected);
-    // And from its own disk.
+    // The state also survives a restart.
     member.raft.shutdown().await;
     drop(member);
     let member = Node::start("d", folder.path(), "127.0.0.1:0", None).await;
@@ -339,10 +342,10 @@ async fn p10_a_snapshot_that_is_cut_anywhere_is_sent_again_until_it_is_there() {
     }
 }
 
-/// Waits until a receiver has put away what came before the cut.
+/// Waits until the receiver has persisted the bytes that arrived before the cut.
 async fn part_is_kept(snapshots: &Path) {
     let is_kept = || {
-        let names = std::fs::read_dir(snapshots).expect("a directory");
+        let names = std::fs::read_dir(snapshots).unwrap();
         names.flatten().any(|entry| entry.path().join("held").exists())
     };
     let waiting = async {
@@ -350,37 +353,37 @@ async fn part_is_kept(snapshots: &Path) {
             sleep(Duration::from_millis(1)).await;
         }
     };
-    timeout(PATIENCE, waiting).await.expect("the part is kept");
+    timeout(PATIENCE, waiting).await.unwrap();
 }
 
-/// A transfer that was cut goes on where it was cut, also when the receiver was started anew meanwhile: in all, hardly more comes
-/// than the snapshot has.
+/// An interrupted transfer resumes at the cut, even if the receiver restarts in between. In total, barely more than the
+/// snapshot's size is sent.
 #[tokio::test]
-async fn a_snapshot_that_was_cut_goes_on_where_it_was_cut() {
+async fn interrupted_snapshot_resumes_at_offset() {
     for restarted in [false, true] {
-        let folder = tempfile::tempdir().expect("a directory");
+        let folder = tempfile::tempdir().unwrap();
         let leader = Node::leading_alone("a", folder.path()).await;
         for n in 0..300 {
-            leader.raft.propose(format!("{n} {}", "x".repeat(5_000))).await.expect("a leader");
+            leader.raft.propose(format!("{n} {}", "x".repeat(5_000))).await.unwrap();
         }
-        let size = leader.raft.snapshot().await.expect("something new").size;
+        let size = leader.raft.snapshot().await.unwrap().size;
         assert!(size > 1_500_000);
 
-        let front = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let address = front.local_addr().expect("bound").to_string();
-        let behind = TcpListener::bind(KEPT_PORT).await.and_then(|l| l.local_addr()).expect("a free port");
+        let front = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = front.local_addr().unwrap().to_string();
+        let behind = TcpListener::bind(KEPT_PORT).await.and_then(|l| l.local_addr()).unwrap();
         let behind = behind.to_string();
         let mut member = Node::start("d", folder.path(), &behind, Some(address.clone())).await;
         let seen = Arc::new(Seen::default());
         let cuts = vec![Cut::After(1_000_000)];
         tokio::spawn(proxy(front, behind.clone(), cuts, Arc::clone(&seen)));
-        leader.raft.add_nonvoter("d".into(), address.clone().into(), None).await.expect("a leader");
+        leader.raft.add_nonvoter("d".into(), address.clone().into(), None).await.unwrap();
         let first = async {
             while seen.bytes.load(Ordering::SeqCst) == 0 {
                 sleep(Duration::from_millis(1)).await;
             }
         };
-        timeout(PATIENCE, first).await.expect("the first attempt is cut");
+        timeout(PATIENCE, first).await.unwrap();
         if restarted {
             part_is_kept(&folder.path().join("d/snapshots")).await;
             member.raft.shutdown().await;
@@ -394,11 +397,11 @@ async fn a_snapshot_that_was_cut_goes_on_where_it_was_cut() {
                 sleep(Duration::from_millis(1)).await;
             }
         };
-        timeout(PATIENCE, all).await.expect("the second attempt ends");
+        timeout(PATIENCE, all).await.unwrap();
         let came = seen.bytes.load(Ordering::SeqCst);
         assert!(came < size + 100_000, "{came} bytes for a snapshot of {size}, restarted: {restarted}");
-        let names = std::fs::read_dir(folder.path().join("d/snapshots")).expect("a directory");
-        let left: Vec<_> = names.map(|entry| entry.expect("readable").file_name()).collect();
+        let names = std::fs::read_dir(folder.path().join("d/snapshots")).unwrap();
+        let left: Vec<_> = names.map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(left.len(), 1, "{left:?}");
         for node in [&leader, &member] {
             node.raft.shutdown().await;
@@ -406,23 +409,23 @@ async fn a_snapshot_that_was_cut_goes_on_where_it_was_cut() {
     }
 }
 
-/// Two leaders of different terms send their snapshots at the same time, each to its end. Every stream has a connection of
-/// its own, so that no piece of one is taken for a piece of the other.
+/// Two leaders of different terms send complete snapshots concurrently. Each stream has its own connection, so their chunks
+/// cannot be confused.
 #[tokio::test]
-async fn p15_streams_of_two_leaders_do_not_mix() {
-    let folder = tempfile::tempdir().expect("a directory");
+async fn p15_concurrent_snapshot_streams_do_not_mix() {
+    let folder = tempfile::tempdir().unwrap();
     let node = Node::start("f", folder.path(), "127.0.0.1:0", None).await;
     let (old, new) = (state("old", 900), state("new", 700));
     let (begun, rest) = old.as_bytes().split_at(old.len() / 2);
     let mut older = dial(&node.address()).await;
-    older.write_all(&snapshot("a", "f", 5, (4, 50), old.len())).await.expect("sent");
-    older.write_all(begun).await.expect("sent");
+    older.write_all(&snapshot("a", "f", 5, (4, 50), old.len())).await.unwrap();
+    older.write_all(begun).await.unwrap();
     sleep(Duration::from_millis(100)).await;
     let newer = snapshot("c", "f", 6, (6, 60), new.len());
     let calls = [Call::InstallSnapshot];
     let (early, more) = talk(&node.address(), &[&newer, new.as_bytes()], &calls).await;
     assert_eq!(more, 0);
-    assert_eq!(installed(&early), Some((true, 6)), "it does not wait for the older one");
+    assert_eq!(installed(&early), Some((true, 6)), "the newer snapshot should not wait for the older one");
     let heartbeat = AppendEntriesRequest {
         header: header("c", "f"),
         term: 6,
@@ -436,26 +439,26 @@ async fn p15_streams_of_two_leaders_do_not_mix() {
     let heartbeat = encoded(&RequestFrame::AppendEntries(heartbeat));
     talk(&node.address(), &[&heartbeat], &[Call::AppendEntries]).await;
     node.until("it follows the newer leader", |metrics| metrics.term == Term(6)).await;
-    // Whose term is over installs nothing; its connection may be closed already.
+    // The old leader installs nothing. Its connection may already be closed.
     let _ = older.write_all(rest).await;
     let _ = older.shutdown().await;
     let (late, more) = answers(&mut older, &calls).await;
     assert_eq!((installed(&late), more), (None, 0));
 
     node.until("it is restored", |metrics| metrics.applied_index == LogIndex(60)).await;
-    assert_eq!(node.lines(), new.lines().collect::<Vec<_>>(), "the newer state and nothing of the older");
-    // Once more from the older one, whole.
+    assert_eq!(node.lines(), new.lines().collect::<Vec<_>>(), "expected only the newer state");
+    // The old leader retries with a complete snapshot.
     let again = snapshot("a", "f", 5, (5, 90), old.len());
     let (answers, _) = talk(&node.address(), &[&again, old.as_bytes()], &calls).await;
     assert_eq!(installed(&answers), Some((false, 6)));
     restarts_as(node, folder.path(), 60, &new).await.raft.shutdown().await;
 }
 
-/// A receiver that stops in the middle of a snapshot keeps nothing of it, and takes no rest of it from where it was: only the
-/// whole, from the beginning.
+/// A receiver that stops in the middle of a snapshot without a checksum discards it. It then accepts only the whole snapshot,
+/// not the remainder.
 #[tokio::test]
-async fn p15_a_stream_does_not_go_on_after_a_restart() {
-    let folder = tempfile::tempdir().expect("a directory");
+async fn p15_stream_does_not_resume_after_restart() {
+    let folder = tempfile::tempdir().unwrap();
     let node = Node::start("f", folder.path(), "127.0.0.1:0", None).await;
     let (first, second) = (state("first", 300), state("second", 900));
     let calls = [Call::InstallSnapshot];
@@ -465,15 +468,15 @@ async fn p15_a_stream_does_not_go_on_after_a_restart() {
     let head = snapshot("c", "f", 6, (6, 80), second.len());
     let (begun, rest) = second.as_bytes().split_at(second.len() / 3);
     let mut stream = dial(&node.address()).await;
-    stream.write_all(&head).await.expect("sent");
-    stream.write_all(begun).await.expect("sent");
+    stream.write_all(&head).await.unwrap();
+    stream.write_all(begun).await.unwrap();
     sleep(Duration::from_millis(100)).await;
     let node = restarts_as(node, folder.path(), 60, &first).await;
     let (done, more) = talk(&node.address(), &[rest], &calls).await;
-    assert_eq!((done.len(), more), (0, 0), "the rest of a snapshot is no request");
-    // The head once more, and then only the rest: not all of the state.
+    assert_eq!((done.len(), more), (0, 0), "the remainder of a snapshot was parsed as a request");
+    // Resends the head, followed by only the remainder of the state.
     let (done, _) = talk(&node.address(), &[&head, rest], &calls).await;
-    assert_eq!(installed(&done), None, "what is short is not answered");
+    assert_eq!(installed(&done), None, "an incomplete snapshot got a response");
     assert_eq!(node.lines(), first.lines().collect::<Vec<_>>());
     assert_eq!(node.raft.stats().last_snapshot.index, LogIndex(60));
     node.install(&head, &second).await;
@@ -481,7 +484,7 @@ async fn p15_a_stream_does_not_go_on_after_a_restart() {
     restarts_as(node, folder.path(), 80, &second).await.raft.shutdown().await;
 }
 
-/// Starts a server again from its files, and sees what it finds there.
+/// Restarts a server from its files, and asserts its applied index and state.
 async fn restarts_as(node: Node, folder: &Path, index: u64, state: &str) -> Node {
     let id = node.raft.id().to_string();
     node.raft.shutdown().await;

@@ -1,4 +1,4 @@
-//! What every log store and every snapshot store must do, run on all of them.
+//! The contract of log stores and snapshot stores, checked against every implementation.
 
 use std::fs;
 use std::io::{self, Read, Write as _};
@@ -18,31 +18,31 @@ use crate::storage_support::{
     append, command, compact, disk, layouts, log_on, log_with, reset, script, states,
 };
 
-/// `open` gives the store again, as a restarted process finds it.
+/// `open` reopens the store, as a restarted process would.
 fn log_conforms<L: LogStore>(mut open: impl FnMut() -> L) {
     let calls = script();
     let states = states(&calls);
     let mut log = open();
-    assert_eq!(log.recover().expect("new"), states[0]);
+    assert_eq!(log.recover().unwrap(), states[0]);
     for (call, expected) in calls.iter().zip(&states[1..]) {
-        log.write(call).expect("fits");
+        log.write(call).unwrap();
         drop(log);
         log = open();
-        assert_eq!(&log.recover().expect("whole"), expected);
+        assert_eq!(&log.recover().unwrap(), expected);
     }
     // The same without restarts between the calls.
-    log.write(&[reset(8, 0)]).expect("fits");
+    log.write(&[reset(8, 0)]).unwrap();
     drop(log);
     let mut log = open();
-    log.recover().expect("whole");
+    log.recover().unwrap();
     let last = log_last(&states);
     for index in 1..=last {
-        log.write(&[append(8, index..=index, 20)]).expect("fits");
+        log.write(&[append(8, index..=index, 20)]).unwrap();
     }
-    log.write(&[]).expect("nothing to do");
-    log.write(&[Write::default()]).expect("nothing to do");
+    log.write(&[]).expect("a no-op should succeed");
+    log.write(&[Write::default()]).expect("a no-op should succeed");
     drop(log);
-    assert_eq!(open().recover().expect("whole").entries.len() as u64, last);
+    assert_eq!(open().recover().unwrap().entries.len() as u64, last);
 
     for wrong in [
         append(8, last + 2..=last + 2, 1),
@@ -51,10 +51,10 @@ fn log_conforms<L: LogStore>(mut open: impl FnMut() -> L) {
         Write { hard_state: Some(HardState::default()), ..Write::default() },
     ] {
         let mut log = open();
-        let before = log.recover().expect("whole");
+        let before = log.recover().unwrap();
         assert!(matches!(log.write(&[wrong]), Err(StorageError::Io { .. })));
         drop(log);
-        assert_eq!(open().recover().expect("whole"), before, "a write that does not fit changes nothing");
+        assert_eq!(open().recover().unwrap(), before, "an invalid write changed the log");
     }
 }
 
@@ -78,41 +78,41 @@ fn file_log_conforms_on_a_simulated_disk() {
 
 #[test]
 fn file_log_conforms_on_a_real_disk() {
-    let temporary = tempfile::tempdir().expect("a directory");
+    let temporary = tempfile::tempdir().unwrap();
     for (number, options) in layouts().into_iter().enumerate() {
         log_conforms(|| {
             let path = temporary.path().join(number.to_string());
-            DataDirectory::open(path).expect("ours").log(options).expect("a log")
+            DataDirectory::open(path).unwrap().log(options).unwrap()
         });
     }
 }
 
 #[test]
 fn old_segments_are_deleted_by_compaction_and_reset() {
-    let temporary = tempfile::tempdir().expect("a directory");
-    let segments = || fs::read_dir(temporary.path()).expect("there").count();
+    let temporary = tempfile::tempdir().unwrap();
+    let segments = || fs::read_dir(temporary.path()).unwrap().count();
     let mut options = LogOptions::default();
     options.segment_bytes = 1000;
     let mut log = FileLog::new(StdFileSystem::shared(), temporary.path(), options);
-    log.recover().expect("new");
+    log.recover().unwrap();
     for index in 1..=20 {
-        log.write(&[append(1, index..=index, 1000)]).expect("fits");
+        log.write(&[append(1, index..=index, 1000)]).unwrap();
     }
-    assert_eq!(segments(), 21, "each is full, and the next one was begun");
-    log.write(&[compact(1, 15)]).expect("fits");
-    assert_eq!(segments(), 6, "those with entries 16 to 20 and the one that says so");
-    log.write(&[reset(3, 500)]).expect("fits");
+    assert_eq!(segments(), 21, "expected 20 full segments and a new one");
+    log.write(&[compact(1, 15)]).unwrap();
+    assert_eq!(segments(), 6, "expected the segments of entries 16 to 20 and of the compaction record");
+    log.write(&[reset(3, 500)]).unwrap();
     assert_eq!(segments(), 1);
 }
 
 #[test]
-fn what_is_known_to_be_committed_is_kept_over_segments_and_forgotten_with_the_log() {
+fn commit_index_survives_rollover_but_not_reset() {
     let fs = disk();
-    let known = || log_on(&fs, 1).recover().expect("whole").commit;
+    let known = || log_on(&fs, 1).recover().unwrap().commit;
     let write = |write: Write| {
         let mut log = log_on(&fs, 1);
-        log.recover().expect("whole");
-        log.write(&[write]).expect("room");
+        log.recover().unwrap();
+        log.write(&[write]).unwrap();
     };
     write(Write { commit: Some(LogIndex(2)), ..append(1, 1..=4, 20) });
     assert_eq!(known(), LogIndex(2));
@@ -122,18 +122,18 @@ fn what_is_known_to_be_committed_is_kept_over_segments_and_forgotten_with_the_lo
     assert_eq!(known(), LogIndex(2));
     write(compact(1, 8));
     write(append(1, 9..=9, 20));
-    assert_eq!(known(), LogIndex(8), "its segment is gone by now");
+    assert_eq!(known(), LogIndex(8), "the commit index should outlive its segment");
     write(reset(2, 7));
-    assert_eq!(known(), LogIndex::ZERO, "the snapshot knows better, and another log follows");
+    assert_eq!(known(), LogIndex::ZERO, "a reset should clear the commit index");
 }
 
 #[test]
-fn a_log_must_be_recovered_before_it_is_written() {
+fn write_before_recovery_is_rejected() {
     let fs = disk();
-    log_on(&fs, 1000).write(&[append(1, 1..=1, 1)]).expect_err("not recovered");
+    log_on(&fs, 1000).write(&[append(1, 1..=1, 1)]).unwrap_err();
 }
 
-/// What to do next; made to fit the log at hand.
+/// A random operation. [`write_for`] adapts it to the current log.
 #[derive(Clone, Debug)]
 enum Step {
     Append { count: u64, length: usize },
@@ -180,7 +180,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_sequence_of_calls_leaves_what_the_model_says(
+    fn random_writes_match_model(
         steps in proptest::collection::vec(proptest::collection::vec(step(), 1..4), 1..40),
         segment_bytes in 1..2000_u64,
         spare_after_writes in 0..6_u32,
@@ -189,25 +189,25 @@ proptest! {
         let mut options = LogOptions::default();
         (options.segment_bytes, options.spare_after_writes) = (segment_bytes, spare_after_writes);
         let mut log = log_with(&fs, options);
-        log.recover().expect("new");
+        log.recover().unwrap();
         let mut model = MemoryLog::new();
         let mut term = 0;
         for call in &steps {
             let mut writes = Vec::new();
             for step in call {
                 term += 1;
-                let write = write_for(step, &model.recover().expect("memory"), term);
-                model.write(std::slice::from_ref(&write)).expect("made to fit");
+                let write = write_for(step, &model.recover().unwrap(), term);
+                model.write(std::slice::from_ref(&write)).unwrap();
                 writes.push(write);
             }
-            log.write(&writes).expect("made to fit");
+            log.write(&writes).unwrap();
             if call.iter().any(|step| matches!(step, Step::Reopen)) {
                 log = log_with(&fs, options);
-                prop_assert_eq!(log.recover().expect("whole"), model.recover().expect("memory"));
+                prop_assert_eq!(log.recover().unwrap(), model.recover().unwrap());
             }
         }
-        let found = log_with(&fs, options).recover().expect("whole");
-        prop_assert_eq!(found, model.recover().expect("memory"));
+        let found = log_with(&fs, options).recover().unwrap();
+        prop_assert_eq!(found, model.recover().unwrap());
     }
 }
 
@@ -221,75 +221,75 @@ fn meta(term: u64, index: u64) -> SnapshotMeta {
 }
 
 fn save(store: &dyn SnapshotStore, meta: &SnapshotMeta, state: &[u8]) -> SnapshotMeta {
-    let mut sink = store.create(meta).expect("created");
-    sink.write_all(state).expect("written");
-    sink.finish().expect("finished")
+    let mut sink = store.create(meta).unwrap();
+    sink.write_all(state).unwrap();
+    sink.finish().unwrap()
 }
 
 fn read(store: &dyn SnapshotStore, last: EntryId) -> Vec<u8> {
-    let (_, mut reader) = store.open(last).expect("there");
+    let (_, mut reader) = store.open(last).unwrap();
     let mut bytes = Vec::new();
-    reader.read_to_end(&mut bytes).expect("readable");
+    reader.read_to_end(&mut bytes).unwrap();
     bytes
 }
 
 fn snapshots_conform<S: SnapshotStore>(open: impl Fn() -> S) {
     let store = open();
-    assert_eq!(store.latest().expect("readable"), None);
+    assert_eq!(store.latest().unwrap(), None);
     assert!(matches!(store.open(EntryId::new(1, 1)), Err(StorageError::NoSnapshot { .. })));
 
     let first = save(&store, &meta(1, 5), b"first");
     assert_eq!(first, SnapshotMeta { size: 5, ..meta(1, 5) });
-    let mut dropped = store.create(&meta(9, 9)).expect("created");
-    dropped.write_all(b"never finished").expect("written");
+    let mut dropped = store.create(&meta(9, 9)).unwrap();
+    dropped.write_all(b"never finished").unwrap();
     drop(dropped);
-    assert_eq!(store.latest().expect("readable"), Some(first));
+    assert_eq!(store.latest().unwrap(), Some(first));
 
-    // Large, in pieces of every size class, while the older one is being read.
-    let (_, mut reader) = store.open(EntryId::new(1, 5)).expect("there");
+    // A large snapshot, written in chunks of every size class while an older one is being read.
+    let (_, mut reader) = store.open(EntryId::new(1, 5)).unwrap();
     save(&store, &meta(1, 80), b"older by term");
     let large: Vec<u8> = (0..900_000_u32).map(|n| (n % 251) as u8).collect();
-    let mut sink = store.create(&meta(2, 3)).expect("created");
-    sink.write_all(&large[..10]).expect("written");
-    sink.write_all(&large[10..600_000]).expect("written");
-    sink.write_all(&large[600_000..600_001]).expect("written");
-    sink.write_all(&large[600_001..]).expect("written");
-    sink.finish().expect("finished");
+    let mut sink = store.create(&meta(2, 3)).unwrap();
+    sink.write_all(&large[..10]).unwrap();
+    sink.write_all(&large[10..600_000]).unwrap();
+    sink.write_all(&large[600_000..600_001]).unwrap();
+    sink.write_all(&large[600_001..]).unwrap();
+    sink.finish().unwrap();
     save(&store, &meta(2, 4), b"");
     let mut bytes = Vec::new();
-    reader.read_to_end(&mut bytes).expect("open readers outlive the removal");
+    reader.read_to_end(&mut bytes).expect("an open reader should outlive the removal");
     assert_eq!(bytes, b"first");
 
     // Two are kept: the newest by term, then index.
     drop(store);
     let store = open();
-    assert_eq!(store.latest().expect("readable").map(|meta| meta.last), Some(EntryId::new(2, 4)));
+    assert_eq!(store.latest().unwrap().map(|meta| meta.last), Some(EntryId::new(2, 4)));
     assert_eq!(read(&store, EntryId::new(2, 3)), large);
     assert_eq!(read(&store, EntryId::new(2, 4)), b"");
     for gone in [EntryId::new(1, 80), EntryId::new(1, 5), EntryId::new(9, 9)] {
         assert!(matches!(store.open(gone), Err(StorageError::NoSnapshot { .. })));
     }
-    // The same entry twice: the later one counts.
+    // Of two snapshots with the same last entry, the later one wins.
     save(&store, &meta(2, 4), b"again");
     assert_eq!(read(&store, EntryId::new(2, 4)), b"again");
-    // Removed with all its versions; what is not there is no error.
-    store.remove(EntryId::new(2, 4)).expect("removed");
-    store.remove(EntryId::new(2, 4)).expect("nothing to do");
+    // Removal deletes every version, and is idempotent.
+    store.remove(EntryId::new(2, 4)).unwrap();
+    store.remove(EntryId::new(2, 4)).expect("a no-op should succeed");
     drop(store);
     let store = open();
     assert!(matches!(store.open(EntryId::new(2, 4)), Err(StorageError::NoSnapshot { .. })));
-    let newest = store.latest().expect("readable").map(|meta| meta.last);
+    let newest = store.latest().unwrap().map(|meta| meta.last);
     assert_ne!(newest, Some(EntryId::new(2, 4)));
 }
 
-/// A server that has left a restore stands on a snapshot that ends before it, until it has taken a newer one; and those that come may
-/// be refused, one after the other.
+/// A server that abandoned a restore depends on an earlier snapshot until it takes a newer one. Meanwhile any number of
+/// incoming snapshots may be stored and rejected.
 fn the_state_of_a_server_stays(store: &dyn SnapshotStore) {
     save(store, &meta(5, 1000), b"left");
     save(store, &meta(4, 90), b"state");
     for index in [2000, 2001] {
         save(store, &meta(6, index), b"refused");
-        store.remove(EntryId::new(6, index)).expect("removed");
+        store.remove(EntryId::new(6, index)).unwrap();
         assert_eq!(read(store, EntryId::new(4, 90)), b"state");
     }
     save(store, &meta(6, 2002), b"taken");
@@ -300,11 +300,11 @@ fn the_state_of_a_server_stays(store: &dyn SnapshotStore) {
 }
 
 #[test]
-fn a_snapshot_that_comes_takes_no_place_from_the_one_before_it() {
+fn incoming_snapshot_does_not_evict_current_one() {
     the_state_of_a_server_stays(&MemorySnapshots::default());
-    let temporary = tempfile::tempdir().expect("a directory");
-    let data = DataDirectory::open(temporary.path().join("data")).expect("ours");
-    the_state_of_a_server_stays(&data.snapshots(2).expect("opens"));
+    let temporary = tempfile::tempdir().unwrap();
+    let data = DataDirectory::open(temporary.path().join("data")).unwrap();
+    the_state_of_a_server_stays(&data.snapshots(2).unwrap());
 }
 
 #[test]
@@ -315,23 +315,23 @@ fn memory_snapshots_conform() {
 
 #[test]
 fn file_snapshots_conform() {
-    let temporary = tempfile::tempdir().expect("a directory");
+    let temporary = tempfile::tempdir().unwrap();
     snapshots_conform(|| {
         let path = temporary.path().join("data");
-        DataDirectory::open(path).expect("ours").snapshots(2).expect("opens")
+        DataDirectory::open(path).unwrap().snapshots(2).unwrap()
     });
 }
 
 fn copy_example() -> tempfile::TempDir {
-    let temporary = tempfile::tempdir().expect("a directory");
+    let temporary = tempfile::tempdir().unwrap();
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join("snapshots");
-    for snapshot in fs::read_dir(example).expect("test data") {
-        let snapshot = snapshot.expect("test data");
+    for snapshot in fs::read_dir(example).unwrap() {
+        let snapshot = snapshot.unwrap();
         let to = temporary.path().join(snapshot.file_name());
-        fs::create_dir(&to).expect("made");
-        for file in fs::read_dir(snapshot.path()).expect("test data") {
-            let file = file.expect("test data");
-            fs::copy(file.path(), to.join(file.file_name())).expect("copied");
+        fs::create_dir(&to).unwrap();
+        for file in fs::read_dir(snapshot.path()).unwrap() {
+            let file = file.unwrap();
+            fs::copy(file.path(), to.join(file.file_name())).unwrap();
         }
     }
     temporary
@@ -339,62 +339,62 @@ fn copy_example() -> tempfile::TempDir {
 
 /// Written by hashicorp/raft itself.
 #[test]
-fn snapshots_of_hashicorp_raft_are_read() {
+fn reads_hashicorp_raft_snapshots() {
     let example = copy_example();
-    let store = FileSnapshots::open(example.path(), 5).expect("opens");
-    let latest = store.latest().expect("readable").expect("there");
-    assert_eq!(latest.last, EntryId::new(8, 9000), "the unfinished 8-10000 does not count");
-    let (meta, mut reader) = store.open(EntryId::new(7, 42)).expect("the checksum fits");
+    let store = FileSnapshots::open(example.path(), 5).unwrap();
+    let latest = store.latest().unwrap().unwrap();
+    assert_eq!(latest.last, EntryId::new(8, 9000), "the unfinished snapshot 8-10000 should be ignored");
+    let (meta, mut reader) = store.open(EntryId::new(7, 42)).unwrap();
     let mut bytes = Vec::new();
-    reader.read_to_end(&mut bytes).expect("readable");
+    reader.read_to_end(&mut bytes).unwrap();
     assert_eq!((meta.size, bytes.len(), meta.configuration_index), (12, 12, LogIndex(3)));
     let servers = meta.configuration.servers();
     assert_eq!(servers[0], Server::voter("n1", "127.0.0.1:8300"));
     assert_eq!((servers[2].id.as_str(), servers[2].suffrage), ("n3 <&> é", Suffrage::Nonvoter));
-    assert!(!example.path().join("8-10000-1795176681956.tmp").exists(), "leftovers go");
+    assert!(!example.path().join("8-10000-1795176681956.tmp").exists(), "leftovers should be deleted");
 }
 
 /// What we write is what hashicorp/raft writes, byte for byte.
 #[test]
-fn snapshots_are_written_as_hashicorp_raft_writes_them() {
+fn writes_snapshots_byte_identical_to_hashicorp_raft() {
     let example = copy_example();
     let name = "7-42-1795176681949";
-    let theirs = FileSnapshots::open(example.path(), 5).expect("opens");
-    let (meta, mut reader) = theirs.open(EntryId::new(7, 42)).expect("there");
+    let theirs = FileSnapshots::open(example.path(), 5).unwrap();
+    let (meta, mut reader) = theirs.open(EntryId::new(7, 42)).unwrap();
     let mut state = Vec::new();
-    reader.read_to_end(&mut state).expect("readable");
+    reader.read_to_end(&mut state).unwrap();
 
-    let temporary = tempfile::tempdir().expect("a directory");
-    let ours = FileSnapshots::open(temporary.path(), 5).expect("opens").with_clock(|| 1_795_176_681_949);
+    let temporary = tempfile::tempdir().unwrap();
+    let ours = FileSnapshots::open(temporary.path(), 5).unwrap().with_clock(|| 1_795_176_681_949);
     save(&ours, &meta, &state);
     for file in ["meta.json", "state.bin"] {
-        let written = fs::read(temporary.path().join(name).join(file)).expect("written");
-        let expected = fs::read(example.path().join(name).join(file)).expect("test data");
+        let written = fs::read(temporary.path().join(name).join(file)).unwrap();
+        let expected = fs::read(example.path().join(name).join(file)).unwrap();
         assert_eq!(String::from_utf8_lossy(&written), String::from_utf8_lossy(&expected));
     }
 }
 
 #[test]
-fn keys_are_found_in_any_case_and_odd_files_are_passed_over() {
+fn metadata_is_case_insensitive_and_skipped_if_malformed() {
     let example = copy_example();
     let file = example.path().join("8-9000-1795176681952").join("meta.json");
-    let text = fs::read_to_string(&file).expect("test data");
+    let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, text.replace("\"Index\"", "\"inDEX\"").replace("\"CRC\"", "\"More\":{},\"crc\""))
-        .expect("ok");
-    let store = FileSnapshots::open(example.path(), 5).expect("opens");
-    let latest = || store.latest().expect("readable").expect("there").last;
+        .unwrap();
+    let store = FileSnapshots::open(example.path(), 5).unwrap();
+    let latest = || store.latest().unwrap().unwrap().last;
     assert_eq!(latest(), EntryId::new(8, 9000));
     for odd in
         ["", "{", "[]", "{\"Version\":1}", &text.replace("\"Version\":1", "\"Version\":7"), &text[..300]]
     {
-        fs::write(&file, odd).expect("written");
+        fs::write(&file, odd).unwrap();
         assert_eq!(latest(), EntryId::new(7, 42), "{odd}");
     }
-    fs::write(example.path().join("a file"), "not a directory").expect("written");
+    fs::write(example.path().join("a file"), "not a directory").unwrap();
     assert_eq!(latest(), EntryId::new(7, 42));
 }
 
-/// A disk below a root whose file system is never written to, and cannot sync a directory.
+/// A file system whose root is read-only and cannot be synced.
 #[derive(Debug)]
 struct FixedRoot(MemoryFileSystem, io::ErrorKind);
 
@@ -449,7 +449,7 @@ impl FileSystem for FixedRoot {
 }
 
 #[test]
-fn a_first_start_needs_no_root_that_can_be_synced() {
+fn first_start_tolerates_unsyncable_root() {
     for (kind, starts) in [
         (io::ErrorKind::InvalidInput, true),
         (io::ErrorKind::Unsupported, true),

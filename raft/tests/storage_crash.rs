@@ -14,10 +14,10 @@ use raft::{Configuration, EntryId, LogIndex, Server, Term};
 
 use crate::storage_support::{DIRECTORY, append, disk, layouts, log_on, log_with, script, states, vote};
 
-/// One way in which a crash may turn out.
+/// One choice of which unsynced data survives a crash.
 #[derive(Clone, Copy, Debug)]
 struct Outcome {
-    /// Sixteenths of the unsynced bytes that are kept; the remainder of the division decides single bytes.
+    /// How many sixteenths of the unsynced bytes are kept. `extra` adds single bytes to that.
     sixteenths: u64,
     extra: u64,
     torn: Torn,
@@ -42,7 +42,7 @@ impl CrashChoice for Outcome {
 fn outcomes() -> Vec<Outcome> {
     let mut outcomes = Vec::new();
     for (sixteenths, extra) in [(0, 0), (0, 41), (3, 0), (13, 5), (16, 0)] {
-        // What is kept as a whole is not torn.
+        // Fully kept data cannot be torn.
         let torn = [Torn::Cut, Torn::Zeros, Torn::Garbage];
         for torn in torn.into_iter().take(if sixteenths == 16 { 1 } else { 3 }) {
             for hole in [false, true] {
@@ -55,8 +55,8 @@ fn outcomes() -> Vec<Outcome> {
     outcomes
 }
 
-/// Runs the script on a machine that stops after `operations`; gives how many calls were acknowledged, and whether the
-/// script ended.
+/// Runs the script on a disk that stops after `operations`. Returns the number of acknowledged calls, and whether the script
+/// finished.
 fn run_until(fs: &MemoryFileSystem, options: LogOptions, operations: u64) -> (usize, bool) {
     fs.stop_after(Some(operations));
     let mut log = log_with(fs, options);
@@ -74,7 +74,7 @@ fn run_until(fs: &MemoryFileSystem, options: LogOptions, operations: u64) -> (us
 
 #[test]
 #[ignore = "slow"]
-fn a_crash_leaves_the_log_before_or_after_a_call_and_never_less_than_acknowledged() {
+fn crash_keeps_writes_atomic_and_acknowledged_entries() {
     let states = states(&script());
     for options in layouts() {
         for operations in 0.. {
@@ -91,29 +91,29 @@ fn a_crash_leaves_the_log_before_or_after_a_call_and_never_less_than_acknowledge
                 let candidates = &states[acknowledged..states.len().min(acknowledged + 2)];
                 assert!(candidates.contains(&found), "{}: {acknowledged} acknowledged, {found:?}", place());
 
-                // What was recovered is durable, although the call that wrote it never returned.
+                // Recovered data must be durable, even if the call that wrote it never returned.
                 fs.crash(&mut Always { kept: Kept::NOTHING, names: false });
                 let mut log = log_with(&fs, options);
-                assert_eq!(log.recover().expect("again"), found, "{}", place());
+                assert_eq!(log.recover().unwrap(), found, "{}", place());
 
-                // And the log can be used.
+                // The log accepts new writes.
                 let last = found.entries.last().map_or(found.base.index, |entry| entry.id.index).0;
-                log.write(&[append(9, last + 1..=last + 1, 5)]).expect("usable");
+                log.write(&[append(9, last + 1..=last + 1, 5)]).expect("the store should be usable");
                 fs.crash(&mut Always { kept: Kept::NOTHING, names: false });
-                let again = log_with(&fs, options).recover().expect("again");
+                let again = log_with(&fs, options).recover().unwrap();
                 assert_eq!(again.entries.len(), found.entries.len() + 1, "{}", place());
             }
             if ended {
-                assert!(operations > 30, "the script was run");
+                assert!(operations > 30, "the script used too few operations");
                 break;
             }
         }
     }
 }
 
-/// Whichever sync of whichever call fails: that of a call's bytes, of a new segment, or of the directory after its rename.
+/// Fails every sync in turn: of a call's data, of a new segment, and of the directory after a rename.
 #[test]
-fn a_failed_sync_poisons_the_log_and_nothing_acknowledged_is_lost() {
+fn failed_sync_poisons_log_without_losing_acknowledged_entries() {
     let calls = script();
     let states = states(&calls);
     let nothing = Always { kept: Kept::NOTHING, names: false };
@@ -126,19 +126,14 @@ fn a_failed_sync_poisons_the_log_and_nothing_acknowledged_is_lost() {
             let place = || format!("{options:?}, {pages:?}, sync {failed}");
             let fs = disk();
             let mut log = log_with(&fs, options);
-            log.recover().expect("new");
+            log.recover().unwrap();
             fs.fail_syncs_after(failed, 1, pages);
             let acknowledged = calls.iter().take_while(|call| log.write(call).is_ok()).count();
             if acknowledged == calls.len() {
-                // No sync was left to fail, or it was that of a segment which is not needed yet.
+                // Either no sync was left to fail, or it belonged to a spare segment that is not needed yet.
                 drop(log);
                 fs.crash(&mut nothing.clone());
-                assert_eq!(
-                    log_with(&fs, options).recover().expect("whole"),
-                    states[calls.len()],
-                    "{}",
-                    place()
-                );
+                assert_eq!(log_with(&fs, options).recover().unwrap(), states[calls.len()], "{}", place());
                 (failed, whole) = (failed + 1, whole + 1);
                 if whole == 3 {
                     break;
@@ -147,11 +142,11 @@ fn a_failed_sync_poisons_the_log_and_nothing_acknowledged_is_lost() {
             }
             whole = 0;
             let operations = fs.operations();
-            let error = log.write(&calls[acknowledged]).expect_err("poisoned").to_string();
+            let error = log.write(&calls[acknowledged]).expect_err("the log should be poisoned").to_string();
             assert!(error.contains("earlier write failed"), "{}: {error}", place());
-            assert_eq!(fs.operations(), operations, "{}: the disk was left alone", place());
+            assert_eq!(fs.operations(), operations, "{}: a poisoned log accessed the disk", place());
 
-            // The process is started again on the same machine, where lost pages read as if they were written.
+            // The process restarts without a reboot, so the page cache still shows the lost pages.
             fs.kill();
             let mut log = log_with(&fs, options);
             let found = log.recover().unwrap_or_else(|error| panic!("{}: {error}", place()));
@@ -166,19 +161,19 @@ fn a_failed_sync_poisons_the_log_and_nothing_acknowledged_is_lost() {
                 if step == 1 {
                     expected.entries.extend(next.entries.clone());
                 } else {
-                    log.write(std::slice::from_ref(&next)).expect("a sound disk");
+                    log.write(std::slice::from_ref(&next)).unwrap();
                 }
                 assert_eq!(again, expected, "{}", place());
             }
             failed += 1;
         }
-        assert!(failed >= calls.len() as u64, "every call syncs, and a new segment twice more");
+        assert!(failed >= calls.len() as u64, "expected at least one sync per call");
     }
 }
 
-/// Before each call there is no room, and then a little more until it fits.
+/// Before each call the disk is full. Its capacity then grows in small steps until the call succeeds.
 #[test]
-fn d11_what_a_full_disk_cannot_take_changes_nothing_and_is_taken_once_there_is_room() {
+fn d11_write_to_full_disk_is_atomic_and_retryable() {
     let calls = script();
     let states = states(&calls);
     for segment_bytes in [200, 1500, 1 << 20] {
@@ -187,7 +182,7 @@ fn d11_what_a_full_disk_cannot_take_changes_nothing_and_is_taken_once_there_is_r
                 let place = || format!("{segment_bytes} B segments, call {crashed}, {sixteenths}/16 kept");
                 let fs = disk();
                 let mut log = log_on(&fs, segment_bytes);
-                log.recover().expect("new");
+                log.recover().unwrap();
                 for call in &calls[..crashed] {
                     let mut capacity = fs.used();
                     fs.set_capacity(Some(capacity));
@@ -199,7 +194,7 @@ fn d11_what_a_full_disk_cannot_take_changes_nothing_and_is_taken_once_there_is_r
                 }
                 fs.set_capacity(Some(fs.used() + 20));
                 if let Some(call) = calls.get(crashed) {
-                    log.write(call).expect_err("full");
+                    log.write(call).expect_err("the disk should be full");
                 }
                 drop(log);
                 let names = u32::MAX;
@@ -217,7 +212,7 @@ fn d11_what_a_full_disk_cannot_take_changes_nothing_and_is_taken_once_there_is_r
                 fs.set_capacity(None);
                 if let Some(call) = calls.get(crashed) {
                     log.write(call).unwrap_or_else(|error| panic!("{}: {error}", place()));
-                    let again = log_on(&fs, segment_bytes).recover().expect("whole");
+                    let again = log_on(&fs, segment_bytes).recover().unwrap();
                     assert_eq!(again, states[crashed + 1], "{}", place());
                 }
             }
@@ -225,31 +220,31 @@ fn d11_what_a_full_disk_cannot_take_changes_nothing_and_is_taken_once_there_is_r
     }
 }
 
-/// All files of the log with their bytes.
+/// The contents of every log file, by name.
 fn contents(fs: &MemoryFileSystem) -> BTreeMap<String, Vec<u8>> {
-    let names = fs.list(Path::new(DIRECTORY)).expect("there");
+    let names = fs.list(Path::new(DIRECTORY)).unwrap();
     names
         .into_iter()
-        .map(|name| (name.clone(), fs.content(&Path::new(DIRECTORY).join(name)).expect("there")))
+        .map(|name| (name.clone(), fs.content(&Path::new(DIRECTORY).join(name)).unwrap()))
         .collect()
 }
 
 /// Catalogue D07 (b) to (e): one flipped bit anywhere in a log that was synced.
 #[test]
-fn d07_every_flipped_bit_of_an_acknowledged_log_is_reported_and_nothing_is_changed() {
+fn d07_every_bit_flip_in_acknowledged_log_is_reported() {
     let fs = disk();
     let mut log = log_on(&fs, 400);
-    log.recover().expect("new");
+    log.recover().unwrap();
     for call in &script()[..6] {
-        log.write(call).expect("healthy");
+        log.write(call).unwrap();
     }
-    log.write(&[vote(6, "a")]).expect("a last call that does not fill its segment");
+    log.write(&[vote(6, "a")]).unwrap();
     drop(log);
     let before = contents(&fs);
-    let whole = log_on(&fs, 400).recover().expect("whole");
-    assert_eq!(contents(&fs), before, "recovery of a whole log changes nothing");
-    assert!(before.len() >= 3, "several segments");
-    let (last, _) = before.last_key_value().expect("segments");
+    let whole = log_on(&fs, 400).recover().unwrap();
+    assert_eq!(contents(&fs), before, "recovering an intact log changed it");
+    assert!(before.len() >= 3, "expected several segments");
+    let (last, _) = before.last_key_value().unwrap();
 
     let mut reported = 0;
     for (name, bytes) in &before {
@@ -257,12 +252,15 @@ fn d07_every_flipped_bit_of_an_acknowledged_log_is_reported_and_nothing_is_chang
         for offset in 0..bytes.len() {
             fs.flip(&path, offset as u64, 1 << (offset % 8));
             let damaged = contents(&fs);
-            // The mark behind the last frame was never synced and holds nothing.
+            // The marker after the last frame was never synced and holds no data.
             if name == last && offset >= bytes.len() - 40 {
-                assert_eq!(log_on(&fs, 400).recover().expect("only a mark"), whole);
-                // Put the mark back.
-                let mut file = fs.create(&path).expect("there");
-                file.write_at(0, bytes).expect("written");
+                assert_eq!(
+                    log_on(&fs, 400).recover().expect("damage to the marker should be harmless"),
+                    whole
+                );
+                // Restores the marker.
+                let mut file = fs.create(&path).unwrap();
+                file.write_at(0, bytes).unwrap();
                 continue;
             }
             match log_on(&fs, 400).recover() {
@@ -272,7 +270,7 @@ fn d07_every_flipped_bit_of_an_acknowledged_log_is_reported_and_nothing_is_chang
                 }
                 other => panic!("{name} at {offset}: {other:?}"),
             }
-            assert_eq!(contents(&fs), damaged, "nothing was changed");
+            assert_eq!(contents(&fs), damaged, "a failed recovery changed the files");
             fs.flip(&path, offset as u64, 1 << (offset % 8));
             reported += 1;
         }
@@ -280,85 +278,89 @@ fn d07_every_flipped_bit_of_an_acknowledged_log_is_reported_and_nothing_is_chang
     assert!(reported > 1000, "only {reported} bits");
 }
 
-/// However much one call brings, each of its frames holds whole writes: a crash may leave the first of them.
+/// Each frame of a large call holds complete writes, so a crash may keep just the first frames.
 #[test]
-fn a_large_call_is_several_frames() {
+fn large_write_is_split_into_frames() {
     let large = [1, 2, 3].map(|index| append(1, index..=index, 9 << 20));
     for damaged in [false, true] {
         let fs = disk();
         let mut log = log_on(&fs, 1 << 30);
-        log.recover().expect("new");
+        log.recover().unwrap();
         fs.fail_syncs(1, LostPages::Kept);
-        log.write(&large).expect_err("never acknowledged");
+        log.write(&large).expect_err("the sync should fail");
         fs.kill();
         let path = Path::new(DIRECTORY).join("00000000000000000001.log");
         if damaged {
-            fs.flip(&path, fs.file_len(&path).expect("there") - 100, 1);
+            fs.flip(&path, fs.file_len(&path).unwrap() - 100, 1);
         }
-        let found = log_on(&fs, 1 << 30).recover().expect("whole, or cut");
+        let found = log_on(&fs, 1 << 30).recover().unwrap();
         assert_eq!(found.entries.len(), if damaged { 2 } else { 3 });
     }
 }
 
-/// Where entries are as large as a segment that is every write.
+/// With entries as large as a segment, every write fills its segment.
 #[test]
-fn damage_to_the_write_that_filled_its_segment_is_reported() {
+fn damage_to_write_filling_segment_is_reported() {
     let fs = disk();
     let mut log = log_on(&fs, 1);
-    log.recover().expect("new");
-    log.write(&[append(1, 1..=2, 50)]).expect("healthy");
+    log.recover().unwrap();
+    log.write(&[append(1, 1..=2, 50)]).unwrap();
     drop(log);
     let path = Path::new(DIRECTORY).join("00000000000000000001.log");
-    fs.flip(&path, fs.file_len(&path).expect("there") - 60, 1);
+    fs.flip(&path, fs.file_len(&path).unwrap() - 60, 1);
     let found = log_on(&fs, 1).recover();
     assert!(matches!(found, Err(StorageError::Corrupt { .. })), "{found:?}");
 }
 
-/// Catalogue D07 (a): only a record that was never acknowledged may be cut without a word.
+/// Catalogue D07 (a): only a record that was never acknowledged may be truncated silently.
 #[test]
-fn d07_a_damaged_record_that_was_never_synced_is_cut() {
+fn d07_damaged_unsynced_record_is_truncated() {
     let fs = disk();
     let mut log = log_on(&fs, 1 << 20);
-    log.recover().expect("new");
-    log.write(&[append(1, 1..=2, 50)]).expect("healthy");
+    log.recover().unwrap();
+    log.write(&[append(1, 1..=2, 50)]).unwrap();
     let path = Path::new(DIRECTORY).join("00000000000000000001.log");
-    let before = fs.file_len(&path).expect("there");
+    let before = fs.file_len(&path).unwrap();
     fs.fail_syncs(1, LostPages::Kept);
-    log.write(&[append(1, 3..=4, 50)]).expect_err("never acknowledged");
+    log.write(&[append(1, 3..=4, 50)]).expect_err("the sync should fail");
     for offset in [before, before + 20, before + 60] {
         fs.kill();
         fs.flip(&path, offset, 4);
-        assert_eq!(log_on(&fs, 1 << 20).recover().expect("cut").entries.len(), 2);
-        assert!(fs.file_len(&path).expect("there") <= before + 40);
+        assert_eq!(log_on(&fs, 1 << 20).recover().unwrap().entries.len(), 2);
+        assert!(fs.file_len(&path).unwrap() <= before + 40);
         let mut log = log_on(&fs, 1 << 20);
-        log.recover().expect("whole");
+        log.recover().unwrap();
         fs.fail_syncs(1, LostPages::Kept);
-        log.write(&[append(1, 3..=4, 50)]).expect_err("never acknowledged");
+        log.write(&[append(1, 3..=4, 50)]).expect_err("the sync should fail");
     }
 }
 
-/// The last segment, which has its size from the start, with one acknowledged call in it.
+/// A log whose last segment is preallocated and holds one acknowledged call.
 fn filled_segment() -> (MemoryFileSystem, LogOptions, PathBuf) {
     let (fs, mut options) = (disk(), LogOptions::default());
     (options.segment_bytes, options.spare_after_writes) = (4000, 1);
     let mut log = log_with(&fs, options);
-    log.recover().expect("new");
+    log.recover().unwrap();
     for index in 1..=3 {
-        log.write(&[append(1, index..=index, 50)]).expect("healthy");
+        log.write(&[append(1, index..=index, 50)]).unwrap();
     }
-    let name = fs.list(Path::new(DIRECTORY)).expect("there").pop().expect("a segment");
+    let name = fs.list(Path::new(DIRECTORY)).unwrap().pop().unwrap();
     let path = Path::new(DIRECTORY).join(name);
-    assert_eq!(fs.file_len(&path).expect("there"), 4000);
+    assert_eq!(fs.file_len(&path).unwrap(), 4000);
     (fs, options, path)
 }
 
 #[test]
-fn room_behind_the_last_frame_is_told_from_damage_and_from_an_interrupted_write() {
+fn preallocated_space_is_distinguished_from_damage() {
     let (fs, options, path) = filled_segment();
-    let whole = log_with(&fs, options).recover().expect("whole");
-    assert_eq!((whole.entries.len(), fs.file_len(&path).expect("there")), (3, 4000), "it is used again");
-    let bytes = fs.content(&path).expect("there");
-    let mark = bytes.windows(4).rposition(|magic| magic == b"LGFR").expect("the last frame") as u64;
+    let whole = log_with(&fs, options).recover().unwrap();
+    assert_eq!(
+        (whole.entries.len(), fs.file_len(&path).unwrap()),
+        (3, 4000),
+        "the preallocated segment should be reused"
+    );
+    let bytes = fs.content(&path).unwrap();
+    let mark = bytes.windows(4).rposition(|magic| magic == b"LGFR").unwrap() as u64;
     for offset in 0..4000 {
         let fs = fs.image();
         fs.flip(&path, offset, 1 << (offset % 8));
@@ -367,47 +369,51 @@ fn room_behind_the_last_frame_is_told_from_damage_and_from_an_interrupted_write(
             assert!(matches!(found, Err(StorageError::Corrupt { .. })), "{offset}: {found:?}");
             continue;
         }
-        assert_eq!(found.expect("only room, or a mark"), whole, "{offset}");
-        assert_eq!(fs.file_len(&path).expect("there"), mark + 40, "{offset}: nothing is left of it");
+        assert_eq!(found.expect("damage after the last frame should be harmless"), whole, "{offset}");
+        assert_eq!(fs.file_len(&path).unwrap(), mark + 40, "{offset}: the damaged tail should be truncated");
         let mut log = log_with(&fs, options);
-        log.recover().expect("whole");
-        log.write(&[append(1, 4..=4, 50)]).expect("usable");
-        assert_eq!(log_with(&fs, options).recover().expect("whole").entries.len(), 4, "{offset}");
+        log.recover().unwrap();
+        log.write(&[append(1, 4..=4, 50)]).expect("the store should be usable");
+        assert_eq!(log_with(&fs, options).recover().unwrap().entries.len(), 4, "{offset}");
     }
 }
 
 #[test]
-fn a_segment_with_room_is_closed_without_it_where_segments_became_smaller() {
+fn preallocated_segment_closes_after_segment_size_shrinks() {
     let (fs, mut options, _) = filled_segment();
     options.segment_bytes = 100;
     let mut log = log_with(&fs, options);
-    log.recover().expect("whole");
-    log.write(&[append(1, 4..=4, 50)]).expect("healthy");
-    assert_eq!(log_with(&fs, options).recover().expect("whole").entries.len(), 4);
+    log.recover().unwrap();
+    log.write(&[append(1, 4..=4, 50)]).unwrap();
+    assert_eq!(log_with(&fs, options).recover().unwrap().entries.len(), 4);
 }
 
 #[test]
-fn a_full_disk_gets_back_the_room_that_was_made_ready() {
+fn full_disk_reclaims_spare_segment() {
     let (fs, options, _) = filled_segment();
     let mut log = log_with(&fs, options);
-    log.recover().expect("whole");
-    log.write(&[append(1, 4..=4, 2500)]).expect("there is room, and the next segment is made ready");
+    log.recover().unwrap();
+    log.write(&[append(1, 4..=4, 2500)]).expect("the write should fit, and preallocate the next segment");
     fs.set_capacity(Some(fs.used()));
     let large = append(1, 5..=5, 3000);
-    assert!(log.write(std::slice::from_ref(&large)).expect_err("the segment would grow").is_full());
-    log.write(&[large]).expect("there is room now");
+    assert!(
+        log.write(std::slice::from_ref(&large))
+            .expect_err("the segment should not be able to grow")
+            .is_full()
+    );
+    log.write(&[large]).expect("deleting the spare segment should free enough space");
     fs.crash(&mut Always { kept: Kept::NOTHING, names: false });
-    assert_eq!(log_with(&fs, options).recover().expect("whole").entries.len(), 5);
+    assert_eq!(log_with(&fs, options).recover().unwrap().entries.len(), 5);
 }
 
-/// The last write fits into the preallocated segment, its mark does not, and the next segment is started.
+/// The last write fits into the preallocated segment, its marker does not, and the next segment is started.
 #[test]
-fn a_segment_that_is_closed_on_a_full_disk_survives_a_power_failure() {
+fn segment_closed_on_full_disk_survives_power_failure() {
     for size in (1000..1500).step_by(4) {
         let (fs, options, _) = filled_segment();
         let mut log = log_with(&fs, options);
-        log.recover().expect("whole");
-        log.write(&[append(1, 4..=4, 2500)]).expect("there is space");
+        log.recover().unwrap();
+        log.write(&[append(1, 4..=4, 2500)]).unwrap();
         fs.set_capacity(Some(fs.used()));
         let written =
             (5..=6).take_while(|index| log.write(&[append(1, *index..=*index, size)]).is_ok()).count();
@@ -418,19 +424,19 @@ fn a_segment_that_is_closed_on_a_full_disk_survives_a_power_failure() {
     }
 }
 
-/// Which it is depends on the size that segments should have, not on the one that they have.
+/// The configured segment size, not the actual one, decides whether recovery uses several threads.
 #[test]
-fn what_several_threads_read_of_a_large_log_is_in_order_and_damage_is_reported() {
+fn parallel_recovery_keeps_order_and_reports_damage() {
     let fs = disk();
     let mut log = log_on(&fs, 200);
-    log.recover().expect("new");
+    log.recover().unwrap();
     for index in 1..=40 {
-        log.write(&[append(1, index..=index, 300)]).expect("healthy");
+        log.write(&[append(1, index..=index, 300)]).unwrap();
     }
     drop(log);
-    let whole = log_on(&fs, 200).recover().expect("whole");
+    let whole = log_on(&fs, 200).recover().unwrap();
     assert_eq!(whole.entries.len(), 40);
-    assert_eq!(log_on(&fs, 1 << 30).recover().expect("whole"), whole);
+    assert_eq!(log_on(&fs, 1 << 30).recover().unwrap(), whole);
     for sequence in [1, 2, 23, 40] {
         let path = Path::new(DIRECTORY).join(format!("{sequence:020}.log"));
         fs.flip(&path, 150, 1);
@@ -443,28 +449,28 @@ fn what_several_threads_read_of_a_large_log_is_in_order_and_damage_is_reported()
 }
 
 #[test]
-fn a_missing_segment_is_reported() {
+fn missing_segment_is_reported() {
     let fs = disk();
     let mut log = log_on(&fs, 200);
-    log.recover().expect("new");
+    log.recover().unwrap();
     for index in 1..=8 {
-        log.write(&[append(1, index..=index, 300)]).expect("healthy");
+        log.write(&[append(1, index..=index, 300)]).unwrap();
     }
     drop(log);
-    let names = fs.list(Path::new(DIRECTORY)).expect("there");
+    let names = fs.list(Path::new(DIRECTORY)).unwrap();
     for name in &names[..names.len() - 1] {
         let path = Path::new(DIRECTORY).join(name);
-        let bytes = fs.content(&path).expect("there");
-        fs.remove_file(&path).expect("there");
-        let error = log_on(&fs, 200).recover().expect_err("a gap");
+        let bytes = fs.content(&path).unwrap();
+        fs.remove_file(&path).unwrap();
+        let error = log_on(&fs, 200).recover().expect_err("the gap should be detected");
         assert!(matches!(error, StorageError::Corrupt { .. }), "{error}");
-        fs.create(&path).expect("again").write_at(0, &bytes).expect("again");
+        fs.create(&path).unwrap().write_at(0, &bytes).unwrap();
     }
-    assert_eq!(log_on(&fs, 200).recover().expect("complete").entries.len(), 8);
+    assert_eq!(log_on(&fs, 200).recover().unwrap().entries.len(), 8);
 }
 
 #[test]
-fn a_crash_while_a_data_directory_is_made_leaves_one_that_opens() {
+fn crash_during_directory_creation_is_recoverable() {
     let open = |fs: &MemoryFileSystem| DataDirectory::open_on(Arc::new(fs.clone()), "srv/data");
     for operations in 0.. {
         let mut ended = false;
@@ -483,20 +489,20 @@ fn a_crash_while_a_data_directory_is_made_leaves_one_that_opens() {
             fs.crash(&mut { outcome });
             let mut directory = open(&fs).unwrap_or_else(|error| panic!("{operations} {outcome:?}: {error}"));
             assert!(directory.server_id().is_none_or(|id| id == "a".into()));
-            let mut log = directory.log(LogOptions::default()).expect("made or there");
+            let mut log = directory.log(LogOptions::default()).unwrap();
             let found = log.recover().unwrap_or_else(|error| panic!("{operations} {outcome:?}: {error}"));
             assert!(!ended || found.hard_state.term == Term(1), "{outcome:?}");
             assert!(!ended || directory.server_id().is_some());
         }
         if ended {
-            assert!(operations > 10, "everything was made");
+            assert!(operations > 10, "the script used too few operations");
             break;
         }
     }
 }
 
 #[test]
-fn a_failed_sync_while_a_data_directory_is_made_is_reported_and_the_next_start_completes_it() {
+fn failed_sync_during_directory_creation_is_recoverable() {
     let nothing = Always { kept: Kept::NOTHING, names: false };
     let make = |fs: &MemoryFileSystem| -> Result<raft::storage::Recovered, StorageError> {
         let mut directory = DataDirectory::open_on(Arc::new(fs.clone()), "srv/data")?;
@@ -557,31 +563,31 @@ fn snapshots_on(fs: &MemoryFileSystem) -> Result<FileSnapshots, StorageError> {
 }
 
 fn load(snapshots: &FileSnapshots) -> Option<(u64, Vec<u8>)> {
-    let latest = snapshots.latest().expect("readable")?;
-    let (meta, mut reader) = snapshots.open(latest.last).expect("the newest is whole");
+    let latest = snapshots.latest().unwrap()?;
+    let (meta, mut reader) = snapshots.open(latest.last).expect("the latest snapshot should be intact");
     assert_eq!(meta, latest);
     let mut bytes = Vec::new();
-    reader.read_to_end(&mut bytes).expect("readable");
+    reader.read_to_end(&mut bytes).unwrap();
     Some((latest.last.index.0, bytes))
 }
 
-/// A sync of the log may have to wait for all that is new on the disk.
+/// A log sync may have to wait for all dirty data on the disk, so snapshots must not accumulate it.
 #[test]
-fn a_large_state_reaches_the_disk_while_it_is_written() {
+fn large_snapshot_is_synced_incrementally() {
     let fs = disk();
-    let mut sink = snapshots_on(&fs).expect("opens").create(&meta(2, 5)).expect("room");
+    let mut sink = snapshots_on(&fs).unwrap().create(&meta(2, 5)).unwrap();
     for _ in 0..80 {
-        sink.write_all(&[1; 64 << 10]).expect("room");
+        sink.write_all(&[1; 64 << 10]).unwrap();
     }
     let crashed = fs.image();
     crashed.crash(&mut Always { kept: Kept::NOTHING, names: true });
     let state = Path::new(DIRECTORY).join("2-5-1795176681949.tmp/state.bin");
-    assert!(crashed.content(&state).expect("there").len() >= 3 << 20);
+    assert!(crashed.content(&state).unwrap().len() >= 3 << 20);
 }
 
 #[test]
 #[ignore = "slow"]
-fn d05_a_crash_leaves_the_newest_finished_snapshot_or_a_whole_newer_one() {
+fn d05_crash_leaves_last_finished_or_newer_snapshot() {
     for operations in 0.. {
         let mut ended = false;
         for outcome in outcomes() {
@@ -593,34 +599,34 @@ fn d05_a_crash_leaves_the_newest_finished_snapshot_or_a_whole_newer_one() {
             }
             ended = finished == 4;
             fs.crash(&mut { outcome });
-            let snapshots = snapshots_on(&fs).expect("opens");
+            let snapshots = snapshots_on(&fs).unwrap();
             let found = load(&snapshots);
             let index = found.as_ref().map_or(0, |(index, _)| *index);
             assert!(index == finished || index == finished + 1, "{index} after {finished}: {outcome:?}");
             assert!(found.is_none_or(|(index, bytes)| bytes == state(index)), "{outcome:?}");
-            let names = fs.list(Path::new(DIRECTORY)).expect("there");
+            let names = fs.list(Path::new(DIRECTORY)).unwrap();
             let whole =
                 |name: &String| fs.content(&Path::new(DIRECTORY).join(name).join("meta.json")).is_ok();
             assert!(names.iter().all(|name| !name.ends_with(".tmp") && whole(name)), "{names:?} {outcome:?}");
-            save(&snapshots, 9).expect("usable");
+            save(&snapshots, 9).expect("the store should be usable");
             assert_eq!(load(&snapshots), Some((9, state(9))));
         }
         if ended {
-            assert!(operations > 30, "the script was run");
+            assert!(operations > 30, "the script used too few operations");
             break;
         }
     }
 }
 
-/// The snapshot at this index as a leader offers it.
+/// The metadata and checksum that a leader announces for the snapshot at `index`.
 fn offered(index: u64) -> (SnapshotMeta, u64) {
-    let elsewhere = snapshots_on(&disk()).expect("opens");
-    save(&elsewhere, index).expect("healthy");
-    let checksum = elsewhere.checksum(EntryId::new(2, index)).expect("readable").expect("known");
+    let elsewhere = snapshots_on(&disk()).unwrap();
+    save(&elsewhere, index).unwrap();
+    let checksum = elsewhere.checksum(EntryId::new(2, index)).unwrap().unwrap();
     (SnapshotMeta { size: 700, ..meta(2, index) }, checksum)
 }
 
-/// Takes in the bytes in this range, which begins where the store says, and leaves the rest to another attempt.
+/// Receives `range`, which must start at the store's resume offset, and leaves the snapshot unfinished.
 fn take_in(snapshots: &FileSnapshots, index: u64, range: std::ops::Range<usize>) -> Result<(), StorageError> {
     let (meta, checksum) = offered(index);
     let (mut sink, held) = snapshots.resume(&meta, checksum)?;
@@ -631,24 +637,24 @@ fn take_in(snapshots: &FileSnapshots, index: u64, range: std::ops::Range<usize>)
     Ok(())
 }
 
-/// Takes in the rest, and gives how many bytes were there.
+/// Receives the remainder, and returns the offset at which it resumed.
 fn take_in_the_rest(snapshots: &FileSnapshots, index: u64) -> u64 {
     let (meta, checksum) = offered(index);
-    let (mut sink, held) = snapshots.resume(&meta, checksum).expect("usable");
-    sink.write_all(&state(index)[usize::try_from(held).expect("small")..]).expect("healthy");
-    sink.finish().expect("the checksum is that of the whole");
+    let (mut sink, held) = snapshots.resume(&meta, checksum).expect("the store should be usable");
+    sink.write_all(&state(index)[usize::try_from(held).unwrap()..]).unwrap();
+    sink.finish().expect("the final checksum should match");
     assert_eq!(load(snapshots), Some((index, state(index))));
     held
 }
 
 fn parts(fs: &MemoryFileSystem) -> Vec<String> {
-    let names = fs.list(Path::new(DIRECTORY)).expect("there");
+    let names = fs.list(Path::new(DIRECTORY)).unwrap();
     names.into_iter().filter(|name| name.ends_with(".tmp")).collect()
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_crash_leaves_a_true_part_of_an_incoming_snapshot_or_none() {
+fn crash_leaves_valid_partial_snapshot_or_none() {
     for operations in 0.. {
         let mut ended = false;
         for outcome in outcomes() {
@@ -662,17 +668,20 @@ fn a_crash_leaves_a_true_part_of_an_incoming_snapshot_or_none() {
             };
             ended = began().is_ok();
             fs.crash(&mut { outcome });
-            let snapshots = snapshots_on(&fs).expect("opens");
+            let snapshots = snapshots_on(&fs).unwrap();
             assert!(parts(&fs).len() <= 1, "{:?} {outcome:?}", parts(&fs));
             let held = take_in_the_rest(&snapshots, 3);
             assert!(held <= 440, "{held} {outcome:?}");
-            // The last part is made durable after the call, so some more operations have to succeed.
+            // The last chunk becomes durable after the call returns, which takes a few more operations.
             if ended && operations > 100 {
-                assert_eq!(held, 440, "what came before the connection broke is durable: {outcome:?}");
+                assert_eq!(
+                    held, 440,
+                    "the bytes received before the disconnect should be durable: {outcome:?}"
+                );
             }
             assert_eq!(parts(&fs), [""; 0], "{outcome:?}");
             fs.crash(&mut Always { kept: Kept::NOTHING, names: false });
-            assert_eq!(load(&snapshots_on(&fs).expect("opens")), Some((3, state(3))), "{outcome:?}");
+            assert_eq!(load(&snapshots_on(&fs).unwrap()), Some((3, state(3))), "{outcome:?}");
         }
         if ended && operations > 101 {
             break;
@@ -681,70 +690,70 @@ fn a_crash_leaves_a_true_part_of_an_incoming_snapshot_or_none() {
 }
 
 #[test]
-fn a_part_of_another_snapshot_is_not_used_and_an_older_one_goes() {
+fn mismatched_or_outdated_partial_snapshot_is_discarded() {
     let fs = disk();
-    let snapshots = snapshots_on(&fs).expect("opens");
-    take_in(&snapshots, 3, 0..500).expect("healthy");
+    let snapshots = snapshots_on(&fs).unwrap();
+    take_in(&snapshots, 3, 0..500).unwrap();
     let (meta, checksum) = offered(3);
-    // The same place with another state, another size, and a later place.
+    // A different checksum, a different size, and a later index.
     for (other, sum) in [
         (meta.clone(), checksum ^ 1),
         (SnapshotMeta { size: 701, ..meta.clone() }, checksum),
         (SnapshotMeta { last: EntryId::new(2, 4), ..meta }, checksum),
     ] {
-        let (mut sink, held) = snapshots.resume(&other, sum).expect("usable");
-        assert_eq!((held, parts(&fs).len()), (0, 1), "one part at most");
-        sink.write_all(&[7; 10]).expect("healthy");
-        assert!(snapshots.resume(&other, sum).is_err(), "one at a time");
+        let (mut sink, held) = snapshots.resume(&other, sum).expect("the store should be usable");
+        assert_eq!((held, parts(&fs).len()), (0, 1), "expected a single empty partial snapshot");
+        sink.write_all(&[7; 10]).unwrap();
+        assert!(snapshots.resume(&other, sum).is_err(), "a concurrent resume should fail");
     }
-    take_in(&snapshots, 3, 0..500).expect("healthy");
-    assert_eq!(take_in_the_rest(&snapshots_on(&fs).expect("opens"), 3), 500);
+    take_in(&snapshots, 3, 0..500).unwrap();
+    assert_eq!(take_in_the_rest(&snapshots_on(&fs).unwrap(), 3), 500);
 
-    take_in(&snapshots, 4, 0..500).expect("healthy");
-    save(&snapshots, 5).expect("healthy");
-    assert_eq!(parts(&fs), [""; 0], "nobody sends it any more");
-    take_in(&snapshots, 4, 0..500).expect("healthy");
-    snapshots_on(&fs).expect("opens");
-    assert_eq!(parts(&fs), [""; 0], "nor after a start");
+    take_in(&snapshots, 4, 0..500).unwrap();
+    save(&snapshots, 5).unwrap();
+    assert_eq!(parts(&fs), [""; 0], "an outdated partial snapshot should be deleted");
+    take_in(&snapshots, 4, 0..500).unwrap();
+    snapshots_on(&fs).unwrap();
+    assert_eq!(parts(&fs), [""; 0], "reopening should delete it too");
 }
 
 #[test]
-fn a_damaged_part_ends_in_a_whole_snapshot() {
+fn damaged_partial_snapshot_is_received_again() {
     let part = |fs: &MemoryFileSystem| Path::new(DIRECTORY).join(&parts(fs)[0]);
     let begun = || {
         let fs = disk();
-        take_in(&snapshots_on(&fs).expect("opens"), 3, 0..500).expect("healthy");
+        take_in(&snapshots_on(&fs).unwrap(), 3, 0..500).unwrap();
         fs
     };
     for damaged in ["state.bin", "held"] {
         let fs = begun();
         fs.flip(&part(&fs).join(damaged), 1, 1);
-        assert_eq!(take_in_the_rest(&snapshots_on(&fs).expect("opens"), 3), 0, "{damaged}");
+        assert_eq!(take_in_the_rest(&snapshots_on(&fs).unwrap(), 3), 0, "{damaged}");
     }
-    // Nor does a part count that says of itself that it is right: the whole has another checksum than the one announced.
+    // A self-consistent partial snapshot is also discarded if the final checksum differs from the announced one.
     let fs = begun();
-    let snapshots = snapshots_on(&fs).expect("opens");
+    let snapshots = snapshots_on(&fs).unwrap();
     let (meta, checksum) = offered(3);
-    let (mut sink, held) = snapshots.resume(&meta, checksum).expect("usable");
-    sink.write_all(&vec![9; 700 - usize::try_from(held).expect("small")]).expect("healthy");
-    let refused = sink.finish().expect_err("another state").to_string();
+    let (mut sink, held) = snapshots.resume(&meta, checksum).expect("the store should be usable");
+    sink.write_all(&vec![9; 700 - usize::try_from(held).unwrap()]).unwrap();
+    let refused = sink.finish().expect_err("the checksum should not match").to_string();
     assert!(refused.contains("checksum"), "{refused}");
     assert_eq!((load(&snapshots), parts(&fs)), (None, Vec::new()));
     assert_eq!(take_in_the_rest(&snapshots, 3), 0);
-    // A full disk keeps no part.
+    // A full disk discards the partial snapshot.
     let fs = begun();
-    let snapshots = snapshots_on(&fs).expect("opens");
-    let (mut sink, _) = snapshots.resume(&meta, checksum).expect("usable");
+    let snapshots = snapshots_on(&fs).unwrap();
+    let (mut sink, _) = snapshots.resume(&meta, checksum).expect("the store should be usable");
     fs.set_capacity(Some(600));
-    sink.write_all(&[9; 200]).and_then(|()| sink.flush()).expect_err("full");
+    sink.write_all(&[9; 200]).and_then(|()| sink.flush()).expect_err("the disk should be full");
     drop(sink);
     fs.set_capacity(None);
     assert_eq!(parts(&fs), [""; 0]);
 }
 
-/// Whichever sync fails: of the state, of what describes it, of either directory, or while older snapshots are removed.
+/// Fails every sync in turn: of the state, the metadata, either directory, and the removal of older snapshots.
 #[test]
-fn a_failed_sync_leaves_a_whole_snapshot_and_the_next_one_is_durable() {
+fn failed_sync_leaves_complete_snapshot() {
     let nothing = Always { kept: Kept::NOTHING, names: false };
     let mut failed = 0;
     for skip in 0..12 {
@@ -752,8 +761,8 @@ fn a_failed_sync_leaves_a_whole_snapshot_and_the_next_one_is_durable() {
             for power in [false, true] {
                 let place = || format!("sync {skip}, {pages:?}, power lost: {power}");
                 let fs = disk();
-                let snapshots = snapshots_on(&fs).expect("opens");
-                (1..=2).for_each(|index| save(&snapshots, index).expect("healthy"));
+                let snapshots = snapshots_on(&fs).unwrap();
+                (1..=2).for_each(|index| save(&snapshots, index).unwrap());
                 fs.fail_syncs_after(skip, 1, pages);
                 let saved = save(&snapshots, 3).is_ok();
                 failed += u32::from(!saved);
@@ -767,74 +776,74 @@ fn a_failed_sync_leaves_a_whole_snapshot_and_the_next_one_is_durable() {
                 }
                 let snapshots = snapshots_on(&fs).unwrap_or_else(|error| panic!("{}: {error}", place()));
                 let found = load(&snapshots).map(|(index, _)| index);
-                // One whose name may be durable although nobody was told may be there again.
+                // A snapshot whose save failed may reappear if its name had already become durable.
                 assert!(found == Some(newest) || found == Some(3), "{}: {found:?}", place());
-                save(&snapshots, 4).expect("a sound disk");
+                save(&snapshots, 4).unwrap();
                 fs.crash(&mut nothing.clone());
-                let snapshots = snapshots_on(&fs).expect("opens");
+                let snapshots = snapshots_on(&fs).unwrap();
                 assert_eq!(load(&snapshots), Some((4, state(4))), "{}", place());
             }
         }
     }
-    assert!(failed >= 4 * 4, "the state, what describes it, and both directories");
+    assert!(failed >= 4 * 4, "expected failures for the state, the metadata and both directories");
 }
 
 #[test]
-fn a_full_disk_leaves_the_older_snapshot() {
+fn full_disk_keeps_older_snapshot() {
     let fs = disk();
-    let snapshots = snapshots_on(&fs).expect("opens");
-    save(&snapshots, 1).expect("healthy");
+    let snapshots = snapshots_on(&fs).unwrap();
+    save(&snapshots, 1).unwrap();
     fs.set_capacity(Some(1500));
-    save(&snapshots, 2).expect_err("full");
+    save(&snapshots, 2).expect_err("the disk should be full");
     fs.set_capacity(None);
     assert_eq!(load(&snapshots).map(|(index, _)| index), Some(1));
-    assert_eq!(fs.list(Path::new(DIRECTORY)).expect("there").len(), 1, "the unfinished one is gone");
+    assert_eq!(fs.list(Path::new(DIRECTORY)).unwrap().len(), 1, "the unfinished snapshot should be deleted");
 }
 
 #[test]
-fn a_damaged_snapshot_is_passed_over() {
+fn damaged_snapshot_is_skipped() {
     let fs = disk();
-    let snapshots = snapshots_on(&fs).expect("opens");
-    save(&snapshots, 1).expect("healthy");
-    save(&snapshots, 2).expect("healthy");
+    let snapshots = snapshots_on(&fs).unwrap();
+    save(&snapshots, 1).unwrap();
+    save(&snapshots, 2).unwrap();
     let path = Path::new(DIRECTORY).join("2-2-1795176681949").join("state.bin");
     fs.flip(&path, 77, 1);
     assert!(matches!(snapshots.open(EntryId::new(2, 2)), Err(StorageError::Corrupt { .. })));
     assert_eq!(load(&snapshots), Some((1, state(1))));
     fs.flip(&Path::new(DIRECTORY).join("2-1-1795176681949").join("meta.json"), 0, 1);
-    assert_eq!(snapshots.latest().expect("readable"), None);
+    assert_eq!(snapshots.latest().unwrap(), None);
     assert!(matches!(snapshots.open(EntryId::new(2, 1)), Err(StorageError::NoSnapshot { .. })));
 }
 
-/// What a write left that failed after the rename may be gone from the cache alone.
+/// After a save fails past its rename, the leftover may have been deleted only in the page cache.
 #[test]
-fn a_removed_snapshot_is_gone_for_good_also_where_only_its_name_was_left() {
+fn removal_is_durable_even_if_already_unlinked() {
     let nothing = Always { kept: Kept::NOTHING, names: false };
     let fs = disk();
-    let snapshots = snapshots_on(&fs).expect("opens");
-    save(&snapshots, 1).expect("a sound disk");
-    let last = snapshots.latest().expect("readable").expect("there").last;
-    let names = fs.list(Path::new(DIRECTORY)).expect("there");
-    fs.remove_dir_all(&Path::new(DIRECTORY).join(&names[0])).expect("there");
-    snapshots.remove(last).expect("nothing is left to do");
+    let snapshots = snapshots_on(&fs).unwrap();
+    save(&snapshots, 1).unwrap();
+    let last = snapshots.latest().unwrap().unwrap().last;
+    let names = fs.list(Path::new(DIRECTORY)).unwrap();
+    fs.remove_dir_all(&Path::new(DIRECTORY).join(&names[0])).unwrap();
+    snapshots.remove(last).unwrap();
     fs.crash(&mut nothing.clone());
-    assert_eq!(snapshots_on(&fs).expect("opens").latest().expect("readable"), None);
+    assert_eq!(snapshots_on(&fs).unwrap().latest().unwrap(), None);
 }
 
 #[test]
-fn a_snapshot_in_a_new_directory_survives_a_power_failure() {
+fn snapshot_in_new_directory_survives_power_failure() {
     let nothing = Always { kept: Kept::NOTHING, names: false };
     let fs = MemoryFileSystem::new();
-    let open = || FileSnapshots::open_on(Arc::new(fs.clone()), "srv/raft/snapshots", 2).expect("opens");
-    save(&open(), 3).expect("a sound disk");
+    let open = || FileSnapshots::open_on(Arc::new(fs.clone()), "srv/raft/snapshots", 2).unwrap();
+    save(&open(), 3).unwrap();
     fs.crash(&mut nothing.clone());
     assert_eq!(load(&open()).map(|(index, _)| index), Some(3));
 }
 
-/// Found by the simulator (seeds 939, 1123 and 4820 with 20,000 events): the process dies between a rename and the sync of
-/// the directory, the next start goes on with what the cache shows, and then power fails.
+/// Found by the simulator (seeds 939, 1123 and 4820 with 20,000 events): the process dies between a rename and the directory
+/// sync, the next start relies on the page cache, and then power fails.
 #[test]
-fn what_a_start_finds_survives_the_next_power_failure() {
+fn recovered_state_survives_next_power_failure() {
     let nothing = Always { kept: Kept::NOTHING, names: false };
     for operations in 0..70 {
         let fs = MemoryFileSystem::new();
@@ -864,20 +873,20 @@ fn what_a_start_finds_survives_the_next_power_failure() {
         };
         let finished = work().is_ok();
         fs.kill();
-        let (mut log, snapshots, mut found) = stores().expect("starts after a kill");
-        let newest = snapshots.latest().expect("readable");
+        let (mut log, snapshots, mut found) = stores().expect("the stores should open after a kill");
+        let newest = snapshots.latest().unwrap();
         let last = found.entries.last().map_or(0, |entry| entry.id.index.0);
         let next = append(1, last + 1..=last + 1, 10);
-        log.write(std::slice::from_ref(&next)).expect("a sound disk");
+        log.write(std::slice::from_ref(&next)).unwrap();
         found.entries.extend(next.entries);
         drop((log, snapshots));
         fs.crash(&mut nothing.clone());
-        let (_, snapshots, again) = stores().expect("starts after a power failure");
+        let (_, snapshots, again) = stores().expect("the stores should open after a power failure");
         assert_eq!(again, found, "{operations} operations");
-        assert_eq!(snapshots.latest().expect("readable"), newest, "{operations} operations");
+        assert_eq!(snapshots.latest().unwrap(), newest, "{operations} operations");
         if finished {
             return;
         }
     }
-    panic!("the script does not end");
+    panic!("the script did not finish");
 }

@@ -28,7 +28,7 @@ fn meta(index: u64) -> SnapshotMeta {
     SnapshotMeta { last: EntryId::new(1, index), configuration, configuration_index: LogIndex(1), size: 5 }
 }
 
-/// Reads everything, as a server does at its start.
+/// Reads everything, as a server does on startup.
 fn start(fs: &MemoryFileSystem) -> Result<(FileLog, Recovered, Option<EntryId>), StorageError> {
     let (mut directory, mut options) = (directory(fs)?, LogOptions::default());
     options.segment_bytes = 400;
@@ -70,9 +70,9 @@ fn scrub(fs: &MemoryFileSystem) -> Result<(), StorageError> {
 }
 
 #[test]
-fn scrubbing_finds_every_flip_that_a_start_would_notice() {
+fn scrub_detects_every_harmful_bit_flip() {
     let sound = stored();
-    scrub(&sound).expect("no false alarm");
+    scrub(&sound).expect("an intact directory should pass the scrub");
     let (_, expected, snapshot) = start(&sound.image()).unwrap();
     let paths = [files(&sound, "data/log".as_ref()), files(&sound, "data/snapshots".as_ref())].concat();
     assert!(paths.len() >= 6, "{paths:?}");
@@ -94,7 +94,7 @@ fn scrubbing_finds_every_flip_that_a_start_would_notice() {
 }
 
 #[test]
-fn a_rewrite_is_atomic_and_repairs_any_segment() {
+fn rewrite_is_atomic_and_repairs_any_segment() {
     let sound = stored();
     for damaged in files(&sound, "data/log".as_ref()) {
         for mut crash in CRASHES {
@@ -120,7 +120,7 @@ fn a_rewrite_is_atomic_and_repairs_any_segment() {
                     }
                 }
                 if is_done {
-                    scrub(&fs).expect("the damaged segment is gone");
+                    scrub(&fs).expect("the damaged segment should be gone");
                     break;
                 }
             }
@@ -129,7 +129,7 @@ fn a_rewrite_is_atomic_and_repairs_any_segment() {
 }
 
 #[test]
-fn replacing_damaged_data_never_leaves_an_empty_directory() {
+fn replacing_damaged_data_never_leaves_empty_directory() {
     let replace =
         |fs: &MemoryFileSystem, suffix| directory(fs)?.replace_damaged(&meta(20), &mut &b"newer"[..], suffix);
     let sound = stored();
@@ -148,7 +148,7 @@ fn replacing_damaged_data_never_leaves_an_empty_directory() {
                 fs.crash(&mut crash);
                 if start(&fs).is_err_and(|error| error.is_damage()) {
                     assert!(!is_done);
-                    replace(&fs, "second").expect("a repetition");
+                    replace(&fs, "second").unwrap();
                 }
                 let (_, log, snapshot) = start(&fs).unwrap();
                 let is_replaced = log == Recovered::default() && snapshot == Some(meta(20).last);
@@ -157,7 +157,10 @@ fn replacing_damaged_data_never_leaves_an_empty_directory() {
                     "after {operations} operations: {log:?}, {snapshot:?}"
                 );
                 if is_done {
-                    assert!(files(&fs, "data/log.first".as_ref()).len() >= 3, "the evidence is kept");
+                    assert!(
+                        files(&fs, "data/log.first".as_ref()).len() >= 3,
+                        "the damaged files should be kept"
+                    );
                     break;
                 }
             }
@@ -166,13 +169,13 @@ fn replacing_damaged_data_never_leaves_an_empty_directory() {
 }
 
 #[test]
-fn a_truncated_snapshot_replaces_nothing() {
+fn truncated_snapshot_replaces_nothing() {
     let fs = stored();
     let (_, before, snapshot) = start(&fs).unwrap();
     directory(&fs)
         .unwrap()
         .replace_damaged(&meta(20), &mut io::repeat(0).take(4), "old")
-        .expect_err("one byte is missing");
+        .expect_err("a truncated snapshot should be rejected");
     let (_, after, newest) = start(&fs).unwrap();
     assert_eq!((after, newest), (before, snapshot));
 }

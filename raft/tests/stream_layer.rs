@@ -1,4 +1,4 @@
-//! Connections from elsewhere than a plain TCP port, and addresses from elsewhere than the configuration.
+//! Custom stream layers and address providers.
 
 use std::collections::BTreeMap;
 use std::future::{pending, poll_fn};
@@ -21,10 +21,10 @@ use tokio::time::timeout;
 
 use crate::transport_support::{Node, PATIENCE, converse, until_closed};
 
-/// What waits to be accepted at each address.
+/// The accept queue of each address.
 type Ports = Arc<Mutex<BTreeMap<SocketAddr, mpsc::Sender<DuplexStream>>>>;
 
-/// Pipes within the process, which need no port. What is written stays here until it is flushed.
+/// In-process pipes that need no port. Writes are buffered until flushed.
 struct Pipes {
     ports: Ports,
     address: SocketAddr,
@@ -34,9 +34,9 @@ struct Pipes {
 
 impl Pipes {
     fn at(ports: &Ports, address: &str) -> Self {
-        let address = address.parse().expect("an address");
+        let address = address.parse().unwrap();
         let (sender, coming) = mpsc::channel(16);
-        ports.lock().expect("not poisoned").insert(address, sender);
+        ports.lock().unwrap().insert(address, sender);
         Self { ports: Arc::clone(ports), address, coming: Mutex::new(coming), dialled: Arc::default() }
     }
 }
@@ -48,7 +48,7 @@ impl StreamLayer for Pipes {
 
     fn accept(&self) -> Pin<Box<dyn Future<Output = io::Result<Accepted>> + Send + '_>> {
         Box::pin(async {
-            let next = poll_fn(|cx| self.coming.lock().expect("not poisoned").poll_recv(cx)).await;
+            let next = poll_fn(|cx| self.coming.lock().unwrap().poll_recv(cx)).await;
             let pipe = next.ok_or(io::ErrorKind::NotConnected)?;
             Ok(Accepted {
                 from: self.address,
@@ -59,8 +59,8 @@ impl StreamLayer for Pipes {
 
     fn dial(&self, to: &Peer) -> Handshake {
         self.dialled.fetch_add(1, Ordering::SeqCst);
-        let address: SocketAddr = to.address.as_str().parse().expect("an address");
-        let there = self.ports.lock().expect("not poisoned").get(&address).cloned();
+        let address: SocketAddr = to.address.as_str().parse().unwrap();
+        let there = self.ports.lock().unwrap().get(&address).cloned();
         Box::pin(async move {
             let (near, far) = duplex(4096);
             let there = there.ok_or(io::ErrorKind::ConnectionRefused)?;
@@ -70,31 +70,35 @@ impl StreamLayer for Pipes {
     }
 
     fn close(&self) {
-        self.ports.lock().expect("not poisoned").remove(&self.address);
+        self.ports.lock().unwrap().remove(&self.address);
     }
 }
 
 #[tokio::test]
-async fn a_layer_of_ones_own_carries_requests_and_snapshots() {
+async fn custom_layer_carries_requests_and_snapshots() {
     let ports = Ports::default();
     let (near, far) = (Pipes::at(&ports, "192.0.2.1:1"), Pipes::at(&ports, "192.0.2.2:1"));
     let dialled = Arc::clone(&near.dialled);
-    let over = |layer| TcpTransport::over(layer, TcpOptions::default()).expect("no wildcard");
+    let over = |layer| TcpTransport::over(layer, TcpOptions::default()).unwrap();
     let (mut a, mut b) = (Node::start("a", over(near)), Node::start("b", over(far)));
-    assert_eq!(b.peer.address.as_str(), "192.0.2.2:1", "what the layer says");
+    assert_eq!(b.peer.address.as_str(), "192.0.2.2:1", "expected the layer's address");
     for _ in 0..3 {
         converse(&mut a, &mut b).await;
     }
-    // Many times what a pipe holds.
+    // Many times the capacity of a pipe.
     a.hand_over(&mut b, &vec![7; 1 << 20]).await;
-    assert_eq!(dialled.load(Ordering::SeqCst), 2, "one connection for votes, one for the snapshot");
+    assert_eq!(
+        dialled.load(Ordering::SeqCst),
+        2,
+        "expected one connection for votes and one for the snapshot"
+    );
     b.transport.shutdown();
     let asked = a.ask(&b.peer);
     a.failed(asked).await;
-    assert_eq!(ports.lock().expect("not poisoned").len(), 1, "a shutdown closes the layer");
+    assert_eq!(ports.lock().unwrap().len(), 1, "shutdown should close the layer");
 }
 
-/// TCP on which an accepted connection opens only for who begins with a byte that says so.
+/// TCP with a one-byte handshake. It hangs unless the client sends `!`.
 struct Knocking(TcpLayer, Arc<AtomicUsize>);
 
 impl StreamLayer for Knocking {
@@ -137,18 +141,18 @@ const NEVER: Duration = Duration::from_secs(3600);
 
 async fn knocking(id: &str, options: TcpOptions) -> (Node, Arc<AtomicUsize>) {
     let opened = Arc::default();
-    let layer = Knocking(TcpLayer::bind("127.0.0.1:0").await.expect("a free port"), Arc::clone(&opened));
-    (Node::start(id, TcpTransport::over(layer, options).expect("no wildcard")), opened)
+    let layer = Knocking(TcpLayer::bind("127.0.0.1:0").await.unwrap(), Arc::clone(&opened));
+    (Node::start(id, TcpTransport::over(layer, options).unwrap()), opened)
 }
 
 #[tokio::test]
-async fn an_opening_that_never_ends_holds_up_nobody_and_is_dropped_in_time() {
+async fn stalled_handshake_times_out_without_blocking_peers() {
     for limit in [NEVER, Duration::from_millis(800)] {
         let (mut b, opened) = knocking("b", TcpOptions { io_timeout: limit, ..TcpOptions::default() }).await;
         let mut stuck = Vec::new();
         for knock in [&b""[..], b"?", b"?and more"] {
-            let mut stream = TcpStream::connect(b.transport.bound_address()).await.expect("it listens");
-            stream.write_all(knock).await.expect("sent");
+            let mut stream = TcpStream::connect(b.transport.bound_address()).await.unwrap();
+            stream.write_all(knock).await.unwrap();
             stuck.push(stream);
         }
         if limit == NEVER {
@@ -165,15 +169,15 @@ async fn an_opening_that_never_ends_holds_up_nobody_and_is_dropped_in_time() {
 }
 
 #[tokio::test]
-async fn connections_that_are_opening_count_and_give_way() {
+async fn pending_handshakes_count_toward_limit_and_are_evicted() {
     let options = TcpOptions { connections_max: 3, io_timeout: NEVER, ..TcpOptions::default() };
     let (mut b, _) = knocking("b", options).await;
     let mut stuck = Vec::new();
     for _ in 0..20 {
-        let stream = TcpStream::connect(b.transport.bound_address()).await.expect("it listens");
+        let stream = TcpStream::connect(b.transport.bound_address()).await.unwrap();
         stuck.push(stream);
     }
-    // All but three were closed, the oldest first, and not because their time was over.
+    // All but three are evicted, oldest first. The timeout plays no part.
     for stream in stuck.drain(..17) {
         assert_eq!(until_closed(stream).await, b"");
     }
@@ -182,7 +186,7 @@ async fn connections_that_are_opening_count_and_give_way() {
 }
 
 #[tokio::test]
-async fn a_dial_that_never_ends_fails_the_request_in_time() {
+async fn stalled_dial_times_out() {
     struct Nowhere;
     impl StreamLayer for Nowhere {
         fn bound_address(&self) -> SocketAddr {
@@ -200,7 +204,7 @@ async fn a_dial_that_never_ends_fails_the_request_in_time() {
         fn close(&self) {}
     }
     let options = TcpOptions { connect_timeout: Duration::from_millis(100), ..TcpOptions::default() };
-    let mut a = Node::start("a", TcpTransport::over(Nowhere, options).expect("no wildcard"));
+    let mut a = Node::start("a", TcpTransport::over(Nowhere, options).unwrap());
     let asked = a.ask(&Peer { id: "b".into(), address: "192.0.2.2:1".into() });
     match a.failed(asked).await {
         SendError::Unreachable { source, .. } => assert_eq!(source.kind(), io::ErrorKind::TimedOut),
@@ -210,43 +214,45 @@ async fn a_dial_that_never_ends_fails_the_request_in_time() {
 
 async fn plain(id: &str) -> Node {
     let transport = TcpTransport::bind("127.0.0.1:0", TcpOptions::default()).await;
-    Node::start(id, transport.expect("a free port"))
+    Node::start(id, transport.unwrap())
 }
 
 #[tokio::test]
-async fn a_server_is_dialled_where_the_provider_says_and_else_at_its_configured_address() {
+async fn address_provider_overrides_configured_address() {
     let known: Arc<Mutex<BTreeMap<ServerId, ServerAddress>>> = Arc::default();
     let asked = Arc::new(AtomicUsize::new(0));
     let provider = {
         let (known, asked) = (Arc::clone(&known), Arc::clone(&asked));
         move |id: &ServerId| {
             asked.fetch_add(1, Ordering::SeqCst);
-            known.lock().expect("not poisoned").get(id).cloned()
+            known.lock().unwrap().get(id).cloned()
         }
     };
-    let transport = TcpTransport::bind("127.0.0.1:0", TcpOptions::default()).await.expect("a free port");
+    let transport = TcpTransport::bind("127.0.0.1:0", TcpOptions::default()).await.unwrap();
     let mut a = Node::start("a", transport.with_address_provider(provider));
     let mut b = plain("b").await;
-    let free = std::net::TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).expect("a free port");
+    let free = std::net::TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).unwrap();
     let real = std::mem::replace(&mut b.peer.address, free.to_string().into());
 
-    // Nobody listens at the address in the configuration, and the provider knows no other.
+    // Nothing listens at the configured address, and the provider knows no other.
     let lost = a.ask(&b.peer);
-    let SendError::Unreachable { address, .. } = a.failed(lost).await else { panic!("it was reached") };
-    assert_eq!(address.as_str(), free.to_string(), "the configured address was tried");
+    let SendError::Unreachable { address, .. } = a.failed(lost).await else {
+        panic!("expected an unreachable error")
+    };
+    assert_eq!(address.as_str(), free.to_string(), "expected the configured address");
 
-    known.lock().expect("not poisoned").insert("b".into(), real.clone());
+    known.lock().unwrap().insert("b".into(), real.clone());
     converse(&mut a, &mut b).await;
     a.hand_over(&mut b, b"over a connection of its own").await;
     let times = asked.load(Ordering::SeqCst);
     converse(&mut a, &mut b).await;
     assert_eq!(asked.load(Ordering::SeqCst), times, "a connection that works is kept");
 
-    // It moves: where it was, somebody else may answer.
+    // The server moves, and another one may take over its old address.
     b.transport.shutdown();
-    timeout(PATIENCE, b.transport.stopped()).await.expect("all tasks end");
+    timeout(PATIENCE, b.transport.stopped()).await.unwrap();
     let mut moved = plain("b").await;
-    known.lock().expect("not poisoned").insert("b".into(), moved.peer.address.clone());
+    known.lock().unwrap().insert("b".into(), moved.peer.address.clone());
     moved.peer.address = free.to_string().into();
     let retried = async {
         loop {
@@ -257,14 +263,14 @@ async fn a_server_is_dialled_where_the_provider_says_and_else_at_its_configured_
             }
         }
     };
-    timeout(PATIENCE, retried).await.expect("it is found where it is now");
+    timeout(PATIENCE, retried).await.expect("the new address should be dialled");
 
-    // What it does not know is dialled at the configured address.
+    // A server that the provider does not know is dialled at its configured address.
     let mut c = plain("c").await;
     converse(&mut a, &mut c).await;
 
-    // And one who is not the server that was meant is found out, whoever named the address.
-    known.lock().expect("not poisoned").insert("d".into(), c.peer.address.clone());
+    // A wrong server at the provider's address is detected too.
+    known.lock().unwrap().insert("d".into(), c.peer.address.clone());
     let mistaken = a.ask(&Peer { id: "d".into(), address: real });
     let refused = a.failed(mistaken).await.to_string();
     assert!(refused.contains("this is server c, not d"), "{refused}");

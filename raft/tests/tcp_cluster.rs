@@ -1,4 +1,4 @@
-//! Whole servers over the TCP transport on loopback: elections, replication, snapshots and restarts on the same port.
+//! Complete servers over loopback TCP: elections, replication, snapshots and restarts on the same port.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,9 +21,9 @@ async fn start(id: &str, address: &str, log: MemoryLog, snapshots: MemorySnapsho
     let journal = Journal::default();
     let commands = Arc::clone(&journal.0);
     let config = Config {
-        // Several test binaries share the machine: a late heartbeat is no failure.
+        // A long timeout, so that late heartbeats on a busy machine cause no election.
         election_timeout: Duration::from_secs(5),
-        // Few entries are kept behind a snapshot, so that a server that was away needs one.
+        // Keeps few entries before a snapshot, so that a restarted server needs the snapshot.
         snapshot_threshold: 500,
         trailing_logs: 10,
         ..Config::default()
@@ -32,10 +32,10 @@ async fn start(id: &str, address: &str, log: MemoryLog, snapshots: MemorySnapsho
         .config(config)
         .log_store(log.clone())
         .snapshots(snapshots.clone())
-        .transport(TcpTransport::bind(address, TcpOptions::default()).await.expect("the port is free"))
+        .transport(TcpTransport::bind(address, TcpOptions::default()).await.unwrap())
         .start()
         .await
-        .expect("a server starts");
+        .unwrap();
     Node { raft, commands, log, snapshots }
 }
 
@@ -57,36 +57,36 @@ fn leader(nodes: &[Node]) -> Option<usize> {
 }
 
 async fn propose(nodes: &[Node], from: usize, to: usize) {
-    let leader = &nodes[leader(nodes).expect("there is a leader")].raft;
+    let leader = &nodes[leader(nodes).unwrap()].raft;
     let mut proposals = tokio::task::JoinSet::new();
     for number in from..to {
         let raft = leader.clone();
         proposals.spawn(async move { raft.propose(format!("{number:0>256}")).await });
     }
     while let Some(done) = proposals.join_next().await {
-        done.expect("no panic").expect("the leader stays and commits");
+        done.unwrap().unwrap();
     }
 }
 
 fn all_have(nodes: &[Node], count: usize) -> bool {
-    let lists: Vec<_> = nodes.iter().map(|n| n.commands.lock().expect("not poisoned").clone()).collect();
+    let lists: Vec<_> = nodes.iter().map(|n| n.commands.lock().unwrap().clone()).collect();
     lists.iter().all(|list| list.len() == count && *list == lists[0])
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_servers_over_tcp_replicate_and_bring_a_restarted_one_up_to_date() {
+async fn tcp_cluster_replicates_and_catches_up_restarted_server() {
     let mut nodes = Vec::new();
     for id in ["a", "b", "c"] {
         nodes.push(start(id, KEPT_PORT, MemoryLog::new(), MemorySnapshots::default()).await);
     }
     let servers =
         nodes.iter().map(|n| Server::voter(n.raft.id().clone(), n.raft.address().clone())).collect();
-    nodes[0].raft.bootstrap(Configuration::new(servers)).await.expect("a fresh cluster");
+    nodes[0].raft.bootstrap(Configuration::new(servers)).await.unwrap();
     until("a leader", || leader(&nodes).is_some()).await;
     propose(&nodes, 0, 1000).await;
     until("replication", || all_have(&nodes, 1000)).await;
 
-    let away = (leader(&nodes).expect("there is a leader") + 1) % 3;
+    let away = (leader(&nodes).unwrap() + 1) % 3;
     let stopped = nodes.remove(away);
     stopped.raft.shutdown().await;
     propose(&nodes, 1000, 4000).await;
@@ -97,8 +97,8 @@ async fn three_servers_over_tcp_replicate_and_bring_a_restarted_one_up_to_date()
     propose(&nodes, 4000, 4100).await;
     until("catching up", || all_have(&nodes, 4100)).await;
 
-    let old = leader(&nodes).expect("there is a leader");
-    nodes[old].raft.transfer_leadership(None).await.expect("another server takes over");
+    let old = leader(&nodes).unwrap();
+    nodes[old].raft.transfer_leadership(None).await.unwrap();
     until("the new leader", || leader(&nodes).is_some_and(|new| new != old)).await;
     propose(&nodes, 4100, 4200).await;
     until("replication by the new leader", || all_have(&nodes, 4200)).await;
@@ -108,29 +108,32 @@ async fn three_servers_over_tcp_replicate_and_bring_a_restarted_one_up_to_date()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_metrics_say_why_a_new_member_does_not_answer() {
+async fn metrics_report_why_peer_is_unreachable() {
     let start = |id| start(id, KEPT_PORT, MemoryLog::new(), MemorySnapshots::default());
     let (node, other) = (start("a").await, start("b").await);
     let leader = &node.raft;
     let founder = Server::voter(leader.id().clone(), leader.address().clone());
-    leader.bootstrap(Configuration::new(vec![founder])).await.expect("a fresh server");
+    leader.bootstrap(Configuration::new(vec![founder])).await.unwrap();
     until("a leader", || leader.metrics().borrow().ready).await;
     let failure = |id: &str| leader.metrics().borrow().peers.get(&id.into())?.last_failure.clone();
     let add = async |id: &str, address: &str| {
-        leader.add_nonvoter(id.into(), address.into(), None).await.expect("it may come later");
+        leader
+            .add_nonvoter(id.into(), address.into(), None)
+            .await
+            .expect("adding an unreachable non-voter should succeed");
     };
 
     let gone = start("gone").await;
     gone.raft.shutdown().await;
     add("c", gone.raft.address().as_str()).await;
-    until("nobody there", || failure("c").is_some_and(|why| why.contains("cannot reach 127.0.0."))).await;
-    add("d", other.raft.address().as_str()).await;
-    until("another server there", || failure("d").is_some_and(|why| why.contains("this is server b, not d")))
+    until("a connection failure", || failure("c").is_some_and(|why| why.contains("cannot reach 127.0.0.")))
         .await;
+    add("d", other.raft.address().as_str()).await;
+    until("an id mismatch", || failure("d").is_some_and(|why| why.contains("this is server b, not d"))).await;
     // The same id with the right address.
     let late = start("d").await;
     add("d", late.raft.address().as_str()).await;
-    until("an answer", || failure("d").is_none()).await;
+    until("the failure to clear", || failure("d").is_none()).await;
     assert!(failure("c").is_some());
     for node in [&node, &other, &late] {
         node.raft.shutdown().await;

@@ -37,22 +37,22 @@ impl CounterFn for One {
     fn increment(&self, value: u64) {
         // Counters are created at 0, which does not count as a report.
         if value > 0 {
-            self.note(f64::from(u32::try_from(value).expect("a small number")));
+            self.note(f64::from(u32::try_from(value).unwrap()));
         }
     }
 
     fn absolute(&self, _: u64) {
-        panic!("no counter is set");
+        panic!("counters should only be incremented");
     }
 }
 
 impl GaugeFn for One {
     fn increment(&self, _: f64) {
-        panic!("gauges are set");
+        panic!("gauges should only be set");
     }
 
     fn decrement(&self, _: f64) {
-        panic!("gauges are set");
+        panic!("gauges should only be set");
     }
 
     fn set(&self, value: f64) {
@@ -91,23 +91,23 @@ impl Recorder for Remembering {
 }
 
 #[tokio::test]
-async fn every_documented_figure_is_reported_and_no_other() {
+async fn reported_metrics_match_documented_metrics() {
     let recorder = Remembering::default();
     let seen = Arc::clone(&recorder.0);
-    metrics::set_global_recorder(recorder).expect("the only test here");
+    metrics::set_global_recorder(recorder).expect("no other test should install a recorder");
 
     let mut cluster =
         Cluster::bootstrapped(&["a", "b", "c"], Config { trailing_logs: 0, ..Config::default() }).await;
     let leader = cluster.leader().await.raft.clone();
-    leader.propose("x").await.expect("a leader");
-    leader.barrier().await.expect("a leader");
-    leader.verify_leader().await.expect("a leader");
-    leader.snapshot().await.expect("something new");
+    leader.propose("x").await.unwrap();
+    leader.barrier().await.unwrap();
+    leader.verify_leader().await.unwrap();
+    leader.snapshot().await.unwrap();
     let meta = SnapshotMeta { last: EntryId::new(1, 1), size: 2, ..SnapshotMeta::default() };
-    leader.restore(meta, io::Cursor::new(b"y\n")).await.expect("a leader");
+    leader.restore(meta, io::Cursor::new(b"y\n")).await.unwrap();
     let node = cluster.start("d", MemoryLog::new(), MemorySnapshots::default()).await;
     cluster.nodes.push(node);
-    leader.add_voter("d".into(), address("d").into(), None).await.expect("it answers");
+    leader.add_voter("d".into(), address("d").into(), None).await.unwrap();
 
     let missing = || -> Vec<&str> {
         let seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
@@ -117,8 +117,8 @@ async fn every_documented_figure_is_reported_and_no_other() {
         if missing().is_empty() {
             break;
         }
-        // Loops say how busy they were only now and then, and only when they have something to do.
-        leader.propose(format!("{n}")).await.expect("a leader");
+        // The loops report their saturation only periodically, and only while they have work.
+        leader.propose(format!("{n}")).await.unwrap();
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert_eq!(missing(), [""; 0]);
@@ -135,9 +135,9 @@ async fn every_documented_figure_is_reported_and_no_other() {
 }
 
 #[test]
-fn every_figure_is_in_the_documentation() {
+fn every_metric_is_documented() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/design/raft.md");
-    let text = std::fs::read_to_string(path).expect("the documentation");
+    let text = std::fs::read_to_string(path).unwrap();
     let kind = |kind| match kind {
         Kind::Counter => "counter",
         Kind::Gauge => "gauge",
@@ -148,11 +148,13 @@ fn every_figure_is_in_the_documentation() {
         .map(|figure| format!("| `{}` | {} | {} |\n", figure.name, kind(figure.kind), figure.meaning))
         .collect();
     if std::env::var_os("UPDATE_DOCS").is_some() {
-        let (before, rest) = text.split_once("<!-- figures -->\n").expect("a marker");
-        let (_, after) = rest.split_once("<!-- /figures -->\n").expect("a marker");
+        let (before, rest) =
+            text.split_once("<!-- figures -->\n").expect("the metrics marker should be in the document");
+        let (_, after) =
+            rest.split_once("<!-- /figures -->\n").expect("the metrics marker should be in the document");
         let head = "| figure | kind | meaning |\n|---|---|---|\n";
         let new = format!("{before}<!-- figures -->\n{head}{table}<!-- /figures -->\n{after}");
-        std::fs::write(path, new).expect("the documentation");
+        std::fs::write(path, new).unwrap();
         return;
     }
     assert!(text.contains(&table), "run this test with UPDATE_DOCS=1");

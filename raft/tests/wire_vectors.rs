@@ -1,6 +1,6 @@
 //! Messages recorded from hashicorp/raft: they decode to the recorded values and encode to the same bytes.
 //!
-//! The folder is `testdata/wire`, a sample; `WIRE_VECTORS` names another one. Files are JSON lines, bytes are base64.
+//! The vectors are read from `testdata/wire`, a sample, or from `WIRE_VECTORS`. Files are JSON lines, bytes are base64.
 
 use std::fs;
 use std::path::PathBuf;
@@ -26,17 +26,17 @@ fn vectors(file: &str) -> Vec<Value> {
     let path = folder().join(file);
     let text = fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     let lines: Vec<Value> =
-        text.lines().map(|line| serde_json::from_str(line).expect("every line is JSON")).collect();
+        text.lines().map(|line| serde_json::from_str(line).expect("every line should be JSON")).collect();
     assert!(!lines.is_empty(), "{} has no vectors", path.display());
     lines
 }
 
 fn name(vector: &Value) -> &str {
-    vector["name"].as_str().expect("every vector has a name")
+    vector["name"].as_str().unwrap()
 }
 
 fn unbase64(value: &Value) -> Bytes {
-    STANDARD.decode(value.as_str().expect("base64 text")).expect("base64").into()
+    STANDARD.decode(value.as_str().unwrap()).unwrap().into()
 }
 
 fn bytes(value: Option<&Bytes>) -> Value {
@@ -44,7 +44,7 @@ fn bytes(value: Option<&Bytes>) -> Value {
 }
 
 fn call(vector: &Value) -> Call {
-    match vector["rpc"].as_str().expect("every vector names its call") {
+    match vector["rpc"].as_str().unwrap() {
         "AppendEntries" => Call::AppendEntries,
         "RequestVote" => Call::RequestVote,
         "InstallSnapshot" => Call::InstallSnapshot,
@@ -75,7 +75,7 @@ fn log_fields(log: &Log) -> Value {
 }
 
 fn with_header(header: &Header, mut fields: Value) -> Value {
-    let map = fields.as_object_mut().expect("an object");
+    let map = fields.as_object_mut().unwrap();
     map.insert("Addr".into(), bytes(header.addr.as_ref()));
     map.insert("ID".into(), bytes(header.id.as_ref()));
     map.insert("ProtocolVersion".into(), header.protocol_version.into());
@@ -84,7 +84,9 @@ fn with_header(header: &Header, mut fields: Value) -> Value {
 
 fn request_fields(frame: &RequestFrame) -> Value {
     match frame {
-        RequestFrame::AppendEntries(r) if r.features != 0 => unreachable!("no Go server says what it can do"),
+        RequestFrame::AppendEntries(r) if r.features != 0 => {
+            unreachable!("hashicorp/raft sends no feature flags")
+        }
         RequestFrame::AppendEntries(r) => with_header(
             &r.header,
             json!({
@@ -121,14 +123,14 @@ fn request_fields(frame: &RequestFrame) -> Value {
             }),
         ),
         RequestFrame::TimeoutNow(r) => {
-            assert_eq!(r.term, None, "no Go server sends a term");
+            assert_eq!(r.term, None, "hashicorp/raft sends no term in TimeoutNow");
             with_header(&r.header, json!({}))
         }
         RequestFrame::RequestPreVote(r) => with_header(
             &r.header,
             json!({ "LastLogIndex": r.last_log_index, "LastLogTerm": r.last_log_term, "Term": r.term }),
         ),
-        RequestFrame::ReadIndex(_) => unreachable!("no Go server asks for a read index"),
+        RequestFrame::ReadIndex(_) => unreachable!("hashicorp/raft has no ReadIndex request"),
     }
 }
 
@@ -155,16 +157,16 @@ fn response_fields(body: Option<&ResponseBody>) -> Value {
         Some(ResponseBody::RequestPreVote(r)) => {
             with_header(&r.header, json!({ "Granted": r.granted, "Term": r.term }))
         }
-        Some(ResponseBody::ReadIndex(_)) => unreachable!("no Go server answers for a read"),
+        Some(ResponseBody::ReadIndex(_)) => unreachable!("hashicorp/raft has no ReadIndex response"),
     }
 }
 
-/// The recorded fields without those that only explain others.
+/// The recorded fields, without the purely explanatory ones.
 fn recorded(vector: &Value) -> Value {
     let mut fields = vector["fields"].clone();
     if let Some(entries) = fields.get_mut("Entries").and_then(Value::as_array_mut) {
         for entry in entries {
-            let entry = entry.as_object_mut().expect("an entry");
+            let entry = entry.as_object_mut().unwrap();
             entry.remove("AppendedAt");
             entry.remove("TypeName");
         }
@@ -172,7 +174,7 @@ fn recorded(vector: &Value) -> Value {
     fields
 }
 
-/// The newer form of a time has no zone, so it arrives as UTC.
+/// The newer time format has no zone, so times decode as UTC.
 fn in_utc(mut fields: Value) -> Value {
     for entry in fields["Entries"].as_array_mut().into_iter().flatten() {
         let time = unbase64(&entry["AppendedAt_wire"]);
@@ -211,7 +213,7 @@ const RESPONSES: [&str; 5] = [
 ];
 
 #[test]
-fn requests_of_go_decode_and_encode_to_the_same_bytes() {
+fn go_requests_round_trip() {
     for vector in REQUESTS.iter().flat_map(|file| vectors(file)) {
         let name = name(&vector);
         let frame = unbase64(&vector["frame_base64"]);
@@ -226,7 +228,7 @@ fn requests_of_go_decode_and_encode_to_the_same_bytes() {
 }
 
 #[test]
-fn requests_with_the_newer_time_format_decode_and_encode_to_the_same_bytes() {
+fn requests_with_newer_time_format_round_trip() {
     for vector in vectors("append_entries_newtime_request.jsonl") {
         let name = name(&vector);
         let frame = unbase64(&vector["frame_base64"]);
@@ -237,14 +239,14 @@ fn requests_with_the_newer_time_format_decode_and_encode_to_the_same_bytes() {
 }
 
 #[test]
-fn responses_of_go_decode_and_encode_to_the_same_bytes() {
+fn go_responses_round_trip() {
     for vector in RESPONSES.iter().flat_map(|file| vectors(file)) {
         let name = name(&vector);
         let frame = unbase64(&vector["frame_base64"]);
         let mut buffer = filled(&frame, Limits::default());
         let response = buffer.take_response(call(&vector)).expect(name).expect(name);
         assert_eq!(response_fields(response.body.as_ref()), vector["fields"], "{name}");
-        assert_eq!(response.error, vector["error"].as_str().expect("text"), "{name}");
+        assert_eq!(response.error, vector["error"].as_str().unwrap(), "{name}");
         let mut out = BytesMut::new();
         response.encode(&mut out);
         assert_eq!(out, frame, "{name}");
@@ -253,12 +255,12 @@ fn responses_of_go_decode_and_encode_to_the_same_bytes() {
 }
 
 #[test]
-fn configurations_of_go_decode_and_encode_to_the_same_bytes() {
+fn go_configurations_round_trip() {
     for vector in vectors("configuration.jsonl") {
         let name = name(&vector);
         let data = unbase64(&vector["data_base64"]);
         let configuration = Configuration::decode(data.clone(), &Limits::default()).expect(name);
-        let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).expect("recorded names are text");
+        let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
         let fields = configuration.servers.as_ref().map(|servers| {
             let server = |s: &raft::transport::wire::Server| {
                 json!({ "Address": text(&s.address), "ID": text(&s.id), "Suffrage": s.suffrage })
@@ -271,7 +273,7 @@ fn configurations_of_go_decode_and_encode_to_the_same_bytes() {
 }
 
 #[test]
-fn peer_lists_of_go_decode_and_encode_to_the_same_bytes() {
+fn go_peer_lists_round_trip() {
     for vector in vectors("peers.jsonl") {
         let name = name(&vector);
         let data = unbase64(&vector["data_base64"]);
@@ -283,7 +285,7 @@ fn peer_lists_of_go_decode_and_encode_to_the_same_bytes() {
 }
 
 #[test]
-fn what_go_accepts_is_accepted_with_the_same_value() {
+fn frames_accepted_by_go_decode_identically() {
     for vector in vectors("decode_ok.jsonl") {
         let name = name(&vector);
         let frame = unbase64(&vector["frame_base64"]);
@@ -300,7 +302,7 @@ fn what_go_accepts_is_accepted_with_the_same_value() {
 }
 
 #[test]
-fn what_go_refuses_is_refused_and_what_go_waits_for_is_incomplete() {
+fn invalid_and_incomplete_frames_match_go() {
     let mut seen = (0, 0);
     for vector in vectors("decode_err.jsonl") {
         let name = name(&vector);
@@ -318,18 +320,18 @@ fn what_go_refuses_is_refused_and_what_go_waits_for_is_incomplete() {
             }
             Some("waits") => {
                 assert_eq!(taken, Ok(None), "{name}");
-                assert!(buffer.capacity() <= 4 * frame.len() + 8192, "{name} took memory");
+                assert!(buffer.capacity() <= 4 * frame.len() + 8192, "{name} allocated too much");
                 seen.1 += 1;
             }
-            other => panic!("{name} says {other:?}"),
+            other => panic!("{name} has an unknown go_connection: {other:?}"),
         }
     }
     assert!(seen.0 > 0 && seen.1 > 0, "both kinds must occur: {seen:?}");
 }
 
 #[test]
-fn announced_lengths_take_no_memory_and_are_refused_beyond_the_limit() {
-    // The head of a field's value that announces 2^32-1 bytes or items.
+fn huge_lengths_are_rejected_without_allocating() {
+    // Value headers that announce 2^32-1 bytes or items.
     let bombs: [&[u8]; 7] = [
         b"\xdb\xff\xff\xff\xff",
         b"\xc6\xff\xff\xff\xff",
@@ -354,7 +356,7 @@ fn announced_lengths_take_no_memory_and_are_refused_beyond_the_limit() {
 }
 
 #[test]
-fn entries_beyond_the_limit_are_refused() {
+fn entries_beyond_limit_are_rejected() {
     let frame = [b"\x00\x81\xa7Entries\xdd\x00\x10\x00\x00".to_vec(), vec![0xc0; 1 << 20]].concat();
     let refused = filled(&frame, Limits::default()).take_request();
     assert!(matches!(refused, Err(WireError::Malformed(_))), "{refused:?}");
@@ -378,7 +380,7 @@ fn take(buffer: &mut FrameBuffer, call: Option<Call>) -> Result<bool, WireError>
 }
 
 #[test]
-fn a_message_that_arrives_byte_by_byte_is_complete_at_its_last_byte() {
+fn frame_completes_exactly_at_last_byte() {
     for (call, frame) in small_frames() {
         let mut buffer = FrameBuffer::new(Limits::default());
         for (at, byte) in frame.iter().enumerate() {
@@ -396,7 +398,7 @@ fn a_message_that_arrives_byte_by_byte_is_complete_at_its_last_byte() {
 }
 
 #[test]
-fn no_flipped_byte_makes_the_decoder_panic_or_take_more_than_arrived() {
+fn flipped_bytes_cause_no_panic_or_large_allocation() {
     for (call, frame) in small_frames() {
         for at in 0..frame.len() {
             for flip in [0x01, 0x20, 0x80, 0xff] {

@@ -1,4 +1,4 @@
-//! Three servers over TCP, a client that never stops, and an eye on panics and memory.
+//! Three servers over TCP under constant client load, monitored for panics and memory growth.
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
@@ -23,7 +23,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Held by the test that runs.
 static TURN: Mutex<()> = Mutex::const_new(());
-/// Panics in any thread, also those that a runtime swallows.
+/// Counts panics in all threads, including those that a runtime catches.
 static PANICS: AtomicU64 = AtomicU64::new(0);
 
 fn count_panics() {
@@ -37,7 +37,7 @@ fn count_panics() {
     });
 }
 
-/// Counts what it applies.
+/// Counts applied commands in constant memory.
 #[derive(Clone, Default)]
 struct Counter(Arc<AtomicU64>);
 
@@ -72,7 +72,7 @@ impl Node {
     }
 
     pub(crate) fn stored_snapshot(&self) -> Option<SnapshotMeta> {
-        self.snapshots.latest().expect("memory")
+        self.snapshots.latest().unwrap()
     }
 }
 
@@ -87,16 +87,16 @@ pub(crate) struct Cluster {
     _turn: MutexGuard<'static, ()>,
 }
 
-/// A place for snapshots as on a disk, checksums included.
+/// A file snapshot store on an in-memory file system. Unlike `MemorySnapshots`, it verifies checksums.
 pub(crate) fn empty_snapshots() -> FileSnapshots {
-    FileSnapshots::open_on(Arc::new(MemoryFileSystem::new()), "snapshots", 2).expect("memory")
+    FileSnapshots::open_on(Arc::new(MemoryFileSystem::new()), "snapshots", 2).unwrap()
 }
 
-/// The memory of this process that is in use, in bytes.
+/// The resident memory of this process, in bytes.
 fn resident() -> u64 {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages = statm.split_whitespace().nth(1).and_then(|pages| pages.parse::<u64>().ok());
-    // Elsewhere than on Linux the bound is not checked.
+    // The bound is only checked on Linux.
     pages.unwrap_or(0) * 4096
 }
 
@@ -110,7 +110,7 @@ impl Cluster {
         let turn = TURN.lock().await;
         count_panics();
         let config = Config {
-            // Other programs share the machine: a late heartbeat is no failure.
+            // A long timeout, so that late heartbeats on a busy machine cause no election.
             election_timeout: config.election_timeout.max(Duration::from_secs(5)),
             ..config
         };
@@ -119,7 +119,7 @@ impl Cluster {
             let counter = Counter::default();
             let applied = Arc::clone(&counter.0);
             let snapshots = empty_snapshots();
-            let transport = TcpTransport::bind("127.0.0.1:0", options.clone()).await.expect("a free port");
+            let transport = TcpTransport::bind("127.0.0.1:0", options.clone()).await.unwrap();
             let raft = Raft::builder(id, counter)
                 .config(config.clone())
                 .log_store(MemoryLog::new())
@@ -127,12 +127,12 @@ impl Cluster {
                 .transport(transport)
                 .start()
                 .await
-                .expect("a server starts");
+                .unwrap();
             nodes.push(Node { raft, applied, snapshots });
         }
         let voter = |node: &Node| Server::voter(node.raft.id().clone(), node.raft.address().clone());
         let members = Configuration::new(nodes.iter().map(voter).collect());
-        nodes[0].raft.bootstrap(members).await.expect("a fresh cluster");
+        nodes[0].raft.bootstrap(members).await.unwrap();
         let (committed, memory_peak) = (Arc::default(), Arc::default());
         let mut background = JoinSet::new();
         let rafts: Vec<Raft> = nodes.iter().map(|node| node.raft.clone()).collect();
@@ -153,7 +153,7 @@ impl Cluster {
     }
 
     pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
-        let parse = |node: &Node| node.raft.address().as_str().parse().expect("loopback");
+        let parse = |node: &Node| node.raft.address().as_str().parse().unwrap();
         self.nodes.iter().map(parse).collect()
     }
 
@@ -171,10 +171,10 @@ impl Cluster {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(PATIENCE, find).await.expect("a leader")
+        timeout(PATIENCE, find).await.unwrap()
     }
 
-    /// Waits until the client saw this many proposals applied.
+    /// Waits until `count` proposals in total have been acknowledged.
     pub(crate) async fn commit(&self, count: u64) {
         let wait = async {
             while self.committed.load(Ordering::SeqCst) < count {
@@ -188,7 +188,7 @@ impl Cluster {
 
     pub(crate) async fn still_commits(&self) {
         self.commit(self.committed.load(Ordering::SeqCst) + 10).await;
-        assert_eq!(PANICS.load(Ordering::SeqCst), self.panics_before, "something panicked");
+        assert_eq!(PANICS.load(Ordering::SeqCst), self.panics_before, "a thread panicked");
     }
 
     fn state(&self) -> String {
@@ -229,11 +229,11 @@ impl Cluster {
         for node in &self.nodes {
             node.raft.shutdown().await;
         }
-        assert_eq!(PANICS.load(Ordering::SeqCst), self.panics_before, "something panicked");
+        assert_eq!(PANICS.load(Ordering::SeqCst), self.panics_before, "a thread panicked");
     }
 }
 
-/// Proposes to whoever leads, one at a time.
+/// Proposes one command at a time to the current leader.
 async fn propose(rafts: Vec<Raft>, committed: Arc<AtomicU64>) {
     loop {
         match rafts.iter().find(|raft| is_leader(raft)) {
@@ -255,10 +255,10 @@ async fn watch_memory(peak: Arc<AtomicU64>) {
     }
 }
 
-/// Sends this on a connection of its own, half-closes it, and gives the answer.
+/// Sends `bytes` on a new connection, half-closes it, and returns the response.
 pub(crate) async fn talk(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
-    let mut stream = TcpStream::connect(address).await.expect("the server listens");
-    // The server may close while this is being sent.
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    // The server may close the connection during the write.
     let _ = stream.write_all(bytes).await;
     let _ = stream.shutdown().await;
     read_to_end(stream).await
@@ -268,6 +268,7 @@ pub(crate) async fn talk(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
 pub(crate) async fn read_to_end(mut stream: TcpStream) -> Vec<u8> {
     let mut answer = Vec::new();
     // A connection closed with unread bytes ends in a reset, which is as good an end.
-    let _ = timeout(PATIENCE, stream.read_to_end(&mut answer)).await.expect("the connection is closed");
+    let _ =
+        timeout(PATIENCE, stream.read_to_end(&mut answer)).await.expect("the connection should be closed");
     answer
 }

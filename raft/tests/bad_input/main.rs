@@ -1,8 +1,8 @@
 //! Bad input against running servers: whatever arrives on the Raft port, nothing panics, memory stays bounded, and the
 //! cluster commits.
 //!
-//! Every test has three servers over TCP with a client that keeps proposing, attacks each of them, and then waits for more
-//! commits. The tests run one after the other, so that what a test does to the process's memory is its own.
+//! Every test starts three servers over TCP with a client that keeps proposing, sends bad input to each of them, and then
+//! waits for more commits. The tests run one at a time, so that memory growth can be attributed to a single test.
 
 #![cfg(unix)]
 #![allow(clippy::disallowed_methods, reason = "tests may start tasks and read the clock")]
@@ -31,10 +31,10 @@ use tokio::time::{sleep, timeout};
 use cluster::{Cluster, PATIENCE, read_to_end, talk};
 use message::{CALLS, Message};
 
-/// Twice the largest message: what the catalogue allows an attack to cost.
+/// The memory growth that the fault catalogue allows: twice the largest message.
 const MEMORY: u64 = 2 * (64 << 20);
 
-/// Sends each of these on a connection of its own, half-closes it and reads to its end; a few at the same time.
+/// Runs [`exchange`] for each input, 16 at a time.
 async fn talk_all(address: SocketAddr, inputs: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
     let mut inputs = inputs.into_iter().enumerate();
     let mut open = JoinSet::new();
@@ -46,13 +46,13 @@ async fn talk_all(address: SocketAddr, inputs: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
             open.spawn(async move { (number, talk(address, &input).await) });
         }
         let Some(done) = open.join_next().await else { break };
-        answers.push(done.expect("no panic"));
+        answers.push(done.unwrap());
     }
     answers.sort_unstable_by_key(|(number, _)| *number);
     answers.into_iter().map(|(_, answer)| answer).collect()
 }
 
-/// A value that says it has 2^32-1 bytes or items, in every form that can.
+/// Every MessagePack header that can announce 2^32-1 bytes or items.
 const BOMBS: [&[u8]; 5] = [
     b"\xdb\xff\xff\xff\xff",
     b"\xc6\xff\xff\xff\xff",
@@ -62,7 +62,7 @@ const BOMBS: [&[u8]; 5] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn announced_lengths_and_deep_nesting_cost_nothing() {
+async fn huge_lengths_and_deep_nesting_are_rejected() {
     let cluster = Cluster::start(TcpOptions::default(), Config::default()).await;
     let mut bombs = Vec::new();
     for (_, kind) in CALLS {
@@ -75,40 +75,40 @@ async fn announced_lengths_and_deep_nesting_cost_nothing() {
         bombs.push([&[kind][..], &vec![0x81; 1_000_000]].concat());
     }
     for address in cluster.addresses() {
-        // Lengths within the limit, announced by many, and nothing behind them.
+        // Many connections announce a length within the limit and send no payload.
         let mut waiting = Vec::new();
         for _ in 0..100 {
-            let mut stream = TcpStream::connect(address).await.expect("the server listens");
-            stream.write_all(b"\x00\x81\xa2ID\xdb\x03\xf0\x00\x00").await.expect("sent");
+            let mut stream = TcpStream::connect(address).await.unwrap();
+            stream.write_all(b"\x00\x81\xa2ID\xdb\x03\xf0\x00\x00").await.unwrap();
             waiting.push(stream);
         }
         for answer in talk_all(address, bombs.clone()).await {
-            assert_eq!(answer, b"", "no bomb is answered");
+            assert_eq!(answer, b"", "an oversized message got a response");
         }
         cluster.still_commits().await;
     }
     cluster.finish(MEMORY).await;
 }
 
-/// One message of each call that says nothing new: of an old term, about an entry that is committed.
+/// One stale message per RPC: an old term and an already committed entry.
 fn messages() -> Vec<Message> {
     (0..CALLS.len()).map(|kind| Message::stale(kind, "x")).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn messages_cut_off_or_with_a_flipped_byte_harm_nobody() {
+async fn truncated_and_corrupted_messages_are_harmless() {
     let cluster = Cluster::start(TcpOptions::default(), Config::default()).await;
-    // So that an index of one byte stays below what is committed.
+    // Ensures that every one-byte index is below the commit index.
     cluster.commit(300).await;
     for (number, address) in cluster.addresses().into_iter().enumerate() {
         for message in messages() {
             let bytes = message.encode();
             let cut: Vec<_> = (0..bytes.len()).map(|end| bytes[..end].to_vec()).collect();
             for (end, answer) in talk_all(address, cut).await.into_iter().enumerate() {
-                assert_eq!(answer, b"", "{message:?} was answered after {end} bytes");
+                assert_eq!(answer, b"", "{message:?} got a response after {end} bytes");
             }
-            // Each server gets its own kind of flip, the first gets two.
+            // Each server gets different bit masks.
             let masks: &[u8] = [&[0x01, 0x80][..], &[0x20], &[0xff]][number];
             let flip = |at: usize, mask: u8| {
                 let mut bytes = bytes.clone();
@@ -123,7 +123,7 @@ async fn messages_cut_off_or_with_a_flipped_byte_harm_nobody() {
     cluster.finish(MEMORY).await;
 }
 
-/// Values of every kind, none of which fits everywhere.
+/// Values of every MessagePack type. None is valid for every field.
 const VALUES: [&[u8]; 16] = [
     b"\xc0",
     b"\xc3",
@@ -144,7 +144,7 @@ const VALUES: [&[u8]; 16] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fields_of_wrong_types_and_repeated_unknown_or_missing_ones_are_survived() {
+async fn mistyped_duplicate_unknown_and_missing_fields_are_harmless() {
     let cluster = Cluster::start(TcpOptions::default(), Config::default()).await;
     cluster.commit(300).await;
     let mut inputs = Vec::new();
@@ -186,10 +186,10 @@ fn decoded(kind: usize, answer: Vec<u8>) -> Option<ResponseFrame> {
         Call::ReadIndex,
     ];
     (!answer.is_empty())
-        .then(|| ResponseFrame::decode(calls[kind], answer.into(), &Limits::default()).expect("an answer"))
+        .then(|| ResponseFrame::decode(calls[kind], answer.into(), &Limits::default()).unwrap())
 }
 
-/// Not accepted: closed without an answer, or answered with an error, or with a plain no.
+/// Whether the server closed the connection without a response, returned an error, or rejected the request.
 fn refused(kind: usize, answer: Vec<u8>) -> bool {
     let Some(frame) = decoded(kind, answer) else { return true };
     !frame.error.is_empty()
@@ -204,7 +204,7 @@ fn refused(kind: usize, answer: Vec<u8>) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn numbers_beyond_any_cluster_and_entries_that_do_not_follow_are_refused() {
+async fn out_of_range_numbers_and_noncontiguous_entries_are_rejected() {
     let cluster = Cluster::start(TcpOptions::default(), Config::default()).await;
     cluster.commit(300).await;
     let term = cluster.term();
@@ -247,12 +247,12 @@ async fn numbers_beyond_any_cluster_and_entries_that_do_not_follow_are_refused()
         }
         cluster.still_commits().await;
     }
-    assert!(cluster.term() < term + 100, "no forged term was taken over");
+    assert!(cluster.term() < term + 100, "a server adopted a forged term");
     cluster.finish(MEMORY).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn other_protocols_are_turned_away() {
+async fn other_protocols_are_rejected() {
     let cluster = Cluster::start(TcpOptions::default(), Config::default()).await;
     let mut inputs: Vec<Vec<u8>> =
         (5..=u8::MAX).filter(|kind| *kind != 128).map(|kind| [&[kind][..], b"\x80"].concat()).collect();
@@ -263,27 +263,27 @@ async fn other_protocols_are_turned_away() {
     inputs.push(vec![0xff; 100_000]);
     for address in cluster.addresses() {
         for (input, answer) in inputs.iter().zip(talk_all(address, inputs.clone()).await) {
-            assert_eq!(answer, b"", "{:x?} was answered", &input[..2]);
+            assert_eq!(answer, b"", "{:x?} got a response", &input[..2]);
         }
         cluster.still_commits().await;
     }
     cluster.finish(MEMORY).await;
 }
 
-/// Sends this, then a byte at a time, until the server has enough of it.
+/// Sends `head`, then one byte at a time until the server closes the connection.
 async fn drip(address: SocketAddr, head: Vec<u8>) {
-    let mut stream = TcpStream::connect(address).await.expect("the server listens");
-    stream.write_all(&head).await.expect("sent");
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    stream.write_all(&head).await.unwrap();
     let dripping = async {
         while stream.write_all(b"\x00").await.is_ok() {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, dripping).await.expect("a dripping connection is closed");
+    timeout(PATIENCE, dripping).await.expect("the slow connection should be closed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slow_idle_and_short_lived_connections_keep_nobody_out() {
+async fn slow_idle_and_churning_connections_do_not_block() {
     let options = TcpOptions {
         io_timeout: Duration::from_millis(500),
         rate_min: 1 << 20,
@@ -301,25 +301,25 @@ async fn slow_idle_and_short_lived_connections_keep_nobody_out() {
         slow.spawn(drip(address, b"\x00\x81\xa2ID\xdb\x00\x10\x00\x00".to_vec()));
         slow.spawn(drip(address, snapshot.encode()));
     }
-    // More than may be open at the same time, on each server; they never say anything.
+    // More idle connections than `connections_max` on each server.
     let mut idle = Vec::new();
     for address in cluster.addresses() {
         for _ in 0..300 {
-            idle.push(TcpStream::connect(address).await.expect("the server listens"));
+            idle.push(TcpStream::connect(address).await.unwrap());
         }
     }
     cluster.still_commits().await;
     for address in cluster.addresses() {
         for _ in 0..1000 {
-            drop(TcpStream::connect(address).await.expect("the server listens"));
+            drop(TcpStream::connect(address).await.unwrap());
         }
     }
     cluster.still_commits().await;
     while let Some(done) = slow.join_next().await {
-        done.expect("every slow connection was closed");
+        done.expect("every slow connection should be closed");
     }
     for stream in idle {
-        assert_eq!(read_to_end(stream).await, b"", "an idle connection is closed in the end");
+        assert_eq!(read_to_end(stream).await, b"", "an idle connection should be closed without a response");
     }
     cluster.finish(MEMORY).await;
 }
@@ -329,15 +329,15 @@ fn open_files_max() -> usize {
     let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
     let soft = line.and_then(|line| line.split_whitespace().next());
-    // Where the system does not say, what the stingiest ones give.
+    // Falls back to the lowest common default.
     soft.map_or(256, |soft| soft.parse().unwrap_or(usize::MAX))
 }
 
-/// 10,000 at the same time, or as many as this process may open: it says how many. Both ends are here, so where that is little the
-/// servers hold fewer too.
+/// Opens 10,000 connections, or as many as the file limit allows, and prints the number. Both ends are in this process, so
+/// a low limit also lowers the servers' `connections_max`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn ten_thousand_idle_connections_keep_nobody_out() {
+async fn ten_thousand_idle_connections_do_not_block() {
     let files = open_files_max();
     let defaults = TcpOptions::default();
     let connections_max = defaults.connections_max.min(files / 8);
@@ -346,19 +346,19 @@ async fn ten_thousand_idle_connections_keep_nobody_out() {
     let cluster = Cluster::start(TcpOptions { connections_max, ..defaults }, Config::default()).await;
     let mut idle = Vec::new();
     for address in cluster.addresses().into_iter().cycle().take(count) {
-        idle.push(TcpStream::connect(address).await.expect("the server listens"));
+        idle.push(TcpStream::connect(address).await.unwrap());
     }
     cluster.still_commits().await;
     for address in cluster.addresses() {
         let answer = talk(address, &Message::stale(0, "x").encode()).await;
-        assert!(decoded(0, answer).is_some(), "whoever has something to say gets an answer");
+        assert!(decoded(0, answer).is_some(), "a new request got no response");
     }
     cluster.finish(MEMORY).await;
     assert_eq!(idle.len(), count);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshots_that_lie_change_nothing() {
+async fn snapshots_with_invalid_size_or_version_are_rejected() {
     let options = TcpOptions { io_timeout: Duration::from_millis(500), ..TcpOptions::default() };
     let cluster = Cluster::start(options, Config::default()).await;
     cluster.commit(50).await;
@@ -380,7 +380,7 @@ async fn snapshots_that_lie_change_nothing() {
         snapshot(1 << 20, 1, (1 << 20) - 1),
         snapshot(10, 2, 10),
         snapshot(10, -1, 100),
-        // Bytes beyond the announced size of a refused snapshot are the next request.
+        // Bytes beyond the announced size of a rejected snapshot are parsed as the next request.
         snapshot(10, 7, 1000),
     ];
     for address in cluster.addresses() {
@@ -406,20 +406,20 @@ async fn snapshots_that_lie_change_nothing() {
 /// The checksum that a sender announces for this state.
 fn checksum(state: &[u8]) -> u64 {
     let (snapshots, last) = (cluster::empty_snapshots(), EntryId::new(1, 1));
-    let mut sink = snapshots.create(&SnapshotMeta { last, ..SnapshotMeta::default() }).expect("memory");
-    sink.write_all(state).expect("memory");
-    sink.finish().expect("memory");
-    snapshots.checksum(last).expect("memory").expect("just written")
+    let mut sink = snapshots.create(&SnapshotMeta { last, ..SnapshotMeta::default() }).unwrap();
+    sink.write_all(state).unwrap();
+    sink.finish().unwrap();
+    snapshots.checksum(last).unwrap().unwrap()
 }
 
-/// Announces a snapshot and sends this as its state once it is asked for. Gives what is answered then; `None` if the server did
-/// not want it.
+/// Announces a snapshot and sends `body` once the server requests it. Returns the final response, or `None` if the server
+/// did not request the body.
 async fn offer(address: SocketAddr, head: &Message, body: &[u8]) -> Option<Vec<u8>> {
-    let mut stream = TcpStream::connect(address).await.expect("the server listens");
-    stream.write_all(&head.encode()).await.expect("sent");
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    stream.write_all(&head.encode()).await.unwrap();
     let mut frames = FrameBuffer::new(Limits::default());
     let asked = loop {
-        if let Some(frame) = frames.take_response(Call::InstallSnapshot).expect("an answer") {
+        if let Some(frame) = frames.take_response(Call::InstallSnapshot).unwrap() {
             break frame;
         }
         if stream.read_buf(frames.space()).await.unwrap_or(0) == 0 {
@@ -430,23 +430,23 @@ async fn offer(address: SocketAddr, head: &Message, body: &[u8]) -> Option<Vec<u
     else {
         return None;
     };
-    // The server may close while this is being sent.
+    // The server may close the connection during the write.
     let _ = stream.write_all(body).await;
     let _ = stream.shutdown().await;
     Some(read_to_end(stream).await)
 }
 
-/// They come in the leader's name, so that followers begin to store them.
+/// The snapshots carry the leader's id, so followers start storing them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_whose_state_is_not_the_announced_one_is_not_kept() {
+async fn snapshot_with_wrong_checksum_or_length_is_discarded() {
     let cluster = Cluster::start(TcpOptions::default(), Config::default()).await;
     cluster.commit(50).await;
     let state = [7; 100_000];
     let (half, right) = (&state[..50_000], checksum(&state));
     for (what, size, checksum, body) in [
-        ("another", state.len(), !right, &state[..]),
-        ("a longer one", half.len(), right, &state[..]),
-        ("a shorter one", state.len(), right, half),
+        ("different state", state.len(), !right, &state[..]),
+        ("longer state", half.len(), right, &state[..]),
+        ("shorter state", state.len(), right, half),
     ] {
         let offered = async {
             loop {
@@ -456,15 +456,15 @@ async fn a_snapshot_whose_state_is_not_the_announced_one_is_not_kept() {
                     .with("LastLogIndex", message::number(1 << 40))
                     .with("Size", message::number(size as u64))
                     .with("Checksum", message::number(checksum));
-                // One at a time: the one before may not be over yet.
+                // A follower receives one snapshot at a time, and the previous one may still be in progress.
                 if let Some(answer) = offer(cluster.addresses()[(leader + 1) % 3], &head, body).await {
                     return answer;
                 }
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        let answer = timeout(PATIENCE, offered).await.expect("a follower begins to store it");
-        assert!(refused(2, answer), "{what} was taken");
+        let answer = timeout(PATIENCE, offered).await.expect("a follower should request the snapshot");
+        assert!(refused(2, answer), "{what} was accepted");
         cluster.still_commits().await;
     }
     for node in &cluster.nodes {
@@ -475,8 +475,8 @@ async fn a_snapshot_whose_state_is_not_the_announced_one_is_not_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_win_no_votes_and_depose_nobody() {
-    // Long, so that a follower that got no processor for a while still hears its leader.
+async fn unknown_peers_cannot_win_votes_or_depose_leader() {
+    // A long timeout, so that a descheduled follower still considers its leader alive.
     let long = Duration::from_secs(10);
     let config = Config { election_timeout: long, disk_stall_limit: long, ..Config::default() };
     let cluster = Cluster::start(TcpOptions::default(), config).await;
@@ -494,7 +494,7 @@ async fn strangers_win_no_votes_and_depose_nobody() {
         }
         forged.push(Message::stale(3, id));
         forged.push(Message::stale(3, id).with("Term", message::number(term)));
-        // No name at all, and nothing in its place.
+        // No id, and no address to fall back on.
         let nameless = long_log(Message::stale(1, "")).with("Addr", b"\xa0".to_vec());
         forged.push(nameless.with("Candidate", b"\xa0".to_vec()).with("Term", message::number(1 << 62)));
     }
@@ -504,7 +504,7 @@ async fn strangers_win_no_votes_and_depose_nobody() {
             assert!(refused(message.kind, answer), "{message:?} was granted");
         }
     }
-    // Another leader of the same term, at the leader itself: there is only one.
+    // A second leader in the same term contacts the real leader.
     let rival = Message::stale(0, "rival")
         .with("Term", message::number(term))
         .with("PrevLogEntry", message::number(0))
@@ -513,16 +513,16 @@ async fn strangers_win_no_votes_and_depose_nobody() {
     let answer = talk(cluster.addresses()[leader], &rival.encode()).await;
     assert!(refused(0, answer), "the leader followed a rival");
     cluster.still_commits().await;
-    assert_eq!((cluster.leader().await, cluster.term()), (leader, term), "the leader was not disturbed");
+    assert_eq!((cluster.leader().await, cluster.term()), (leader, term), "the leader or term changed");
     cluster.finish(MEMORY).await;
 }
 
-/// Of one byte each; `PROPOSALS` says otherwise. As many as take a few seconds without optimisation.
+/// The number of one-byte proposals, unless the `PROPOSALS` variable overrides it. Takes a few seconds in a debug build.
 const PROPOSALS: usize = 50_000;
 const CLIENTS: usize = 1000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn oversized_and_countless_proposals_are_refused_or_served() {
+async fn oversized_and_excess_proposals_are_rejected() {
     let config = Config { proposal_queue: 256, ..Config::default() };
     let cluster = Cluster::start(TcpOptions::default(), config).await;
     let leader = cluster.nodes[cluster.leader().await].raft.clone();
@@ -550,20 +550,20 @@ async fn oversized_and_countless_proposals_are_refused_or_served() {
     }
     let (mut applied, mut overloaded) = (0, 0);
     while let Some(done) = clients.join_next().await {
-        let (some, refused) = done.expect("no panic");
+        let (some, refused) = done.unwrap();
         applied += some;
         overloaded += refused;
     }
     assert!(applied >= 256, "{applied} of {proposals} proposals were applied");
-    assert!(overloaded > 0, "{CLIENTS} clients filled no queue of 256");
+    assert!(overloaded > 0, "{CLIENTS} clients did not fill a queue of 256");
     cluster.finish(MEMORY + size as u64).await;
 }
 
-/// What must not reach a log as it is, a second line or a terminal's control sequence; and a name that is only unusual.
+/// Three names with line breaks or terminal control sequences, which must be escaped in logs, and one valid unusual name.
 const NAMES: [&str; 4] =
     ["a\n2026-01-01 ERROR forged", "b\r\x1b[2J\x1b[31m", "c\u{2028}\u{85}d", "ü漢 \"<&>"];
 
-/// Adds a member, under whatever leader there is. False if there can be no such member.
+/// Adds a non-voter through the current leader. Returns false if the id or address is invalid.
 async fn add(cluster: &Cluster, id: &str, address: &str) -> bool {
     loop {
         let leader = &cluster.nodes[cluster.leader().await].raft;
@@ -587,7 +587,7 @@ async fn remove(cluster: &Cluster, id: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn names_put_no_lines_into_the_log() {
+async fn server_names_cannot_inject_log_lines() {
     let lines = logged::start();
     let cluster = Cluster::start(TcpOptions::default(), Config::default()).await;
     let term = cluster.term();
@@ -606,10 +606,10 @@ async fn names_put_no_lines_into_the_log() {
         for address in cluster.addresses() {
             talk_all(address, inputs.clone()).await;
         }
-        // No such member either: nobody could replicate the entry that says so.
+        // Such names must not become members either: the configuration entry could not be replicated.
         for (id, address) in [(name, "127.0.0.1:1"), ("d", name)] {
             if add(&cluster, id, address).await {
-                assert_eq!(name, NAMES[3], "this name is no member's");
+                assert_eq!(name, NAMES[3], "an invalid name became a member");
                 remove(&cluster, id).await;
             }
         }
@@ -617,18 +617,18 @@ async fn names_put_no_lines_into_the_log() {
     }
     cluster.finish(MEMORY).await;
     let lines = lines.taken();
-    assert!(!lines.is_empty(), "something was logged");
+    assert!(!lines.is_empty(), "nothing was logged");
     for line in lines {
         let plain = |c: char| !c.is_control() && c != '\u{2028}';
-        assert!(line.chars().all(plain), "a name reached the log as it is: {line:?}");
+        assert!(line.chars().all(plain), "a name was logged unescaped: {line:?}");
         assert!(line.len() < 6000, "a line of {} bytes", line.len());
     }
 }
 
-/// A snapshot that brings nothing new is not stored: as the newest by its term it would be what a restart finds, and push the
-/// real ones out.
+/// If it were stored, its high term would make it the newest snapshot: a restart would load it, and it would displace the
+/// real ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_of_what_is_committed_here_is_not_stored() {
+async fn snapshot_below_commit_index_is_not_stored() {
     let cluster = Cluster::start(TcpOptions::default(), Config::default()).await;
     cluster.commit(50).await;
     let forged = Message::stale(2, "x")
@@ -649,7 +649,7 @@ async fn a_snapshot_of_what_is_committed_here_is_not_stored() {
 
 /// Whoever sends a snapshot without end must not keep the leader's out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_endless_snapshot_does_not_keep_others_out() {
+async fn endless_snapshot_does_not_block_leader_snapshot() {
     let cluster = Cluster::start(TcpOptions::default(), Config::default()).await;
     cluster.commit(50).await;
     let leader = cluster.leader().await;
@@ -659,11 +659,11 @@ async fn an_endless_snapshot_does_not_keep_others_out() {
         let message = Message::stale(2, id).with("Term", message::number(cluster.term()));
         message.with("Size", message::number(size)).encode()
     };
-    let mut endless = TcpStream::connect(victim).await.expect("the server listens");
-    endless.write_all(&[&snapshot("x", 1 << 62)[..], &[0; 1 << 17]].concat()).await.expect("sent");
+    let mut endless = TcpStream::connect(victim).await.unwrap();
+    endless.write_all(&[&snapshot("x", 1 << 62)[..], &[0; 1 << 17]].concat()).await.unwrap();
     sleep(Duration::from_millis(100)).await;
     let answer = talk(victim, &[&snapshot(leader_id, 5)[..], b"state"].concat()).await;
-    assert!(decoded(2, answer).is_some(), "the leader's snapshot was turned away without an answer");
+    assert!(decoded(2, answer).is_some(), "the leader's snapshot got no response");
     drop(endless);
     cluster.finish(MEMORY).await;
 }

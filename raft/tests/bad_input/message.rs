@@ -1,4 +1,4 @@
-//! Messages field by field, so that each field can be made wrong.
+//! Builds wire messages field by field, so that any field can be made invalid.
 
 /// A key and the bytes of its value.
 pub(crate) type Field = (&'static str, Vec<u8>);
@@ -21,7 +21,7 @@ pub(crate) struct Message {
 }
 
 impl Message {
-    /// A well-formed request of term 1 about the first entry, which means nothing to servers that went on.
+    /// A well-formed request in term 1 about the first entry, which a server that has made progress ignores.
     pub(crate) fn stale(kind: usize, id: &str) -> Self {
         let mut fields = vec![("Addr", text("x:1")), ("ID", text(id)), ("ProtocolVersion", vec![3])];
         fields.push(("Term", number(1)));
@@ -60,7 +60,7 @@ impl Message {
         Self { kind, fields }
     }
 
-    /// The same with this field, in the place of one of that name if there is one.
+    /// Adds a field, or replaces the one with that key.
     pub(crate) fn with(mut self, key: &'static str, value: Vec<u8>) -> Self {
         match self.fields.iter_mut().find(|(known, _)| *known == key) {
             Some(field) => field.1 = value,
@@ -83,7 +83,7 @@ impl Message {
 
 fn map(fields: &[Field]) -> Vec<u8> {
     let mut bytes = vec![0xde];
-    bytes.extend_from_slice(&u16::try_from(fields.len()).expect("few fields").to_be_bytes());
+    bytes.extend_from_slice(&u16::try_from(fields.len()).unwrap().to_be_bytes());
     for (key, value) in fields {
         bytes.extend_from_slice(&text(key));
         bytes.extend_from_slice(value);
@@ -98,7 +98,7 @@ pub(crate) fn text(text: &str) -> Vec<u8> {
 pub(crate) fn raw(bytes: &[u8]) -> Vec<u8> {
     let mut out = match bytes.len() {
         short @ 0..32 => vec![0xa0 | short as u8],
-        long => [&[0xda][..], &u16::try_from(long).expect("short texts").to_be_bytes()].concat(),
+        long => [&[0xda][..], &u16::try_from(long).unwrap().to_be_bytes()].concat(),
     };
     out.extend_from_slice(bytes);
     out
@@ -117,12 +117,12 @@ pub(crate) fn signed(number: i64) -> Vec<u8> {
 
 pub(crate) fn list(items: &[Vec<u8>]) -> Vec<u8> {
     let mut bytes = vec![0xdc];
-    bytes.extend_from_slice(&u16::try_from(items.len()).expect("few items").to_be_bytes());
+    bytes.extend_from_slice(&u16::try_from(items.len()).unwrap().to_be_bytes());
     bytes.extend(items.iter().flatten());
     bytes
 }
 
-/// An entry of a log.
+/// A log entry.
 pub(crate) fn entry(index: u64, term: u64, kind: u8, data: &[u8]) -> Vec<u8> {
     map(&[("Data", raw(data)), ("Index", number(index)), ("Term", number(term)), ("Type", vec![kind])])
 }

@@ -22,7 +22,7 @@ pub(crate) struct Journal(pub(crate) Commands);
 
 impl StateMachine for Journal {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
-        let mut all = self.0.lock().expect("not poisoned");
+        let mut all = self.0.lock().unwrap();
         let number = |entry: &Entry| {
             all.push(entry.data.clone());
             Bytes::from((all.len() - 1).to_string())
@@ -31,15 +31,14 @@ impl StateMachine for Journal {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        let all = self.0.lock().expect("not poisoned").clone();
+        let all = self.0.lock().unwrap().clone();
         Box::new(move |out: &mut dyn Write| all.iter().try_for_each(|line| writeln!(out, "{}", text(line))))
     }
 
     fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
         let mut all = String::new();
         state.read_to_string(&mut all)?;
-        *self.0.lock().expect("not poisoned") =
-            all.lines().map(|line| Bytes::from(line.to_owned())).collect();
+        *self.0.lock().unwrap() = all.lines().map(|line| Bytes::from(line.to_owned())).collect();
         Ok(())
     }
 }
@@ -104,7 +103,7 @@ impl Cluster {
     pub(crate) async fn bootstrapped(ids: &[&'static str], config: Config) -> Self {
         let cluster = Self::new(ids, config).await;
         let servers = ids.iter().map(|id| Server::voter(*id, address(id))).collect();
-        cluster.nodes[0].raft.bootstrap(Configuration::new(servers)).await.expect("a fresh cluster");
+        cluster.nodes[0].raft.bootstrap(Configuration::new(servers)).await.unwrap();
         cluster.leader().await;
         cluster
     }
@@ -120,7 +119,7 @@ impl Cluster {
             .executor(Executor::threads().with_clock(self.clock.clone()))
             .start()
             .await
-            .expect("a server starts");
+            .unwrap();
         Node { id, log, snapshots, commands, raft }
     }
 
@@ -157,7 +156,7 @@ impl Cluster {
 }
 
 pub(crate) fn lines(node: &Node) -> Vec<String> {
-    node.commands.lock().expect("not poisoned").iter().map(text).collect()
+    node.commands.lock().unwrap().iter().map(text).collect()
 }
 
 /// A gate that whatever it guards waits at.
@@ -166,13 +165,13 @@ pub(crate) struct Gate(Arc<(Mutex<bool>, Condvar)>);
 
 impl Gate {
     pub(crate) fn set(&self, closed: bool) {
-        *self.0.0.lock().expect("not poisoned") = closed;
+        *self.0.0.lock().unwrap() = closed;
         self.0.1.notify_all();
     }
 
     pub(crate) fn pass(&self) {
-        let closed = self.0.0.lock().expect("not poisoned");
-        drop(self.0.1.wait_while(closed, |closed| *closed).expect("not poisoned"));
+        let closed = self.0.0.lock().unwrap();
+        drop(self.0.1.wait_while(closed, |closed| *closed).unwrap());
     }
 }
 

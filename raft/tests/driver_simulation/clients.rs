@@ -1,4 +1,4 @@
-//! Clients: commands, commands in a session, and reads in every way there is.
+//! Simulated clients: plain proposals, session requests, and every kind of read.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -30,16 +30,16 @@ fn place(answer: &Bytes) -> usize {
     String::from_utf8_lossy(answer).parse().unwrap_or(usize::MAX)
 }
 
-/// R3: waits for a call, which ends.
+/// R3: every call must complete. Reports a violation if this one does not.
 async fn in_time<T>(truth: &Truth, what: &str, call: impl Future<Output = T>) -> Option<T> {
     let ended = timeout(PATIENCE, call).await;
     if ended.is_err() {
-        truth.wrong(format!("{what} never ends"));
+        truth.wrong(format!("{what} timed out"));
     }
     ended.ok()
 }
 
-/// Proposes a fresh command; true if it was acknowledged.
+/// Proposes a new command. Returns whether it was acknowledged.
 pub(crate) async fn propose(up: &Up, truth: &Truth) -> bool {
     let value = truth.fresh();
     let Some(ended) = in_time(truth, "a proposal", up.raft.propose(command(value))).await else {
@@ -80,7 +80,7 @@ async fn read(up: &Up, truth: &Truth, random: &mut Random, confirmed: bool) {
     }
 }
 
-/// One client. With `confirmed` false, a planted defect, it reads what it finds.
+/// Runs one client. `confirmed: false` plants a defect: the client reads local state without confirming leadership.
 pub(crate) async fn client(up: Servers, truth: Arc<Truth>, mut random: Random, confirmed: bool) {
     while !truth.stop.load(Ordering::Relaxed) {
         let at = random.random_range(0..SERVERS.len());
@@ -96,7 +96,7 @@ pub(crate) async fn client(up: Servers, truth: Arc<Truth>, mut random: Random, c
     }
 }
 
-/// Sends a request to one server after the other until it is answered.
+/// Retries a request on random servers until one responds.
 async fn insist(
     request: &SessionRequest<'_>,
     up: &Servers,
@@ -107,11 +107,11 @@ async fn insist(
         let at = random.random_range(0..SERVERS.len());
         let chosen = lock(up)[at].clone();
         if let Some(up) = chosen {
-            match in_time(truth, "a request of a session", request.send(&up.raft)).await {
+            match in_time(truth, "a session request", request.send(&up.raft)).await {
                 Some(Ok(done)) => return Some(place(&done.response)),
                 Some(Err(SessionError::Propose(_))) => {}
                 Some(Err(error)) => {
-                    truth.wrong(format!("a session is told {error}"));
+                    truth.wrong(format!("a session request failed: {error}"));
                     return None;
                 }
                 None => return None,
@@ -124,7 +124,7 @@ async fn insist(
     }
 }
 
-/// A client with a session, which sends every command until it knows that it is done, and so more than once.
+/// Runs a client that retries each command in a session until it is acknowledged, and so sends duplicates.
 pub(crate) async fn insistent_client(up: Servers, truth: Arc<Truth>, mut random: Random) {
     let mut session = None;
     while !truth.stop.load(Ordering::Relaxed) {
@@ -133,7 +133,7 @@ pub(crate) async fn insistent_client(up: Servers, truth: Arc<Truth>, mut random:
         if let Some(up) = chosen
             && session.is_none()
         {
-            // Of a copy, so that the run is the same with and without it.
+            // Draws from a clone, so that the session id does not shift the random stream.
             let drawn = random.clone().random();
             let opened = in_time(&truth, "opening a session", Session::open_as(&up.raft, drawn)).await;
             session = opened.and_then(Result::ok);

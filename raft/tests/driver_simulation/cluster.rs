@@ -1,4 +1,4 @@
-//! The servers of one run, and the faults.
+//! The servers of one run, and fault injection.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -18,7 +18,7 @@ use super::server::{Dice, Journal, Log, Pace, Recorded};
 use super::truth::{Truth, lock};
 use super::{Options, PATIENCE, Random, SERVERS, random};
 
-/// What stopping may take: five seconds for a thread that does not return, and a little.
+/// The shutdown deadline: five seconds for a hung thread, plus a margin.
 const STOP_LIMIT: Duration = Duration::from_millis(5_100);
 
 struct Node {
@@ -26,7 +26,7 @@ struct Node {
     fs: MemoryFileSystem,
     pace: Arc<Mutex<Pace>>,
     watch: Option<JoinHandle<()>>,
-    /// A fault was switched on that only a restart ends.
+    /// Whether an injected fault persists until the next restart.
     doomed: bool,
     starts: u64,
 }
@@ -108,7 +108,7 @@ impl Cluster {
         if let Some(first) = self.handle(0)
             && let Err(error) = first.raft.bootstrap(Configuration::new(members)).await
         {
-            self.truth.wrong(format!("not bootstrapped: {error}"));
+            self.truth.wrong(format!("bootstrap failed: {error}"));
         }
     }
 
@@ -121,7 +121,7 @@ impl Cluster {
         Ok((directory.log(options)?, directory.snapshots(2)?))
     }
 
-    /// Disk and state machine as tasks that take their time by the clock, or on threads.
+    /// Runs disk and state machine as tasks with simulated latency, or on real threads.
     fn executor(&self, at: usize) -> Executor {
         if self.options.threads {
             return Executor::threads();
@@ -139,7 +139,9 @@ impl Cluster {
     async fn start(&mut self, at: usize) {
         let (log, snapshots) = match self.open(at) {
             Ok(stores) => stores,
-            Err(error) => return self.truth.wrong(format!("{} does not open: {error}", SERVERS[at])),
+            Err(error) => {
+                return self.truth.wrong(format!("{} failed to open its stores: {error}", SERVERS[at]));
+            }
         };
         let executor = self.executor(at);
         let node = &mut self.nodes[at];
@@ -172,7 +174,7 @@ impl Cluster {
                 node.watch = Some(tokio::spawn(Arc::clone(&self.truth).follow(raft.clone())));
                 lock(&self.up)[at] = Some(Up { raft, values });
             }
-            Err(error) => self.truth.wrong(format!("{} does not start: {error}", node.id)),
+            Err(error) => self.truth.wrong(format!("{} failed to start: {error}", node.id)),
         }
     }
 
@@ -197,8 +199,8 @@ impl Cluster {
         format!("{states}{} commands in all", self.truth.order().len())
     }
 
-    /// Power fails, perhaps in the middle of a write; everything that waits on this server must be told, and stopping ends
-    /// also where a disk hangs.
+    /// Simulates a power failure, possibly during a write. All pending calls must complete, and shutdown must finish even if
+    /// the disk hangs.
     async fn crash(&mut self, at: usize) {
         let Some(up) = lock(&self.up)[at].take() else { return };
         let node = &mut self.nodes[at];
@@ -208,13 +210,13 @@ impl Cluster {
         let began = Instant::now();
         let limit = if self.options.threads { PATIENCE } else { STOP_LIMIT };
         if timeout(limit, up.raft.shutdown()).await.is_err() {
-            self.truth.wrong(format!("{} does not stop in {:?}", node.id, began.elapsed()));
+            self.truth.wrong(format!("{} did not stop within {:?}", node.id, began.elapsed()));
         }
         drop(up);
         if let Some(watch) = node.watch.take()
             && timeout(PATIENCE, watch).await.is_err()
         {
-            self.truth.wrong(format!("the leadership watch of {} never ends", node.id));
+            self.truth.wrong(format!("the leadership watch of {} did not end", node.id));
         }
         node.fs.crash(&mut Dice(&mut self.random));
         node.doomed = false;
@@ -248,7 +250,7 @@ impl Cluster {
             16 => {
                 let Some(up) = self.handle(at) else { return };
                 if timeout(PATIENCE, up.raft.transfer_leadership(None)).await.is_err() {
-                    self.truth.wrong("a transfer never ends".to_owned());
+                    self.truth.wrong("a leadership transfer timed out".to_owned());
                 }
             }
             _ => {
@@ -258,7 +260,7 @@ impl Cluster {
         }
     }
 
-    /// A disk that fails to sync, is full, or hangs; or a state machine that never returns.
+    /// Injects a failed sync, a full disk, a hung disk or a hung state machine.
     fn break_disk(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         node.doomed = true;
@@ -266,25 +268,25 @@ impl Cluster {
             0 => node.fs.fail_syncs(1, LostPages::Lost),
             1 => node.fs.fail_syncs(1, LostPages::Kept),
             2 => node.fs.set_capacity(Some(node.fs.used() + self.random.random_range(0..500))),
-            // A thread that hangs would stay behind in the test's process.
+            // A hung thread would leak for the rest of the test process.
             _ if self.options.threads => {}
             3 => lock(&node.pace).hangs = Some(Operation::Write),
             _ => lock(&node.pace).hangs = Some(Operation::Apply),
         }
     }
 
-    /// R1: what a server keeps in memory stays within its limits.
+    /// R1: the in-memory log stays within its limits.
     fn look_at_memory(&self) {
         for up in lock(&self.up).iter().flatten() {
             let bytes = up.raft.metrics().borrow().log_bytes;
-            // What was let in before the limit was reached, and what the leader had let in.
+            // Allows for what was admitted just before the limit was reached, and for the leader's uncommitted entries.
             if bytes > self.config.log_bytes_max + self.config.uncommitted_bytes_max {
                 self.truth.wrong(format!("{} keeps {bytes} bytes of its log in memory", up.raft.id()));
             }
         }
     }
 
-    /// All faults end: a command must go through, and all servers must come to the same list.
+    /// Clears all faults. A new command must then commit, and all servers must converge.
     pub(crate) async fn settle(&mut self) {
         self.network.heal();
         for at in 0..SERVERS.len() {
@@ -311,7 +313,9 @@ impl Cluster {
             }
         });
         if fresh.await.is_err() {
-            return self.truth.wrong(format!("no fresh command goes through: {}", self.states()));
+            return self
+                .truth
+                .wrong(format!("no command committed after the faults ended: {}", self.states()));
         }
         let equal = timeout(PATIENCE, async {
             let complete =
@@ -321,7 +325,7 @@ impl Cluster {
             }
         });
         if equal.await.is_err() {
-            self.truth.wrong(format!("the servers do not come to the same list: {}", self.states()));
+            self.truth.wrong(format!("the servers did not converge: {}", self.states()));
         }
     }
 

@@ -1,14 +1,17 @@
-//! Whole servers with faults: the real actor, disk, state machine and snapshots over a network in memory and a file system
-//! that loses what was not synced.
+//! Complete servers under fault injection: the real actor, disk, state machine and snapshots, on an in-memory network and
+//! a file system that loses unsynced data.
 //!
-//! On a paused clock and one thread a seed decides everything, and a run repeats itself event by event:
-//! `DRIVER_SEED=17 cargo test -p raft --test main one_seed` does so. `DRIVER_SEEDS=3000` runs more of them. A few
-//! runs use threads and the real clock, as in production; their seed decides the faults and nothing else.
+//! On a paused clock and one thread, the seed determines every event of a run. Replay one with
+//! `DRIVER_SEED=17 cargo test -p raft --test main one_seed`; `DRIVER_SEEDS=3000` runs more seeds. A few runs use threads
+//! and the real clock, as in production; there the seed determines only the faults.
 //!
-//! Judged are: one leader a term, one order of commands on all servers, linearizable histories of writes and of reads by
-//! log, read index, lease and through followers (C1), that every call ends (C2, R3), that nothing acknowledged is lost
-//! and nothing refused is applied (C3), that nothing takes effect twice (C4), bounded memory (R1), heartbeats under load
-//! (R2), that nothing is left running (R4), and that all servers come to agree when the faults are over.
+//! Each run checks that:
+//! * there is one leader per term, and all servers apply commands in the same order;
+//! * writes and reads (through the log, read index, lease or a follower) are linearizable (C1);
+//! * every call completes (C2, R3);
+//! * no acknowledged command is lost, no rejected one is applied (C3), and none is applied twice (C4);
+//! * memory is bounded (R1), heartbeats continue under load (R2), and no task leaks (R4);
+//! * all servers converge once the faults end.
 
 mod clients;
 mod cluster;
@@ -27,20 +30,20 @@ use truth::{Outcome, Truth, lock};
 
 pub(crate) type Random = Xoshiro256PlusPlus;
 
-/// A few seconds of work without optimisation.
+/// Takes a few seconds in a debug build.
 const SEEDS: u64 = 4;
 const SERVERS: [&str; 3] = ["a", "b", "c"];
-/// Far longer than anything takes, also on a busy machine.
+/// Far longer than any step takes, even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// How a run is run.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Options {
-    /// With threads and the real clock.
+    /// Uses threads and the real clock.
     pub(crate) threads: bool,
-    /// A planted defect: disks say that something is durable before it is.
+    /// Planted defect: disks acknowledge writes before they are durable.
     pub(crate) disks_lie: bool,
-    /// A planted defect: clients read what a server happens to hold.
+    /// Planted defect: clients read local state without confirming leadership.
     pub(crate) reads_unconfirmed: bool,
 }
 
@@ -68,28 +71,28 @@ async fn story(seed: u64, options: Options) -> Outcome {
     cluster.settle().await;
     for client in working {
         if tokio::time::timeout(PATIENCE, client).await.is_err() {
-            truth.wrong("a client never ends".to_owned());
+            truth.wrong("a client did not finish".to_owned());
         }
     }
     cluster.end().await;
     truth.judge()
 }
 
-/// R4: nothing but what hangs for good is left running.
+/// R4: only deliberately hung tasks are still alive.
 async fn nothing_is_left(outcome: &mut Outcome) {
-    // Longer than a network in memory waits for an answer.
+    // Longer than the in-memory network's response timeout.
     tokio::time::sleep(Duration::from_secs(10)).await;
     let alive = tokio::runtime::Handle::current().metrics().num_alive_tasks() as u64;
     let hung = outcome.hung;
     if alive != hung {
-        outcome.wrong.push(format!("{alive} tasks are left, {hung} of them hang"));
+        outcome.wrong.push(format!("{alive} tasks are still alive, but only {hung} were hung"));
     }
 }
 
 /// One run on a paused clock.
 fn run(seed: u64, options: Options) -> Outcome {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    runtime.expect("a runtime").block_on(async {
+    runtime.unwrap().block_on(async {
         let mut outcome = story(seed, options).await;
         nothing_is_left(&mut outcome).await;
         outcome
@@ -101,7 +104,7 @@ fn variable(name: &str) -> Option<u64> {
 }
 
 #[test]
-fn acknowledged_commands_survive_faults_of_network_disk_and_process() {
+fn acknowledged_commands_survive_network_disk_and_process_faults() {
     let count = variable("DRIVER_SEEDS").unwrap_or(SEEDS);
     let next = AtomicU64::new(0);
     let outcomes = Mutex::new(Vec::new());
@@ -119,11 +122,11 @@ fn acknowledged_commands_survive_faults_of_network_disk_and_process() {
             });
         }
     });
-    let outcomes = outcomes.into_inner().expect("no run panics");
+    let outcomes = outcomes.into_inner().unwrap();
     let sum = |of: fn(&Outcome) -> usize| outcomes.iter().map(|(_, outcome)| of(outcome)).sum::<usize>();
     let (acknowledged, reads) = (sum(|outcome| outcome.acknowledged), sum(|outcome| outcome.reads));
     let time: Duration = outcomes.iter().map(|(_, outcome)| outcome.time).sum();
-    println!("{count} seeds, {time:?} on the clock, {acknowledged} commands acknowledged, {reads} reads");
+    println!("{count} seeds, {time:?} simulated, {acknowledged} commands acknowledged, {reads} reads");
     let failures: Vec<String> = outcomes
         .iter()
         .flat_map(|(seed, outcome)| {
@@ -132,27 +135,27 @@ fn acknowledged_commands_survive_faults_of_network_disk_and_process() {
         .collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     let least = usize::try_from(count).unwrap_or(0);
-    assert!(acknowledged > least * 20 && reads > least * 20, "the faults leave room for work");
+    assert!(acknowledged > least * 20 && reads > least * 20, "the clients made too little progress");
 }
 
 #[test]
-fn one_seed_decides_everything() {
+fn one_seed_replays_identically() {
     let seeds = variable("DRIVER_SEED").map_or_else(|| vec![1], |seed| vec![seed]);
     for seed in seeds {
         let (first, second) = (run(seed, Options::default()), run(seed, Options::default()));
         println!("seed {seed}: hash {:016x}, {:?}, {:?}", first.hash, first.time, first.wrong);
-        assert_eq!(
-            (first.hash, first.time),
-            (second.hash, second.time),
-            "seed {seed} does not repeat itself"
-        );
+        assert_eq!((first.hash, first.time), (second.hash, second.time), "seed {seed} is not deterministic");
         assert_eq!((first.acknowledged, first.reads), (second.acknowledged, second.reads));
         assert_eq!(first.wrong, [""; 0]);
-        assert_ne!(run(seed + 1000, Options::default()).hash, first.hash, "seeds differ");
+        assert_ne!(
+            run(seed + 1000, Options::default()).hash,
+            first.hash,
+            "different seeds should give different runs"
+        );
     }
 }
 
-/// How many seeds it takes until a planted defect is found.
+/// Returns the first seed that detects a violation, and its message.
 fn hunt(options: Options) -> Option<(u64, String)> {
     (0..100).find_map(|seed| run(seed, options).wrong.first().map(|sentence| (seed, sentence.clone())))
 }
@@ -161,25 +164,25 @@ fn hunt(options: Options) -> Option<(u64, String)> {
 #[ignore = "slow"]
 fn planted_defects_are_found() {
     let lies = hunt(Options { disks_lie: true, ..Options::default() });
-    println!("disks that lie: {lies:?}");
+    println!("early acknowledgements: {lies:?}");
     assert!(lies.is_some());
     let stale = hunt(Options { reads_unconfirmed: true, ..Options::default() });
-    println!("reads that nobody confirms: {stale:?}");
+    println!("unconfirmed reads: {stale:?}");
     assert!(stale.is_some_and(|(_, sentence)| sentence.contains("stale")));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn threads_and_the_real_clock_do_as_well() {
+async fn invariants_hold_with_threads_and_real_clock() {
     let options = Options { threads: true, ..Options::default() };
     let runs: Vec<_> = (0..10).map(|seed| (seed, tokio::spawn(story(seed, options)))).collect();
     let (mut failures, mut acknowledged, mut reads) = (Vec::new(), 0, 0);
     for (seed, run) in runs {
-        let outcome = run.await.expect("a run does not panic");
+        let outcome = run.await.unwrap();
         acknowledged += outcome.acknowledged;
         reads += outcome.reads;
         failures.extend(outcome.wrong.into_iter().take(3).map(|sentence| format!("seed {seed}: {sentence}")));
     }
-    // On a machine that is busy, a single run may come to nothing.
-    assert!(acknowledged > 0 && reads > 0, "the faults leave room for work");
+    // On a busy machine a single run may make no progress, so only the total is checked.
+    assert!(acknowledged > 0 && reads > 0, "the clients made no progress");
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }

@@ -1,4 +1,4 @@
-//! What one server of a run is made of: its state machine, its disk, its end of the network.
+//! The parts of a simulated server: state machine, disk and transport.
 
 use std::io::{self, Read};
 use std::path::Path;
@@ -16,7 +16,7 @@ use rand::RngExt;
 use super::Random;
 use super::truth::{Truth, lock};
 
-/// One incarnation's state machine: the list of all commands.
+/// The state machine of one server process: the list of all applied commands.
 #[derive(Clone)]
 pub(crate) struct Journal {
     pub(crate) id: &'static str,
@@ -57,14 +57,14 @@ impl StateMachine for Journal {
     }
 }
 
-/// How long disk and state machine of one server take.
+/// The simulated latency of one server's disk and state machine.
 pub(crate) struct Pace {
     pub(crate) random: Random,
-    /// The longest write, in microseconds.
+    /// The maximum duration of a write, in microseconds.
     pub(crate) write: u64,
-    /// The longest batch of the state machine, in microseconds.
+    /// The maximum duration of an apply batch, in microseconds.
     pub(crate) apply: u64,
-    /// What never goes on from now on.
+    /// The kind of operation that hangs from now on.
     pub(crate) hangs: Option<Operation>,
 }
 
@@ -86,12 +86,12 @@ impl Pace {
     }
 }
 
-/// The log, as this run has it.
+/// A file log with injected latency and an optional planted defect.
 pub(crate) struct Log {
     pub(crate) log: FileLog,
-    /// On threads of its own a log is as slow as it is; on a paused clock the executor waits.
+    /// Set when running on threads, where the log itself sleeps. On a paused clock the executor adds the latency.
     pub(crate) sleeps: Option<Arc<Mutex<Pace>>>,
-    /// A planted defect: what was written last is only told to be durable.
+    /// Planted defect: the latest batch is acknowledged, but only written with the next one.
     pub(crate) lies: bool,
     pub(crate) kept_back: Vec<Write>,
 }
@@ -127,12 +127,12 @@ impl CrashChoice for Dice<'_> {
     }
 }
 
-/// A transport that tells what is sent.
+/// A transport that reports every outgoing request to the checker.
 pub(crate) struct Recorded {
     pub(crate) inner: MemoryTransport,
     pub(crate) id: ServerId,
     pub(crate) truth: Arc<Truth>,
-    /// The longest pause between two heartbeats of a leader; only where the clock is simulated.
+    /// The maximum interval between a leader's heartbeats. Only checked on a simulated clock.
     pub(crate) gap: Option<Duration>,
 }
 

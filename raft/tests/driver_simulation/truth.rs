@@ -1,4 +1,4 @@
-//! What all parts of one run know together, and what is judged by it.
+//! Records the events of one run and checks its invariants.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,25 +12,25 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What a client did, and between which moments.
+/// A client operation with its logical invocation and return times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Operation {
     pub(crate) invoked: u64,
-    /// `None` where the client was told nothing certain.
+    /// `None` if the outcome is unknown to the client.
     pub(crate) returned: Option<u64>,
     pub(crate) what: What,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum What {
-    /// A command that stands behind so many others.
+    /// A write at this position in the command order.
     Write(usize),
-    /// So many commands were there.
+    /// A read that observed this many commands.
     Read(usize),
 }
 
-/// C1: the state is the list of all commands, so the order is known, and a history is linearizable exactly if no
-/// operation comes before one that had ended when it began.
+/// C1: the state is the list of all commands, so the order is known. A history is linearizable if and only if no operation
+/// is ordered before one that had returned when it was invoked.
 pub(crate) fn linearizable(history: &[Operation]) -> Result<(), String> {
     let mut moments: Vec<(u64, bool, &Operation)> = Vec::new();
     for operation in history {
@@ -38,15 +38,15 @@ pub(crate) fn linearizable(history: &[Operation]) -> Result<(), String> {
         moments.extend(operation.returned.map(|returned| (returned, false, operation)));
     }
     moments.sort_by_key(|(moment, ..)| *moment);
-    // How many commands somebody has certainly seen.
+    // The most commands that any completed operation has observed.
     let mut seen = 0;
     for (_, begins, operation) in moments {
         match operation.what {
             What::Write(before) if begins && before < seen => {
-                return Err(format!("{operation:?} stands before what was seen already: {seen} commands"));
+                return Err(format!("{operation:?} is ordered before the {seen} commands already observed"));
             }
             What::Read(found) if begins && found < seen => {
-                return Err(format!("{operation:?} is stale: {seen} commands were seen before it began"));
+                return Err(format!("{operation:?} is stale: {seen} commands were observed before it began"));
             }
             What::Write(before) if !begins => seen = seen.max(before + 1),
             What::Read(found) if !begins => seen = seen.max(found),
@@ -56,10 +56,10 @@ pub(crate) fn linearizable(history: &[Operation]) -> Result<(), String> {
     Ok(())
 }
 
-/// What a client knows of a command.
+/// The outcome of a command, as known to its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// Acknowledged at this place.
+    /// Acknowledged at this position.
     Done {
         at: usize,
         returned: u64,
@@ -69,7 +69,7 @@ pub(crate) enum Fate {
     Unknown,
 }
 
-/// One run.
+/// The history and invariant violations of one run.
 pub(crate) struct Truth {
     start: Instant,
     /// Commands in the order in which the first server applied each.
@@ -78,12 +78,12 @@ pub(crate) struct Truth {
     wrong: Mutex<Vec<String>>,
     commands: Mutex<BTreeMap<u64, (u64, Fate)>>,
     reads: Mutex<Vec<Operation>>,
-    /// When each leader last sent a heartbeat to anybody.
+    /// The time of each leader's last heartbeat to any peer.
     heartbeats: Mutex<BTreeMap<(ServerId, Term), Instant>>,
     moment: AtomicU64,
     next: AtomicU64,
     hash: AtomicU64,
-    /// Operations that never go on.
+    /// The number of operations that were made to hang.
     pub(crate) hung: AtomicU64,
     pub(crate) stop: AtomicBool,
 }
@@ -115,7 +115,7 @@ impl Truth {
         self.start.elapsed()
     }
 
-    /// Makes an event, with its time, part of what the run is.
+    /// Folds an event and its time into the hash of the run.
     pub(crate) fn note(&self, event: &str) {
         let fold = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
         let time = self.elapsed().as_nanos().to_le_bytes();
@@ -127,19 +127,19 @@ impl Truth {
         self.hash.load(Ordering::Relaxed)
     }
 
-    /// The next moment in the order of everything that clients do.
+    /// Returns the next logical timestamp in the order of all client events.
     pub(crate) fn moment(&self) -> u64 {
         self.moment.fetch_add(1, Ordering::SeqCst)
     }
 
-    /// A fresh command, which is sent now.
+    /// Allocates a unique command and records its invocation.
     pub(crate) fn fresh(&self) -> u64 {
         let value = self.next.fetch_add(1, Ordering::Relaxed) + 1;
         lock(&self.commands).insert(value, (self.moment(), Fate::Unknown));
         value
     }
 
-    /// A client learns what became of its command.
+    /// Records the outcome that a client received.
     pub(crate) fn learns(&self, value: u64, fate: Fate) {
         self.note(&format!("{value} {fate:?}"));
         if let Some((_, known)) = lock(&self.commands).get_mut(&value) {
@@ -159,7 +159,9 @@ impl Truth {
         match order.get(position) {
             None if position == order.len() => order.push(value),
             Some(first) if *first == value => {}
-            other => self.wrong(format!("{id} applies {value} at {position}, others {other:?}")),
+            other => {
+                self.wrong(format!("{id} applied {value} at {position}, but other servers applied {other:?}"))
+            }
         }
         self.note(&format!("{id} {position} {value}"));
     }
@@ -173,11 +175,11 @@ impl Truth {
         let now = Instant::now();
         let last = lock(&self.heartbeats).insert((id.clone(), term), now);
         if let Some(gap) = last.map(|last| now - last).filter(|gap| *gap > limit) {
-            self.wrong(format!("{id} sends no heartbeat for {gap:?} in term {term}"));
+            self.wrong(format!("{id} sent no heartbeat for {gap:?} in term {term}"));
         }
     }
 
-    /// S1: one leader a term, and no term twice or backwards.
+    /// S1: at most one leader per term, and a server's leadership terms never decrease.
     pub(crate) async fn follow(self: Arc<Self>, raft: Raft) {
         let (mut watch, id) = (raft.leadership(), raft.id().clone());
         drop(raft);
@@ -196,8 +198,8 @@ impl Truth {
         }
     }
 
-    /// Judges what clients saw. C3: nothing acknowledged is lost, nothing refused is applied. C4: nothing is applied twice,
-    /// however often it was sent.
+    /// Checks the client history. C3: no acknowledged command is lost, and no rejected one is applied. C4: no command is
+    /// applied twice, however often it was sent.
     pub(crate) fn judge(&self) -> Outcome {
         let order = self.order();
         let places: BTreeMap<u64, usize> = order.iter().enumerate().map(|(at, value)| (*value, at)).collect();
@@ -215,11 +217,11 @@ impl Truth {
                     acknowledged += 1;
                     returned = Some(*moment);
                     if place != Some(*at) {
-                        self.wrong(format!("{value} was acknowledged at {at} and is at {place:?}"));
+                        self.wrong(format!("{value} was acknowledged at {at} but is at {place:?}"));
                     }
                 }
                 Fate::Refused if place.is_some() => {
-                    self.wrong(format!("{value} was refused and applied"));
+                    self.wrong(format!("{value} was rejected but applied"));
                 }
                 Fate::Refused | Fate::Unknown => {}
             }
@@ -236,7 +238,7 @@ impl Truth {
     }
 }
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Outcome {
     pub(crate) wrong: Vec<String>,
@@ -244,12 +246,12 @@ pub(crate) struct Outcome {
     pub(crate) reads: usize,
     pub(crate) hash: u64,
     pub(crate) time: Duration,
-    /// Operations that never go on.
+    /// The number of operations that were made to hang.
     pub(crate) hung: u64,
 }
 
 #[test]
-fn the_judge_of_histories_knows_right_from_wrong() {
+fn linearizability_checker_classifies_known_histories() {
     let operation = |invoked, returned, what| Operation { invoked, returned, what };
     let (write, read) = (What::Write, What::Read);
     let right = [

@@ -37,7 +37,7 @@ pub(crate) fn reset(term: u64, index: u64) -> Write {
     Write { reset_to: Some(EntryId::new(term, index)), ..Write::default() }
 }
 
-/// Calls of `write` that pass through everything that a log store does.
+/// A sequence of `write` calls that covers every operation of a log store.
 pub(crate) fn script() -> Vec<Vec<Write>> {
     let members = Configuration::new(vec![Server::voter("a", "a:1"), Server::nonvoter("b", "b:1")]);
     let configuration = Entry {
@@ -58,7 +58,7 @@ pub(crate) fn script() -> Vec<Vec<Write>> {
         vec![compact(3, 6)],
         vec![truncate_and_append(9, 4, 12), compact(3, 8)],
         vec![append(4, 13..=13, 10)],
-        // A snapshot from the leader, far ahead, then far behind (catalogue D15).
+        // A snapshot from the leader far ahead of the log, and later one far behind it (catalogue D15).
         vec![reset(5, 1000), append(5, 1001..=1003, 100)],
         vec![append(5, 1004..=1030, 25), compact(5, 1020)],
         vec![compact(5, 1030)],
@@ -72,13 +72,13 @@ pub(crate) fn script() -> Vec<Vec<Write>> {
     calls
 }
 
-/// What a log holds before the first call and after each.
+/// The expected contents of a log before the first call and after each call.
 pub(crate) fn states(calls: &[Vec<Write>]) -> Vec<Recovered> {
     let mut model = MemoryLog::new();
-    let mut states = vec![model.recover().expect("memory")];
+    let mut states = vec![model.recover().unwrap()];
     for call in calls {
-        model.write(call).expect("the script fits");
-        states.push(model.recover().expect("memory"));
+        model.write(call).unwrap();
+        states.push(model.recover().unwrap());
     }
     states
 }
@@ -88,8 +88,8 @@ pub(crate) const DIRECTORY: &str = "log";
 /// An empty directory on a new disk.
 pub(crate) fn disk() -> MemoryFileSystem {
     let fs = MemoryFileSystem::new();
-    fs.create_dir(Path::new(DIRECTORY)).expect("a new disk");
-    // The crash keeps all names: this is before the test begins.
+    fs.create_dir(Path::new(DIRECTORY)).unwrap();
+    // A crash that keeps all names makes the directory durable before the test begins.
     fs.crash(&mut raft::testing::Always { kept: raft::testing::Kept::NOTHING, names: true });
     fs
 }
@@ -104,7 +104,7 @@ pub(crate) fn log_with(fs: &MemoryFileSystem, options: LogOptions) -> FileLog {
     FileLog::new(Arc::new(fs.clone()), DIRECTORY, options)
 }
 
-/// Segments that hold one call, some, or all; each grows with what is written, or has its size before.
+/// Segment sizes that hold one, some or all calls, each either growing or preallocated.
 pub(crate) fn layouts() -> Vec<LogOptions> {
     let layout = |(segment_bytes, spare_after_writes)| {
         let mut options = LogOptions::default();

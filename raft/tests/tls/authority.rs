@@ -1,4 +1,4 @@
-//! Certificates, made anew for each test.
+//! A certificate authority that issues fresh certificates for each test.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -19,13 +19,13 @@ use tempfile::TempDir;
 
 static AUTHORITIES: AtomicUsize = AtomicUsize::new(0);
 
-/// Signs certificates; its own and theirs lie in a folder.
+/// Signs certificates, and stores them with its own in a temporary directory.
 pub(crate) struct Authority {
     issuer: Issuer<'static, KeyPair>,
     folder: TempDir,
 }
 
-/// The files of one server.
+/// The PEM files of one server.
 #[derive(Clone)]
 pub(crate) struct Files {
     pub(crate) certificate: PathBuf,
@@ -35,69 +35,69 @@ pub(crate) struct Files {
 
 impl Files {
     pub(crate) fn load(&self) -> MutualTls {
-        MutualTls::from_pem_files(&self.certificate, &self.key, &self.authority).expect("they were just made")
+        MutualTls::from_pem_files(&self.certificate, &self.key, &self.authority).unwrap()
     }
 
     /// A transport on a free port.
     pub(crate) async fn transport(&self, options: TcpOptions) -> TcpTransport {
-        TcpTransport::over(self.layer("127.0.0.1:0").await, options).expect("no wildcard")
+        TcpTransport::over(self.layer("127.0.0.1:0").await, options).unwrap()
     }
 
     pub(crate) async fn layer(&self, address: &str) -> TlsLayer {
         let MutualTls { server, client } = self.load();
-        TlsLayer::new(TcpLayer::bind(address).await.expect("the port is free"), server, client)
+        TlsLayer::new(TcpLayer::bind(address).await.unwrap(), server, client)
     }
 
     pub(crate) fn roots(&self) -> RootCertStore {
         let mut roots = RootCertStore::empty();
-        for certificate in CertificateDer::pem_file_iter(&self.authority).expect("readable") {
-            roots.add(certificate.expect("a certificate")).expect("an authority");
+        for certificate in CertificateDer::pem_file_iter(&self.authority).unwrap() {
+            roots.add(certificate.unwrap()).unwrap();
         }
         roots
     }
 
-    /// What a client has who trusts the authority and shows no certificate.
+    /// A client configuration that trusts the CA and presents no certificate.
     pub(crate) fn without_certificate(&self) -> Arc<ClientConfig> {
         let config = ClientConfig::builder_with_provider(raft::transport::tls::crypto_provider())
             .with_safe_default_protocol_versions()
-            .expect("versions of the provider");
+            .unwrap();
         Arc::new(config.with_root_certificates(self.roots()).with_no_client_auth())
     }
 }
 
 impl Authority {
     pub(crate) fn new() -> Self {
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        // Of two that have the same name it would be a signature that is wrong.
+        // Unique names, so that a foreign certificate fails with an unknown issuer instead of a bad signature.
         let number = AUTHORITIES.fetch_add(1, Ordering::Relaxed);
         params.distinguished_name.push(DnType::CommonName, format!("authority {number}"));
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let own = params.self_signed(&key).expect("signed");
-        fs::write(folder.path().join("ca.pem"), own.pem()).expect("written");
+        let folder = tempfile::tempdir().unwrap();
+        let own = params.self_signed(&key).unwrap();
+        fs::write(folder.path().join("ca.pem"), own.pem()).unwrap();
         Self { issuer: Issuer::new(params, key), folder }
     }
 
-    /// A certificate with these names, IP addresses among them.
+    /// Issues a certificate for these DNS names and IP addresses.
     pub(crate) fn issue(&self, names: &[&str]) -> Files {
         self.issue_with(names, |_| {})
     }
 
-    /// One with a URI beside the names.
+    /// Issues a certificate with an additional URI name.
     pub(crate) fn issue_uri(&self, names: &[&str], uri: &str) -> Files {
-        let uri = SanType::URI(uri.try_into().expect("ASCII"));
+        let uri = SanType::URI(uri.try_into().unwrap());
         self.issue_with(names, |params| params.subject_alt_names.push(uri))
     }
 
-    /// One with which nobody can be a server.
+    /// Issues a certificate that is valid only for client authentication.
     pub(crate) fn issue_to_client(&self, names: &[&str]) -> Files {
         self.issue_with(names, |params| {
             params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         })
     }
 
-    /// One that the authority takes back, and the list that says so.
+    /// Issues a revoked certificate, and the revocation list that contains it.
     pub(crate) fn issue_revoked(&self, names: &[&str]) -> (Files, CertificateRevocationListDer<'static>) {
         let serial = SerialNumber::from(vec![7]);
         let files = self.issue_with(names, |params| params.serial_number = Some(serial.clone()));
@@ -115,10 +115,10 @@ impl Authority {
             revoked_certs: vec![revoked],
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        (files, list.signed_by(&self.issuer).expect("signed").into())
+        (files, list.signed_by(&self.issuer).unwrap().into())
     }
 
-    /// One that was valid for a year, long ago.
+    /// Issues a certificate that expired long ago.
     pub(crate) fn issue_expired(&self, names: &[&str]) -> Files {
         self.issue_with(names, |params| {
             params.not_before = date_time_ymd(2001, 1, 1);
@@ -127,27 +127,27 @@ impl Authority {
     }
 
     fn issue_with(&self, names: &[&str], change: impl FnOnce(&mut CertificateParams)) -> Files {
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate().unwrap();
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-        let mut params = CertificateParams::new(names).expect("names");
+        let mut params = CertificateParams::new(names).unwrap();
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         change(&mut params);
-        let certificate = params.signed_by(&key, &self.issuer).expect("signed");
-        let number = fs::read_dir(self.folder.path()).expect("the folder").count();
+        let certificate = params.signed_by(&key, &self.issuer).unwrap();
+        let number = fs::read_dir(self.folder.path()).unwrap().count();
         let file = |what: &str| self.folder.path().join(format!("{what}-{number}.pem"));
         let files = Files {
             certificate: file("certificate"),
             key: file("key"),
             authority: self.folder.path().join("ca.pem"),
         };
-        fs::write(&files.certificate, certificate.pem()).expect("written");
-        fs::write(&files.key, key.serialize_pem()).expect("written");
+        fs::write(&files.certificate, certificate.pem()).unwrap();
+        fs::write(&files.key, key.serialize_pem()).unwrap();
         files
     }
 }
 
-/// The host of a bound address under a name that resolves to it.
+/// The bound address with `localhost` instead of the IP address.
 pub(crate) fn by_name(bound: SocketAddr) -> String {
     format!("localhost:{}", bound.port())
 }

@@ -1,4 +1,4 @@
-//! Servers that take on TLS, and other certificates, while they run.
+//! Enabling TLS and rotating certificates on running servers.
 
 use std::sync::{Arc, Mutex};
 
@@ -8,15 +8,15 @@ use super::authority::Authority;
 use crate::transport_support::{Node, converse};
 
 fn over(id: &str, layer: impl raft::transport::StreamLayer) -> Node {
-    Node::start(id, TcpTransport::over(layer, TcpOptions::default()).expect("no wildcard"))
+    Node::start(id, TcpTransport::over(layer, TcpOptions::default()).unwrap())
 }
 
 #[tokio::test]
-async fn while_a_cluster_changes_over_both_kinds_reach_each_other() {
+async fn plaintext_and_tls_peers_interoperate_during_migration() {
     let authority = Authority::new();
     let secured =
         async |id: &str| authority.issue(&["127.0.0.1", id]).layer("127.0.0.1:0").await.with_server_ids();
-    let mut plain = over("plain", TcpLayer::bind("127.0.0.1:0").await.expect("a free port"));
+    let mut plain = over("plain", TcpLayer::bind("127.0.0.1:0").await.unwrap());
     let mut half = over("half", secured("half").await.allow_plaintext());
     let mut locked = over("locked", secured("locked").await);
     converse(&mut plain, &mut half).await;
@@ -27,23 +27,23 @@ async fn while_a_cluster_changes_over_both_kinds_reach_each_other() {
     let asked = plain.ask(&locked.peer);
     let refused = plain.failed(asked).await.to_string();
     assert!(refused.contains("its port takes only TLS"), "{refused}");
-    assert!(locked.inbox.try_recv().is_err(), "something of it reached the server");
+    assert!(locked.inbox.try_recv().is_err(), "a rejected request reached the server");
 }
 
 #[tokio::test]
-async fn certificates_are_those_that_are_in_force_when_somebody_connects() {
+async fn new_connections_use_reloaded_certificates() {
     let (old, new) = (Authority::new(), Authority::new());
     let current = Arc::new(Mutex::new(old.issue(&["127.0.0.1"]).load()));
     let shown = Arc::clone(&current);
     let layer = old.issue(&["127.0.0.1"]).layer("127.0.0.1:0").await;
-    let mut server = over("server", layer.with_reload(move || shown.lock().expect("not poisoned").clone()));
+    let mut server = over("server", layer.with_reload(move || shown.lock().unwrap().clone()));
     let client = async |authority: &Authority| {
         over("client", authority.issue(&["127.0.0.1"]).layer("127.0.0.1:0").await)
     };
     let mut before = client(&old).await;
     converse(&mut before, &mut server).await;
-    *current.lock().expect("not poisoned") = new.issue(&["127.0.0.1"]).load();
-    // Those who are connected stay so.
+    *current.lock().unwrap() = new.issue(&["127.0.0.1"]).load();
+    // Existing connections stay open.
     converse(&mut before, &mut server).await;
     let mut late = client(&old).await;
     let asked = late.ask(&server.peer);

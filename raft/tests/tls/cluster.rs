@@ -1,4 +1,4 @@
-//! Whole servers that reach each other over TLS.
+//! Complete servers that communicate over TLS.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,10 +18,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::authority::{Authority, Files};
 use crate::cluster_support::{Commands, Journal, KEPT_PORT};
 
-/// What goes over the wire.
+/// The bytes written to the wire.
 type Heard = Arc<Mutex<Vec<u8>>>;
 
-/// TCP with somebody who listens in.
+/// A TCP layer that captures everything written to it.
 struct Tapped(TcpLayer, Heard);
 
 struct Tap(ByteStream, Heard);
@@ -40,7 +40,7 @@ impl AsyncWrite for Tap {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.0).poll_write(cx, bytes);
         if let Poll::Ready(Ok(count)) = written {
-            self.1.lock().expect("not poisoned").extend_from_slice(&bytes[..count]);
+            self.1.lock().unwrap().extend_from_slice(&bytes[..count]);
         }
         written
     }
@@ -105,24 +105,24 @@ impl Node {
         let journal = Journal::default();
         let commands = Arc::clone(&journal.0);
         let config = Config {
-            // Several test binaries share the machine: a late heartbeat is no failure.
+            // A long timeout, so that late heartbeats on a busy machine cause no election.
             election_timeout: Duration::from_secs(3),
-            // Few entries are kept behind a snapshot, so that a server that was away needs one.
+            // Keeps few entries before a snapshot, so that a restarted server needs the snapshot.
             snapshot_threshold: 300,
             trailing_logs: 10,
             ..Config::default()
         };
-        let tapped = Tapped(TcpLayer::bind(address).await.expect("the port is free"), Arc::clone(heard));
+        let tapped = Tapped(TcpLayer::bind(address).await.unwrap(), Arc::clone(heard));
         let tls = files.load();
         let layer = TlsLayer::new(tapped, tls.server, tls.client);
         let raft = Raft::builder(id, journal)
             .config(config)
             .log_store(log.clone())
             .snapshots(snapshots.clone())
-            .transport(TcpTransport::over(layer, TcpOptions::default()).expect("no wildcard"))
+            .transport(TcpTransport::over(layer, TcpOptions::default()).unwrap())
             .start()
             .await
-            .expect("a server starts");
+            .unwrap();
         Self { raft, commands, log, snapshots, files }
     }
 }
@@ -145,25 +145,24 @@ fn leader(nodes: &[Node]) -> Option<usize> {
 }
 
 async fn propose(nodes: &[Node], from: usize, to: usize) {
-    let leader = &nodes[leader(nodes).expect("there is a leader")].raft;
+    let leader = &nodes[leader(nodes).unwrap()].raft;
     let mut proposals = tokio::task::JoinSet::new();
     for number in from..to {
         let raft = leader.clone();
         proposals.spawn(async move { raft.propose(format!("a secret command, number {number}")).await });
     }
     while let Some(done) = proposals.join_next().await {
-        done.expect("no panic").expect("the leader stays and commits");
+        done.unwrap().unwrap();
     }
 }
 
 fn all_have(nodes: &[Node], count: usize) -> bool {
-    let lists: Vec<Vec<Bytes>> =
-        nodes.iter().map(|node| node.commands.lock().expect("not poisoned").clone()).collect();
+    let lists: Vec<Vec<Bytes>> = nodes.iter().map(|node| node.commands.lock().unwrap().clone()).collect();
     lists.iter().all(|list| list.len() == count && *list == lists[0])
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_servers_with_mutual_tls_replicate_and_bring_a_restarted_one_up_to_date() {
+async fn tls_cluster_replicates_and_catches_up_restarted_server() {
     let (authority, heard) = (Authority::new(), Heard::default());
     let mut nodes = Vec::new();
     for id in ["a", "b", "c"] {
@@ -172,13 +171,13 @@ async fn three_servers_with_mutual_tls_replicate_and_bring_a_restarted_one_up_to
     }
     let servers =
         nodes.iter().map(|n| Server::voter(n.raft.id().clone(), n.raft.address().clone())).collect();
-    nodes[0].raft.bootstrap(Configuration::new(servers)).await.expect("a fresh cluster");
+    nodes[0].raft.bootstrap(Configuration::new(servers)).await.unwrap();
     until("a leader", || leader(&nodes).is_some()).await;
     propose(&nodes, 0, 200).await;
     until("replication", || all_have(&nodes, 200)).await;
 
     // While one is away, so much is written that it needs a snapshot.
-    let away = nodes.remove((leader(&nodes).expect("there is a leader") + 1) % 3);
+    let away = nodes.remove((leader(&nodes).unwrap() + 1) % 3);
     away.raft.shutdown().await;
     until("a leader", || leader(&nodes).is_some()).await;
     propose(&nodes, 200, 1200).await;
@@ -190,7 +189,7 @@ async fn three_servers_with_mutual_tls_replicate_and_bring_a_restarted_one_up_to
     until("catching up", || all_have(&nodes, 1250)).await;
 
     // The leader goes; the others elect another one.
-    let old = nodes.remove(leader(&nodes).expect("there is a leader"));
+    let old = nodes.remove(leader(&nodes).unwrap());
     old.raft.shutdown().await;
     until("a new leader", || leader(&nodes).is_some()).await;
     propose(&nodes, 1250, 1300).await;
@@ -198,7 +197,7 @@ async fn three_servers_with_mutual_tls_replicate_and_bring_a_restarted_one_up_to
     for node in &nodes {
         node.raft.shutdown().await;
     }
-    let heard = heard.lock().expect("not poisoned");
+    let heard = heard.lock().unwrap();
     assert!(heard.len() > 100_000, "{} bytes", heard.len());
-    assert!(!heard.windows(16).any(|bytes| bytes == b"a secret command"), "it can be read on the wire");
+    assert!(!heard.windows(16).any(|bytes| bytes == b"a secret command"), "a command was sent in plaintext");
 }

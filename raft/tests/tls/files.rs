@@ -1,4 +1,4 @@
-//! Files that cannot be used are named.
+//! Errors for unusable PEM files.
 
 use std::fs;
 use std::path::Path;
@@ -8,15 +8,15 @@ use raft::transport::tls::{MutualTls, TlsError};
 use super::authority::Authority;
 
 fn error(certificate: &Path, key: &Path, authority: &Path) -> TlsError {
-    MutualTls::from_pem_files(certificate, key, authority).expect_err("they cannot be used")
+    MutualTls::from_pem_files(certificate, key, authority).expect_err("the files should be rejected")
 }
 
 #[test]
-fn a_file_that_cannot_be_used_is_named_with_the_reason() {
+fn unusable_file_error_names_path_and_reason() {
     let authority = Authority::new();
     let (one, other) = (authority.issue(&["one.example"]), authority.issue(&["other.example"]));
     let (certificate, key, ca) = (one.certificate.as_path(), one.key.as_path(), one.authority.as_path());
-    MutualTls::from_pem_files(certificate, key, ca).expect("as they should be");
+    MutualTls::from_pem_files(certificate, key, ca).unwrap();
 
     let missing = ca.with_file_name("missing.pem");
     let unreadable = error(certificate, &missing, ca);
@@ -31,16 +31,16 @@ fn a_file_that_cannot_be_used_is_named_with_the_reason() {
     assert!(matches!(mismatch, TlsError::Unusable(_)), "{mismatch}");
 
     let empty = ca.with_file_name("empty.pem");
-    fs::write(&empty, "").expect("written");
+    fs::write(&empty, "").unwrap();
     let nobody = error(certificate, key, &empty);
     assert!(matches!(&nobody, TlsError::NoCertificate { path, .. } if *path == empty), "{nobody}");
     let broken = ca.with_file_name("broken.pem");
-    fs::write(&broken, "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n").expect("written");
+    fs::write(&broken, "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n").unwrap();
     let nonsense = error(certificate, key, &broken);
     assert!(matches!(nonsense, TlsError::Unusable(_)), "{nonsense}");
 
     let large = ca.with_file_name("large.pem");
-    fs::write(&large, vec![b'x'; (1 << 20) + 1]).expect("written");
+    fs::write(&large, vec![b'x'; (1 << 20) + 1]).unwrap();
     let unreadable = error(&large, key, ca);
     assert!(unreadable.to_string().contains("larger than 1048576 bytes"), "{unreadable}");
 }

@@ -1,4 +1,4 @@
-//! In whose name a certificate speaks.
+//! Binding server ids to certificates.
 
 use std::io;
 
@@ -11,16 +11,16 @@ use raft::{Configuration, EntryId, LogIndex, Server, Term};
 use super::authority::{Authority, Files};
 use crate::transport_support::{Node, converse};
 
-/// In every certificate.
+/// The DNS name that every certificate carries.
 const NAME: &str = "raft.example";
 
 async fn layer(files: &Files) -> TlsLayer {
-    let name = ServerName::try_from(NAME).expect("a name");
+    let name = ServerName::try_from(NAME).unwrap();
     files.layer("127.0.0.1:0").await.with_name(name).with_server_ids()
 }
 
 fn over(id: &str, layer: TlsLayer) -> Node {
-    Node::start(id, TcpTransport::over(layer, TcpOptions::default()).expect("no wildcard"))
+    Node::start(id, TcpTransport::over(layer, TcpOptions::default()).unwrap())
 }
 
 /// A server whose certificate has its id.
@@ -28,7 +28,7 @@ async fn honest(authority: &Authority, id: &str) -> Node {
     over(id, layer(&authority.issue(&[NAME, id])).await)
 }
 
-/// One of each, the state of a snapshot excepted.
+/// One request of every kind except InstallSnapshot.
 fn requests() -> Vec<Request> {
     let (term, last) = (Term(3), EntryId::new(2, 9));
     let entry = Entry::new(EntryId::new(3, 10), EntryKind::Command, "forged".into());
@@ -43,7 +43,7 @@ fn requests() -> Vec<Request> {
 }
 
 #[tokio::test]
-async fn a_certificate_speaks_for_no_other_server_in_any_request() {
+async fn certificate_cannot_impersonate_another_server() {
     let authority = Authority::new();
     let mut a = honest(&authority, "a").await;
     let mut forger = over("b", layer(&authority.issue(&[NAME, "c"])).await);
@@ -69,7 +69,7 @@ async fn a_certificate_speaks_for_no_other_server_in_any_request() {
         forger.transport.send_snapshot(&a.peer, sequence, request, ExpectedPeer::default(), state, checksum);
         is_refused(forger.failed(sequence).await);
     }
-    assert!(a.inbox.try_recv().is_err(), "something of it reached the server");
+    assert!(a.inbox.try_recv().is_err(), "a rejected request reached the server");
 
     let mut b = honest(&authority, "b").await;
     converse(&mut b, &mut a).await;
@@ -77,30 +77,30 @@ async fn a_certificate_speaks_for_no_other_server_in_any_request() {
 }
 
 #[tokio::test]
-async fn who_answers_must_be_the_server_that_is_meant() {
+async fn dialled_server_must_have_expected_id() {
     let authority = Authority::new();
     let mut a = honest(&authority, "a").await;
-    // It says that it is b, and would answer as b.
+    // It claims to be b, but has the certificate of c.
     let mut impostor = over("b", layer(&authority.issue(&[NAME, "c"])).await);
     let asked = a.ask(&impostor.peer);
     let error = a.failed(asked).await;
     assert!(matches!(error, SendError::Unreachable { .. }), "{error}");
     let reason = "expected b, but the certificate is for raft.example, c";
     assert!(error.to_string().contains(reason), "{error}");
-    assert!(impostor.inbox.try_recv().is_err(), "it was sent something");
+    assert!(impostor.inbox.try_recv().is_err(), "the impostor received a request");
 }
 
 #[tokio::test]
-async fn a_server_keeps_its_id_at_another_address() {
+async fn server_keeps_id_at_new_address() {
     let authority = Authority::new();
     let mut a = honest(&authority, "a").await;
-    // An id that no DNS name can be.
+    // An id that is not a valid DNS name.
     let id = "10.0.0.1:8300";
     let files = authority.issue_uri(&[NAME], &format!("raft:{id}"));
     let mut before = over(id, layer(&files).await);
     converse(&mut a, &mut before).await;
     converse(&mut before, &mut a).await;
-    // Bound while the other port is taken, so it is another one.
+    // Bound while the old port is still in use, so the port differs.
     let mut after = over(id, layer(&files).await);
     before.transport.shutdown();
     before.transport.stopped().await;
@@ -108,12 +108,12 @@ async fn a_server_keeps_its_id_at_another_address() {
     converse(&mut a, &mut after).await;
 }
 
-/// Servers with the option and without understand each other, so that it can be switched on one server after the other.
+/// Servers with and without `with_server_ids` interoperate, so it can be enabled one server at a time.
 #[tokio::test]
-async fn servers_that_ask_for_no_ids_are_held_to_theirs_all_the_same() {
+async fn id_check_applies_to_peers_without_it() {
     let authority = Authority::new();
     let mut a = honest(&authority, "a").await;
-    let name = ServerName::try_from(NAME).expect("a name");
+    let name = ServerName::try_from(NAME).unwrap();
     let lax = async |files: Files| files.layer("127.0.0.1:0").await.with_name(name.clone());
     let mut b = over("b", lax(authority.issue(&[NAME, "b"])).await);
     converse(&mut b, &mut a).await;

@@ -1,4 +1,4 @@
-//! The transport over TLS on loopback sockets: whole servers, and everybody who is not one of them.
+//! The TLS transport on loopback sockets: complete clusters, certificate checks and untrusted peers.
 
 mod authority;
 mod changeover;

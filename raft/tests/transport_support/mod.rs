@@ -1,4 +1,4 @@
-//! A transport by itself: what it sends and what arrives, without a server behind it.
+//! A transport without a server behind it. The test sends the requests and the responses.
 
 use std::io;
 use std::time::Duration;
@@ -37,7 +37,7 @@ impl Node {
     }
 
     async fn next(&mut self) -> Incoming {
-        timeout(PATIENCE, self.inbox.recv()).await.expect("something arrives").expect("the transport runs")
+        timeout(PATIENCE, self.inbox.recv()).await.unwrap().unwrap()
     }
 
     /// Answers the request that comes next.
@@ -46,25 +46,25 @@ impl Node {
             Incoming::Request { request: Request::TimeoutNow { .. }, responder, .. } => {
                 responder.respond(Response::TimeoutNow);
             }
-            other => panic!("no such request: {other:?}"),
+            other => panic!("expected a request: {other:?}"),
         }
     }
 
     pub(crate) async fn answered(&mut self, asked: Sequence) {
         match self.next().await {
             Incoming::Response { sequence, response: Response::TimeoutNow, .. } if sequence == asked => {}
-            other => panic!("no answer to {asked:?}: {other:?}"),
+            other => panic!("expected the response to {asked:?}: {other:?}"),
         }
     }
 
     pub(crate) async fn failed(&mut self, asked: Sequence) -> SendError {
         match self.next().await {
             Incoming::SendFailed { sequence, reason, .. } if sequence == asked => reason,
-            other => panic!("no failure of {asked:?}: {other:?}"),
+            other => panic!("expected {asked:?} to fail: {other:?}"),
         }
     }
 
-    /// Sends a snapshot with this state, which the other takes.
+    /// Sends a snapshot with this state, and asserts that `to` receives it intact.
     pub(crate) async fn hand_over(&mut self, to: &mut Self, state: &[u8]) {
         self.next += 1;
         let meta = SnapshotMeta {
@@ -77,13 +77,13 @@ impl Node {
         let (sequence, read) = (Sequence(self.next), Box::new(io::Cursor::new(state.to_vec())));
         self.transport.send_snapshot(&to.peer, sequence, request, ExpectedPeer::default(), read, None);
         let Incoming::Snapshot { state: mut chunks, responder, .. } = to.next().await else {
-            panic!("no snapshot")
+            panic!("expected a snapshot")
         };
         let mut came = Vec::new();
-        while let Some(chunk) = timeout(PATIENCE, chunks.recv()).await.expect("in time") {
-            came.extend_from_slice(&chunk.expect("the stream is whole"));
+        while let Some(chunk) = timeout(PATIENCE, chunks.recv()).await.unwrap() {
+            came.extend_from_slice(&chunk.unwrap());
         }
-        assert!(came == state, "{} bytes of {} arrived, or others", came.len(), state.len());
+        assert!(came == state, "the received state differs: {} of {} bytes", came.len(), state.len());
         let response =
             Response::InstallSnapshot { term: Term(3), success: true, incarnation: Incarnation(7) };
         responder.respond(response);
@@ -99,10 +99,10 @@ pub(crate) async fn converse(asking: &mut Node, answering: &mut Node) {
     asking.answered(asked).await;
 }
 
-/// Everything up to the end of the connection.
+/// Reads until the peer closes the connection.
 pub(crate) async fn until_closed(mut stream: impl AsyncRead + Unpin) -> Vec<u8> {
     let mut came = Vec::new();
-    // A connection closed with unread bytes ends in a reset, which is as good an end.
-    let _ = timeout(PATIENCE, stream.read_to_end(&mut came)).await.expect("the connection is closed");
+    // Closing a connection with unread bytes resets it, so an error also counts as closed.
+    let _ = timeout(PATIENCE, stream.read_to_end(&mut came)).await.expect("the connection should be closed");
     came
 }
