@@ -10,7 +10,7 @@ use raft::{ProposeError, Raft};
 use rand::RngExt;
 use tokio::time::{sleep, timeout};
 
-use super::truth::{Fate, Truth, lock};
+use super::checker::{Fate, Truth, lock};
 use super::{PATIENCE, Random, SERVERS};
 
 /// A running server, as clients see it.

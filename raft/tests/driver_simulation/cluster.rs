@@ -13,9 +13,9 @@ use rand::RngExt;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::checker::{Truth, lock};
 use super::clients::{Servers, Up, propose};
 use super::server::{Dice, Journal, Log, Pace, Recorded};
-use super::truth::{Truth, lock};
 use super::{Options, PATIENCE, Random, SERVERS, random};
 
 /// The shutdown deadline: five seconds for a hung thread, plus a margin.

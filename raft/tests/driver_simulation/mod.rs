@@ -13,10 +13,10 @@
 //! * memory is bounded (R1), heartbeats continue under load (R2), and no task leaks (R4);
 //! * all servers converge once the faults end.
 
+mod checker;
 mod clients;
 mod cluster;
 mod server;
-mod truth;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -25,8 +25,8 @@ use std::time::Duration;
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
 
+use checker::{Outcome, Truth, lock};
 use cluster::Cluster;
-use truth::{Outcome, Truth, lock};
 
 pub(crate) type Random = Xoshiro256PlusPlus;
 

@@ -14,7 +14,7 @@ use raft::{Operation, ServerAddress, ServerId, SnapshotWriter, StateMachine};
 use rand::RngExt;
 
 use super::Random;
-use super::truth::{Truth, lock};
+use super::checker::{Truth, lock};
 
 /// The state machine of one server process: the list of all applied commands.
 #[derive(Clone)]

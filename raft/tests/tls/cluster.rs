@@ -15,7 +15,7 @@ use raft::transport::{Accepted, ByteStream, Handshake, StreamLayer, TcpLayer, Tc
 use raft::{Config, Configuration, Raft, Server};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::authority::{Authority, Files};
+use super::ca::{Authority, Files};
 use crate::cluster_support::{Commands, Journal, KEPT_PORT};
 
 /// The bytes written to the wire.

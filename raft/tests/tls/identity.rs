@@ -8,7 +8,7 @@ use raft::transport::tls::rustls::pki_types::ServerName;
 use raft::transport::{SendError, TcpOptions, TcpTransport, Transport as _};
 use raft::{Configuration, EntryId, LogIndex, Server, Term};
 
-use super::authority::{Authority, Files};
+use super::ca::{Authority, Files};
 use crate::transport_support::{Node, converse};
 
 /// The DNS name that every certificate carries.

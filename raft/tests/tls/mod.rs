@@ -1,9 +1,9 @@
 //! The TLS transport on loopback sockets: complete clusters, certificate checks and untrusted peers.
 
-mod authority;
-mod changeover;
+mod ca;
 mod cluster;
-mod files;
 mod identity;
-mod names;
-mod strangers;
+mod migration;
+mod pem_files;
+mod server_names;
+mod untrusted_peers;

@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use super::authority::Authority;
+use super::ca::Authority;
 use crate::logged;
 use crate::transport_support::{Node, PATIENCE, converse, until_closed};
 

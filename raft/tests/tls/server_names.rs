@@ -5,7 +5,7 @@ use raft::transport::tls::rustls::pki_types::ServerName;
 use raft::transport::{SendError, StreamLayer, TcpOptions, TcpTransport};
 use std::io;
 
-use super::authority::{Authority, by_name};
+use super::ca::{Authority, by_name};
 use crate::transport_support::{Node, converse};
 
 fn name(text: &str) -> ServerName<'static> {

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use raft::transport::{TcpLayer, TcpOptions, TcpTransport};
 
-use super::authority::Authority;
+use super::ca::Authority;
 use crate::transport_support::{Node, converse};
 
 fn over(id: &str, layer: impl raft::transport::StreamLayer) -> Node {

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use raft::transport::tls::{MutualTls, TlsError};
 
-use super::authority::Authority;
+use super::ca::Authority;
 
 fn error(certificate: &Path, key: &Path, authority: &Path) -> TlsError {
     MutualTls::from_pem_files(certificate, key, authority).expect_err("the files should be rejected")
