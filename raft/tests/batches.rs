@@ -3,18 +3,19 @@
 use bytes::Bytes;
 use raft::{Config, ProposeError};
 
-use crate::cluster_support::{Cluster, lines, text};
+use crate::support::Cluster;
 
 #[tokio::test]
 async fn batch_is_applied_in_order_with_individual_responses() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let leader = cluster.leader().await;
     let commands: Vec<String> = (0..100).map(|n| format!("command {n}")).collect();
-    let answers = leader.raft.propose_all(commands.clone()).await;
-    let answers: Vec<_> = answers.into_iter().map(|answer| answer.unwrap()).collect();
-    assert!(answers.iter().map(|applied| text(&applied.response)).eq((0..100).map(|n| n.to_string())));
-    assert!(answers.windows(2).all(|pair| pair[0].id < pair[1].id));
-    cluster.wait_for("replication", |node| lines(node) == commands).await;
+    let results = leader.raft.propose_all(commands.clone()).await;
+    let results: Vec<_> = results.into_iter().map(|result| result.unwrap()).collect();
+    assert!(results.iter().enumerate().all(|(n, applied)| applied.response == n.to_string()));
+    assert_eq!(results.len(), 100);
+    assert!(results.windows(2).all(|pair| pair[0].id < pair[1].id));
+    cluster.wait_for("replication", |server| server.commands() == commands).await;
     assert!(leader.raft.propose_all(Vec::<Bytes>::new()).await.is_empty());
 }
 
@@ -25,31 +26,30 @@ async fn oversized_command_is_excluded_from_batch() {
     let leader = cluster.leader().await;
     // The batch exceeds the proposal queue, so it is submitted in parts.
     let commands = (0..11).map(|n| if n % 5 == 2 { "x".repeat(11) } else { n.to_string() });
-    let answers = leader.raft.propose_all(commands).await;
-    for (n, answer) in answers.iter().enumerate() {
+    let results = leader.raft.propose_all(commands).await;
+    for (n, result) in results.iter().enumerate() {
         let expected = (n % 5 == 2).then_some(ProposeError::TooLarge { size: 11, limit: 10 });
-        assert_eq!(answer.as_ref().err(), expected.as_ref(), "{n}");
+        assert_eq!(result.as_ref().err(), expected.as_ref(), "{n}");
     }
-    assert_eq!(lines(leader), ["0", "1", "3", "4", "5", "6", "8", "9", "10"]);
+    assert_eq!(leader.commands(), ["0", "1", "3", "4", "5", "6", "8", "9", "10"]);
 }
 
 #[tokio::test]
 async fn follower_rejects_every_command_of_batch() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
-    let leader = cluster.leader().await.id;
-    let other = cluster.nodes.iter().find(|node| node.id != leader).unwrap();
-    let answers = other.raft.propose_all(["one", "two"]).await;
-    assert_eq!(answers.len(), 2);
-    for answer in answers {
-        let error = answer.expect_err("a follower should reject commands");
+    let follower = cluster.other_than(cluster.leader().await);
+    let results = follower.raft.propose_all(["one", "two"]).await;
+    assert_eq!(results.len(), 2);
+    for result in results {
+        let error = result.expect_err("a follower should reject commands");
         assert!(matches!(error, ProposeError::NotLeader { .. }) && !error.may_be_applied(), "{error}");
     }
-    other.raft.shutdown().await;
-    assert_eq!(other.raft.propose_all(["three"]).await, [Err(ProposeError::Stopped)]);
+    follower.raft.shutdown().await;
+    assert_eq!(follower.raft.propose_all(["three"]).await, [Err(ProposeError::Stopped)]);
 }
 
 /// Limits that a batch exceeds many times over.
-fn small() -> Config {
+fn small_limits() -> Config {
     Config {
         append_bytes_max: 1 << 10,
         uncommitted_bytes_max: 4 << 10,
@@ -64,7 +64,7 @@ fn numbered(name: &str, count: usize) -> Vec<String> {
 
 #[tokio::test]
 async fn concurrent_batches_beyond_every_limit_wait_for_capacity() {
-    let cluster = Cluster::bootstrapped(&["a", "b", "c"], small()).await;
+    let cluster = Cluster::bootstrapped(&["a", "b", "c"], small_limits()).await;
     let leader = cluster.leader().await;
     let names: Vec<String> = (0..20).map(|n| format!("batch {n:02}")).collect();
     let propose = |name: &String| {
@@ -75,26 +75,26 @@ async fn concurrent_batches_beyond_every_limit_wait_for_capacity() {
         assert_eq!(batch.await.unwrap().into_iter().find_map(Result::err), None);
     }
     for name in &names {
-        assert!(lines(leader).into_iter().filter(|line| line.starts_with(name)).eq(numbered(name, 100)));
+        assert!(leader.commands().into_iter().filter(|line| line.starts_with(name)).eq(numbered(name, 100)));
     }
 }
 
 #[tokio::test]
 async fn batch_applies_prefix_across_leadership_changes() {
-    let cluster = Cluster::bootstrapped(&["a", "b", "c"], small()).await;
+    let cluster = Cluster::bootstrapped(&["a", "b", "c"], small_limits()).await;
     let first = cluster.leader().await;
     let commands = numbered("command", 5000);
-    let disturb = async {
-        cluster.wait_for("the first commands", |node| !lines(node).is_empty()).await;
+    let transfer_away_and_back = async {
+        cluster.wait_for("the first commands", |server| !server.commands().is_empty()).await;
         first.raft.transfer_leadership(None).await.unwrap();
         cluster.leader().await.raft.transfer_leadership(Some(first.id.into())).await.unwrap();
     };
-    let (answers, ()) = tokio::join!(first.raft.propose_all(commands.clone()), disturb);
+    let (results, ()) = tokio::join!(first.raft.propose_all(commands.clone()), transfer_away_and_back);
     let leader = cluster.leader().await;
     leader.raft.barrier().await.unwrap();
-    let applied = lines(leader);
+    let applied = leader.commands();
     assert_eq!(applied, commands[..applied.len()]);
-    let (before, after) = answers.split_at(applied.len());
-    assert!(before.iter().all(|answer| answer.as_ref().err().is_none_or(ProposeError::may_be_applied)));
+    let (before, after) = results.split_at(applied.len());
+    assert!(before.iter().all(|result| result.as_ref().err().is_none_or(ProposeError::may_be_applied)));
     assert!(after.iter().all(Result::is_err));
 }

@@ -2,28 +2,27 @@
 
 use std::time::Duration;
 
-use raft::storage::{MemoryLog, MemorySnapshots};
 use raft::{
     BootstrapError, ChangeError, Config, Configuration, Leadership, ProposeError, ReadError, Server,
     ServerId, SnapshotError, TransferError,
 };
 
-use crate::cluster_support::{Cluster, Node, address, lines, text};
+use crate::support::{Cluster, RaftExt as _, address};
 
 #[tokio::test]
 async fn commands_replicate_in_order_and_survive_restarts() {
     let mut cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     for n in 0..20 {
         let applied = cluster.leader().await.raft.propose(format!("command {n}")).await.unwrap();
-        assert_eq!(text(&applied.response), n.to_string());
+        assert_eq!(applied.response, n.to_string());
     }
     let expected: Vec<String> = (0..20).map(|n| format!("command {n}")).collect();
-    cluster.wait_for("replication", |node| lines(node) == expected).await;
+    cluster.wait_for("replication", |server| server.commands() == expected).await;
     for position in 0..3 {
         cluster.restart(position).await;
     }
     cluster.leader().await;
-    cluster.wait_for("recovery", |node| lines(node) == expected).await;
+    cluster.wait_for("recovery", |server| server.commands() == expected).await;
 }
 
 #[tokio::test]
@@ -32,16 +31,14 @@ async fn lone_restarted_server_applies_known_commits() {
     for n in 0..20 {
         cluster.leader().await.raft.propose(format!("command {n}")).await.unwrap();
     }
-    cluster.wait_for("replication", |node| lines(node).len() == 20).await;
-    for node in &cluster.nodes {
-        node.raft.shutdown().await;
-    }
-    let Node { id, log, snapshots, .. } = &cluster.nodes[0];
-    cluster.nodes = vec![cluster.start(id, log.clone(), snapshots.clone()).await];
-    // That the last one was committed it heard after its last write.
-    cluster.wait_for("recovery", |node| lines(node).len() >= 19).await;
+    cluster.wait_for("replication", |server| server.commands().len() == 20).await;
+    cluster.shutdown().await;
+    cluster.servers.truncate(1);
+    cluster.restart(0).await;
+    // The commit index of the last command arrived after the last write, so it was not persisted.
+    cluster.wait_for("recovery", |server| server.commands().len() >= 19).await;
     let expected: Vec<String> = (0..20).map(|n| format!("command {n}")).collect();
-    assert!(expected.starts_with(&lines(&cluster.nodes[0])));
+    assert!(expected.starts_with(&cluster.servers[0].commands()));
 }
 
 #[tokio::test]
@@ -61,7 +58,7 @@ async fn concurrent_proposals_get_distinct_indexes() {
     indexes.sort_unstable();
     indexes.dedup();
     assert_eq!(indexes.len(), 200);
-    cluster.wait_for("replication", |node| lines(node).len() == 200).await;
+    cluster.wait_for("replication", |server| server.commands().len() == 200).await;
 }
 
 #[tokio::test]
@@ -77,7 +74,7 @@ async fn isolated_leader_fails_clients_and_is_replaced() {
     assert_ne!(new.id, old.id);
     new.raft.propose("after").await.unwrap();
     cluster.network.heal();
-    cluster.wait_for("agreement", |node| lines(node) == ["before", "after"]).await;
+    cluster.wait_for("convergence", |server| server.commands() == ["before", "after"]).await;
 }
 
 #[tokio::test]
@@ -88,29 +85,27 @@ async fn new_server_joins_by_snapshot_and_is_promoted() {
         cluster.leader().await.raft.propose(format!("{n}")).await.unwrap();
     }
     let leader = cluster.leader().await.raft.clone();
-    let mut metrics = leader.metrics();
-    metrics.wait_for(|m| m.snapshot_index.0 > 10).await.unwrap();
-    let node = cluster.start("d", MemoryLog::new(), MemorySnapshots::default()).await;
-    cluster.nodes.push(node);
+    leader.wait_for("a snapshot", |metrics| metrics.snapshot_index.0 > 10).await;
+    cluster.add("d").await;
     leader.add_nonvoter("d".into(), address("d").into(), None).await.unwrap();
-    cluster.wait_for("catching up", |node| lines(node).len() == 55).await;
-    let stamp = leader.configuration().index;
-    let moved = leader.add_voter("d".into(), address("d").into(), Some(raft::LogIndex(1))).await;
-    assert_eq!(moved, Err(ChangeError::ConfigurationMoved { index: stamp }));
-    leader.add_voter("d".into(), address("d").into(), Some(stamp)).await.unwrap();
+    cluster.wait_for("catching up", |server| server.commands().len() == 55).await;
+    let configuration_index = leader.configuration().index;
+    let outdated = leader.add_voter("d".into(), address("d").into(), Some(raft::LogIndex(1))).await;
+    assert_eq!(outdated, Err(ChangeError::ConfigurationMoved { index: configuration_index }));
+    leader.add_voter("d".into(), address("d").into(), Some(configuration_index)).await.unwrap();
     cluster
-        .wait_for("the configuration", |node| node.raft.configuration().configuration.voters_count() == 4)
+        .wait_for("the configuration", |server| server.raft.configuration().configuration.voters_count() == 4)
         .await;
     // The installed snapshot survives a restart.
     cluster.restart(3).await;
-    cluster.wait_for("recovery", |node| lines(node).len() == 55).await;
+    cluster.wait_for("recovery", |server| server.commands().len() == 55).await;
 }
 
 #[tokio::test]
 async fn leadership_transfer_is_visible_to_watchers() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let old = cluster.leader().await;
-    let target = cluster.nodes.iter().find(|node| node.id != old.id).unwrap();
+    let target = cluster.other_than(old);
     let mut leadership = target.raft.leadership();
     assert!(matches!(leadership.next().await, Some(Leadership::Follower { .. })));
     old.raft.transfer_leadership(Some(target.id.into())).await.unwrap();
@@ -125,19 +120,20 @@ async fn invalid_requests_return_specific_errors() {
     let config = Config { command_bytes_max: 8, ..Config::default() };
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], config).await;
     let leader = cluster.leader().await;
-    let follower = cluster.nodes.iter().find(|node| node.id != leader.id).unwrap();
+    let follower = cluster.other_than(leader);
     let again = leader.raft.bootstrap(Configuration::new(vec![Server::voter("a", "a:1")])).await;
     assert_eq!(again, Err(BootstrapError::AlreadyBootstrapped));
-    let strange = Cluster::new(&["d"], Config::default()).await;
-    let nobody = strange.nodes[0].raft.bootstrap(Configuration::new(vec![Server::voter("D", "d:1")])).await;
-    assert_eq!(nobody, Err(BootstrapError::NotVoter));
-    assert!(!strange.nodes[0].raft.has_state(), "a failed bootstrap should leave no state");
+    let fresh = Cluster::new(&["d"], Config::default()).await;
+    let without_self =
+        fresh.servers[0].raft.bootstrap(Configuration::new(vec![Server::voter("D", "d:1")])).await;
+    assert_eq!(without_self, Err(BootstrapError::NotVoter));
+    assert!(!fresh.servers[0].raft.has_state(), "a failed bootstrap should leave no state");
     let large = leader.raft.propose("nine bytes").await;
     assert_eq!(large, Err(ProposeError::TooLarge { size: 10, limit: 8 }));
-    let Err(ProposeError::NotLeader { leader: Some(named) }) = follower.raft.propose("x").await else {
+    let Err(ProposeError::NotLeader { leader: Some(hint) }) = follower.raft.propose("x").await else {
         panic!("a follower should reject proposals and name the leader");
     };
-    assert_eq!(named.id, leader.id.into());
+    assert_eq!(hint.id, leader.id.into());
     leader.raft.shutdown().await;
     leader.raft.shutdown().await;
     assert_eq!(leader.raft.propose("x").await, Err(ProposeError::Stopped));
@@ -146,7 +142,7 @@ async fn invalid_requests_return_specific_errors() {
 #[tokio::test]
 async fn manual_snapshot_requires_new_entries() {
     let cluster = Cluster::bootstrapped(&["a"], Config { trailing_logs: 0, ..Config::default() }).await;
-    let raft = &cluster.nodes[0].raft;
+    let raft = &cluster.servers[0].raft;
     raft.propose("x").await.unwrap();
     raft.barrier().await.unwrap();
     let meta = raft.snapshot().await.unwrap();
@@ -174,11 +170,11 @@ async fn lease_reads_expire_without_quorum() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     // A response that was still in flight may have extended it.
-    let end = loop {
+    let result = loop {
         match leader.raft.lease_read().await {
             Ok(read) if read.is_by_lease() => tokio::time::sleep(Duration::from_millis(20)).await,
-            end => break end,
+            result => break result,
         }
     };
-    assert!(matches!(end, Err(ReadError::NotLeader { .. })), "{end:?}");
+    assert!(matches!(result, Err(ReadError::NotLeader { .. })), "{result:?}");
 }

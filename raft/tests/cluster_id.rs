@@ -3,34 +3,26 @@
 use std::time::Duration;
 
 use raft::core::{Entry, EntryKind, HardState, Write, WriteId};
-use raft::storage::{LogStore, MemoryLog, MemorySnapshots};
-use raft::{ChangeError, ClusterId, Config, Configuration, EntryId, Observation, Server, Term};
+use raft::storage::{LogStore, MemoryLog};
+use raft::{ChangeError, ClusterId, Config, EntryId, Observation, Term};
 
-use crate::cluster_support::{Cluster, address, lines};
-
-async fn in_time<T>(what: &str, future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(30), future).await.unwrap_or_else(|_| panic!("{what}: never"))
-}
-
-fn voters(ids: &[&str]) -> Configuration {
-    Configuration::new(ids.iter().map(|id| Server::voter(*id, address(id))).collect())
-}
+use crate::support::{Cluster, RaftExt as _, Stores, voters, with_timeout};
 
 #[tokio::test]
 async fn foreign_server_is_rejected_and_both_sides_notified() {
     let ours = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     // On the same network, at a different address.
-    let stranger = ours.start("x", MemoryLog::new(), MemorySnapshots::default()).await;
-    stranger.raft.bootstrap(voters(&["x"])).await.unwrap();
-    in_time("leading", stranger.raft.metrics().wait_for(|metrics| metrics.ready)).await.unwrap();
-    stranger.raft.propose("theirs").await.unwrap();
+    let foreign = ours.start("x", Stores::default()).await;
+    foreign.raft.bootstrap(voters(&["x"])).await.unwrap();
+    foreign.raft.wait_until_ready().await;
+    foreign.raft.propose("theirs").await.unwrap();
 
     let leader = ours.leader().await;
-    let told = |raft: &raft::Raft| raft.observe(|seen| matches!(seen, Observation::OtherCluster { .. }));
-    let (mut here, mut there) = (told(&leader.raft), told(&stranger.raft));
+    let observe = |raft: &raft::Raft| raft.observe(|event| matches!(event, Observation::OtherCluster { .. }));
+    let (mut leader_observer, mut foreign_observer) = (observe(&leader.raft), observe(&foreign.raft));
     let before = leader.raft.configuration();
     let own = before.configuration.cluster();
-    let theirs = stranger.raft.configuration().configuration.cluster();
+    let theirs = foreign.raft.configuration().configuration.cluster();
     assert!(own.is_some() && theirs.is_some() && own != theirs, "{own:?}, {theirs:?}");
     for refused in [
         leader.raft.add_voter("x".into(), "x:1".into(), None).await,
@@ -40,28 +32,28 @@ async fn foreign_server_is_rejected_and_both_sides_notified() {
         let Err(error) = refused else { panic!("a server of another cluster became a member") };
         assert_eq!(error, ChangeError::OtherCluster { server: "x".into(), own, theirs });
         assert!(!error.may_be_applied());
-        let said = error.to_string();
+        let message = error.to_string();
         assert!(
-            said.contains(&own.unwrap().to_string()) && said.contains(&theirs.unwrap().to_string()),
-            "{said}"
+            message.contains(&own.unwrap().to_string()) && message.contains(&theirs.unwrap().to_string()),
+            "{message}"
         );
     }
     assert_eq!(leader.raft.configuration(), before, "the configuration changed");
-    let Some(Observation::OtherCluster { server, own: seen, .. }) =
-        in_time("the leader's observation", here.next()).await
+    let Some(Observation::OtherCluster { server, own: reported, .. }) =
+        with_timeout("the leader's observation", leader_observer.next()).await
     else {
         panic!("the leader should report the foreign server");
     };
-    assert_eq!((server.id, seen), ("x".into(), own));
-    let Some(Observation::OtherCluster { server, theirs: seen, .. }) =
-        in_time("the foreign server's observation", there.next()).await
+    assert_eq!((server.id, reported), ("x".into(), own));
+    let Some(Observation::OtherCluster { server, theirs: reported, .. }) =
+        with_timeout("the foreign server's observation", foreign_observer.next()).await
     else {
         panic!("the foreign server should report the leader");
     };
-    assert_eq!((server.id, seen), (leader.id.into(), own));
-    stranger.raft.propose("more of theirs").await.expect("the server should keep accepting commands");
+    assert_eq!((server.id, reported), (leader.id.into(), own));
+    foreign.raft.propose("more of theirs").await.expect("the server should keep accepting commands");
     leader.raft.propose("ours").await.unwrap();
-    assert_eq!(lines(&stranger), ["theirs", "more of theirs"]);
+    assert_eq!(foreign.commands(), ["theirs", "more of theirs"]);
 }
 
 #[tokio::test]
@@ -71,40 +63,40 @@ async fn old_disk_under_member_id_cannot_take_over() {
         old.leader().await.raft.propose(format!("old {number}")).await.unwrap();
     }
     let mut disks = Vec::new();
-    for node in &old.nodes {
-        node.raft.shutdown().await;
-        disks.push(node.log.clone());
+    for server in &old.servers {
+        server.raft.shutdown().await;
+        disks.push(server.stores.clone());
     }
     // The same ids and addresses, but two of the three disks are new.
     let new = Cluster::new(&["a", "b"], Config::default()).await;
-    new.nodes[0].raft.bootstrap(voters(&["a", "b", "c"])).await.unwrap();
+    new.servers[0].raft.bootstrap(voters(&["a", "b", "c"])).await.unwrap();
     new.leader().await.raft.propose("new").await.expect("two of three should be a quorum");
-    let left_over = new.start("c", disks.remove(2), MemorySnapshots::default()).await;
-    let mut told = left_over.raft.observe(|seen| matches!(seen, Observation::OtherCluster { .. }));
-    in_time("the observation", told.next()).await.unwrap();
+    let stale = new.start("c", Stores { log: disks.remove(2).log, ..Stores::default() }).await;
+    let mut observer = stale.raft.observe(|event| matches!(event, Observation::OtherCluster { .. }));
+    with_timeout("the observation", observer.next()).await.unwrap();
     new.leader().await.raft.propose("newer").await.expect("two of three should be a quorum");
-    assert_eq!(lines(new.leader().await), ["new", "newer"]);
-    assert!(lines(&left_over).iter().all(|command| command.starts_with("old")), "{:?}", lines(&left_over));
+    assert_eq!(new.leader().await.commands(), ["new", "newer"]);
+    assert!(stale.commands().iter().all(|command| command.starts_with("old")), "{:?}", stale.commands());
 }
 
 #[tokio::test]
 async fn identically_bootstrapped_servers_form_one_cluster() {
     for _ in 0..10 {
         let cluster = Cluster::new(&["a", "b", "c"], Config::default()).await;
-        for node in &cluster.nodes {
+        for server in &cluster.servers {
             // Fails on a server that the first leader has already contacted.
-            let _ = node.raft.bootstrap(voters(&["a", "b", "c"])).await;
+            let _ = server.raft.bootstrap(voters(&["a", "b", "c"])).await;
         }
         let leader = cluster.leader().await;
         leader.raft.propose("one for all").await.unwrap();
         let id = leader.raft.configuration().configuration.cluster().unwrap();
-        for node in &cluster.nodes {
-            let joined = |metrics: &std::sync::Arc<raft::Metrics>| {
+        for server in &cluster.servers {
+            let joined = |metrics: &raft::Metrics| {
                 metrics.configuration.cluster() == Some(id) && metrics.applied_index >= metrics.last.index
             };
-            in_time("a common cluster id", node.raft.metrics().wait_for(joined)).await.unwrap();
-            in_time("a read", node.raft.linearizable_read()).await.unwrap();
-            assert_eq!(lines(node).len(), 1, "{}", node.id);
+            server.raft.wait_for("a common cluster id", joined).await;
+            with_timeout("a read", server.raft.linearizable_read()).await.unwrap();
+            assert_eq!(server.commands().len(), 1, "{}", server.id);
         }
     }
 }
@@ -120,12 +112,12 @@ async fn legacy_cluster_gets_id_once_all_servers_respond() {
         log.write(&[Write { id: WriteId(1), hard_state, entries: vec![entry], ..Write::default() }]).unwrap();
         log
     };
-    let start = async |id| cluster.start(id, log(), MemorySnapshots::default()).await;
+    let start = async |id| cluster.start(id, Stores { log: log(), ..Stores::default() }).await;
     let (a, b) = (start("a").await, start("b").await);
-    let ready = in_time("a leader", async {
+    let ready = with_timeout("a leader", async {
         tokio::select! {
-            _ = async { a.raft.metrics().wait_for(|metrics| metrics.ready).await.is_ok() } => &a,
-            _ = async { b.raft.metrics().wait_for(|metrics| metrics.ready).await.is_ok() } => &b,
+            _ = a.raft.wait_until_ready() => &a,
+            _ = b.raft.wait_until_ready() => &b,
         }
     })
     .await;
@@ -137,10 +129,10 @@ async fn legacy_cluster_gets_id_once_all_servers_respond() {
         "no id should be assigned while a server may be of the older version"
     );
     let c = start("c").await;
-    let named = |metrics: &std::sync::Arc<raft::Metrics>| metrics.configuration.cluster().is_some();
+    let has_id = |metrics: &raft::Metrics| metrics.configuration.cluster().is_some();
     let mut ids = Vec::new();
-    for node in [&a, &b, &c] {
-        let metrics = in_time("an id", node.raft.metrics().wait_for(named)).await.unwrap().clone();
+    for server in [&a, &b, &c] {
+        let metrics = server.raft.wait_for("a cluster id", has_id).await;
         ids.push(metrics.configuration.cluster());
     }
     assert!(ids[0] == ids[1] && ids[1] == ids[2], "{ids:?}");
@@ -157,20 +149,18 @@ async fn member_without_cluster_id_is_not_foreign() {
         let members = EntryKind::Configuration(voters(&["a", "b", "c"]).with_raw_cluster_id(id.0));
         let mut entries = vec![Entry::new(EntryId::new(1, 1), members, "".into())];
         entries.extend(
-            (0..commands).map(|at| Entry::new(EntryId::new(1, 2 + at), EntryKind::Command, "new".into())),
+            (0..commands)
+                .map(|offset| Entry::new(EntryId::new(1, 2 + offset), EntryKind::Command, "new".into())),
         );
         let hard_state = Some(HardState { term: Term(1), ..HardState::default() });
         let mut log = MemoryLog::new();
         log.write(&[Write { id: WriteId(1), hard_state, entries, ..Write::default() }]).unwrap();
         log
     };
-    let a = cluster.start("a", log(id, 0), MemorySnapshots::default()).await;
-    let mut told = a.raft.observe(|seen| matches!(seen, Observation::OtherCluster { .. }));
-    let c = cluster.start("c", log(ClusterId::UNKNOWN, 1), MemorySnapshots::default()).await;
-    let led = |metrics: &std::sync::Arc<raft::Metrics>| {
-        metrics.ready && metrics.configuration.cluster() == Some(id)
-    };
-    in_time("its election", c.raft.metrics().wait_for(led)).await.unwrap();
-    let word = tokio::time::timeout(Duration::ZERO, told.next()).await;
-    assert!(word.is_err(), "{word:?}");
+    let a = cluster.start("a", Stores { log: log(id, 0), ..Stores::default() }).await;
+    let mut observer = a.raft.observe(|event| matches!(event, Observation::OtherCluster { .. }));
+    let c = cluster.start("c", Stores { log: log(ClusterId::UNKNOWN, 1), ..Stores::default() }).await;
+    c.raft.wait_for("the election", |m| m.ready && m.configuration.cluster() == Some(id)).await;
+    let observation = tokio::time::timeout(Duration::ZERO, observer.next()).await;
+    assert!(observation.is_err(), "{observation:?}");
 }

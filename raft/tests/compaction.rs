@@ -1,4 +1,5 @@
-//! Compaction without a snapshot: a log that is longer on disk than in memory, and checkpoints of a durable state machine.
+//! Compaction without a snapshot: a log that is longer on disk than in memory, and checkpoints of a durable state
+//! machine.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -11,11 +12,11 @@ use raft::storage::{DataDirectory, FileSystem, LogOptions};
 use raft::testing::{Always, Kept, MemoryFileSystem};
 use raft::transport::MemoryNetwork;
 use raft::{
-    Checkpoint, Clock, Config, Configuration, EntryId, Executor, LogIndex, Metrics, Raft, Server,
-    SnapshotWriter, StartError, StateMachine,
+    Checkpoint, Clock, Config, EntryId, Executor, LogIndex, Metrics, Raft, SnapshotWriter, StartError,
+    StateMachine,
 };
 
-use crate::cluster_support::{Gate, address, steady_clock};
+use crate::support::{Gate, TIMEOUT, address, steady_clock, voters};
 
 const MIB: usize = 1 << 20;
 
@@ -32,7 +33,7 @@ struct Counter {
 
 impl StateMachine for Counter {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
-        self.gate.pass();
+        self.gate.wait();
         std::thread::sleep(self.delay);
         *self.count.lock().unwrap() += commands.len() as u64;
         vec![Bytes::new(); commands.len()]
@@ -62,7 +63,8 @@ impl StateMachine for Counter {
     }
 }
 
-struct Cluster {
+/// Servers whose log and snapshots are files on simulated disks.
+struct DiskCluster {
     network: MemoryNetwork,
     clock: Clock,
     config: Config,
@@ -70,7 +72,7 @@ struct Cluster {
     running: BTreeMap<&'static str, Raft>,
 }
 
-impl Cluster {
+impl DiskCluster {
     /// `a` is the leader.
     async fn new(ids: &[&'static str], machine: impl Fn() -> Counter) -> Self {
         let (network, clock, config) = (MemoryNetwork::new(), steady_clock(), Config::default());
@@ -80,8 +82,8 @@ impl Cluster {
             cluster.start(id).await.unwrap();
         }
         let leader = &cluster.running["a"];
-        leader.bootstrap(Configuration::new(vec![Server::voter("a", address("a"))])).await.unwrap();
-        cluster.wait("a", |metrics| metrics.ready).await;
+        leader.bootstrap(voters(&["a"])).await.unwrap();
+        cluster.wait_for("a", |metrics| metrics.ready).await;
         for id in &ids[1..] {
             leader.add_voter((*id).into(), address(id).into(), None).await.unwrap();
         }
@@ -111,11 +113,10 @@ impl Cluster {
         self.running.remove(id).unwrap().shutdown().await;
     }
 
-    async fn wait(&self, id: &str, holds: impl Fn(&Metrics) -> bool) {
+    async fn wait_for(&self, id: &str, condition: impl Fn(&Metrics) -> bool) {
         let mut metrics = self.running[id].metrics();
-        let waited =
-            tokio::time::timeout(Duration::from_secs(120), metrics.wait_for(|metrics| holds(metrics))).await;
-        assert!(waited.is_ok_and(|it| it.is_ok()), "{id}: {:?}", self.running[id].current_metrics());
+        let result = tokio::time::timeout(2 * TIMEOUT, metrics.wait_for(|metrics| condition(metrics))).await;
+        assert!(result.is_ok_and(|result| result.is_ok()), "{id}: {:?}", self.running[id].current_metrics());
     }
 
     async fn write(&self, count: usize, bytes: usize) {
@@ -148,14 +149,14 @@ impl Cluster {
         for (id, raft) in &self.running {
             assert_eq!(self.count(id).await, count);
             raft.compact_to_checkpoint().await.unwrap();
-            self.wait(id, |metrics| metrics.log_bytes == 0).await;
+            self.wait_for(id, |metrics| metrics.log_bytes == 0).await;
         }
     }
 }
 
 /// Restarts a server with a limit that leaves most of its log on disk.
-async fn restart_with_blocked_replay(cluster: &mut Cluster, id: &'static str) {
-    cluster.disks[id].1.gate.set(true);
+async fn restart_with_blocked_replay(cluster: &mut DiskCluster, id: &'static str) {
+    cluster.disks[id].1.gate.close();
     cluster.config.snapshot_threshold_bytes = 1000;
     cluster.start(id).await.unwrap();
     let metrics = cluster.running[id].current_metrics();
@@ -164,7 +165,7 @@ async fn restart_with_blocked_replay(cluster: &mut Cluster, id: &'static str) {
 
 #[tokio::test]
 async fn long_log_is_replayed_from_disk() {
-    let mut cluster = Cluster::new(&["a"], Counter::default).await;
+    let mut cluster = DiskCluster::new(&["a"], Counter::default).await;
     cluster.write(10, 100).await;
     cluster.running["a"].snapshot().await.unwrap();
     cluster.running["a"].add_nonvoter("z".into(), address("z").into(), None).await.unwrap();
@@ -173,13 +174,13 @@ async fn long_log_is_replayed_from_disk() {
     }
     cluster.stop("a").await;
     restart_with_blocked_replay(&mut cluster, "a").await;
-    cluster.wait("a", |metrics| metrics.ready && metrics.configuration.servers().len() == 2).await;
+    cluster.wait_for("a", |metrics| metrics.ready && metrics.configuration.servers().len() == 2).await;
 
     // The rewrite must not drop the entries that are only on disk.
     let raft = cluster.running["a"].clone();
     let (rewritten, ()) = tokio::join!(raft.rewrite_log(), async {
         raft.verify_leader().await.unwrap();
-        cluster.disks["a"].1.gate.set(false);
+        cluster.disks["a"].1.gate.open();
     });
     rewritten.unwrap();
     assert_eq!(cluster.count("a").await, 310);
@@ -190,7 +191,7 @@ async fn long_log_is_replayed_from_disk() {
 
 #[tokio::test]
 async fn leader_snapshot_ends_replay() {
-    let mut cluster = Cluster::new(&["a", "b", "c"], Counter::default).await;
+    let mut cluster = DiskCluster::new(&["a", "b", "c"], Counter::default).await;
     for _ in 0..30 {
         cluster.write(1, 100_000).await;
     }
@@ -200,51 +201,51 @@ async fn leader_snapshot_ends_replay() {
     cluster.write(1, 1).await;
     cluster.running["a"].snapshot().await.unwrap();
     cluster.running["a"].compact_log().await;
-    cluster.wait("a", |metrics| metrics.log_bytes == 0).await;
+    cluster.wait_for("a", |metrics| metrics.log_bytes == 0).await;
     restart_with_blocked_replay(&mut cluster, "c").await;
-    cluster.wait("c", |metrics| metrics.snapshot_index > LogIndex::ZERO).await;
-    cluster.disks["c"].1.gate.set(false);
+    cluster.wait_for("c", |metrics| metrics.snapshot_index > LogIndex::ZERO).await;
+    cluster.disks["c"].1.gate.open();
     assert_eq!(cluster.count("c").await, 32);
 }
 
 #[tokio::test]
 #[ignore = "slow"]
 async fn log_grows_with_state_on_disk_only() {
-    let mut cluster = Cluster::new(&["a"], || Counter { padding: 110 * MIB, ..Counter::default() }).await;
+    let mut cluster = DiskCluster::new(&["a"], || Counter { padding: 110 * MIB, ..Counter::default() }).await;
     let first = cluster.running["a"].snapshot().await.unwrap().last.index;
     for _ in 0..105 {
         cluster.write(1, MIB).await;
     }
     cluster
-        .wait("a", |metrics| metrics.bytes_since_snapshot > 105 * MIB && metrics.log_bytes < 80 * MIB)
+        .wait_for("a", |metrics| metrics.bytes_since_snapshot > 105 * MIB && metrics.log_bytes < 80 * MIB)
         .await;
     cluster.stop("a").await;
     cluster.start("a").await.unwrap();
     assert_eq!(cluster.count("a").await, 105);
     assert_eq!(cluster.running["a"].current_metrics().snapshot_index, first);
     cluster.write(10, MIB).await;
-    cluster.wait("a", |metrics| metrics.snapshot_index > first).await;
+    cluster.wait_for("a", |metrics| metrics.snapshot_index > first).await;
 }
 
 #[tokio::test]
 #[ignore = "slow"]
 async fn slow_commands_keep_the_log_short() {
     let machine = || Counter { padding: 110 * MIB, delay: Duration::from_millis(10), ..Counter::default() };
-    let cluster = Cluster::new(&["a"], machine).await;
+    let cluster = DiskCluster::new(&["a"], machine).await;
     let first = cluster.running["a"].snapshot().await.unwrap().last.index;
     for _ in 0..65 {
         cluster.write(1, MIB).await;
     }
-    cluster.wait("a", |metrics| metrics.snapshot_index > first).await;
+    cluster.wait_for("a", |metrics| metrics.snapshot_index > first).await;
 }
 
 #[tokio::test]
 async fn durable_state_is_snapshotted_only_for_followers() {
-    let mut cluster = Cluster::durable(&["a", "b", "c"]).await;
+    let mut cluster = DiskCluster::durable(&["a", "b", "c"]).await;
     cluster.stop("c").await;
     cluster.write(30_000, 1).await;
     for id in ["a", "b"] {
-        cluster.wait(id, |metrics| metrics.checkpoint_index > LogIndex::ZERO).await;
+        cluster.wait_for(id, |metrics| metrics.checkpoint_index > LogIndex::ZERO).await;
     }
     cluster.checkpoint(30_000).await;
     cluster.write(1, 1).await;
@@ -265,7 +266,7 @@ async fn durable_state_is_snapshotted_only_for_followers() {
 
 #[tokio::test]
 async fn checkpoint_replaces_older_snapshots() {
-    let cluster = Cluster::durable(&["a", "b"]).await;
+    let cluster = DiskCluster::durable(&["a", "b"]).await;
     cluster.running["a"].snapshot().await.unwrap();
     cluster.write(1, 1).await;
     cluster.checkpoint(1).await;
@@ -274,7 +275,7 @@ async fn checkpoint_replaces_older_snapshots() {
 
 #[tokio::test]
 async fn missing_database_after_checkpoint_is_damage() {
-    let mut cluster = Cluster::durable(&["a", "b", "c"]).await;
+    let mut cluster = DiskCluster::durable(&["a", "b", "c"]).await;
     cluster.write(5, 1).await;
     cluster.checkpoint(5).await;
     cluster.write(1, 1).await;
@@ -286,11 +287,11 @@ async fn missing_database_after_checkpoint_is_damage() {
 
 #[tokio::test]
 async fn last_voter_keeps_snapshot() {
-    let mut cluster = Cluster::durable(&["a", "b"]).await;
+    let mut cluster = DiskCluster::durable(&["a", "b"]).await;
     cluster.write(5, 1).await;
     cluster.checkpoint(5).await;
     cluster.running["a"].remove_server("b".into(), None).await.unwrap();
-    cluster.wait("a", |metrics| metrics.snapshot_index > LogIndex::ZERO).await;
+    cluster.wait_for("a", |metrics| metrics.snapshot_index > LogIndex::ZERO).await;
     cluster.running["a"].compact_to_checkpoint().await.unwrap_err();
     cluster.stop("a").await;
     cluster.disks.get_mut("a").unwrap().1.database = Some(Arc::default());
@@ -301,14 +302,13 @@ async fn last_voter_keeps_snapshot() {
 #[tokio::test]
 async fn quorum_recovery_continues_from_a_checkpoint() {
     for is_online in [true, false] {
-        let mut cluster = Cluster::durable(&["a", "b"]).await;
+        let mut cluster = DiskCluster::durable(&["a", "b"]).await;
         cluster.write(5, 1).await;
         cluster.checkpoint(5).await;
         cluster.write(2, 1).await;
         cluster.stop("b").await;
-        cluster.wait("a", |metrics| metrics.leader.is_none()).await;
-        let (raft, alone) =
-            (&cluster.running["a"], Configuration::new(vec![Server::voter("a", address("a"))]));
+        cluster.wait_for("a", |metrics| metrics.leader.is_none()).await;
+        let (raft, alone) = (&cluster.running["a"], voters(&["a"]));
         if is_online {
             raft.recover(raft.current_metrics().last, alone).await.unwrap();
         } else {
@@ -326,7 +326,7 @@ async fn quorum_recovery_continues_from_a_checkpoint() {
 
 #[tokio::test]
 async fn crash_during_checkpoint_loses_nothing() {
-    let mut cluster = Cluster::durable(&["a", "b", "c"]).await;
+    let mut cluster = DiskCluster::durable(&["a", "b", "c"]).await;
     for _ in 0..3 {
         cluster.write(30, 100).await;
         cluster.count("c").await;

@@ -17,7 +17,7 @@ use raft::storage::{DataDirectory, LogOptions, MemoryLog};
 use raft::transport::MemoryNetwork;
 use raft::{Checkpoint, Config, Configuration, Raft, Server, SnapshotWriter, StartError, StateMachine};
 
-use crate::cluster_support::{Cluster, Journal, address};
+use crate::support::{Cluster, Journal, RaftExt as _, address};
 use store::Store;
 
 type Hook = Arc<dyn Fn(&'static str) -> io::Result<()> + Send + Sync>;
@@ -74,18 +74,18 @@ fn recorder(failing: &'static str) -> (Hook, Steps) {
 }
 
 fn count(steps: &Steps, step: &str) -> usize {
-    steps.lock().unwrap().iter().filter(|seen| **seen == step).count()
+    steps.lock().unwrap().iter().filter(|recorded| **recorded == step).count()
 }
 
-async fn start(folder: &Path, database: &str, hook: Hook) -> Result<Raft, server::Error> {
-    let store = Store::open(&folder.join(database))?;
-    server::start(folder, SessionStateMachine::new(Hooked(store, hook))).await
+async fn start(dir: &Path, database: &str, hook: Hook) -> Result<Raft, server::Error> {
+    let store = Store::open(&dir.join(database))?;
+    server::start(dir, SessionStateMachine::new(Hooked(store, hook))).await
 }
 
 #[tokio::test]
 async fn restart_skips_restore_and_replay_but_keeps_sessions() {
-    let folder = tempfile::tempdir().unwrap();
-    let raft = start(folder.path(), "db", recorder("").0).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let raft = start(dir.path(), "db", recorder("").0).await.unwrap();
     let mut session = Session::open(&raft).await.unwrap();
     session.request("a=1").send(&raft).await.unwrap();
     // The snapshot ends in an entry that the state machine never sees.
@@ -96,7 +96,7 @@ async fn restart_skips_restore_and_replay_but_keeps_sessions() {
     let request = session.request("a=2");
     for applies in [1, 0, 0] {
         let (hook, steps) = recorder("");
-        let raft = start(folder.path(), "db", hook).await.unwrap();
+        let raft = start(dir.path(), "db", hook).await.unwrap();
         assert_eq!(request.send(&raft).await.expect("the session should survive the restart").response, "2");
         assert_eq!((count(&steps, "restore"), count(&steps, "apply")), (0, applies));
         raft.shutdown().await;
@@ -106,17 +106,17 @@ async fn restart_skips_restore_and_replay_but_keeps_sessions() {
 #[tokio::test]
 async fn failed_apply_stops_server_and_repeats_after_restart() {
     for failing in ["apply", "commit"] {
-        let folder = tempfile::tempdir().unwrap();
-        let raft = start(folder.path(), "db", recorder(failing).0).await.unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let raft = start(dir.path(), "db", recorder(failing).0).await.unwrap();
         assert!(
             raft.propose("a=1")
                 .await
                 .expect_err("the injected error should fail the proposal")
                 .may_be_applied()
         );
-        raft.metrics().wait_for(|metrics| metrics.storage_failed).await.unwrap();
+        raft.wait_for("the storage failure", |metrics| metrics.storage_failed).await;
         raft.shutdown().await;
-        let raft = start(folder.path(), "db", recorder("").0).await.unwrap();
+        let raft = start(dir.path(), "db", recorder("").0).await.unwrap();
         assert_eq!(raft.propose("a=2").await.unwrap().response, "2", "{failing}");
         raft.shutdown().await;
     }
@@ -124,47 +124,46 @@ async fn failed_apply_stops_server_and_repeats_after_restart() {
 
 #[tokio::test]
 async fn database_without_log_is_rejected() {
-    let folder = tempfile::tempdir().unwrap();
-    let raft = start(folder.path(), "db", recorder("").0).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let raft = start(dir.path(), "db", recorder("").0).await.unwrap();
     raft.propose("a=1").await.unwrap();
     raft.shutdown().await;
-    std::fs::remove_dir_all(folder.path().join("raft")).unwrap();
-    let error = start(folder.path(), "db", recorder("").0)
-        .await
-        .expect_err("the state should be rejected as foreign");
+    std::fs::remove_dir_all(dir.path().join("raft")).unwrap();
+    let error =
+        start(dir.path(), "db", recorder("").0).await.expect_err("the state should be rejected as foreign");
     assert!(matches!(error.downcast_ref(), Some(StartError::ForeignState { .. })), "{error}");
 }
 
 #[tokio::test]
 async fn forced_recovery_applies_nothing_twice() {
-    let folder = tempfile::tempdir().unwrap();
-    let raft = start(folder.path(), "db", recorder("").0).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let raft = start(dir.path(), "db", recorder("").0).await.unwrap();
     raft.propose("a=1").await.unwrap();
     raft.shutdown().await;
     {
-        let mut directory = DataDirectory::open(folder.path().join("raft")).unwrap();
+        let mut directory = DataDirectory::open(dir.path().join("raft")).unwrap();
         let mut log = directory.log(LogOptions::default()).unwrap();
         let snapshots = directory.snapshots(2).unwrap();
-        let mut machine = SessionStateMachine::new(Store::open(&folder.path().join("db")).unwrap());
+        let mut machine = SessionStateMachine::new(Store::open(&dir.path().join("db")).unwrap());
         let alone = Configuration::new(vec![Server::voter("n1", "n1:1")]);
         raft::recovery::recover_cluster(&mut log, &snapshots, &mut machine, &alone).unwrap();
     }
-    let raft = start(folder.path(), "db", recorder("").0).await.unwrap();
+    let raft = start(dir.path(), "db", recorder("").0).await.unwrap();
     assert_eq!(raft.propose("a=2").await.unwrap().response, "2");
     raft.shutdown().await;
 }
 
 /// Applies, takes a snapshot, applies, restores that snapshot and applies again. Aborts at the given step.
-async fn run_until_crash(folder: &Path, at: usize) -> Result<(), server::Error> {
+async fn run_until_crash(dir: &Path, crash_step: usize) -> Result<(), server::Error> {
     let steps = Mutex::new(0..);
     let crash = move |step| {
-        if steps.lock().unwrap().next() == Some(at) {
+        if steps.lock().unwrap().next() == Some(crash_step) {
             println!("crashed in {step}");
             std::process::abort();
         }
         Ok(())
     };
-    let raft = start(folder, "db", Arc::new(crash)).await?;
+    let raft = start(dir, "db", Arc::new(crash)).await?;
     let mut session = Session::open(&raft).await?;
     session.request("a=1").send(&raft).await?;
     let last = raft.snapshot().await?.last;
@@ -177,10 +176,9 @@ async fn run_until_crash(folder: &Path, at: usize) -> Result<(), server::Error> 
 }
 
 /// Restarts the server and returns its state with the sessions.
-async fn state_after_restart(folder: &Path, database: &str) -> Vec<u8> {
-    let machine =
-        Arc::new(Mutex::new(SessionStateMachine::new(Store::open(&folder.join(database)).unwrap())));
-    let raft = server::start(folder, Shared(Arc::clone(&machine))).await.unwrap();
+async fn state_after_restart(dir: &Path, database: &str) -> Vec<u8> {
+    let machine = Arc::new(Mutex::new(SessionStateMachine::new(Store::open(&dir.join(database)).unwrap())));
+    let raft = server::start(dir, Shared(Arc::clone(&machine))).await.unwrap();
     raft.shutdown().await;
     let mut state = Vec::new();
     machine.lock().unwrap().snapshot()(&mut state).unwrap();
@@ -216,22 +214,23 @@ impl StateMachine for Shared {
 #[tokio::test]
 async fn crash_at_any_step_applies_commands_exactly_once() {
     const NAME: &str = "durable::crash_at_any_step_applies_commands_exactly_once";
-    if let (Ok(at), Some(folder)) = (std::env::var("CRASH_AT"), std::env::var_os("CRASH_IN")) {
-        return run_until_crash(folder.as_ref(), at.parse().unwrap()).await.unwrap();
+    if let (Ok(crash_step), Some(dir)) = (std::env::var("CRASH_AT"), std::env::var_os("CRASH_IN")) {
+        return run_until_crash(dir.as_ref(), crash_step.parse().unwrap()).await.unwrap();
     }
     let mut printed = String::new();
-    for at in 0.. {
-        let folder = tempfile::tempdir().unwrap();
+    for crash_step in 0.. {
+        let dir = tempfile::tempdir().unwrap();
         let mut child = Command::new(std::env::current_exe().unwrap());
-        child.args(["--exact", NAME, "--nocapture"]).current_dir(folder.path());
-        let output = child.env("CRASH_AT", at.to_string()).env("CRASH_IN", folder.path()).output().unwrap();
+        child.args(["--exact", NAME, "--nocapture"]).current_dir(dir.path());
+        let output =
+            child.env("CRASH_AT", crash_step.to_string()).env("CRASH_IN", dir.path()).output().unwrap();
         let stdout = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success() || stdout.contains("crashed in"), "step {at}: {output:?}");
+        assert!(output.status.success() || stdout.contains("crashed in"), "step {crash_step}: {output:?}");
         printed += &stdout;
-        let survived = state_after_restart(folder.path(), "db").await;
-        assert_eq!(survived, state_after_restart(folder.path(), "rebuilt").await, "step {at}");
+        let recovered = state_after_restart(dir.path(), "db").await;
+        assert_eq!(recovered, state_after_restart(dir.path(), "rebuilt").await, "step {crash_step}");
         if output.status.success() {
-            assert!(survived.ends_with(b"a\x02\0\0\x0013"), "{survived:?}");
+            assert!(recovered.ends_with(b"a\x02\0\0\x0013"), "{recovered:?}");
             break;
         }
     }
@@ -248,12 +247,12 @@ async fn failed_restore_repeats_once_without_restore_on_start() {
     leader.propose("one").await.unwrap();
     leader.snapshot().await.unwrap();
 
-    let (journal, log, folder) = (Journal::default(), MemoryLog::new(), tempfile::tempdir().unwrap());
+    let (journal, log, dir) = (Journal::default(), MemoryLog::new(), tempfile::tempdir().unwrap());
     let follower = async |network: &MemoryNetwork, hook| {
-        Raft::builder("b", Hooked(Journal(Arc::clone(&journal.0)), hook))
+        Raft::builder("b", Hooked(journal.clone(), hook))
             .config(Config { restore_on_start: false, ..Config::default() })
             .log_store(log.clone())
-            .snapshots(raft::storage::FileSnapshots::open(folder.path(), 2).unwrap())
+            .snapshots(raft::storage::FileSnapshots::open(dir.path(), 2).unwrap())
             .transport(network.transport(address("b")))
             .start()
             .await
@@ -261,13 +260,13 @@ async fn failed_restore_repeats_once_without_restore_on_start() {
     };
     let failing = follower(&cluster.network, recorder("restore").0).await;
     leader.add_nonvoter("b".into(), address("b").into(), None).await.unwrap();
-    failing.metrics().wait_for(|metrics| metrics.storage_failed).await.unwrap();
+    failing.wait_for("the storage failure", |metrics| metrics.storage_failed).await;
     failing.shutdown().await;
 
     for restores in [1, 0] {
         let (hook, steps) = recorder("");
         follower(&MemoryNetwork::new(), hook).await.shutdown().await;
         assert_eq!(count(&steps, "restore"), restores);
-        assert_eq!(*journal.0.lock().unwrap(), ["one"]);
+        assert_eq!(journal.commands(), ["one"]);
     }
 }

@@ -1,87 +1,61 @@
 //! An embedding application may hold borrowed metrics, write during a leadership transfer, and call the server from its
 //! state machine. None of this blocks the server, and the metrics reflect every call that has returned.
 
-use std::future::Future;
 use std::io;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use raft::core::Entry;
-use raft::storage::{MemoryLog, MemorySnapshots};
-use raft::transport::MemoryNetwork;
 use raft::{
-    Config, Configuration, Executor, Leadership, ProposeError, Raft, ReadError, Role, Server, SnapshotError,
-    SnapshotWriter, StateMachine, TransferError,
+    Config, Executor, Leadership, ProposeError, Raft, ReadError, Role, SnapshotError, SnapshotWriter,
+    StateMachine, TransferError,
 };
 use tokio::runtime::Handle;
 
-use crate::cluster_support::{Cluster, Journal, address, lines};
+use crate::support::{Cluster, Journal, TIMEOUT, address, memory_builder, start_single, with_timeout};
 
-/// Ends a test that hangs; nothing is expected to take that long.
-const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Leaves the test from a thread of its own, for a runtime that stands still ends nothing.
+/// Exits the process after [`TIMEOUT`] unless the result is dropped. Uses a thread, because timers do not fire on a
+/// blocked runtime.
 fn watchdog(what: &'static str) -> std::sync::mpsc::Sender<()> {
-    let (alive, dead) = std::sync::mpsc::channel();
+    let (guard, dropped) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
-        if dead.recv_timeout(PATIENCE) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
-            eprintln!("{what} never ended");
+        if dropped.recv_timeout(TIMEOUT) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
+            eprintln!("timed out waiting for {what}");
             std::process::exit(1);
         }
     });
-    alive
+    guard
 }
 
-async fn in_time<T>(what: &str, future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future).await.unwrap_or_else(|_| panic!("{what} never ended"))
-}
-
-async fn alone(executor: Executor) -> Raft {
-    alone_with(Journal::default(), executor, Config::default()).await
-}
-
-async fn alone_with(machine: impl StateMachine, executor: Executor, config: Config) -> Raft {
-    let raft = Raft::builder("a", machine)
-        .config(config)
-        .log_store(MemoryLog::new())
-        .snapshots(MemorySnapshots::default())
-        .transport(MemoryNetwork::new().transport(address("a")))
-        .executor(executor)
-        .seed(1)
-        .start()
-        .await
-        .unwrap();
-    let one = Configuration::new(vec![Server::voter("a", address("a"))]);
-    raft.bootstrap(one).await.unwrap();
-    raft.metrics().wait_for(|metrics| metrics.ready).await.unwrap();
-    raft
+async fn start(executor: Executor) -> Raft {
+    start_single(memory_builder("a", Journal::default()).executor(executor).seed(1)).await
 }
 
 /// Checks that neither calls nor other watchers block while metrics are borrowed.
-async fn holds_nothing_up(raft: Raft) {
-    let _alive = watchdog("a call while metrics are borrowed");
+async fn assert_borrow_does_not_block(raft: Raft) {
+    let _watchdog = watchdog("a call while metrics are borrowed");
     let (first, second) = (raft.metrics(), raft.metrics());
-    let (mut kept, mut leadership) = (raft.metrics(), raft.leadership());
+    let (mut watch, mut leadership) = (raft.metrics(), raft.leadership());
     assert!(matches!(leadership.next().await, Some(Leadership::Leader { .. })));
-    let (seen, seen_too) = (first.borrow(), second.borrow());
+    let (borrowed, also_borrowed) = (first.borrow(), second.borrow());
     for _ in 0..10 {
         raft.propose("x").await.unwrap();
         tokio::time::sleep(Duration::from_millis(30)).await;
     }
-    assert!(seen.last.index.0 <= 3 && seen_too.last.index.0 <= 3, "what was borrowed stays as it was");
-    kept.wait_for(|metrics| metrics.applied_index.0 >= 12).await.unwrap();
-    assert!(raft.metrics().borrow().last > seen.last, "and who looks again sees the newest");
+    assert!(borrowed.last.index.0 <= 3 && also_borrowed.last.index.0 <= 3, "borrowed metrics changed");
+    watch.wait_for(|metrics| metrics.applied_index.0 >= 12).await.unwrap();
+    assert!(raft.metrics().borrow().last > borrowed.last, "a new watcher should see the latest metrics");
     raft.linearizable_read().await.unwrap();
     raft.reload_config(raft.reloadable_config()).await.unwrap();
     raft.snapshot().await.unwrap();
     let index = raft.add_nonvoter("b".into(), address("b").into(), None).await.unwrap();
-    assert_eq!((kept.borrow().configuration_index, raft.configuration().index), (index, index));
+    assert_eq!((watch.borrow().configuration_index, raft.configuration().index), (index, index));
     assert_eq!(raft.transfer_leadership(None).await, Err(TransferError::InvalidTarget));
     raft.shutdown().await;
-    assert_eq!(kept.borrow().role, Role::Follower);
-    assert!(leadership.next().await.is_none_or(|seen| seen == Leadership::Follower { leader: None }));
-    drop((seen, seen_too));
+    assert_eq!(watch.borrow().role, Role::Follower);
+    assert!(leadership.next().await.is_none_or(|change| change == Leadership::Follower { leader: None }));
+    drop((borrowed, also_borrowed));
     let mut first = first;
     first.wait_for(|metrics| metrics.role == Role::Follower).await.unwrap();
     while first.changed().await.is_ok() {}
@@ -89,17 +63,17 @@ async fn holds_nothing_up(raft: Raft) {
 
 #[tokio::test]
 async fn borrowed_metrics_do_not_block() {
-    holds_nothing_up(alone(Executor::threads()).await).await;
+    assert_borrow_does_not_block(start(Executor::threads()).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn borrowed_metrics_do_not_block_multi_threaded() {
-    holds_nothing_up(alone(Executor::threads()).await).await;
+    assert_borrow_does_not_block(start(Executor::threads()).await).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn borrowed_metrics_do_not_block_with_paused_clock() {
-    holds_nothing_up(alone(Executor::tasks(|_| Duration::ZERO)).await).await;
+    assert_borrow_does_not_block(start(Executor::tasks(|_| Duration::ZERO)).await).await;
 }
 
 #[tokio::test]
@@ -107,11 +81,11 @@ async fn completed_transfer_is_visible_in_metrics() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     for _ in 0..20 {
         let old = cluster.leader().await.raft.clone();
-        let (mut kept, mut leadership) = (old.metrics(), old.leadership());
-        kept.mark_unchanged();
+        let (mut watch, mut leadership) = (old.metrics(), old.leadership());
+        watch.mark_unchanged();
         assert!(matches!(leadership.next().await, Some(Leadership::Leader { .. })));
         if old.transfer_leadership(None).await.is_ok() {
-            assert_ne!(kept.borrow().role, Role::Leader);
+            assert_ne!(watch.borrow().role, Role::Leader);
             assert_ne!(old.metrics().borrow().role, Role::Leader);
             assert!(!matches!(old.leadership().next().await, Some(Leadership::Leader { .. })));
             assert!(matches!(leadership.next().await, Some(Leadership::Follower { .. })));
@@ -123,29 +97,29 @@ async fn completed_transfer_is_visible_in_metrics() {
 async fn not_leader_error_is_visible_in_metrics() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let old = cluster.leader().await;
-    let kept = old.raft.metrics();
+    let watch = old.raft.metrics();
     cluster.network.isolate(address(old.id));
     while !matches!(old.raft.verify_leader().await, Err(ReadError::NotLeader { .. })) {}
-    assert_ne!(kept.borrow().role, Role::Leader);
+    assert_ne!(watch.borrow().role, Role::Leader);
     assert!(matches!(old.raft.propose("x").await, Err(ProposeError::NotLeader { .. })));
 }
 
 #[tokio::test]
 async fn stopped_server_reports_follower_role() {
-    let raft = alone(Executor::threads()).await;
-    let (mut kept, mut leadership) = (raft.metrics(), raft.leadership());
+    let raft = start(Executor::threads()).await;
+    let (mut watch, mut leadership) = (raft.metrics(), raft.leadership());
     assert!(matches!(leadership.next().await, Some(Leadership::Leader { .. })));
     raft.shutdown().await;
-    for metrics in [kept.borrow().clone(), raft.metrics().borrow().clone()] {
+    for metrics in [watch.borrow().clone(), raft.metrics().borrow().clone()] {
         assert_eq!((metrics.role, metrics.ready, &metrics.leader), (Role::Follower, false, &None));
     }
     assert_eq!(raft.stats().role, Role::Follower);
     assert_eq!(raft.leadership().next().await, None);
-    while let Some(seen) = leadership.next().await {
-        assert_eq!(seen, Leadership::Follower { leader: None });
+    while let Some(change) = leadership.next().await {
+        assert_eq!(change, Leadership::Follower { leader: None });
     }
     assert!(
-        kept.wait_for(|metrics| metrics.role == Role::Leader).await.is_err(),
+        watch.wait_for(|metrics| metrics.role == Role::Leader).await.is_err(),
         "a stopped server became leader"
     );
 }
@@ -155,17 +129,17 @@ async fn stopped_server_reports_follower_role() {
 async fn proposals_wait_out_failed_transfer() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let leader = cluster.leader().await;
-    let heir = cluster.nodes.iter().find(|node| node.id != leader.id).unwrap();
-    cluster.network.isolate(address(heir.id));
+    let target = cluster.other_than(leader);
+    cluster.network.isolate(address(target.id));
     let raft = &leader.raft;
-    let transfer = raft.transfer_leadership(Some(heir.id.into()));
+    let transfer = raft.transfer_leadership(Some(target.id.into()));
     let writes = async {
         let first = raft.propose("first");
-        let (first, placed, barrier) = tokio::join!(first, raft.submit("second"), raft.barrier());
-        (first, placed.expect("the leader should stay").applied().await, barrier)
+        let (first, submitted, barrier) = tokio::join!(first, raft.submit("second"), raft.barrier());
+        (first, submitted.unwrap().applied().await, barrier)
     };
     let (transfer, (first, second, barrier)) =
-        in_time("the transfer and the writes", async { tokio::join!(transfer, writes) }).await;
+        with_timeout("the transfer and the writes", async { tokio::join!(transfer, writes) }).await;
     assert_eq!(transfer, Err(TransferError::Failed));
     let ids = [
         first.expect("the leader should stay").id,
@@ -173,7 +147,7 @@ async fn proposals_wait_out_failed_transfer() {
         barrier.expect("the leader should stay"),
     ];
     assert!(ids.is_sorted(), "{ids:?}");
-    assert_eq!(lines(leader), ["first", "second"]);
+    assert_eq!(leader.commands(), ["first", "second"]);
 }
 
 #[tokio::test]
@@ -181,19 +155,19 @@ async fn proposal_during_transfer_is_redirected_to_target() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     for number in 0..20 {
         let old = cluster.leader().await;
-        let heir = cluster.nodes.iter().find(|node| node.id != old.id).unwrap();
-        let transfer = old.raft.transfer_leadership(Some(heir.id.into()));
+        let target = cluster.other_than(old);
+        let transfer = old.raft.transfer_leadership(Some(target.id.into()));
         let write = old.raft.propose(number.to_string());
         let (transfer, write) =
-            in_time("the transfer and the write", async { tokio::join!(transfer, write) }).await;
+            with_timeout("the transfer and the write", async { tokio::join!(transfer, write) }).await;
         if transfer.is_ok() {
             let Err(ProposeError::NotLeader { leader: Some(leader) }) = write else { panic!("{write:?}") };
-            assert_eq!(leader.id, heir.id.into());
+            assert_eq!(leader.id, target.id.into());
         }
     }
 }
 
-type Answers = (
+type CallResults = (
     Result<(), ProposeError>,
     Result<(), ProposeError>,
     Result<(), ReadError>,
@@ -202,7 +176,7 @@ type Answers = (
 );
 
 /// Makes every call that waits for the state machine.
-async fn ask(raft: Raft) -> Answers {
+async fn call_server(raft: Raft) -> CallResults {
     tokio::join!(
         async { raft.propose("more").await.map(drop) },
         async { raft.barrier().await.map(drop) },
@@ -212,29 +186,30 @@ async fn ask(raft: Raft) -> Answers {
     )
 }
 
-/// Calls its own server while applying the command `ask`, and waits for the results.
+/// Calls its own server while applying the command `call_server`, and waits for the results.
 #[derive(Clone, Default)]
-struct Asking {
+struct ReentrantMachine {
     server: Arc<OnceLock<(Raft, Handle)>>,
     /// Whether the calls are made from a separate task.
-    elsewhere: bool,
-    answers: Arc<Mutex<Option<Answers>>>,
+    via_task: bool,
+    results: Arc<Mutex<Option<CallResults>>>,
 }
 
-impl StateMachine for Asking {
+impl StateMachine for ReentrantMachine {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
         if commands.iter().any(|command| command.data == "ask") {
             let (raft, runtime) = self.server.get().unwrap().clone();
-            let answers = if self.elsewhere {
-                let (sender, answers) = std::sync::mpsc::channel();
-                runtime.spawn(async move { sender.send(ask(raft).await) });
-                answers.recv().unwrap()
+            let results = if self.via_task {
+                let (sender, receiver) = std::sync::mpsc::channel();
+                runtime.spawn(async move { sender.send(call_server(raft).await) });
+                receiver.recv().unwrap()
             } else {
-                let placed = runtime.block_on(raft.submit("later")).unwrap();
-                assert_eq!(runtime.block_on(placed.applied()), Err(ProposeError::OutcomeUnknown));
-                runtime.block_on(ask(raft))
+                let submitted =
+                    runtime.block_on(raft.submit("later")).expect("submit should only wait for the log");
+                assert_eq!(runtime.block_on(submitted.applied()), Err(ProposeError::OutcomeUnknown));
+                runtime.block_on(call_server(raft))
             };
-            *self.answers.lock().unwrap() = Some(answers);
+            *self.results.lock().unwrap() = Some(results);
         }
         vec![Bytes::new(); commands.len()]
     }
@@ -248,40 +223,46 @@ impl StateMachine for Asking {
     }
 }
 
-async fn answers_to(machine: Asking, config: Config) -> Answers {
-    let raft = alone_with(machine.clone(), Executor::threads(), config).await;
+async fn reentrant_results(machine: ReentrantMachine, config: Config) -> CallResults {
+    let raft = start_single(memory_builder("a", machine.clone()).config(config).seed(1)).await;
     assert!(machine.server.set((raft.clone(), Handle::current())).is_ok());
-    in_time("the reentrant command", raft.propose("ask")).await.unwrap();
-    in_time("the next command", raft.propose("x")).await.expect("the server should keep accepting commands");
+    with_timeout("the reentrant command", raft.propose("ask")).await.unwrap();
+    with_timeout("the next command", raft.propose("x"))
+        .await
+        .expect("the server should keep accepting commands");
     raft.shutdown().await;
-    let answers = machine.answers.lock().unwrap().take();
-    answers.unwrap()
+    let results = machine.results.lock().unwrap().take();
+    results.unwrap()
 }
 
 #[tokio::test]
 async fn reentrant_calls_from_state_machine_are_rejected() {
-    let answers =
-        answers_to(Asking::default(), Config { apply_stall_limit: None, ..Config::default() }).await;
+    let results = reentrant_results(
+        ReentrantMachine::default(),
+        Config { apply_stall_limit: None, ..Config::default() },
+    )
+    .await;
     assert_eq!(
-        (answers.0, answers.1),
+        (results.0, results.1),
         (Err(ProposeError::WithinStateMachine), Err(ProposeError::WithinStateMachine))
     );
     assert_eq!(
-        (answers.2, answers.3),
+        (results.2, results.3),
         (Err(ReadError::WithinStateMachine), Err(ReadError::WithinStateMachine))
     );
-    assert!(matches!(answers.4, Err(SnapshotError::StateMachineBusy)), "{:?}", answers.4);
+    assert!(matches!(results.4, Err(SnapshotError::StateMachineBusy)), "{:?}", results.4);
 }
 
 #[tokio::test]
 async fn reentrant_calls_via_task_do_not_deadlock() {
-    let machine = Asking { elsewhere: true, ..Asking::default() };
-    let answers =
-        answers_to(machine, Config { apply_stall_limit: Some(Duration::ZERO), ..Config::default() }).await;
+    let machine = ReentrantMachine { via_task: true, ..ReentrantMachine::default() };
+    let results =
+        reentrant_results(machine, Config { apply_stall_limit: Some(Duration::ZERO), ..Config::default() })
+            .await;
     assert_eq!(
-        (answers.0, answers.1),
+        (results.0, results.1),
         (Err(ProposeError::OutcomeUnknown), Err(ProposeError::OutcomeUnknown))
     );
-    assert_eq!((answers.2, answers.3), (Err(ReadError::Unconfirmed), Err(ReadError::Unconfirmed)));
-    assert!(matches!(answers.4, Err(SnapshotError::StateMachineBusy)), "{:?}", answers.4);
+    assert_eq!((results.2, results.3), (Err(ReadError::Unconfirmed), Err(ReadError::Unconfirmed)));
+    assert!(matches!(results.4, Err(SnapshotError::StateMachineBusy)), "{:?}", results.4);
 }

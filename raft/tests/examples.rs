@@ -30,9 +30,9 @@ fn three_servers_survive_leader_loss() {
 
 #[test]
 fn durable_state_survives_restarts() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for run in 1..=3 {
-        let output = example("durable").arg(folder.path()).output().unwrap();
+        let output = example("durable").arg(dir.path()).output().unwrap();
         assert_eq!(String::from_utf8_lossy(&output.stdout), format!("this is run {run}\n"));
     }
 }
@@ -62,10 +62,10 @@ impl Process {
         let mut child = example("election").arg(address).args(peers).stdout(Stdio::piped()).spawn().unwrap();
         let output = BufReader::new(child.stdout.take().unwrap());
         let leader = Arc::new(Mutex::new(String::from("nobody")));
-        let shown = Arc::clone(&leader);
+        let latest = Arc::clone(&leader);
         thread::spawn(move || {
             for line in output.lines().map_while(Result::ok) {
-                line.trim_start_matches("leader: ").clone_into(&mut shown.lock().unwrap());
+                line.trim_start_matches("leader: ").clone_into(&mut latest.lock().unwrap());
             }
         });
         Self { child, leader }
@@ -80,7 +80,7 @@ impl Drop for Process {
 }
 
 /// Waits until all processes agree on a leader among them.
-fn agreed(processes: &BTreeMap<String, Process>) -> String {
+fn wait_for_agreement(processes: &BTreeMap<String, Process>) -> String {
     for _ in 0..6000 {
         let leaders: BTreeSet<_> = processes.values().map(|p| p.leader.lock().unwrap().clone()).collect();
         if let Some(leader) =
@@ -95,11 +95,12 @@ fn agreed(processes: &BTreeMap<String, Process>) -> String {
 
 #[test]
 fn election_processes_replace_killed_leader() {
-    let free = || TcpListener::bind("127.0.0.1:0").unwrap();
-    let peers = [free(), free(), free()].map(|port| port.local_addr().unwrap().to_string());
+    let bind_free_port = || TcpListener::bind("127.0.0.1:0").unwrap();
+    let peers = [bind_free_port(), bind_free_port(), bind_free_port()]
+        .map(|port| port.local_addr().unwrap().to_string());
     let mut processes: BTreeMap<_, _> =
         peers.iter().map(|address| (address.clone(), Process::start(address, &peers))).collect();
-    let first = agreed(&processes);
+    let first = wait_for_agreement(&processes);
     processes.remove(&first);
-    agreed(&processes);
+    wait_for_agreement(&processes);
 }

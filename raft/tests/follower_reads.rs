@@ -3,18 +3,17 @@
 use std::time::Duration;
 
 use raft::transport::{TcpOptions, TcpTransport};
-use raft::{Config, Configuration, Raft, ReadError, Server};
-use tokio::time::timeout;
+use raft::{Config, Raft, RaftBuilder, ReadError};
 
-use crate::cluster_support::{Cluster, Node, address, lines};
+use crate::support::{Cluster, Stores, TestServer, address, bootstrap_all, with_timeout};
 
-fn followers<'a>(cluster: &'a Cluster, leader: &Node) -> Vec<&'a Node> {
-    cluster.nodes.iter().filter(|node| node.id != leader.id).collect()
+fn followers<'a>(cluster: &'a Cluster, leader: &TestServer) -> Vec<&'a TestServer> {
+    cluster.servers.iter().filter(|server| server.id != leader.id).collect()
 }
 
 /// Reads, and retries while the leader or its features are still unknown.
 async fn read(raft: &Raft) -> Result<raft::LogIndex, ReadError> {
-    let settled = async {
+    let retry = async {
         loop {
             match raft.linearizable_read().await {
                 Err(ReadError::NotLeader { leader: None } | ReadError::NotSpoken { .. }) => {
@@ -24,7 +23,7 @@ async fn read(raft: &Raft) -> Result<raft::LogIndex, ReadError> {
             }
         }
     };
-    timeout(Duration::from_secs(30), settled).await.unwrap()
+    with_timeout("a read", retry).await
 }
 
 #[tokio::test]
@@ -39,7 +38,7 @@ async fn follower_read_sees_acknowledged_writes() {
         for follower in followers(&cluster, leader) {
             let index = follower.raft.linearizable_read().await.unwrap();
             assert!(index >= applied.id.index);
-            assert_eq!(lines(follower).len(), number + 1, "the acknowledged write is missing");
+            assert_eq!(follower.commands().len(), number + 1, "the acknowledged write is missing");
         }
     }
 }
@@ -47,37 +46,37 @@ async fn follower_read_sees_acknowledged_writes() {
 #[tokio::test]
 async fn nonvoter_reads_once_it_knows_leader() {
     let mut cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
-    let fresh = cluster.start("d", Default::default(), Default::default()).await;
+    let fresh = cluster.start("d", Stores::default()).await;
     assert_eq!(fresh.raft.linearizable_read().await, Err(ReadError::NotLeader { leader: None }));
     let leader = cluster.leader().await.raft.clone();
     leader.add_nonvoter("d".into(), address("d").into(), None).await.unwrap();
     leader.propose("x").await.unwrap();
     read(&fresh.raft).await.unwrap();
-    assert_eq!(lines(&fresh), ["x"]);
-    cluster.nodes.push(fresh);
+    assert_eq!(fresh.commands(), ["x"]);
+    cluster.servers.push(fresh);
 }
 
 #[tokio::test]
 async fn follower_read_fails_in_minority_partition() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c", "d", "e"], Config::default()).await;
     let old = cluster.leader().await;
-    let beside = followers(&cluster, old)[0];
-    read(&beside.raft).await.unwrap();
-    for other in followers(&cluster, old).into_iter().filter(|node| node.id != beside.id) {
-        for here in [old, beside] {
-            cluster.network.cut(address(here.id), address(other.id));
-            cluster.network.cut(address(other.id), address(here.id));
+    let stranded = followers(&cluster, old)[0];
+    read(&stranded.raft).await.unwrap();
+    for other in followers(&cluster, old).into_iter().filter(|server| server.id != stranded.id) {
+        for minority in [old, stranded] {
+            cluster.network.cut(address(minority.id), address(other.id));
+            cluster.network.cut(address(other.id), address(minority.id));
         }
     }
-    let refused = timeout(Duration::from_secs(30), beside.raft.linearizable_read()).await.unwrap();
+    let refused = with_timeout("the read", stranded.raft.linearizable_read()).await;
     assert!(
         matches!(refused, Err(ReadError::Unconfirmed | ReadError::NotLeader { .. })),
         "a minority should not confirm a read: {refused:?}"
     );
     cluster.network.heal();
     cluster.leader().await.raft.propose("x").await.unwrap();
-    while read(&beside.raft).await.is_err() {}
-    assert_eq!(lines(beside), ["x"]);
+    while read(&stranded.raft).await.is_err() {}
+    assert_eq!(stranded.commands(), ["x"]);
 }
 
 #[tokio::test]
@@ -97,8 +96,7 @@ async fn follower_shutdown_fails_pending_reads() {
     tokio::task::yield_now().await;
     follower.shutdown().await;
     for read in waiting {
-        let ended = timeout(Duration::from_secs(30), read).await.unwrap().unwrap();
-        assert!(ended.is_err());
+        assert!(with_timeout("the read", read).await.unwrap().is_err());
     }
 }
 
@@ -107,37 +105,27 @@ async fn followers_read_over_tcp() {
     let mut servers = Vec::new();
     for id in ["a", "b", "c"] {
         let transport = TcpTransport::bind("127.0.0.1:0", TcpOptions::default()).await.unwrap();
-        let journal = crate::cluster_support::Journal::default();
-        let commands = journal.0.clone();
-        let raft = Raft::builder(id, journal)
-            .config(Config { election_timeout: Duration::from_secs(1), ..Config::default() })
-            .log_store(raft::storage::MemoryLog::new())
-            .snapshots(raft::storage::MemorySnapshots::default())
-            .transport(transport)
-            .start()
-            .await
-            .unwrap();
-        servers.push((raft, commands));
+        let config = Config { election_timeout: Duration::from_secs(1), ..Config::default() };
+        let configure = |builder: RaftBuilder| builder.config(config).transport(transport);
+        servers.push(TestServer::start(id, Stores::default(), configure).await);
     }
-    let members =
-        servers.iter().map(|(raft, _)| Server::voter(raft.id().as_str(), raft.address().as_str())).collect();
-    servers[0].0.bootstrap(Configuration::new(members)).await.unwrap();
+    bootstrap_all(&servers).await;
     for number in 0..20 {
-        // Whoever leads takes the command; everybody then shows it.
+        // The current leader accepts the command, and then every server must see it.
         let proposed = async {
             loop {
-                for (raft, _) in &servers {
-                    if raft.propose(format!("{number}")).await.is_ok() {
+                for server in &servers {
+                    if server.raft.propose(format!("{number}")).await.is_ok() {
                         return;
                     }
                 }
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        timeout(Duration::from_secs(30), proposed).await.unwrap();
-        for (raft, commands) in &servers {
-            while read(raft).await.is_err() {}
-            assert!(commands.lock().unwrap().len() > number);
+        with_timeout("a proposal", proposed).await;
+        for server in &servers {
+            while read(&server.raft).await.is_err() {}
+            assert!(server.commands().len() > number);
         }
     }
 }

@@ -22,16 +22,21 @@ fn follower() -> RaftCore {
     let me = Peer::new("b", "b:1");
     let mut effects = Vec::new();
     let mut core = RaftCore::restore(me, &Config::default(), 1, Time::ZERO, persisted, &mut effects).unwrap();
-    ask(&mut core, "a", Request::Heartbeat { term: Term(5), features: Features(0) });
+    deliver(&mut core, "a", Request::Heartbeat { term: Term(5), features: Features(0) });
     assert_eq!(core.leader(), Some(&Peer::new("a", "a:1")));
     core
 }
 
-fn ask(core: &mut RaftCore, from: &str, request: Request) -> Vec<Effect> {
-    ask_as(core, from, request, None)
+fn deliver(core: &mut RaftCore, from: &str, request: Request) -> Vec<Effect> {
+    deliver_expecting(core, from, request, None)
 }
 
-fn ask_as(core: &mut RaftCore, from: &str, request: Request, regard: Option<ExpectedPeer>) -> Vec<Effect> {
+fn deliver_expecting(
+    core: &mut RaftCore,
+    from: &str,
+    request: Request,
+    regard: Option<ExpectedPeer>,
+) -> Vec<Effect> {
     let mut effects = Vec::new();
     let from = Peer::new(from, format!("{from}:1"));
     core.step(Time::ZERO, Input::Request { from, request, reply: ReplyToken(1), regard }, &mut effects);
@@ -43,7 +48,7 @@ fn ask_as(core: &mut RaftCore, from: &str, request: Request, regard: Option<Expe
 fn unknown_peer_claiming_transfer_cannot_raise_term() {
     let mut core = follower();
     let last = EntryId::new(1 << 61, 1 << 61);
-    ask(&mut core, "stranger", Request::Vote { term: Term(1 << 62), last, transfer: true });
+    deliver(&mut core, "stranger", Request::Vote { term: Term(1 << 62), last, transfer: true });
     assert_eq!(core.term(), Term(5));
 }
 
@@ -52,7 +57,7 @@ fn unknown_peer_claiming_transfer_cannot_raise_term() {
 fn single_message_cannot_exhaust_terms() {
     for from in ["stranger", "a"] {
         let mut core = follower();
-        ask(&mut core, from, Request::Heartbeat { term: Term((1 << 63) - 1), features: Features(0) });
+        deliver(&mut core, from, Request::Heartbeat { term: Term((1 << 63) - 1), features: Features(0) });
         assert!(core.term() < Term(1 << 62), "{from} raised the term to {}", core.term());
     }
 }
@@ -64,7 +69,7 @@ fn second_leader_in_same_term_is_ignored() {
     let forged = Entry::new(EntryId::new(5, 3), EntryKind::Command, Bytes::from_static(b"forged"));
     let prev = EntryId::new(5, 2);
     let commit = LogIndex(3);
-    ask(&mut core, "rival", Request::Append { term: Term(5), prev, entries: vec![forged], commit });
+    deliver(&mut core, "rival", Request::Append { term: Term(5), prev, entries: vec![forged], commit });
     assert_eq!(core.last(), prev, "the forged entry was appended");
     assert_eq!(core.leader(), Some(&Peer::new("a", "a:1")));
 }
@@ -72,8 +77,8 @@ fn second_leader_in_same_term_is_ignored() {
 #[test]
 fn unknown_peer_cannot_trigger_campaign() {
     let mut core = follower();
-    ask(&mut core, "rival", Request::Heartbeat { term: Term(5), features: Features(0) });
-    ask(&mut core, "rival", Request::TimeoutNow { term: Some(Term(5)) });
+    deliver(&mut core, "rival", Request::Heartbeat { term: Term(5), features: Features(0) });
+    deliver(&mut core, "rival", Request::TimeoutNow { term: Some(Term(5)) });
     assert_eq!((core.role(), core.term()), (Role::Follower, Term(5)));
 }
 
@@ -92,7 +97,7 @@ fn data_loss_claim_from_untrusted_sender_is_ignored() {
     ] {
         let mut core = follower();
         let before = core.hard_state().clone();
-        let effects = ask_as(&mut core, from, request.clone(), regard);
+        let effects = deliver_expecting(&mut core, from, request.clone(), regard);
         assert_eq!(core.hard_state(), &before, "{from}: {request:?}");
         assert!(!effects.iter().any(|effect| matches!(effect, Effect::Persist(_))), "{from}: {request:?}");
     }
@@ -107,7 +112,7 @@ fn data_loss_claim_from_leader_or_voter_is_accepted() {
         ("c", Request::Vote { term: Term(6), last, transfer: true }),
     ] {
         let mut core = follower();
-        ask_as(&mut core, from, request, regard);
+        deliver_expecting(&mut core, from, request, regard);
         assert!(!core.incarnation().is_bootstrap(), "{from}");
         assert_eq!(core.hard_state().voted_for, None);
     }
@@ -118,26 +123,26 @@ fn data_loss_claim_from_leader_or_voter_is_accepted() {
 fn snapshot_with_impossible_metadata_is_rejected() {
     let mut core = follower();
     let voters = core.configuration().clone();
-    let sound = SnapshotMeta {
+    let valid = SnapshotMeta {
         last: EntryId::new(5, 9),
         configuration: voters,
         configuration_index: LogIndex(1),
         size: 0,
     };
-    let mut learners = sound.configuration.servers().to_vec();
+    let mut learners = valid.configuration.servers().to_vec();
     learners.iter_mut().for_each(|server| server.suffrage = raft::Suffrage::Nonvoter);
     for meta in [
-        SnapshotMeta { last: EntryId::new(6, 9), ..sound.clone() },
-        SnapshotMeta { configuration_index: LogIndex(10), ..sound.clone() },
-        SnapshotMeta { last: EntryId::new(5, 0), configuration_index: LogIndex(0), ..sound.clone() },
-        SnapshotMeta { configuration: Configuration::default(), ..sound.clone() },
-        SnapshotMeta { configuration: Configuration::new(learners), ..sound.clone() },
+        SnapshotMeta { last: EntryId::new(6, 9), ..valid.clone() },
+        SnapshotMeta { configuration_index: LogIndex(10), ..valid.clone() },
+        SnapshotMeta { last: EntryId::new(5, 0), configuration_index: LogIndex(0), ..valid.clone() },
+        SnapshotMeta { configuration: Configuration::default(), ..valid.clone() },
+        SnapshotMeta { configuration: Configuration::new(learners), ..valid.clone() },
     ] {
         assert!(!meta.is_valid_in(Term(5)));
-        ask(&mut core, "a", Request::InstallSnapshot { term: Term(5), meta: meta.clone() });
+        deliver(&mut core, "a", Request::InstallSnapshot { term: Term(5), meta: meta.clone() });
         assert_eq!(core.snapshot(), None, "{meta:?}");
     }
-    assert!(sound.is_valid_in(Term(5)));
-    ask(&mut core, "a", Request::InstallSnapshot { term: Term(5), meta: sound.clone() });
-    assert_eq!(core.snapshot(), Some(&sound));
+    assert!(valid.is_valid_in(Term(5)));
+    deliver(&mut core, "a", Request::InstallSnapshot { term: Term(5), meta: valid.clone() });
+    assert_eq!(core.snapshot(), Some(&valid));
 }

@@ -3,37 +3,29 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use raft::storage::MemorySnapshots;
-use raft::transport::MemoryNetwork;
-use raft::{Config, Configuration, Raft, Server};
+use raft::Config;
 
-use crate::cluster_support::{Journal, address};
+use crate::support::storage::{disk, log_on};
+use crate::support::{Journal, NEVER, memory_builder, start_single};
 
 #[tokio::test]
 async fn proposal_waits_for_disk_space() {
-    let fs = crate::storage_support::disk();
+    let fs = disk();
     let journal = Journal::default();
-    let patient = Config { disk_stall_limit: Duration::from_secs(3600), ..Config::default() };
-    let raft = Raft::builder("a", journal.clone())
-        .config(patient)
-        .log_store(crate::storage_support::log_on(&fs, 1 << 20))
-        .snapshots(MemorySnapshots::default())
-        .transport(MemoryNetwork::new().transport(address("a")))
-        .start()
-        .await
-        .unwrap();
-    raft.bootstrap(Configuration::new(vec![Server::voter("a", address("a"))])).await.unwrap();
-    raft.metrics().wait_for(|metrics| metrics.ready).await.unwrap();
+    let config = Config { disk_stall_limit: NEVER, ..Config::default() };
+    let raft =
+        start_single(memory_builder("a", journal.clone()).config(config).log_store(log_on(&fs, 1 << 20)))
+            .await;
     raft.propose("before").await.unwrap();
 
     fs.set_capacity(Some(fs.used()));
     let mut proposal = pin!(raft.propose("meanwhile"));
-    let waited = tokio::time::timeout(Duration::from_secs(1), proposal.as_mut()).await;
-    assert!(waited.is_err() && journal.0.lock().unwrap().len() == 1, "{waited:?}");
+    let result = tokio::time::timeout(Duration::from_secs(1), proposal.as_mut()).await;
+    assert!(result.is_err() && journal.commands().len() == 1, "{result:?}");
     assert!(!raft.metrics().borrow().storage_failed);
     fs.set_capacity(None);
     proposal.await.expect("the proposal should succeed once there is space");
-    assert_eq!(*journal.0.lock().unwrap(), ["before", "meanwhile"]);
+    assert_eq!(journal.commands(), ["before", "meanwhile"]);
 
     // Shutdown does not wait for disk space.
     fs.set_capacity(Some(fs.used()));

@@ -36,7 +36,7 @@ const SEED_BYTES_MAX: usize = 1500;
 
 type Corpus = BTreeMap<(&'static str, String), Vec<u8>>;
 
-fn folder() -> PathBuf {
+fn corpus_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus")
 }
 
@@ -63,9 +63,9 @@ const CALLS: [(&str, &str); 5] = [
 /// Adds a recorded message to the seeds of the matching target.
 fn add_message(seeds: &mut Corpus, name: &str, vector: &Value, bytes: &[u8]) {
     if vector["direction"] == "response" {
-        let known = CALLS.iter().position(|(call, _)| vector["rpc"] == *call).unwrap();
-        let call = u8::try_from(known).unwrap();
-        seeds.insert(("response", format!("{}-{name}", CALLS[known].1)), [&[call], bytes].concat());
+        let position = CALLS.iter().position(|(call, _)| vector["rpc"] == *call).unwrap();
+        let call = u8::try_from(position).unwrap();
+        seeds.insert(("response", format!("{}-{name}", CALLS[position].1)), [&[call], bytes].concat());
     } else if let Some((first, rest)) = bytes.split_first()
         && let Some((_, target)) = CALLS.get(usize::from(*first))
     {
@@ -123,9 +123,10 @@ fn wire_seeds(seeds: &mut Corpus) {
     let mut bytes = BytesMut::new();
     RequestFrame::InstallSnapshot(resumable).encode(TimeFormat::Legacy, &mut bytes);
     seeds.insert(("install_snapshot", "with-a-checksum".to_owned()), bytes[1..].to_vec());
-    let wanted = InstallSnapshotResponse { offset: Some(1 << 39), ..InstallSnapshotResponse::default() };
+    let resume_response =
+        InstallSnapshotResponse { offset: Some(1 << 39), ..InstallSnapshotResponse::default() };
     let mut bytes = BytesMut::from(&[2_u8][..]);
-    ResponseFrame::ok(ResponseBody::InstallSnapshot(wanted)).encode(&mut bytes);
+    ResponseFrame::ok(ResponseBody::InstallSnapshot(resume_response)).encode(&mut bytes);
     seeds.insert(("response", "install_snapshot-wanted-from".to_owned()), bytes.to_vec());
     for cut in [1_u64, 7] {
         let bytes = [&cut.to_le_bytes()[..], &stream].concat();
@@ -147,9 +148,9 @@ fn storage_seeds(seeds: &mut Corpus) {
     let mut frames = 0;
     for sequence in 1..=3 {
         let bytes = bodies::base_segment(sequence);
-        let starts = (16..bytes.len()).step_by(8).filter(|at| bytes[*at..].starts_with(b"LGFR"));
-        for at in starts {
-            let records = body(&bytes[at..]);
+        let starts = (16..bytes.len()).step_by(8).filter(|offset| bytes[*offset..].starts_with(b"LGFR"));
+        for offset in starts {
+            let records = body(&bytes[offset..]);
             // Skips segment-start records, which are invalid in the middle of a segment.
             if !records.is_empty() && records[0] != 0x05 {
                 seeds.insert(("log_records", format!("frame-{frames}")), records);
@@ -228,10 +229,10 @@ fn state_machine_seeds(seeds: &mut Corpus) {
     }
 }
 
-fn committed() -> Corpus {
+fn committed_corpus() -> Corpus {
     let mut corpus = Corpus::new();
     for (target, _) in TARGETS {
-        for entry in fs::read_dir(folder().join(target)).expect("every target should have a corpus") {
+        for entry in fs::read_dir(corpus_dir().join(target)).expect("every target should have a corpus") {
             let entry = entry.unwrap();
             let name = entry.file_name().into_string().unwrap();
             corpus.insert((target, name), fs::read(entry.path()).unwrap());
@@ -248,24 +249,24 @@ fn corpus_contains_seeds_and_stays_small() {
     state_machine_seeds(&mut seeds);
     if std::env::var("FUZZ_SEEDS").is_ok_and(|value| value == "write") {
         for ((target, name), bytes) in &seeds {
-            let path = folder().join(target);
+            let path = corpus_dir().join(target);
             fs::create_dir_all(&path).unwrap();
             fs::write(path.join(name), bytes).unwrap();
         }
     }
-    let corpus = committed();
+    let corpus = committed_corpus();
     for (key, bytes) in &seeds {
         assert!(corpus.get(key) == Some(bytes), "{key:?} is not current: run with FUZZ_SEEDS=write");
     }
     for (target, _) in TARGETS {
-        assert!(corpus.keys().any(|(of, _)| *of == target), "{target} has no corpus");
+        assert!(corpus.keys().any(|(owner, _)| *owner == target), "{target} has no corpus");
     }
     let bytes: usize = corpus.values().map(Vec::len).sum();
     assert!(bytes < 300 << 10, "the corpus has {bytes} bytes");
 }
 
 /// Byte sequences that are significant in one of the formats: length markers and extreme numbers.
-const TELLING: [&[u8]; 12] = [
+const INTERESTING_VALUES: [&[u8]; 12] = [
     b"\xff\xff\xff\xff",
     b"\xff\xff\xff\xff\xff\xff\xff\xff",
     b"\x7f\xff\xff\xff\xff\xff\xff\xff",
@@ -281,35 +282,35 @@ const TELLING: [&[u8]; 12] = [
 ];
 
 /// Applies one to four small mutations.
-fn changed(original: &[u8], other: &[u8], random: &mut Random) -> Vec<u8> {
+fn mutate(original: &[u8], other: &[u8], random: &mut Random) -> Vec<u8> {
     let mut bytes = original.to_vec();
     for _ in 0..=random.below(4) {
-        let at = random.below(bytes.len() + 1);
-        let end = (at + random.below(16)).min(bytes.len());
+        let offset = random.below(bytes.len() + 1);
+        let end = (offset + random.below(16)).min(bytes.len());
         match random.below(8) {
-            0 => bytes.truncate(at),
-            1 | 2 if at < bytes.len() => bytes[at] ^= 1 << random.below(8),
-            3 if at < bytes.len() => bytes[at] = random.next() as u8,
-            4 => drop(bytes.drain(at..end)),
+            0 => bytes.truncate(offset),
+            1 | 2 if offset < bytes.len() => bytes[offset] ^= 1 << random.below(8),
+            3 if offset < bytes.len() => bytes[offset] = random.next() as u8,
+            4 => drop(bytes.drain(offset..end)),
             5 => {
-                let again = bytes[at..end].to_vec();
-                bytes.splice(at..at, again);
+                let duplicate = bytes[offset..end].to_vec();
+                bytes.splice(offset..offset, duplicate);
             }
             6 => {
-                let telling = TELLING[random.below(TELLING.len())];
-                let end = (at + telling.len() * random.below(2)).min(bytes.len());
-                bytes.splice(at..end, telling.iter().copied());
+                let value = INTERESTING_VALUES[random.below(INTERESTING_VALUES.len())];
+                let end = (offset + value.len() * random.below(2)).min(bytes.len());
+                bytes.splice(offset..end, value.iter().copied());
             }
             _ => {
                 let from = random.below(other.len() + 1);
-                bytes.splice(at.., other[from..].iter().copied());
+                bytes.splice(offset.., other[from..].iter().copied());
             }
         }
     }
     bytes
 }
 
-fn try_one((target, body): (&str, bodies::Body), what: &str, bytes: &[u8]) {
+fn run_target((target, body): (&str, bodies::Body), what: &str, bytes: &[u8]) {
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| body(bytes))) {
         eprintln!("{target} failed on {what}: {}", STANDARD.encode(bytes));
         resume_unwind(panic);
@@ -326,17 +327,17 @@ fn address_space_peak() -> Option<u64> {
 #[test]
 fn targets_survive_mutations_in_bounded_memory() {
     let rounds = std::env::var("FUZZ_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(ROUNDS);
-    let corpus = committed();
+    let corpus = committed_corpus();
     let before = address_space_peak();
     for (number, target) in TARGETS.into_iter().enumerate() {
-        let files: Vec<_> = corpus.iter().filter(|((of, _), _)| *of == target.0).collect();
+        let files: Vec<_> = corpus.iter().filter(|((owner, _), _)| *owner == target.0).collect();
         let mut random = Random(number as u64 + 1);
         for ((_, name), bytes) in &files {
-            try_one(target, name, bytes);
+            run_target(target, name, bytes);
             for round in 0..rounds {
                 let other = files[random.below(files.len())].1;
-                let input = changed(bytes, other, &mut random);
-                try_one(target, &format!("mutation {round} of {name}"), &input);
+                let input = mutate(bytes, other, &mut random);
+                run_target(target, &format!("mutation {round} of {name}"), &input);
             }
         }
     }

@@ -3,13 +3,12 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
 use raft::core::Entry;
-use raft::storage::{MemoryLog, MemorySnapshots};
-use raft::transport::MemoryNetwork;
-use raft::{Configuration, Raft, Server, SnapshotWriter, StateMachine};
+use raft::{Raft, SnapshotWriter, StateMachine};
+
+use crate::support::{RaftExt as _, Stores, start_single, with_timeout};
 
 /// Counts commands, and responds with the count and whether it ran on the apply thread.
 #[derive(Clone, Default)]
@@ -42,19 +41,14 @@ impl StateMachine for Counter {
     }
 }
 
-async fn start(counter: &Counter, log: &MemoryLog, snapshots: &MemorySnapshots) -> Raft {
-    let builder = Raft::builder("a", counter.clone()).log_store(log.clone()).snapshots(snapshots.clone());
-    let raft = builder.transport(MemoryNetwork::new().transport("a:1")).start().await.unwrap();
-    // After a restart the server is already bootstrapped.
-    let _ = raft.bootstrap(Configuration::new(vec![Server::voter("a", "a:1")])).await;
-    raft.metrics().wait_for(|metrics| metrics.ready).await.unwrap();
-    raft
+async fn start(counter: &Counter, stores: &Stores) -> Raft {
+    start_single(stores.builder("a", counter.clone())).await
 }
 
 #[tokio::test]
 async fn commands_apply_once_across_snapshots_and_restart() {
-    let (counter, log, snapshots) = (Counter::default(), MemoryLog::new(), MemorySnapshots::default());
-    let raft = start(&counter, &log, &snapshots).await;
+    let (counter, stores) = (Counter::default(), Stores::default());
+    let raft = start(&counter, &stores).await;
     for count in 1..=300 {
         assert_eq!(raft.propose("x").await.unwrap().response, format!("{count} false"));
         raft.linearizable_read().await.unwrap();
@@ -68,14 +62,13 @@ async fn commands_apply_once_across_snapshots_and_restart() {
     }
     raft.shutdown().await;
     assert_eq!(Arc::strong_count(&counter.0), 1, "shutdown should drop the state machine");
-    let raft = start(&Counter::default(), &log, &snapshots).await;
+    let raft = start(&Counter::default(), &stores).await;
     assert!(raft.propose("x").await.unwrap().response.starts_with(b"501 "));
 }
 
 #[tokio::test]
 async fn panic_fails_proposal_and_reports_storage_failure() {
-    let raft = start(&Counter::default(), &MemoryLog::new(), &MemorySnapshots::default()).await;
-    let proposed = tokio::time::timeout(Duration::from_secs(60), raft.propose("panic")).await;
-    assert!(proposed.unwrap().unwrap_err().may_be_applied());
-    raft.metrics().wait_for(|metrics| metrics.storage_failed).await.unwrap();
+    let raft = start(&Counter::default(), &Stores::default()).await;
+    assert!(with_timeout("the proposal", raft.propose("panic")).await.unwrap_err().may_be_applied());
+    raft.wait_for("the storage failure", |metrics| metrics.storage_failed).await;
 }

@@ -1,12 +1,9 @@
-//! The tests of the library in one program, so that they are linked once and wait beside each other. Those that need a process of
-//! their own are `bad_input`, `fuzz_corpus` and `telemetry`.
+//! The integration tests share one binary, so that they are linked once and their waits overlap. Three suites need a
+//! process of their own: `bad_input` measures resident memory, `fuzz_corpus` measures peak address space, and
+//! `instrumented` installs a global allocator and metrics recorder.
 #![allow(clippy::disallowed_methods, reason = "tests may start tasks and read the clock")]
 
-mod cluster_support;
-#[cfg(feature = "tls")]
-mod logged;
-mod storage_support;
-mod transport_support;
+mod support;
 
 mod batches;
 mod clock_jumps;

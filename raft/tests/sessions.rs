@@ -8,66 +8,30 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft::core::Entry;
 use raft::sessions::{Session, SessionError, SessionRequest, SessionResponse, SessionStateMachine};
-use raft::storage::{MemoryLog, MemorySnapshots};
-use raft::transport::MemoryNetwork;
-use raft::{Configuration, Executor, Raft, Server, SnapshotWriter, StateMachine};
+use raft::{Config, Raft, SnapshotWriter, StateMachine};
 
-use crate::cluster_support::{Commands, Journal, address, steady_clock};
+use crate::support::{
+    Cluster, Journal, RaftExt as _, Stores, TestServer, address, bootstrap_all, with_timeout,
+};
 
-/// Ends a test that hangs; nothing is expected to take that long.
-const PATIENCE: Duration = Duration::from_secs(60);
-
-async fn in_time<T>(what: &str, future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future).await.unwrap_or_else(|_| panic!("{what} never ended"))
-}
-
-async fn three(network: &MemoryNetwork) -> Vec<(Raft, Commands)> {
-    three_with(network, SessionStateMachine::new).await
-}
-
-async fn three_with<S: StateMachine>(
-    network: &MemoryNetwork,
-    machine: impl Fn(Journal) -> S,
-) -> Vec<(Raft, Commands)> {
-    let clock = steady_clock();
-    let mut servers = Vec::new();
+/// Starts three voters whose state machines wrap a journal.
+async fn start_cluster<S: StateMachine>(machine: impl Fn(Journal) -> S) -> Cluster {
+    let mut cluster = Cluster::new(&[], Config::default()).await;
     for id in ["a", "b", "c"] {
-        let journal = Journal::default();
-        let commands = journal.0.clone();
-        let raft = Raft::builder(id, machine(journal))
-            .log_store(MemoryLog::new())
-            .snapshots(MemorySnapshots::default())
-            .transport(network.transport(address(id)))
-            .executor(Executor::threads().with_clock(clock.clone()))
-            .start()
-            .await
-            .unwrap();
-        servers.push((raft, commands));
+        let configure = |builder| cluster.configure(id, builder);
+        let server = TestServer::start_with_machine(id, Stores::default(), &machine, configure).await;
+        cluster.servers.push(server);
     }
-    let members = ["a", "b", "c"].map(|id| Server::voter(id, address(id)));
-    servers[0].0.bootstrap(Configuration::new(members.to_vec())).await.unwrap();
-    servers
+    bootstrap_all(&cluster.servers).await;
+    cluster
 }
 
-async fn leader(servers: &[(Raft, Commands)]) -> Raft {
-    let find = async {
-        loop {
-            if let Some((raft, _)) = servers.iter().find(|(raft, _)| raft.metrics().borrow().ready) {
-                return raft.clone();
-            }
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    in_time("an election", find).await
-}
-
-/// Sends a request to one leader after the other, `to` first; counts the unknown outcomes and mends the network after
-/// each failure.
+/// Sends a request to `to`, and retries it on the current leader. Counts the unknown outcomes, and heals the network
+/// after each failure.
 async fn send(
     request: &SessionRequest<'_>,
     to: &Raft,
-    servers: &[(Raft, Commands)],
-    network: &MemoryNetwork,
+    cluster: &Cluster,
     unknown: &mut usize,
 ) -> SessionResponse {
     let mut to = to.clone();
@@ -77,54 +41,53 @@ async fn send(
                 Ok(response) => return response,
                 Err(SessionError::Propose(error)) => {
                     *unknown += usize::from(error.may_be_applied());
-                    network.heal();
+                    cluster.network.heal();
                     tokio::time::sleep(Duration::from_millis(5)).await;
-                    to = leader(servers).await;
+                    to = cluster.leader().await.raft.clone();
                 }
                 Err(other) => panic!("{other}"),
             }
         }
     };
-    in_time("a request", sending).await
+    with_timeout("a request", sending).await
 }
 
 /// Catalogue R23: the same request is sent to successive leaders until one responds.
 #[tokio::test]
 async fn r23_request_applies_once_across_leader_changes() {
-    let network = MemoryNetwork::new();
-    let servers = three(&network).await;
-    let mut session = Session::open(&leader(&servers).await).await.unwrap();
+    let cluster = start_cluster(SessionStateMachine::new).await;
+    let mut session = Session::open(&cluster.leader().await.raft).await.unwrap();
     let mut unknown = 0;
     for n in 0..12 {
         let request = session.request(format!("{n}"));
-        let to = leader(&servers).await;
+        let to = cluster.leader().await.raft.clone();
         if n % 3 == 1 {
             // Drops all messages to the leader: the followers get the command, but the client gets no acknowledgement.
             for id in ["a", "b", "c"] {
-                network.cut(address(id), to.address().clone());
+                cluster.network.cut(address(id), to.address().clone());
             }
         }
-        let response = send(&request, &to, &servers, &network, &mut unknown).await;
+        let response = send(&request, &to, &cluster, &mut unknown).await;
         assert_eq!(response.response, n.to_string(), "the response should be the command's position");
-        let again = send(&request, &to, &servers, &network, &mut unknown).await;
+        let again = send(&request, &to, &cluster, &mut unknown).await;
         assert_eq!(again.response, response.response, "a retry should get the same response");
     }
     assert!(unknown > 0, "no attempt had an unknown outcome");
-    let expected: Vec<Bytes> = (0..12).map(|n: u32| n.to_string().into()).collect();
+    let expected: Vec<String> = (0..12).map(|n| n.to_string()).collect();
     let end = session.request("the end");
-    let to = leader(&servers).await;
-    let end = send(&end, &to, &servers, &network, &mut unknown).await.id.index;
-    for (raft, commands) in &servers {
-        in_time("agreement", raft.metrics().wait_for(|m| m.applied_index >= end)).await.unwrap();
-        assert_eq!(commands.lock().unwrap()[..12], expected);
-        assert_eq!(commands.lock().unwrap().len(), 13);
+    let to = cluster.leader().await.raft.clone();
+    let end = send(&end, &to, &cluster, &mut unknown).await.id.index;
+    for server in &cluster.servers {
+        server.raft.wait_for("convergence", |m| m.applied_index >= end).await;
+        assert_eq!(server.commands()[..12], expected);
+        assert_eq!(server.commands().len(), 13);
     }
 }
 
 /// Records every command before it is applied, as a proxy could record requests.
-struct Tap<S>(S, Arc<Mutex<Vec<Entry>>>);
+struct RecordingMachine<S>(S, Arc<Mutex<Vec<Entry>>>);
 
-impl<S: StateMachine> StateMachine for Tap<S> {
+impl<S: StateMachine> StateMachine for RecordingMachine<S> {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
         self.1.lock().unwrap().extend(commands.iter().cloned());
         self.0.apply(commands)
@@ -139,67 +102,63 @@ impl<S: StateMachine> StateMachine for Tap<S> {
     }
 }
 
-/// Catalogue R23 with a faulty proxy: every request reaches the leader three times at once and is replayed later, even after
-/// a leader change.
+/// Catalogue R23 with a faulty proxy: every request reaches the leader three times at once and is replayed later, even
+/// after a leader change.
 #[tokio::test]
 async fn r23_duplicated_and_delayed_requests_apply_once() {
-    let network = MemoryNetwork::new();
-    let passed = Arc::new(Mutex::new(Vec::new()));
-    let seen = Arc::clone(&passed);
-    let servers =
-        three_with(&network, move |journal| Tap(SessionStateMachine::new(journal), Arc::clone(&seen))).await;
-    let mut session = Session::open(&leader(&servers).await).await.unwrap();
+    let recorded = Arc::new(Mutex::new(Vec::new()));
+    let cluster =
+        start_cluster(|journal| RecordingMachine(SessionStateMachine::new(journal), Arc::clone(&recorded)))
+            .await;
+    let mut session = Session::open(&cluster.leader().await.raft).await.unwrap();
     for n in 0..8 {
-        let to = leader(&servers).await;
+        let to = cluster.leader().await.raft.clone();
         let request = session.request(format!("{n}"));
-        let answers = tokio::join!(request.send(&to), request.send(&to), request.send(&to));
-        for answer in [answers.0, answers.1, answers.2] {
-            assert_eq!(answer.unwrap().response, n.to_string(), "wrong position");
+        let results = tokio::join!(request.send(&to), request.send(&to), request.send(&to));
+        for result in [results.0, results.1, results.2] {
+            assert_eq!(result.unwrap().response, n.to_string(), "wrong position");
         }
         if n % 4 == 3 {
-            in_time("a change of leader", to.transfer_leadership(None)).await.unwrap();
+            with_timeout("a change of leader", to.transfer_leadership(None)).await.unwrap();
         }
-        let earlier: Vec<Entry> = passed.lock().unwrap().clone();
-        let to = leader(&servers).await;
+        let earlier: Vec<Entry> = recorded.lock().unwrap().clone();
+        let to = cluster.leader().await.raft.clone();
         for entry in earlier {
             let late = to.propose_with(entry.data, entry.extensions);
             // The replay opens a session, is a duplicate, or is outdated. Its effect on the state is checked below.
-            in_time("a late request", late).await.unwrap();
-            passed.lock().unwrap().clear();
+            with_timeout("a late request", late).await.unwrap();
+            recorded.lock().unwrap().clear();
         }
     }
-    let to = leader(&servers).await;
-    let end = in_time("the barrier", to.barrier()).await.unwrap();
-    for (raft, commands) in &servers {
-        in_time("agreement", raft.metrics().wait_for(|m| m.applied_index >= end.index)).await.unwrap();
-        let expected: Vec<Bytes> = (0..8).map(|n: u32| n.to_string().into()).collect();
-        assert_eq!(*commands.lock().unwrap(), expected);
+    let to = cluster.leader().await.raft.clone();
+    let end = with_timeout("the barrier", to.barrier()).await.unwrap();
+    for server in &cluster.servers {
+        server.raft.wait_for("convergence", |m| m.applied_index >= end.index).await;
+        assert_eq!(server.commands(), (0..8).map(|n| n.to_string()).collect::<Vec<_>>());
     }
 }
 
 /// The control case: without sessions, the same retries apply commands twice.
 #[tokio::test]
 async fn retry_without_session_may_apply_twice() {
-    let network = MemoryNetwork::new();
-    let servers = three_with(&network, |journal| journal).await;
-    let mut twice = false;
+    let cluster = start_cluster(|journal| journal).await;
+    let mut has_duplicate = false;
     for n in 0..20 {
-        let mut to = leader(&servers).await;
+        let mut to = cluster.leader().await.raft.clone();
         for id in ["a", "b", "c"] {
-            network.cut(address(id), to.address().clone());
+            cluster.network.cut(address(id), to.address().clone());
         }
-        while in_time("a command", to.propose(format!("{n}"))).await.is_err() {
-            network.heal();
+        while with_timeout("a command", to.propose(format!("{n}"))).await.is_err() {
+            cluster.network.heal();
             tokio::time::sleep(Duration::from_millis(5)).await;
-            to = leader(&servers).await;
+            to = cluster.leader().await.raft.clone();
         }
         to.barrier().await.unwrap();
-        let index = servers.iter().position(|(raft, _)| raft.id() == to.id()).unwrap();
-        let applied = servers[index].1.lock().unwrap().clone();
-        twice = applied.iter().collect::<BTreeSet<_>>().len() < applied.len();
-        if twice {
+        let applied = cluster.servers.iter().find(|server| server.raft.id() == to.id()).unwrap().commands();
+        has_duplicate = applied.iter().collect::<BTreeSet<_>>().len() < applied.len();
+        if has_duplicate {
             break;
         }
     }
-    assert!(twice, "no retry was applied twice");
+    assert!(has_duplicate, "no retry was applied twice");
 }

@@ -4,11 +4,10 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use raft::storage::{MemoryLog, MemorySnapshots};
 use raft::transport::MemoryNetwork;
 use raft::{Config, Configuration, Executor, LeaseRead, Operation, Raft, ReadError, Server};
 
-use crate::cluster_support::Journal;
+use crate::support::{Journal, RaftExt as _, memory_builder};
 
 const APPLY_TIME: Duration = Duration::from_millis(100);
 
@@ -18,18 +17,18 @@ async fn cluster() -> Vec<Raft> {
     let mut servers = Vec::new();
     for id in ids {
         // Only the leader's state machine is slow.
-        let delay = move |at| if id == "a" && at == Operation::Apply { APPLY_TIME } else { Duration::ZERO };
-        let builder = Raft::builder(id, Journal::default())
+        let delay = move |operation| {
+            if id == "a" && operation == Operation::Apply { APPLY_TIME } else { Duration::ZERO }
+        };
+        let builder = memory_builder(id, Journal::default())
             .config(Config { lease_reads: true, ..Config::default() })
-            .log_store(MemoryLog::new())
-            .snapshots(MemorySnapshots::default())
             .transport(network.transport(id))
             .executor(Executor::tasks(delay));
         servers.push(builder.start().await.unwrap());
     }
     let leader = &servers[0];
     leader.bootstrap(Configuration::new(vec![Server::voter("a", "a")])).await.unwrap();
-    leader.metrics().wait_for(|metrics| metrics.ready).await.unwrap();
+    leader.wait_until_ready().await;
     for id in &ids[1..] {
         leader.add_voter((*id).into(), (*id).into(), None).await.unwrap();
     }

@@ -16,85 +16,69 @@ use raft::storage::{
 };
 use raft::transport::{Inbox, Incoming, MemoryNetwork, MemoryTransport, Responder, SnapshotState, Transport};
 use raft::{
-    Config, Configuration, EntryId, Executor, LogIndex, Raft, RestoreError, Role, Server, ServerAddress,
-    ServerId, SnapshotError, SnapshotWriter, StateMachine, Term,
+    Config, Configuration, EntryId, Executor, LogIndex, Raft, RestoreError, Role, ServerAddress, ServerId,
+    SnapshotError, SnapshotWriter, StateMachine, Term,
 };
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use crate::cluster_support::{Gate, GatedMachine, Journal, address, steady_clock, text};
+use crate::support::{Gate, Journal, RaftExt as _, address, steady_clock, voters, wait_until, with_timeout};
 
-/// Ends a test that hangs; nothing is expected to take that long.
-const PATIENCE: Duration = Duration::from_secs(30);
-
-async fn in_time<T>(what: &str, future: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, future).await.unwrap_or_else(|_| panic!("{what} never ended"))
-}
-
-async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    in_time(what, async {
-        while !holds() {
-            sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await;
-}
-
-/// Another server's network, by which a test speaks to this one in anybody's name.
+/// A transport through which a test injects requests from any peer.
 #[derive(Clone)]
-struct Tapped {
+struct InjectingTransport {
     inner: MemoryTransport,
     inbox: Arc<Mutex<Option<Inbox>>>,
     /// Outgoing snapshots, collected here instead of being sent if `holds_snapshots` is set.
-    states: Arc<Mutex<Vec<SnapshotState>>>,
-    keeps: bool,
+    held_snapshots: Arc<Mutex<Vec<SnapshotState>>>,
+    holds_snapshots: bool,
     panics: Arc<AtomicBool>,
 }
 
-impl Tapped {
+impl InjectingTransport {
     fn new(network: &MemoryNetwork, id: &str) -> Self {
         Self {
             inner: network.transport(address(id)),
             inbox: Arc::default(),
-            states: Arc::default(),
-            keeps: false,
+            held_snapshots: Arc::default(),
+            holds_snapshots: false,
             panics: Arc::default(),
         }
     }
 
-    fn put(&self, incoming: Incoming) {
+    fn inject(&self, incoming: Incoming) {
         let inbox = self.inbox.lock().unwrap().clone().unwrap();
         assert!(inbox.try_send(incoming).is_ok(), "the inbox is full");
     }
 
-    async fn ask(&self, from: &str, request: Request) -> Option<Response> {
-        let (responder, answer) = Responder::new();
-        self.put(Incoming::Request {
+    async fn request(&self, from: &str, request: Request) -> Option<Response> {
+        let (responder, response) = Responder::new();
+        self.inject(Incoming::Request {
             from: Peer::new(from, address(from)),
             request,
             regard: None,
             responder,
         });
-        in_time("the answer", answer).await.ok()
+        with_timeout("the response", response).await.ok()
     }
 
     async fn append(&self, from: &str, term: u64, prev: EntryId, entries: Vec<Entry>, commit: u64) {
         let request = Request::Append { term: Term(term), prev, entries, commit: LogIndex(commit) };
-        let answer = self.ask(from, request).await;
-        assert!(matches!(answer, Some(Response::Append { success: true, .. })), "{answer:?}");
+        let response = self.request(from, request).await;
+        assert!(matches!(response, Some(Response::Append { success: true, .. })), "{response:?}");
     }
 
     async fn heartbeat(&self, from: &str, term: u64) {
-        self.ask(from, Request::Heartbeat { term: Term(term), features: Features::default() }).await;
+        self.request(from, Request::Heartbeat { term: Term(term), features: Features::default() }).await;
     }
 
     /// Sends a whole snapshot, and asserts that it is installed.
-    async fn installed(&self, from: &str, term: u64, meta: &SnapshotMeta, state: &'static str) {
-        let (chunks, answer) = self.install(from, term, meta);
+    async fn install_whole(&self, from: &str, term: u64, meta: &SnapshotMeta, state: &'static str) {
+        let (chunks, response) = self.install(from, term, meta);
         chunks.send(Ok(Bytes::from_static(state.as_bytes()))).await.unwrap();
         drop(chunks);
-        let answer = in_time("the answer", answer).await.unwrap();
-        assert!(matches!(answer, Response::InstallSnapshot { success: true, .. }), "{answer:?}");
+        let response = with_timeout("the response", response).await.unwrap();
+        assert!(matches!(response, Response::InstallSnapshot { success: true, .. }), "{response:?}");
     }
 
     /// Starts sending a snapshot. Returns the sender for its chunks and the receiver for the response.
@@ -104,9 +88,9 @@ impl Tapped {
         term: u64,
         meta: &SnapshotMeta,
     ) -> (mpsc::Sender<io::Result<Bytes>>, oneshot::Receiver<Response>) {
-        let (responder, answer) = Responder::new();
+        let (responder, response) = Responder::new();
         let (chunks, state) = mpsc::channel(4);
-        self.put(Incoming::Snapshot {
+        self.inject(Incoming::Snapshot {
             from: Peer::new(from, address(from)),
             request: Request::InstallSnapshot { term: Term(term), meta: meta.clone() },
             regard: None,
@@ -115,11 +99,11 @@ impl Tapped {
             wanted: None,
             responder,
         });
-        (chunks, answer)
+        (chunks, response)
     }
 }
 
-impl Transport for Tapped {
+impl Transport for InjectingTransport {
     fn start(&self, local: Peer, inbox: Inbox) {
         *self.inbox.lock().unwrap() = Some(inbox.clone());
         self.inner.start(local, inbox);
@@ -143,8 +127,8 @@ impl Transport for Tapped {
         state: SnapshotState,
         checksum: Option<u64>,
     ) {
-        if self.keeps {
-            self.states.lock().unwrap().push(state);
+        if self.holds_snapshots {
+            self.held_snapshots.lock().unwrap().push(state);
         } else {
             self.inner.send_snapshot(to, sequence, request, regard, state, checksum);
         }
@@ -162,28 +146,28 @@ impl Transport for Tapped {
 
 /// An in-memory snapshot store that blocks, fails or panics on demand.
 #[derive(Clone, Default)]
-struct Moody {
+struct FaultySnapshots {
     inner: MemorySnapshots,
-    finishing: Gate,
-    removing: Gate,
+    finish_gate: Gate,
+    remove_gate: Gate,
     panics: Arc<AtomicBool>,
-    removes_nothing: Arc<AtomicBool>,
+    remove_fails: Arc<AtomicBool>,
     /// Set when a snapshot is fully written and about to become durable.
-    ending: Arc<AtomicBool>,
+    finish_started: Arc<AtomicBool>,
     /// Makes stored snapshots unreadable until the next one is stored.
     damaged: Arc<AtomicBool>,
 }
 
-impl Moody {
+impl FaultySnapshots {
     fn latest_index(&self) -> Option<LogIndex> {
         self.inner.latest().unwrap().map(|meta| meta.last.index)
     }
 }
 
-impl SnapshotStore for Moody {
+impl SnapshotStore for FaultySnapshots {
     fn create(&self, meta: &SnapshotMeta) -> Result<Box<dyn SnapshotSink>, StorageError> {
         assert!(!self.panics.load(Ordering::Relaxed), "injected panic");
-        Ok(Box::new(MoodySink(self.inner.create(meta)?, self.clone())))
+        Ok(Box::new(FaultySink(self.inner.create(meta)?, self.clone())))
     }
 
     fn latest(&self) -> Result<Option<SnapshotMeta>, StorageError> {
@@ -198,17 +182,17 @@ impl SnapshotStore for Moody {
     }
 
     fn remove(&self, last: EntryId) -> Result<(), StorageError> {
-        self.removing.pass();
-        if self.removes_nothing.load(Ordering::Relaxed) {
+        self.remove_gate.wait();
+        if self.remove_fails.load(Ordering::Relaxed) {
             return Err(StorageError::io("remove", "a snapshot", io::Error::other("injected error")));
         }
         self.inner.remove(last)
     }
 }
 
-struct MoodySink(Box<dyn SnapshotSink>, Moody);
+struct FaultySink(Box<dyn SnapshotSink>, FaultySnapshots);
 
-impl Write for MoodySink {
+impl Write for FaultySink {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.write(bytes)
     }
@@ -218,35 +202,39 @@ impl Write for MoodySink {
     }
 }
 
-impl SnapshotSink for MoodySink {
+impl SnapshotSink for FaultySink {
     fn finish(self: Box<Self>) -> Result<SnapshotMeta, StorageError> {
-        self.1.ending.store(true, Ordering::Relaxed);
-        self.1.finishing.pass();
+        self.1.finish_started.store(true, Ordering::Relaxed);
+        self.1.finish_gate.wait();
         self.1.damaged.store(false, Ordering::Relaxed);
         self.0.finish()
     }
 }
 
-/// A journal whose snapshots are written behind a gate. Tells when one was begun.
+/// A journal whose snapshot writer blocks while the gate is closed.
 #[derive(Clone, Default)]
-struct SlowWriter(Journal, Gate, Arc<AtomicBool>);
+struct SlowWriter {
+    journal: Journal,
+    gate: Gate,
+    snapshot_started: Arc<AtomicBool>,
+}
 
 impl StateMachine for SlowWriter {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
-        self.0.apply(commands)
+        self.journal.apply(commands)
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        let (writer, gate) = (self.0.snapshot(), self.1.clone());
-        self.2.store(true, Ordering::Relaxed);
+        let (writer, gate) = (self.journal.snapshot(), self.gate.clone());
+        self.snapshot_started.store(true, Ordering::Relaxed);
         Box::new(move |out| {
-            gate.pass();
+            gate.wait();
             writer(out)
         })
     }
 
     fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
-        self.0.restore(state)
+        self.journal.restore(state)
     }
 }
 
@@ -268,20 +256,23 @@ async fn start(
         .unwrap()
 }
 
-async fn lead(raft: &Raft, ids: &[&str]) {
-    let members = ids.iter().map(|id| Server::voter(*id, address(id))).collect();
-    raft.bootstrap(Configuration::new(members)).await.unwrap();
-    in_time("the election", raft.metrics().wait_for(|metrics| metrics.ready)).await.unwrap();
+async fn start_empty(id: &str, machine: impl StateMachine, transport: impl Transport) -> Raft {
+    start(id, machine, MemoryLog::new(), MemorySnapshots::default(), transport).await
+}
+
+async fn bootstrap_and_lead(raft: &Raft, ids: &[&str]) {
+    raft.bootstrap(voters(ids)).await.unwrap();
+    raft.wait_until_ready().await;
 }
 
 fn members() -> Configuration {
-    Configuration::new(["l", "m", "f"].map(|id| Server::voter(id, address(id))).to_vec())
+    voters(&["l", "m", "f"])
 }
 
 /// The first entries of a follower of `l` in term 5.
 fn entries() -> Vec<Entry> {
-    let founding = Entry::new(EntryId::new(5, 1), EntryKind::Configuration(members()), Bytes::new());
-    vec![founding, command(5, 2)]
+    let bootstrap = Entry::new(EntryId::new(5, 1), EntryKind::Configuration(members()), Bytes::new());
+    vec![bootstrap, command(5, 2)]
 }
 
 fn command(term: u64, index: u64) -> Entry {
@@ -297,33 +288,26 @@ fn meta(term: u64, index: u64, state: &str) -> SnapshotMeta {
     }
 }
 
-fn lines(journal: &Journal) -> Vec<String> {
-    journal.0.lock().unwrap().iter().map(text).collect()
-}
-
-/// The snapshot of a leader that restored something while another one was elected: a restart would drop the log for it.
+/// An old leader's restored snapshot arrives after a new leader was elected. If it were kept, a restart would replace
+/// the log with it.
 #[tokio::test]
 async fn late_snapshot_from_old_leader_is_removed() {
     let (log, snapshots, journal) = (MemoryLog::new(), MemorySnapshots::default(), Journal::default());
     let network = MemoryNetwork::new();
-    let tapped = Tapped::new(&network, "f");
-    let raft = start("f", journal.clone(), log.clone(), snapshots.clone(), tapped.clone()).await;
-    tapped.append("l", 5, EntryId::default(), entries(), 2).await;
-    let (chunks, answer) = tapped.install("l", 5, &meta(5, 1000, "late\n"));
+    let injector = InjectingTransport::new(&network, "f");
+    let raft = start("f", journal.clone(), log.clone(), snapshots.clone(), injector.clone()).await;
+    injector.append("l", 5, EntryId::default(), entries(), 2).await;
+    let (chunks, response) = injector.install("l", 5, &meta(5, 1000, "late\n"));
     chunks.send(Ok(Bytes::from_static(b"la"))).await.unwrap();
-    tapped.append("m", 6, EntryId::new(5, 2), vec![command(6, 3)], 3).await;
+    injector.append("m", 6, EntryId::new(5, 2), vec![command(6, 3)], 3).await;
     chunks.send(Ok(Bytes::from_static(b"te\n"))).await.unwrap();
     drop(chunks);
-    let answer = in_time("the answer", answer).await.unwrap();
-    assert!(matches!(answer, Response::InstallSnapshot { success: false, .. }), "{answer:?}");
-    until("the removal", || snapshots.latest().unwrap().is_none()).await;
+    let response = with_timeout("the response", response).await.unwrap();
+    assert!(matches!(response, Response::InstallSnapshot { success: false, .. }), "{response:?}");
+    wait_until("the removal", || snapshots.latest().unwrap().is_none()).await;
     // The new leader's snapshot is still installed.
-    let (chunks, answer) = tapped.install("m", 6, &meta(6, 2000, "new\n"));
-    chunks.send(Ok(Bytes::from_static(b"new\n"))).await.unwrap();
-    drop(chunks);
-    let answer = in_time("the answer", answer).await.unwrap();
-    assert!(matches!(answer, Response::InstallSnapshot { success: true, .. }), "{answer:?}");
-    until("the state", || lines(&journal) == ["new"]).await;
+    injector.install_whole("m", 6, &meta(6, 2000, "new\n"), "new\n").await;
+    wait_until("the state", || journal.commands() == ["new"]).await;
     raft.shutdown().await;
 }
 
@@ -350,10 +334,10 @@ async fn late_snapshot_stored_before_crash_is_skipped() {
             sink.finish().unwrap();
         }
         let journal = Journal::default();
-        let tapped = Tapped::new(&MemoryNetwork::new(), "f");
-        let raft = start("f", journal.clone(), log, snapshots.clone(), tapped).await;
+        let injector = InjectingTransport::new(&MemoryNetwork::new(), "f");
+        let raft = start("f", journal.clone(), log, snapshots.clone(), injector).await;
         assert_eq!(raft.metrics().borrow().last, last, "acknowledged entries were lost");
-        assert_eq!(lines(&journal), ["right"]);
+        assert_eq!(journal.commands(), ["right"]);
         assert_eq!(snapshots.latest().unwrap().map(|meta| meta.last), Some(EntryId::new(5, 2)));
         raft.shutdown().await;
     }
@@ -364,30 +348,31 @@ async fn late_snapshot_stored_before_crash_is_skipped() {
 async fn uncommitted_restore_yields_to_leader_state() {
     let (log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
     let (journal, network) = (Journal::default(), MemoryNetwork::new());
-    let tapped = Tapped::new(&network, "f");
-    let raft = start("f", journal.clone(), log.clone(), snapshots.clone(), tapped.clone()).await;
-    tapped.append("l", 5, EntryId::default(), entries(), 2).await;
+    let injector = InjectingTransport::new(&network, "f");
+    let raft = start("f", journal.clone(), log.clone(), snapshots.clone(), injector.clone()).await;
+    injector.append("l", 5, EntryId::default(), entries(), 2).await;
     raft.snapshot().await.unwrap();
-    tapped.installed("l", 6, &meta(6, 118, "restored\n"), "restored\n").await;
-    until("the restored state", || lines(&journal) == ["restored"]).await;
+    injector.install_whole("l", 6, &meta(6, 118, "restored\n"), "restored\n").await;
+    wait_until("the restored state", || journal.commands() == ["restored"]).await;
 
     let append = |commit| {
         let (prev, entries) = (EntryId::new(5, 2), vec![command(91, 3)]);
         Request::Append { term: Term(91), prev, entries, commit: LogIndex(commit) }
     };
-    let answer = tapped.ask("m", append(2)).await;
-    let Some(Response::Append { success: false, features, .. }) = answer else { panic!("{answer:?}") };
+    let response = injector.request("m", append(2)).await;
+    let Some(Response::Append { success: false, features, .. }) = response else { panic!("{response:?}") };
     assert!(features.contains(Features::DIVERGED));
-    tapped.installed("m", 91, &meta(5, 2, "right\n"), "right\n").await;
-    until("the leader's state", || lines(&journal) == ["right"]).await;
+    injector.install_whole("m", 91, &meta(5, 2, "right\n"), "right\n").await;
+    wait_until("the leader's state", || journal.commands() == ["right"]).await;
     assert_eq!(raft.metrics().borrow().last, EntryId::new(5, 2));
-    tapped.append("m", 91, EntryId::new(5, 2), vec![command(91, 3)], 3).await;
-    until("the next command", || lines(&journal) == ["right", "3@91"]).await;
+    injector.append("m", 91, EntryId::new(5, 2), vec![command(91, 3)], 3).await;
+    wait_until("the next command", || journal.commands() == ["right", "3@91"]).await;
     raft.shutdown().await;
 
     let journal = Journal::default();
-    let raft = start("f", journal.clone(), log, snapshots.clone(), Tapped::new(&network, "f")).await;
-    until("the state after the restart", || lines(&journal) == ["right", "3@91"]).await;
+    let raft =
+        start("f", journal.clone(), log, snapshots.clone(), InjectingTransport::new(&network, "f")).await;
+    wait_until("the state after the restart", || journal.commands() == ["right", "3@91"]).await;
     assert_eq!(snapshots.latest().unwrap().map(|meta| meta.last), Some(EntryId::new(5, 2)));
     raft.shutdown().await;
 }
@@ -395,51 +380,44 @@ async fn uncommitted_restore_yields_to_leader_state() {
 #[tokio::test]
 async fn newer_leader_snapshot_preempts_older_transfer() {
     let (snapshots, journal) = (MemorySnapshots::default(), Journal::default());
-    let tapped = Tapped::new(&MemoryNetwork::new(), "f");
-    let raft = start("f", journal.clone(), MemoryLog::new(), snapshots.clone(), tapped.clone()).await;
-    let (older, no_answer) = tapped.install("l", 5, &meta(5, 1000, "old\n"));
+    let injector = InjectingTransport::new(&MemoryNetwork::new(), "f");
+    let raft = start("f", journal.clone(), MemoryLog::new(), snapshots.clone(), injector.clone()).await;
+    let (older, older_response) = injector.install("l", 5, &meta(5, 1000, "old\n"));
     older.send(Ok(Bytes::from_static(b"o"))).await.unwrap();
-    let (newer, answer) = tapped.install("m", 6, &meta(6, 900, "new\n"));
+    let (newer, response) = injector.install("m", 6, &meta(6, 900, "new\n"));
     newer.send(Ok(Bytes::from_static(b"new\n"))).await.unwrap();
     drop(newer);
-    let answer = in_time("the answer", answer).await.unwrap();
-    assert!(matches!(answer, Response::InstallSnapshot { success: true, .. }), "{answer:?}");
-    assert!(in_time("the older transfer to fail", no_answer).await.is_err());
+    let response = with_timeout("the response", response).await.unwrap();
+    assert!(matches!(response, Response::InstallSnapshot { success: true, .. }), "{response:?}");
+    assert!(with_timeout("the older transfer to fail", older_response).await.is_err());
     assert!(older.is_closed());
-    until("the state", || lines(&journal) == ["new"]).await;
+    wait_until("the state", || journal.commands() == ["new"]).await;
     assert_eq!(snapshots.latest().unwrap().map(|meta| meta.last), Some(EntryId::new(6, 900)));
     raft.shutdown().await;
 }
 
-/// Returns a single-voter leader, its transport, a non-voter, and the reader of the snapshot being sent to the non-voter.
-async fn sending() -> (Raft, Tapped, Raft, SnapshotState) {
+/// Returns a single-voter leader, its transport, a non-voter, and the reader of the snapshot being sent to the
+/// non-voter.
+async fn start_snapshot_transfer() -> (Raft, InjectingTransport, Raft, SnapshotState) {
     let network = MemoryNetwork::new();
-    let tapped = Tapped { keeps: true, ..Tapped::new(&network, "a") };
-    let raft =
-        start("a", Journal::default(), MemoryLog::new(), MemorySnapshots::default(), tapped.clone()).await;
-    lead(&raft, &["a"]).await;
+    let injector = InjectingTransport { holds_snapshots: true, ..InjectingTransport::new(&network, "a") };
+    let raft = start_empty("a", Journal::default(), injector.clone()).await;
+    bootstrap_and_lead(&raft, &["a"]).await;
     raft.propose("x".repeat(1000)).await.unwrap();
     raft.snapshot().await.unwrap();
-    let learner = start(
-        "n",
-        Journal::default(),
-        MemoryLog::new(),
-        MemorySnapshots::default(),
-        network.transport(address("n")),
-    )
-    .await;
+    let learner = start_empty("n", Journal::default(), network.transport(address("n"))).await;
     raft.add_nonvoter("n".into(), address("n").into(), None).await.unwrap();
-    until("a snapshot", || !tapped.states.lock().unwrap().is_empty()).await;
-    let mut state = tapped.states.lock().unwrap().remove(0);
+    wait_until("a snapshot", || !injector.held_snapshots.lock().unwrap().is_empty()).await;
+    let mut state = injector.held_snapshots.lock().unwrap().remove(0);
     assert_eq!(state.read(&mut [0; 10]).unwrap(), 10);
-    (raft, tapped, learner, state)
+    (raft, injector, learner, state)
 }
 
 #[tokio::test]
 async fn deposed_leader_aborts_outgoing_snapshots() {
-    let (raft, tapped, _learner, mut state) = sending().await;
+    let (raft, injector, _learner, mut state) = start_snapshot_transfer().await;
     let term = raft.metrics().borrow().term;
-    tapped.heartbeat("z", term.0 + 1).await;
+    injector.heartbeat("z", term.0 + 1).await;
     assert_eq!(raft.metrics().borrow().role, Role::Follower);
     let error = state.read(&mut [0; 10]).expect_err("the transfer should be aborted");
     assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted);
@@ -449,17 +427,17 @@ async fn deposed_leader_aborts_outgoing_snapshots() {
 /// Committing the restore may need the very server that is still receiving the old state.
 #[tokio::test]
 async fn restore_aborts_outgoing_snapshots() {
-    let (raft, _tapped, _learner, mut state) = sending().await;
-    let outside = meta(3, 500, "new\n");
-    in_time("the restore", raft.restore(outside, &b"new\n"[..])).await.unwrap();
+    let (raft, _injector, _learner, mut state) = start_snapshot_transfer().await;
+    let external = meta(3, 500, "new\n");
+    with_timeout("the restore", raft.restore(external, &b"new\n"[..])).await.unwrap();
     let error = state.read(&mut [0; 10]).expect_err("the transfer should be aborted");
     assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted);
     raft.shutdown().await;
 }
 
-struct Panics;
+struct PanickingReader;
 
-impl Read for Panics {
+impl Read for PanickingReader {
     fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
         panic!("injected panic");
     }
@@ -467,53 +445,48 @@ impl Read for Panics {
 
 #[tokio::test]
 async fn panic_while_storing_snapshot_is_recoverable() {
-    let store = Moody::default();
+    let store = FaultySnapshots::default();
     let network = MemoryNetwork::new();
     let raft =
         start("a", Journal::default(), MemoryLog::new(), store.clone(), network.transport("a:1")).await;
-    lead(&raft, &["a"]).await;
+    bootstrap_and_lead(&raft, &["a"]).await;
     raft.propose("x").await.unwrap();
-    let outside = SnapshotMeta { size: 5, ..SnapshotMeta::default() };
-    let refused = in_time("the restore", raft.restore(outside.clone(), Panics)).await;
-    assert!(matches!(&refused, Err(error) if error.to_string().contains("told to")), "injected panic");
-    in_time("a proposal", raft.propose("y")).await.expect("the server should keep accepting commands");
+    let external = SnapshotMeta { size: 5, ..SnapshotMeta::default() };
+    let refused = with_timeout("the restore", raft.restore(external.clone(), PanickingReader)).await;
+    assert!(matches!(&refused, Err(error) if error.to_string().contains("injected panic")), "{refused:?}");
+    with_timeout("a proposal", raft.propose("y")).await.expect("the server should keep accepting commands");
 
     store.panics.store(true, Ordering::Relaxed);
-    let refused = in_time("the restore", raft.restore(outside.clone(), io::repeat(b'x').take(5))).await;
+    let refused = with_timeout("the restore", raft.restore(external.clone(), io::repeat(b'x').take(5))).await;
     assert!(matches!(refused, Err(RestoreError::Storage(_))), "{refused:?}");
-    let refused = in_time("the snapshot", raft.snapshot()).await;
+    let refused = with_timeout("the snapshot", raft.snapshot()).await;
     assert!(matches!(refused, Err(SnapshotError::Storage(_))), "{refused:?}");
-    in_time("a proposal", raft.propose("z")).await.expect("the server should keep accepting commands");
+    with_timeout("a proposal", raft.propose("z")).await.expect("the server should keep accepting commands");
     store.panics.store(false, Ordering::Relaxed);
-    in_time("the snapshot", raft.snapshot()).await.unwrap();
+    with_timeout("the snapshot", raft.snapshot()).await.unwrap();
     raft.shutdown().await;
 
-    let tapped = Tapped::new(&network, "f");
-    let raft = start("f", Journal::default(), MemoryLog::new(), store.clone(), tapped.clone()).await;
+    let injector = InjectingTransport::new(&network, "f");
+    let raft = start("f", Journal::default(), MemoryLog::new(), store.clone(), injector.clone()).await;
     store.panics.store(true, Ordering::Relaxed);
-    let (_chunks, answer) = tapped.install("l", 50, &meta(50, 1000, "x"));
-    assert!(in_time("the answer", answer).await.is_err());
+    let (_chunks, response) = injector.install("l", 50, &meta(50, 1000, "x"));
+    assert!(with_timeout("the response", response).await.is_err());
     store.panics.store(false, Ordering::Relaxed);
-    let (chunks, answer) = tapped.install("l", 50, &meta(50, 1000, "x"));
-    chunks.send(Ok(Bytes::from_static(b"x"))).await.unwrap();
-    drop(chunks);
-    let answer = in_time("the answer", answer).await.unwrap();
-    assert!(matches!(answer, Response::InstallSnapshot { success: true, .. }), "{answer:?}");
+    injector.install_whole("l", 50, &meta(50, 1000, "x"), "x").await;
     raft.shutdown().await;
 }
 
 #[tokio::test]
 async fn server_with_panicked_task_reports_shutdown() {
     let network = MemoryNetwork::new();
-    let tapped = Tapped::new(&network, "a");
-    let raft =
-        start("a", Journal::default(), MemoryLog::new(), MemorySnapshots::default(), tapped.clone()).await;
-    lead(&raft, &["a"]).await;
-    tapped.panics.store(true, Ordering::Relaxed);
-    let end = raft.add_nonvoter("n".into(), address("n").into(), None);
-    assert!(in_time("the change", end).await.is_err());
-    until("the shutdown", || raft.stats().to_map()["state"] == "Shutdown").await;
-    in_time("stopping", raft.shutdown()).await;
+    let injector = InjectingTransport::new(&network, "a");
+    let raft = start_empty("a", Journal::default(), injector.clone()).await;
+    bootstrap_and_lead(&raft, &["a"]).await;
+    injector.panics.store(true, Ordering::Relaxed);
+    let result = raft.add_nonvoter("n".into(), address("n").into(), None);
+    assert!(with_timeout("the change", result).await.is_err());
+    wait_until("the shutdown", || raft.stats().to_map()["state"] == "Shutdown").await;
+    with_timeout("the shutdown", raft.shutdown()).await;
 }
 
 /// A snapshot that is already being written lacks the commands acknowledged since it started, so it cannot be reused.
@@ -521,29 +494,22 @@ async fn server_with_panicked_task_reports_shutdown() {
 async fn snapshot_includes_all_previously_acknowledged_commands() {
     let machine = SlowWriter::default();
     let network = MemoryNetwork::new();
-    let raft = start(
-        "a",
-        machine.clone(),
-        MemoryLog::new(),
-        MemorySnapshots::default(),
-        network.transport(address("a")),
-    )
-    .await;
-    lead(&raft, &["a"]).await;
+    let raft = start_empty("a", machine.clone(), network.transport(address("a"))).await;
+    bootstrap_and_lead(&raft, &["a"]).await;
     raft.propose("early").await.unwrap();
-    machine.1.set(true);
-    let ask = || {
+    machine.gate.close();
+    let request_snapshot = || {
         let raft = raft.clone();
         tokio::spawn(async move { raft.snapshot().await })
     };
-    let first = ask();
-    until("the snapshot", || machine.2.load(Ordering::Relaxed)).await;
+    let first = request_snapshot();
+    wait_until("the snapshot", || machine.snapshot_started.load(Ordering::Relaxed)).await;
     let late = raft.propose("late").await.unwrap().id;
-    let second = ask();
+    let second = request_snapshot();
     sleep(Duration::from_millis(50)).await;
-    machine.1.set(false);
-    let first = in_time("the first snapshot", first).await.unwrap().unwrap();
-    let second = in_time("the second snapshot", second).await.unwrap().unwrap();
+    machine.gate.open();
+    let first = with_timeout("the first snapshot", first).await.unwrap().unwrap();
+    let second = with_timeout("the second snapshot", second).await.unwrap().unwrap();
     assert!(first.last < late, "{first:?}");
     assert!(second.last >= late, "{second:?}");
     raft.shutdown().await;
@@ -551,35 +517,35 @@ async fn snapshot_includes_all_previously_acknowledged_commands() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pending_snapshot_request_ends_after_install() {
-    let (journal, gate) = (Journal::default(), Gate::default());
-    let tapped = Tapped::new(&MemoryNetwork::new(), "f");
-    let machine = GatedMachine(journal.clone(), gate.clone());
-    let raft = start("f", machine, MemoryLog::new(), MemorySnapshots::default(), tapped.clone()).await;
-    gate.set(true);
-    tapped.append("l", 5, EntryId::default(), entries(), 2).await;
-    in_time("the commit", raft.metrics().wait_for(|m| m.commit_index == LogIndex(2))).await.unwrap();
-    let asked = tokio::spawn({
+    let journal = Journal::default();
+    let injector = InjectingTransport::new(&MemoryNetwork::new(), "f");
+    let gate = journal.gate.clone();
+    let raft = start_empty("f", journal.clone(), injector.clone()).await;
+    gate.close();
+    injector.append("l", 5, EntryId::default(), entries(), 2).await;
+    raft.wait_for("the commit", |m| m.commit_index == LogIndex(2)).await;
+    let snapshot_task = tokio::spawn({
         let raft = raft.clone();
         async move { raft.snapshot().await }
     });
     sleep(Duration::from_millis(50)).await;
-    assert!(!asked.is_finished());
-    let (chunks, answer) = tapped.install("l", 5, &meta(5, 1000, "new\n"));
+    assert!(!snapshot_task.is_finished());
+    let (chunks, response) = injector.install("l", 5, &meta(5, 1000, "new\n"));
     chunks.send(Ok(Bytes::from_static(b"new\n"))).await.unwrap();
     drop(chunks);
-    in_time("the answer", answer).await.unwrap();
-    gate.set(false);
-    let end = in_time("the snapshot", asked).await.unwrap();
-    assert!(matches!(end, Err(SnapshotError::NothingNew)), "{end:?}");
-    until("the state", || lines(&journal) == ["new"]).await;
+    with_timeout("the response", response).await.unwrap();
+    gate.open();
+    let result = with_timeout("the snapshot", snapshot_task).await.unwrap();
+    assert!(matches!(result, Err(SnapshotError::NothingNew)), "{result:?}");
+    wait_until("the state", || journal.commands() == ["new"]).await;
     raft.shutdown().await;
 }
 
 /// A snapshot writer keeps the directory locked, but a remaining handle does not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shutdown_releases_data_directory() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut directory = DataDirectory::open(folder.path()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let mut directory = DataDirectory::open(dir.path()).unwrap();
     let machine = SlowWriter::default();
     let raft = start(
         "a",
@@ -590,58 +556,59 @@ async fn shutdown_releases_data_directory() {
     )
     .await;
     drop(directory);
-    lead(&raft, &["a"]).await;
+    bootstrap_and_lead(&raft, &["a"]).await;
     raft.propose("x").await.unwrap();
-    machine.1.set(true);
-    let asked = tokio::spawn({
+    machine.gate.close();
+    let snapshot_task = tokio::spawn({
         let raft = raft.clone();
         async move { raft.snapshot().await }
     });
-    until("the snapshot", || machine.2.load(Ordering::Relaxed)).await;
+    wait_until("the snapshot", || machine.snapshot_started.load(Ordering::Relaxed)).await;
     let stopping = tokio::spawn({
         let raft = raft.clone();
         async move { raft.shutdown().await }
     });
     sleep(Duration::from_millis(100)).await;
     assert!(!stopping.is_finished(), "shutdown should wait for the snapshot writer");
-    machine.1.set(false);
-    in_time("stopping", stopping).await.unwrap();
-    assert!(matches!(asked.await.unwrap(), Err(SnapshotError::Stopped)));
-    DataDirectory::open(folder.path()).expect("the directory should be unlocked");
+    machine.gate.open();
+    with_timeout("the shutdown", stopping).await.unwrap();
+    assert!(matches!(snapshot_task.await.unwrap(), Err(SnapshotError::Stopped)));
+    DataDirectory::open(dir.path()).expect("the directory should be unlocked");
     assert!(raft.open_snapshot(EntryId::new(1, 3)).await.is_err(), "a stopped server opened a snapshot");
 }
 
-/// The leader is deposed just as its restored state becomes durable. Until that state is removed, a restart would load it.
+/// The leader is deposed just as its restored state becomes durable. Until that state is removed, a restart would load
+/// it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deposed_restore_fails_only_after_cleanup() {
     for removable in [true, false] {
-        let store = Moody::default();
-        let tapped = Tapped::new(&MemoryNetwork::new(), "a");
-        let raft = start("a", Journal::default(), MemoryLog::new(), store.clone(), tapped.clone()).await;
-        lead(&raft, &["a"]).await;
-        store.finishing.set(true);
-        store.removing.set(true);
-        store.removes_nothing.store(!removable, Ordering::Relaxed);
+        let store = FaultySnapshots::default();
+        let injector = InjectingTransport::new(&MemoryNetwork::new(), "a");
+        let raft = start("a", Journal::default(), MemoryLog::new(), store.clone(), injector.clone()).await;
+        bootstrap_and_lead(&raft, &["a"]).await;
+        store.finish_gate.close();
+        store.remove_gate.close();
+        store.remove_fails.store(!removable, Ordering::Relaxed);
         let restoring = tokio::spawn({
             let raft = raft.clone();
-            let outside = SnapshotMeta { size: 2, ..SnapshotMeta::default() };
-            async move { raft.restore(outside, &b"x\n"[..]).await }
+            let external = SnapshotMeta { size: 2, ..SnapshotMeta::default() };
+            async move { raft.restore(external, &b"x\n"[..]).await }
         });
-        until("the restore", || store.ending.load(Ordering::Relaxed)).await;
+        wait_until("the restore", || store.finish_started.load(Ordering::Relaxed)).await;
         let term = raft.metrics().borrow().term;
-        tapped.heartbeat("z", term.0 + 1).await;
-        store.finishing.set(false);
-        until("the snapshot", || store.latest_index().is_some()).await;
+        injector.heartbeat("z", term.0 + 1).await;
+        store.finish_gate.open();
+        wait_until("the snapshot", || store.latest_index().is_some()).await;
         sleep(Duration::from_millis(100)).await;
         assert!(!restoring.is_finished(), "the restore returned before its snapshot was removed");
-        store.removing.set(false);
-        let end = in_time("the restore", restoring).await.unwrap();
+        store.remove_gate.open();
+        let result = with_timeout("the restore", restoring).await.unwrap();
         if removable {
-            assert!(matches!(end, Err(RestoreError::NotLeader { .. })), "{end:?}");
+            assert!(matches!(result, Err(RestoreError::NotLeader { .. })), "{result:?}");
             assert_eq!(store.latest_index(), None);
         } else {
-            assert!(matches!(end, Err(RestoreError::OutcomeUnknown)), "{end:?}");
-            until("the failure", || raft.metrics().borrow().storage_failed).await;
+            assert!(matches!(result, Err(RestoreError::OutcomeUnknown)), "{result:?}");
+            wait_until("the failure", || raft.metrics().borrow().storage_failed).await;
         }
         raft.shutdown().await;
     }
@@ -653,22 +620,22 @@ async fn damaged_snapshot_is_retaken_for_follower() {
     let network = MemoryNetwork::new();
     let mut servers = Vec::new();
     for id in ["a", "b", "c"] {
-        let (store, journal) = (Moody::default(), Journal::default());
+        let (store, journal) = (FaultySnapshots::default(), Journal::default());
         let raft =
             start(id, journal.clone(), MemoryLog::new(), store.clone(), network.transport(address(id)));
         servers.push((raft.await, store, journal));
     }
-    lead(&servers[0].0, &["a", "b", "c"]).await;
+    bootstrap_and_lead(&servers[0].0, &["a", "b", "c"]).await;
     network.isolate(address("c"));
     let leader = &servers[0].0;
     for n in 0..10 {
         leader.propose(n.to_string()).await.unwrap();
     }
     let taken = leader.snapshot().await.unwrap();
-    until("the snapshot", || leader.metrics().borrow().snapshot_index == taken.last.index).await;
+    wait_until("the snapshot", || leader.metrics().borrow().snapshot_index == taken.last.index).await;
     servers[0].1.damaged.store(true, Ordering::Relaxed);
     network.heal();
-    until("the state", || lines(&servers[2].2).len() == 10).await;
+    wait_until("the state", || servers[2].2.commands().len() == 10).await;
     for (raft, ..) in &servers {
         raft.shutdown().await;
     }

@@ -1,5 +1,5 @@
-//! Snapshot transfers over real sockets: rejected midway, interrupted at any point, concurrent with another leader's, and
-//! repeated after a restart (catalogue P10, P15).
+//! Snapshot transfers over real sockets: rejected midway, interrupted at any point, concurrent with another leader's,
+//! and repeated after a restart (catalogue P10, P15).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,79 +13,53 @@ use raft::transport::wire::{
     RequestPreVoteRequest, ResponseBody, ResponseFrame, TimeFormat,
 };
 use raft::transport::{TcpOptions, TcpTransport};
-use raft::{Config, Configuration, LogIndex, Raft, Server, Term};
+use raft::{Config, LogIndex, RaftBuilder, Term};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use crate::cluster_support::{Journal, KEPT_PORT};
+use crate::support::{
+    RESTARTABLE_ADDRESS, RaftExt as _, Stores, TestServer, bootstrap_all, read_to_end, wait_until,
+    with_timeout,
+};
 
-/// Nothing here takes this long; a test that waits for it fails.
-const PATIENCE: Duration = Duration::from_secs(60);
-
-struct Node {
-    raft: Raft,
-    journal: Journal,
+/// Starts a server with real files and a real socket. Peers dial `advertise` if it is given.
+async fn start(id: &'static str, dir: &Path, bind: &str, advertise: Option<String>) -> TestServer {
+    let mut directory = DataDirectory::open(dir.join(id)).unwrap();
+    let (log, snapshots) = (directory.log(LogOptions::default()).unwrap(), directory.snapshots(2).unwrap());
+    let options = TcpOptions { advertise: advertise.map(Into::into), ..TcpOptions::default() };
+    let transport = TcpTransport::bind(bind, options).await.unwrap();
+    let config = Config { trailing_logs: 0, ..Config::default() };
+    let configure = |builder: RaftBuilder| {
+        builder.config(config).log_store(log).snapshots(snapshots).transport(transport)
+    };
+    TestServer::start(id, Stores::default(), configure).await
 }
 
-impl Node {
-    /// A server over real files and a real socket; the others dial `advertise`, if it is given.
-    async fn start(id: &str, folder: &Path, at: &str, advertise: Option<String>) -> Self {
-        let journal = Journal::default();
-        let mut directory = DataDirectory::open(folder.join(id)).expect("the directory should be unlocked");
-        let options = TcpOptions { advertise: advertise.map(Into::into), ..TcpOptions::default() };
-        let config = Config { trailing_logs: 0, ..Config::default() };
-        let raft = Raft::builder(id, journal.clone())
-            .config(config)
-            .log_store(directory.log(LogOptions::default()).unwrap())
-            .snapshots(directory.snapshots(2).unwrap())
-            .transport(TcpTransport::bind(at, options).await.unwrap())
-            .start()
-            .await
-            .unwrap();
-        Self { raft, journal }
-    }
+/// Starts a single-voter cluster.
+async fn start_leader(id: &'static str, dir: &Path) -> TestServer {
+    let server = start(id, dir, "127.0.0.1:0", None).await;
+    bootstrap_all(std::slice::from_ref(&server)).await;
+    server
+}
 
-    async fn leading_alone(id: &str, folder: &Path) -> Self {
-        let node = Self::start(id, folder, "127.0.0.1:0", None).await;
-        let one = Configuration::new(vec![Server::voter(id, node.raft.address().clone())]);
-        node.raft.bootstrap(one).await.unwrap();
-        node.until("it leads", |metrics| metrics.ready).await;
-        node
-    }
-
-    async fn until(&self, what: &str, holds: impl FnMut(&Arc<raft::Metrics>) -> bool) {
-        let mut metrics = self.raft.metrics();
-        let waited = timeout(PATIENCE, metrics.wait_for(holds)).await;
-        waited.unwrap_or_else(|_| panic!("{what}: never")).unwrap();
-    }
-
-    /// Sends a snapshot until it is taken, as a leader does: while another one comes in there is no answer.
-    async fn install(&self, head: &[u8], state: &str) {
-        let sending = async {
-            loop {
-                let parts = [head, state.as_bytes()];
-                let (answers, more) = talk(&self.address(), &parts, &[Call::InstallSnapshot]).await;
-                assert_eq!(more, 0);
-                match installed(&answers) {
-                    Some((success, _)) => return assert!(success, "it is refused"),
-                    None => sleep(Duration::from_millis(5)).await,
-                }
+/// Retries a snapshot until it is installed, as a leader does. A server that is receiving another one does not respond.
+async fn install(server: &TestServer, head: &[u8], state: &str) {
+    let retry = async {
+        loop {
+            let (responses, trailing) =
+                exchange(server, &[head, state.as_bytes()], &[Call::InstallSnapshot]).await;
+            assert_eq!(trailing, 0);
+            match install_result(&responses) {
+                Some((success, _)) => return assert!(success, "the snapshot was rejected"),
+                None => sleep(Duration::from_millis(5)).await,
             }
-        };
-        timeout(PATIENCE, sending).await.unwrap();
-    }
-
-    fn lines(&self) -> Vec<String> {
-        self.journal.0.lock().unwrap().iter().map(crate::cluster_support::text).collect()
-    }
-
-    fn address(&self) -> String {
-        self.raft.address().to_string()
-    }
+        }
+    };
+    with_timeout("the installation", retry).await;
 }
 
-/// A state as a journal writes it: `count` lines that begin with `name`.
+/// A journal snapshot of `count` commands that start with `name`.
 fn state(name: &str, count: usize) -> String {
     (0..count).map(|n| format!("{name} {n} {}\n", "x".repeat(500))).collect()
 }
@@ -104,10 +78,17 @@ fn encoded(frame: &RequestFrame) -> Bytes {
 
 /// The request head of a snapshot whose configuration has the voters `a` and `c`, and `to` as a non-voter.
 fn snapshot(from: &str, to: &str, term: u64, last: (u64, u64), size: usize) -> Bytes {
-    snapshot_of(header(from, to), from, to, term, last, size)
+    snapshot_with_header(header(from, to), from, to, term, last, size)
 }
 
-fn snapshot_of(header: Header, from: &str, to: &str, term: u64, last: (u64, u64), size: usize) -> Bytes {
+fn snapshot_with_header(
+    header: Header,
+    from: &str,
+    to: &str,
+    term: u64,
+    last: (u64, u64),
+    size: usize,
+) -> Bytes {
     let member = |id: &str, suffrage| wire::Server {
         suffrage,
         id: Bytes::from(id.to_owned()),
@@ -141,94 +122,85 @@ fn stale_pre_vote(header: Header) -> Bytes {
     }))
 }
 
-async fn dial(address: &str) -> TcpStream {
-    TcpStream::connect(address).await.unwrap()
+async fn dial(server: &TestServer) -> TcpStream {
+    TcpStream::connect(server.raft.address().as_str()).await.unwrap()
 }
 
-/// Everything that comes up to the end of a connection.
-async fn rest_of(stream: &mut TcpStream) -> BytesMut {
-    let mut got = BytesMut::new();
-    // A connection closed with unread bytes ends in a reset, which is as good an end.
-    let reading = async { while matches!(stream.read_buf(&mut got).await, Ok(read) if read > 0) {} };
-    timeout(PATIENCE, reading).await.expect("the connection should be closed");
-    got
-}
-
-/// Sends this on a connection of its own, half-closes it and gives back what was answered to these calls, and how many bytes
-/// came after that.
-async fn talk(address: &str, parts: &[&[u8]], calls: &[Call]) -> (Vec<ResponseFrame>, usize) {
-    let mut stream = dial(address).await;
+/// Sends `parts` on a new connection and half-closes it. Returns the responses to `calls`, and the number of trailing
+/// bytes.
+async fn exchange(server: &TestServer, parts: &[&[u8]], calls: &[Call]) -> (Vec<ResponseFrame>, usize) {
+    let mut stream = dial(server).await;
     for part in parts {
         // The server may close the connection during the write.
         let _ = stream.write_all(part).await;
     }
     let _ = stream.shutdown().await;
-    answers(&mut stream, calls).await
+    read_responses(&mut stream, calls).await
 }
 
-async fn answers(stream: &mut TcpStream, calls: &[Call]) -> (Vec<ResponseFrame>, usize) {
-    let got = rest_of(stream).await;
+async fn read_responses(stream: &mut TcpStream, calls: &[Call]) -> (Vec<ResponseFrame>, usize) {
+    let received = read_to_end(stream).await;
     let mut frames = FrameBuffer::new(Limits::default());
-    frames.space().extend_from_slice(&got);
-    let mut answers = Vec::new();
+    frames.space().extend_from_slice(&received);
+    let mut responses = Vec::new();
     for call in calls {
         match frames.take_response(*call).unwrap() {
-            Some(answer) => answers.push(answer),
+            Some(response) => responses.push(response),
             None => break,
         }
     }
-    (answers, frames.len())
+    (responses, frames.len())
 }
 
-fn installed(answers: &[ResponseFrame]) -> Option<(bool, u64)> {
-    match answers.first()?.body.as_ref()? {
+fn install_result(responses: &[ResponseFrame]) -> Option<(bool, u64)> {
+    match responses.first()?.body.as_ref()? {
         ResponseBody::InstallSnapshot(body) => Some((body.success, body.term)),
         other => panic!("expected an InstallSnapshot response: {other:?}"),
     }
 }
 
-/// The body of the rejected snapshot consists of valid requests. None may be parsed as one: the server either drains the body
-/// completely or closes the connection.
+/// The body of the rejected snapshot consists of valid requests. None may be parsed as one: the server either drains
+/// the body completely or closes the connection.
 #[tokio::test]
 async fn p10_rejected_snapshot_does_not_break_framing() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = Node::leading_alone("b", folder.path()).await;
-    let named =
-        Header { epoch: node.raft.configuration().configuration.raw_cluster_id(), ..header("x", "b") };
-    let command = stale_pre_vote(named.clone());
+    let dir = tempfile::tempdir().unwrap();
+    let server = start_leader("b", dir.path()).await;
+    let addressed =
+        Header { epoch: server.raft.configuration().configuration.raw_cluster_id(), ..header("x", "b") };
+    let command = stale_pre_vote(addressed.clone());
     // A hashicorp/raft server does not name the receiver, and reads no response until it has written everything.
-    let other = Header { to: None, ..named.clone() };
-    let (some, much) = ((10 << 20) / command.len(), (20 << 20) / command.len());
+    let other = Header { to: None, ..addressed.clone() };
+    let (drainable, too_many) = ((10 << 20) / command.len(), (20 << 20) / command.len());
     for (header, copies, drained) in [
-        (&named, 1, true),
-        (&named, 2_000, true),
-        (&named, some, true),
-        (&named, much, false),
-        (&other, much, true),
+        (&addressed, 1, true),
+        (&addressed, 2_000, true),
+        (&addressed, drainable, true),
+        (&addressed, too_many, false),
+        (&other, too_many, true),
     ] {
         let body = command.repeat(copies);
-        let head = snapshot_of(header.clone(), "x", "b", 0, (0, 1 << 40), body.len());
+        let head = snapshot_with_header(header.clone(), "x", "b", 0, (0, 1 << 40), body.len());
         let calls = [Call::InstallSnapshot, Call::RequestPreVote];
-        let (answers, more) = talk(&node.address(), &[&head, &body, &command], &calls).await;
-        assert_eq!(more, 0, "{copies} copies: expected one response per request");
+        let (responses, trailing) = exchange(&server, &[&head, &body, &command], &calls).await;
+        assert_eq!(trailing, 0, "{copies} copies: expected one response per request");
         if drained {
-            assert_eq!(answers.len(), 2, "{copies} copies: the connection should stay open");
-            assert!(matches!(installed(&answers), Some((false, _))), "{:?}", answers[0]);
+            assert_eq!(responses.len(), 2, "{copies} copies: the connection should stay open");
+            assert!(matches!(install_result(&responses), Some((false, _))), "{:?}", responses[0]);
             let refused =
-                matches!(&answers[1].body, Some(ResponseBody::RequestPreVote(body)) if !body.granted);
-            assert!(refused, "{copies} copies: {:?}", answers[1]);
+                matches!(&responses[1].body, Some(ResponseBody::RequestPreVote(body)) if !body.granted);
+            assert!(refused, "{copies} copies: {:?}", responses[1]);
         } else {
             assert!(
-                answers.len() <= 1,
+                responses.len() <= 1,
                 "{copies} copies: too large to drain, so the connection should close"
             );
-            assert!(!matches!(installed(&answers), Some((true, _))));
+            assert!(!matches!(install_result(&responses), Some((true, _))));
         }
-        node.raft.propose(format!("after {copies}")).await.unwrap();
+        server.raft.propose(format!("after {copies}")).await.unwrap();
     }
-    assert_eq!(node.lines().len(), 5, "part of a snapshot body was applied");
-    assert_eq!(node.raft.stats().last_snapshot.index, LogIndex(0));
-    node.raft.shutdown().await;
+    assert_eq!(server.commands().len(), 5, "part of a snapshot body was applied");
+    assert_eq!(server.raft.stats().last_snapshot.index, LogIndex(0));
+    server.raft.shutdown().await;
 }
 
 /// How the proxy interrupts a snapshot transfer.
@@ -237,23 +209,23 @@ enum Cut {
     /// Only this many bytes reach the receiver.
     After(u64),
     /// The whole snapshot arrives, but the final response is dropped.
-    Answer,
+    FinalResponse,
 }
 
 /// The snapshot traffic that passed through the proxy.
 #[derive(Default)]
-struct Seen {
+struct ProxyStats {
     /// The number of transfers started.
-    begun: AtomicUsize,
+    transfers: AtomicUsize,
     /// The number of bytes forwarded.
     bytes: AtomicU64,
 }
 
 /// Forwards connections to `target`, and applies `cuts` to the first snapshot transfers.
-async fn proxy(listener: TcpListener, target: String, cuts: Vec<Cut>, seen: Arc<Seen>) {
+async fn proxy(listener: TcpListener, target: String, cuts: Vec<Cut>, stats: Arc<ProxyStats>) {
     loop {
         let Ok((from, _)) = listener.accept().await else { return };
-        let (target, cuts, seen) = (target.clone(), cuts.clone(), Arc::clone(&seen));
+        let (target, cuts, stats) = (target.clone(), cuts.clone(), Arc::clone(&stats));
         tokio::spawn(async move {
             let Ok(mut to) = TcpStream::connect(&target).await else { return };
             let mut from = from;
@@ -263,38 +235,38 @@ async fn proxy(listener: TcpListener, target: String, cuts: Vec<Cut>, seen: Arc<
             }
             // The type byte of InstallSnapshot. Each snapshot uses its own connection.
             let snapshot = kind[0] == 2;
-            let cut = if snapshot { cuts.get(seen.begun.fetch_add(1, Ordering::SeqCst)) } else { None };
+            let cut = if snapshot { cuts.get(stats.transfers.fetch_add(1, Ordering::SeqCst)) } else { None };
             let (mut reads, mut writes) = from.split();
             match cut {
                 None => {
                     if let Ok((bytes, _)) = tokio::io::copy_bidirectional(&mut from, &mut to).await
                         && snapshot
                     {
-                        seen.bytes.fetch_add(bytes, Ordering::SeqCst);
+                        stats.bytes.fetch_add(bytes, Ordering::SeqCst);
                     }
                 }
                 Some(Cut::After(bytes)) => {
                     // Lets the receiver's resume offset through.
-                    let (mut answers, mut onward) = to.split();
-                    let mut there = (&mut reads).take(*bytes);
+                    let (mut responses, mut upstream) = to.split();
+                    let mut limited = (&mut reads).take(*bytes);
                     tokio::select! {
-                        sent = tokio::io::copy(&mut there, &mut onward) => {
-                            seen.bytes.fetch_add(sent.unwrap_or(0), Ordering::SeqCst);
+                        sent = tokio::io::copy(&mut limited, &mut upstream) => {
+                            stats.bytes.fetch_add(sent.unwrap_or(0), Ordering::SeqCst);
                         }
-                        _ = tokio::io::copy(&mut answers, &mut writes) => {}
+                        _ = tokio::io::copy(&mut responses, &mut writes) => {}
                     }
                 }
-                Some(Cut::Answer) => {
-                    let (mut answers, mut onward) = to.split();
-                    let mut answer = [0; 256];
+                Some(Cut::FinalResponse) => {
+                    let (mut responses, mut upstream) = to.split();
+                    let mut response = [0; 256];
                     // The first response carries the resume offset.
                     let second = async {
-                        let length = answers.read(&mut answer).await?;
-                        writes.write_all(&answer[..length]).await?;
-                        answers.read(&mut answer).await
+                        let length = responses.read(&mut response).await?;
+                        writes.write_all(&response[..length]).await?;
+                        responses.read(&mut response).await
                     };
                     tokio::select! {
-                        _ = tokio::io::copy(&mut reads, &mut onward) => {}
+                        _ = tokio::io::copy(&mut reads, &mut upstream) => {}
                         _ = second => {}
                     }
                     let _ = writes.shutdown().await;
@@ -306,8 +278,8 @@ async fn proxy(listener: TcpListener, target: String, cuts: Vec<Cut>, seen: Arc<
 
 #[tokio::test]
 async fn p10_interrupted_snapshot_is_retried_until_installed() {
-    let folder = tempfile::tempdir().unwrap();
-    let leader = Node::leading_alone("a", folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let leader = start_leader("a", dir.path()).await;
     let mut expected = Vec::new();
     for n in 0..300 {
         let line = format!("{n} {}", "x".repeat(5_000));
@@ -318,42 +290,38 @@ async fn p10_interrupted_snapshot_is_retried_until_installed() {
 
     let front = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = front.local_addr().unwrap().to_string();
-    let behind = TcpListener::bind(KEPT_PORT).await.and_then(|l| l.local_addr()).unwrap();
-    let behind = behind.to_string();
-    let member = Node::start("d", folder.path(), &behind, Some(address.clone())).await;
-    let seen = Arc::new(Seen::default());
-    let cuts = vec![Cut::After(1), Cut::After(150), Cut::After(70_000), Cut::After(1_400_000), Cut::Answer];
+    let backend = TcpListener::bind(RESTARTABLE_ADDRESS).await.and_then(|l| l.local_addr()).unwrap();
+    let backend = backend.to_string();
+    let member = start("d", dir.path(), &backend, Some(address.clone())).await;
+    let stats = Arc::new(ProxyStats::default());
+    let cuts =
+        vec![Cut::After(1), Cut::After(150), Cut::After(70_000), Cut::After(1_400_000), Cut::FinalResponse];
     let planned = cuts.len();
-    tokio::spawn(proxy(front, behind, cuts, Arc::clone(&seen)));
+    tokio::spawn(proxy(front, backend, cuts, Arc::clone(&stats)));
     leader.raft.add_nonvoter("d".into(), address.into(), None).await.unwrap();
     expected.push("the last".to_owned());
     let last = leader.raft.propose("the last").await.unwrap().id.index;
-    member.until("it has everything", |metrics| metrics.applied_index >= last).await;
-    assert!(seen.begun.load(Ordering::SeqCst) >= planned, "not every cut was applied");
-    assert_eq!(member.lines(), expected);
+    member.raft.wait_for("catching up", |metrics| metrics.applied_index >= last).await;
+    assert!(stats.transfers.load(Ordering::SeqCst) >= planned, "not every cut was applied");
+    assert_eq!(member.commands(), expected);
     // The state also survives a restart.
     member.raft.shutdown().await;
     drop(member);
-    let member = Node::start("d", folder.path(), "127.0.0.1:0", None).await;
-    member.until("it starts", |metrics| metrics.snapshot_index > LogIndex(0)).await;
-    assert_eq!(member.lines()[..300], expected[..300]);
-    for node in [&leader, &member] {
-        node.raft.shutdown().await;
+    let member = start("d", dir.path(), "127.0.0.1:0", None).await;
+    member.raft.wait_for("the snapshot", |metrics| metrics.snapshot_index > LogIndex(0)).await;
+    assert_eq!(member.commands()[..300], expected[..300]);
+    for server in [&leader, &member] {
+        server.raft.shutdown().await;
     }
 }
 
 /// Waits until the receiver has persisted the bytes that arrived before the cut.
-async fn part_is_kept(snapshots: &Path) {
-    let is_kept = || {
+async fn wait_for_partial_snapshot(snapshots: &Path) {
+    let is_persisted = || {
         let names = std::fs::read_dir(snapshots).unwrap();
         names.flatten().any(|entry| entry.path().join("held").exists())
     };
-    let waiting = async {
-        while !is_kept() {
-            sleep(Duration::from_millis(1)).await;
-        }
-    };
-    timeout(PATIENCE, waiting).await.unwrap();
+    wait_until("the partial snapshot", is_persisted).await;
 }
 
 /// An interrupted transfer resumes at the cut, even if the receiver restarts in between. In total, barely more than the
@@ -361,8 +329,8 @@ async fn part_is_kept(snapshots: &Path) {
 #[tokio::test]
 async fn interrupted_snapshot_resumes_at_offset() {
     for restarted in [false, true] {
-        let folder = tempfile::tempdir().unwrap();
-        let leader = Node::leading_alone("a", folder.path()).await;
+        let dir = tempfile::tempdir().unwrap();
+        let leader = start_leader("a", dir.path()).await;
         for n in 0..300 {
             leader.raft.propose(format!("{n} {}", "x".repeat(5_000))).await.unwrap();
         }
@@ -371,61 +339,58 @@ async fn interrupted_snapshot_resumes_at_offset() {
 
         let front = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = front.local_addr().unwrap().to_string();
-        let behind = TcpListener::bind(KEPT_PORT).await.and_then(|l| l.local_addr()).unwrap();
-        let behind = behind.to_string();
-        let mut member = Node::start("d", folder.path(), &behind, Some(address.clone())).await;
-        let seen = Arc::new(Seen::default());
+        let backend = TcpListener::bind(RESTARTABLE_ADDRESS).await.and_then(|l| l.local_addr()).unwrap();
+        let backend = backend.to_string();
+        let mut member = start("d", dir.path(), &backend, Some(address.clone())).await;
+        let stats = Arc::new(ProxyStats::default());
         let cuts = vec![Cut::After(1_000_000)];
-        tokio::spawn(proxy(front, behind.clone(), cuts, Arc::clone(&seen)));
+        tokio::spawn(proxy(front, backend.clone(), cuts, Arc::clone(&stats)));
         leader.raft.add_nonvoter("d".into(), address.clone().into(), None).await.unwrap();
-        let first = async {
-            while seen.bytes.load(Ordering::SeqCst) == 0 {
-                sleep(Duration::from_millis(1)).await;
-            }
-        };
-        timeout(PATIENCE, first).await.unwrap();
+        wait_until("the first cut", || stats.bytes.load(Ordering::SeqCst) > 0).await;
         if restarted {
-            part_is_kept(&folder.path().join("d/snapshots")).await;
+            wait_for_partial_snapshot(&dir.path().join("d/snapshots")).await;
             member.raft.shutdown().await;
             drop(member);
-            member = Node::start("d", folder.path(), &behind, Some(address)).await;
+            member = start("d", dir.path(), &backend, Some(address)).await;
         }
-        member.until("it has everything", |m| m.applied_index >= LogIndex(301)).await;
-        assert_eq!(member.lines().len(), 300);
-        let all = async {
-            while seen.bytes.load(Ordering::SeqCst) < size {
-                sleep(Duration::from_millis(1)).await;
-            }
-        };
-        timeout(PATIENCE, all).await.unwrap();
-        let came = seen.bytes.load(Ordering::SeqCst);
-        assert!(came < size + 100_000, "{came} bytes for a snapshot of {size}, restarted: {restarted}");
-        let names = std::fs::read_dir(folder.path().join("d/snapshots")).unwrap();
-        let left: Vec<_> = names.map(|entry| entry.unwrap().file_name()).collect();
-        assert_eq!(left.len(), 1, "{left:?}");
-        for node in [&leader, &member] {
-            node.raft.shutdown().await;
+        member.raft.wait_for("catching up", |m| m.applied_index >= LogIndex(301)).await;
+        assert_eq!(member.commands().len(), 300);
+        wait_until("the second transfer", || stats.bytes.load(Ordering::SeqCst) >= size).await;
+        let transferred = stats.bytes.load(Ordering::SeqCst);
+        assert!(
+            transferred < size + 100_000,
+            "{transferred} bytes for a snapshot of {size}, restarted: {restarted}"
+        );
+        let names = std::fs::read_dir(dir.path().join("d/snapshots")).unwrap();
+        let remaining: Vec<_> = names.map(|entry| entry.unwrap().file_name()).collect();
+        assert_eq!(remaining.len(), 1, "{remaining:?}");
+        for server in [&leader, &member] {
+            server.raft.shutdown().await;
         }
     }
 }
 
-/// Two leaders of different terms send complete snapshots concurrently. Each stream has its own connection, so their chunks
-/// cannot be confused.
+/// Two leaders of different terms send complete snapshots concurrently. Each stream has its own connection, so their
+/// chunks cannot be confused.
 #[tokio::test]
 async fn p15_concurrent_snapshot_streams_do_not_mix() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = Node::start("f", folder.path(), "127.0.0.1:0", None).await;
+    let dir = tempfile::tempdir().unwrap();
+    let server = start("f", dir.path(), "127.0.0.1:0", None).await;
     let (old, new) = (state("old", 900), state("new", 700));
-    let (begun, rest) = old.as_bytes().split_at(old.len() / 2);
-    let mut older = dial(&node.address()).await;
+    let (prefix, rest) = old.as_bytes().split_at(old.len() / 2);
+    let mut older = dial(&server).await;
     older.write_all(&snapshot("a", "f", 5, (4, 50), old.len())).await.unwrap();
-    older.write_all(begun).await.unwrap();
+    older.write_all(prefix).await.unwrap();
     sleep(Duration::from_millis(100)).await;
     let newer = snapshot("c", "f", 6, (6, 60), new.len());
     let calls = [Call::InstallSnapshot];
-    let (early, more) = talk(&node.address(), &[&newer, new.as_bytes()], &calls).await;
-    assert_eq!(more, 0);
-    assert_eq!(installed(&early), Some((true, 6)), "the newer snapshot should not wait for the older one");
+    let (early, trailing) = exchange(&server, &[&newer, new.as_bytes()], &calls).await;
+    assert_eq!(trailing, 0);
+    assert_eq!(
+        install_result(&early),
+        Some((true, 6)),
+        "the newer snapshot should not wait for the older one"
+    );
     let heartbeat = AppendEntriesRequest {
         header: header("c", "f"),
         term: 6,
@@ -437,60 +402,60 @@ async fn p15_concurrent_snapshot_streams_do_not_mix() {
         features: 0,
     };
     let heartbeat = encoded(&RequestFrame::AppendEntries(heartbeat));
-    talk(&node.address(), &[&heartbeat], &[Call::AppendEntries]).await;
-    node.until("it follows the newer leader", |metrics| metrics.term == Term(6)).await;
+    exchange(&server, &[&heartbeat], &[Call::AppendEntries]).await;
+    server.raft.wait_for("the newer term", |metrics| metrics.term == Term(6)).await;
     // The old leader installs nothing. Its connection may already be closed.
     let _ = older.write_all(rest).await;
     let _ = older.shutdown().await;
-    let (late, more) = answers(&mut older, &calls).await;
-    assert_eq!((installed(&late), more), (None, 0));
+    let (late, trailing) = read_responses(&mut older, &calls).await;
+    assert_eq!((install_result(&late), trailing), (None, 0));
 
-    node.until("it is restored", |metrics| metrics.applied_index == LogIndex(60)).await;
-    assert_eq!(node.lines(), new.lines().collect::<Vec<_>>(), "expected only the newer state");
+    server.raft.wait_for("the restore", |metrics| metrics.applied_index == LogIndex(60)).await;
+    assert_eq!(server.commands(), new.lines().collect::<Vec<_>>(), "expected only the newer state");
     // The old leader retries with a complete snapshot.
     let again = snapshot("a", "f", 5, (5, 90), old.len());
-    let (answers, _) = talk(&node.address(), &[&again, old.as_bytes()], &calls).await;
-    assert_eq!(installed(&answers), Some((false, 6)));
-    restarts_as(node, folder.path(), 60, &new).await.raft.shutdown().await;
+    let (responses, _) = exchange(&server, &[&again, old.as_bytes()], &calls).await;
+    assert_eq!(install_result(&responses), Some((false, 6)));
+    restart_and_check(server, dir.path(), 60, &new).await.raft.shutdown().await;
 }
 
-/// A receiver that stops in the middle of a snapshot without a checksum discards it. It then accepts only the whole snapshot,
-/// not the remainder.
+/// A receiver that stops in the middle of a snapshot without a checksum discards it. It then accepts only the whole
+/// snapshot, not the remainder.
 #[tokio::test]
 async fn p15_stream_does_not_resume_after_restart() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = Node::start("f", folder.path(), "127.0.0.1:0", None).await;
+    let dir = tempfile::tempdir().unwrap();
+    let server = start("f", dir.path(), "127.0.0.1:0", None).await;
     let (first, second) = (state("first", 300), state("second", 900));
     let calls = [Call::InstallSnapshot];
     let head = snapshot("c", "f", 6, (6, 60), first.len());
-    node.install(&head, &first).await;
+    install(&server, &head, &first).await;
 
     let head = snapshot("c", "f", 6, (6, 80), second.len());
-    let (begun, rest) = second.as_bytes().split_at(second.len() / 3);
-    let mut stream = dial(&node.address()).await;
+    let (prefix, rest) = second.as_bytes().split_at(second.len() / 3);
+    let mut stream = dial(&server).await;
     stream.write_all(&head).await.unwrap();
-    stream.write_all(begun).await.unwrap();
+    stream.write_all(prefix).await.unwrap();
     sleep(Duration::from_millis(100)).await;
-    let node = restarts_as(node, folder.path(), 60, &first).await;
-    let (done, more) = talk(&node.address(), &[rest], &calls).await;
-    assert_eq!((done.len(), more), (0, 0), "the remainder of a snapshot was parsed as a request");
+    let server = restart_and_check(server, dir.path(), 60, &first).await;
+    let (done, trailing) = exchange(&server, &[rest], &calls).await;
+    assert_eq!((done.len(), trailing), (0, 0), "the remainder of a snapshot was parsed as a request");
     // Resends the head, followed by only the remainder of the state.
-    let (done, _) = talk(&node.address(), &[&head, rest], &calls).await;
-    assert_eq!(installed(&done), None, "an incomplete snapshot got a response");
-    assert_eq!(node.lines(), first.lines().collect::<Vec<_>>());
-    assert_eq!(node.raft.stats().last_snapshot.index, LogIndex(60));
-    node.install(&head, &second).await;
-    node.until("it is restored", |metrics| metrics.applied_index == LogIndex(80)).await;
-    restarts_as(node, folder.path(), 80, &second).await.raft.shutdown().await;
+    let (done, _) = exchange(&server, &[&head, rest], &calls).await;
+    assert_eq!(install_result(&done), None, "an incomplete snapshot got a response");
+    assert_eq!(server.commands(), first.lines().collect::<Vec<_>>());
+    assert_eq!(server.raft.stats().last_snapshot.index, LogIndex(60));
+    install(&server, &head, &second).await;
+    server.raft.wait_for("the restore", |metrics| metrics.applied_index == LogIndex(80)).await;
+    restart_and_check(server, dir.path(), 80, &second).await.raft.shutdown().await;
 }
 
 /// Restarts a server from its files, and asserts its applied index and state.
-async fn restarts_as(node: Node, folder: &Path, index: u64, state: &str) -> Node {
-    let id = node.raft.id().to_string();
-    node.raft.shutdown().await;
-    drop(node);
-    let node = Node::start(&id, folder, "127.0.0.1:0", None).await;
-    node.until("it is restored", |metrics| metrics.applied_index == LogIndex(index)).await;
-    assert_eq!(node.lines(), state.lines().collect::<Vec<_>>());
-    node
+async fn restart_and_check(server: TestServer, dir: &Path, index: u64, state: &str) -> TestServer {
+    let id = server.id;
+    server.raft.shutdown().await;
+    drop(server);
+    let server = start(id, dir, "127.0.0.1:0", None).await;
+    server.raft.wait_for("the restore", |metrics| metrics.applied_index == LogIndex(index)).await;
+    assert_eq!(server.commands(), state.lines().collect::<Vec<_>>());
+    server
 }

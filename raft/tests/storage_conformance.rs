@@ -14,7 +14,7 @@ use raft::storage::{
 use raft::testing::MemoryFileSystem;
 use raft::{Configuration, EntryId, Incarnation, LogIndex, Server, Suffrage, Term};
 
-use crate::storage_support::{
+use crate::support::storage::{
     append, command, compact, disk, layouts, log_on, log_with, reset, script, states,
 };
 
@@ -35,7 +35,7 @@ fn log_conforms<L: LogStore>(mut open: impl FnMut() -> L) {
     drop(log);
     let mut log = open();
     log.recover().unwrap();
-    let last = log_last(&states);
+    let last = max_entries(&states);
     for index in 1..=last {
         log.write(&[append(8, index..=index, 20)]).unwrap();
     }
@@ -44,7 +44,7 @@ fn log_conforms<L: LogStore>(mut open: impl FnMut() -> L) {
     drop(log);
     assert_eq!(open().recover().unwrap().entries.len() as u64, last);
 
-    for wrong in [
+    for invalid in [
         append(8, last + 2..=last + 2, 1),
         append(8, last..=last, 1),
         Write { truncate_from: Some(LogIndex(0)), ..Write::default() },
@@ -52,13 +52,13 @@ fn log_conforms<L: LogStore>(mut open: impl FnMut() -> L) {
     ] {
         let mut log = open();
         let before = log.recover().unwrap();
-        assert!(matches!(log.write(&[wrong]), Err(StorageError::Io { .. })));
+        assert!(matches!(log.write(&[invalid]), Err(StorageError::Io { .. })));
         drop(log);
         assert_eq!(open().recover().unwrap(), before, "an invalid write changed the log");
     }
 }
 
-fn log_last(states: &[raft::storage::Recovered]) -> u64 {
+fn max_entries(states: &[raft::storage::Recovered]) -> u64 {
     states.iter().map(|state| state.entries.len() as u64).max().unwrap_or(0)
 }
 
@@ -78,10 +78,10 @@ fn file_log_conforms_on_a_simulated_disk() {
 
 #[test]
 fn file_log_conforms_on_a_real_disk() {
-    let temporary = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for (number, options) in layouts().into_iter().enumerate() {
         log_conforms(|| {
-            let path = temporary.path().join(number.to_string());
+            let path = dir.path().join(number.to_string());
             DataDirectory::open(path).unwrap().log(options).unwrap()
         });
     }
@@ -89,11 +89,11 @@ fn file_log_conforms_on_a_real_disk() {
 
 #[test]
 fn old_segments_are_deleted_by_compaction_and_reset() {
-    let temporary = tempfile::tempdir().unwrap();
-    let segments = || fs::read_dir(temporary.path()).unwrap().count();
+    let dir = tempfile::tempdir().unwrap();
+    let segments = || fs::read_dir(dir.path()).unwrap().count();
     let mut options = LogOptions::default();
     options.segment_bytes = 1000;
-    let mut log = FileLog::new(StdFileSystem::shared(), temporary.path(), options);
+    let mut log = FileLog::new(StdFileSystem::shared(), dir.path(), options);
     log.recover().unwrap();
     for index in 1..=20 {
         log.write(&[append(1, index..=index, 1000)]).unwrap();
@@ -108,23 +108,23 @@ fn old_segments_are_deleted_by_compaction_and_reset() {
 #[test]
 fn commit_index_survives_rollover_but_not_reset() {
     let fs = disk();
-    let known = || log_on(&fs, 1).recover().unwrap().commit;
+    let commit_index = || log_on(&fs, 1).recover().unwrap().commit;
     let write = |write: Write| {
         let mut log = log_on(&fs, 1);
         log.recover().unwrap();
         log.write(&[write]).unwrap();
     };
     write(Write { commit: Some(LogIndex(2)), ..append(1, 1..=4, 20) });
-    assert_eq!(known(), LogIndex(2));
+    assert_eq!(commit_index(), LogIndex(2));
     for index in 5..9 {
         write(append(1, index..=index, 20));
     }
-    assert_eq!(known(), LogIndex(2));
+    assert_eq!(commit_index(), LogIndex(2));
     write(compact(1, 8));
     write(append(1, 9..=9, 20));
-    assert_eq!(known(), LogIndex(8), "the commit index should outlive its segment");
+    assert_eq!(commit_index(), LogIndex(8), "the commit index should outlive its segment");
     write(reset(2, 7));
-    assert_eq!(known(), LogIndex::ZERO, "a reset should clear the commit index");
+    assert_eq!(commit_index(), LogIndex::ZERO, "a reset should clear the commit index");
 }
 
 #[test]
@@ -206,8 +206,8 @@ proptest! {
                 prop_assert_eq!(log.recover().unwrap(), model.recover().unwrap());
             }
         }
-        let found = log_with(&fs, options).recover().unwrap();
-        prop_assert_eq!(found, model.recover().unwrap());
+        let recovered = log_with(&fs, options).recover().unwrap();
+        prop_assert_eq!(recovered, model.recover().unwrap());
     }
 }
 
@@ -266,8 +266,8 @@ fn snapshots_conform<S: SnapshotStore>(open: impl Fn() -> S) {
     assert_eq!(store.latest().unwrap().map(|meta| meta.last), Some(EntryId::new(2, 4)));
     assert_eq!(read(&store, EntryId::new(2, 3)), large);
     assert_eq!(read(&store, EntryId::new(2, 4)), b"");
-    for gone in [EntryId::new(1, 80), EntryId::new(1, 5), EntryId::new(9, 9)] {
-        assert!(matches!(store.open(gone), Err(StorageError::NoSnapshot { .. })));
+    for removed in [EntryId::new(1, 80), EntryId::new(1, 5), EntryId::new(9, 9)] {
+        assert!(matches!(store.open(removed), Err(StorageError::NoSnapshot { .. })));
     }
     // Of two snapshots with the same last entry, the later one wins.
     save(&store, &meta(2, 4), b"again");
@@ -284,7 +284,7 @@ fn snapshots_conform<S: SnapshotStore>(open: impl Fn() -> S) {
 
 /// A server that abandoned a restore depends on an earlier snapshot until it takes a newer one. Meanwhile any number of
 /// incoming snapshots may be stored and rejected.
-fn the_state_of_a_server_stays(store: &dyn SnapshotStore) {
+fn assert_current_snapshot_is_kept(store: &dyn SnapshotStore) {
     save(store, &meta(5, 1000), b"left");
     save(store, &meta(4, 90), b"state");
     for index in [2000, 2001] {
@@ -294,17 +294,17 @@ fn the_state_of_a_server_stays(store: &dyn SnapshotStore) {
     }
     save(store, &meta(6, 2002), b"taken");
     save(store, &meta(6, 2003), b"and the next");
-    for gone in [EntryId::new(5, 1000), EntryId::new(4, 90)] {
-        assert!(matches!(store.open(gone), Err(StorageError::NoSnapshot { .. })));
+    for removed in [EntryId::new(5, 1000), EntryId::new(4, 90)] {
+        assert!(matches!(store.open(removed), Err(StorageError::NoSnapshot { .. })));
     }
 }
 
 #[test]
 fn incoming_snapshot_does_not_evict_current_one() {
-    the_state_of_a_server_stays(&MemorySnapshots::default());
-    let temporary = tempfile::tempdir().unwrap();
-    let data = DataDirectory::open(temporary.path().join("data")).unwrap();
-    the_state_of_a_server_stays(&data.snapshots(2).unwrap());
+    assert_current_snapshot_is_kept(&MemorySnapshots::default());
+    let dir = tempfile::tempdir().unwrap();
+    let data = DataDirectory::open(dir.path().join("data")).unwrap();
+    assert_current_snapshot_is_kept(&data.snapshots(2).unwrap());
 }
 
 #[test]
@@ -315,26 +315,26 @@ fn memory_snapshots_conform() {
 
 #[test]
 fn file_snapshots_conform() {
-    let temporary = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     snapshots_conform(|| {
-        let path = temporary.path().join("data");
+        let path = dir.path().join("data");
         DataDirectory::open(path).unwrap().snapshots(2).unwrap()
     });
 }
 
 fn copy_example() -> tempfile::TempDir {
-    let temporary = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join("snapshots");
     for snapshot in fs::read_dir(example).unwrap() {
         let snapshot = snapshot.unwrap();
-        let to = temporary.path().join(snapshot.file_name());
+        let to = dir.path().join(snapshot.file_name());
         fs::create_dir(&to).unwrap();
         for file in fs::read_dir(snapshot.path()).unwrap() {
             let file = file.unwrap();
             fs::copy(file.path(), to.join(file.file_name())).unwrap();
         }
     }
-    temporary
+    dir
 }
 
 /// Written by hashicorp/raft itself.
@@ -354,7 +354,6 @@ fn reads_hashicorp_raft_snapshots() {
     assert!(!example.path().join("8-10000-1795176681956.tmp").exists(), "leftovers should be deleted");
 }
 
-/// What we write is what hashicorp/raft writes, byte for byte.
 #[test]
 fn writes_snapshots_byte_identical_to_hashicorp_raft() {
     let example = copy_example();
@@ -364,11 +363,11 @@ fn writes_snapshots_byte_identical_to_hashicorp_raft() {
     let mut state = Vec::new();
     reader.read_to_end(&mut state).unwrap();
 
-    let temporary = tempfile::tempdir().unwrap();
-    let ours = FileSnapshots::open(temporary.path(), 5).unwrap().with_clock(|| 1_795_176_681_949);
+    let dir = tempfile::tempdir().unwrap();
+    let ours = FileSnapshots::open(dir.path(), 5).unwrap().with_clock(|| 1_795_176_681_949);
     save(&ours, &meta, &state);
     for file in ["meta.json", "state.bin"] {
-        let written = fs::read(temporary.path().join(name).join(file)).unwrap();
+        let written = fs::read(dir.path().join(name).join(file)).unwrap();
         let expected = fs::read(example.path().join(name).join(file)).unwrap();
         assert_eq!(String::from_utf8_lossy(&written), String::from_utf8_lossy(&expected));
     }
@@ -384,11 +383,11 @@ fn metadata_is_case_insensitive_and_skipped_if_malformed() {
     let store = FileSnapshots::open(example.path(), 5).unwrap();
     let latest = || store.latest().unwrap().unwrap().last;
     assert_eq!(latest(), EntryId::new(8, 9000));
-    for odd in
+    for malformed in
         ["", "{", "[]", "{\"Version\":1}", &text.replace("\"Version\":1", "\"Version\":7"), &text[..300]]
     {
-        fs::write(&file, odd).unwrap();
-        assert_eq!(latest(), EntryId::new(7, 42), "{odd}");
+        fs::write(&file, malformed).unwrap();
+        assert_eq!(latest(), EntryId::new(7, 42), "{malformed}");
     }
     fs::write(example.path().join("a file"), "not a directory").unwrap();
     assert_eq!(latest(), EntryId::new(7, 42));
@@ -396,9 +395,9 @@ fn metadata_is_case_insensitive_and_skipped_if_malformed() {
 
 /// A file system whose root is read-only and cannot be synced.
 #[derive(Debug)]
-struct FixedRoot(MemoryFileSystem, io::ErrorKind);
+struct UnsyncableRoot(MemoryFileSystem, io::ErrorKind);
 
-impl FileSystem for FixedRoot {
+impl FileSystem for UnsyncableRoot {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         self.0.create_dir_all(path)
     }
@@ -456,7 +455,7 @@ fn first_start_tolerates_unsyncable_root() {
         (io::ErrorKind::ReadOnlyFilesystem, true),
         (io::ErrorKind::Other, false),
     ] {
-        let fs = Arc::new(FixedRoot(MemoryFileSystem::new(), kind));
+        let fs = Arc::new(UnsyncableRoot(MemoryFileSystem::new(), kind));
         let opened = DataDirectory::open_on(fs, "/disk/data").and_then(|data| data.snapshots(2));
         assert_eq!(opened.is_ok(), starts, "{kind}: {opened:?}");
     }

@@ -11,7 +11,7 @@ use raft::storage::{
 use raft::testing::{Always, Kept, MemoryFileSystem};
 use raft::{Configuration, EntryId, LogIndex, Server};
 
-use crate::storage_support::{append, vote};
+use crate::support::storage::{append, vote};
 
 const CRASHES: [Always; 3] = [
     Always { kept: Kept::NOTHING, names: false },
@@ -41,7 +41,7 @@ fn start(fs: &MemoryFileSystem) -> Result<(FileLog, Recovered, Option<EntryId>),
 }
 
 /// A log of three segments, a snapshot and a checkpoint, all durable.
-fn stored() -> MemoryFileSystem {
+fn populated_disk() -> MemoryFileSystem {
     let fs = MemoryFileSystem::new();
     let mut log = start(&fs).unwrap().0;
     log.write(&[vote(1, "a")]).unwrap();
@@ -71,15 +71,15 @@ fn scrub(fs: &MemoryFileSystem) -> Result<(), StorageError> {
 
 #[test]
 fn scrub_detects_every_harmful_bit_flip() {
-    let sound = stored();
-    scrub(&sound).expect("an intact directory should pass the scrub");
-    let (_, expected, snapshot) = start(&sound.image()).unwrap();
-    let paths = [files(&sound, "data/log".as_ref()), files(&sound, "data/snapshots".as_ref())].concat();
+    let intact = populated_disk();
+    scrub(&intact).expect("an intact directory should pass the scrub");
+    let (_, expected, snapshot) = start(&intact.image()).unwrap();
+    let paths = [files(&intact, "data/log".as_ref()), files(&intact, "data/snapshots".as_ref())].concat();
     assert!(paths.len() >= 6, "{paths:?}");
     let mut harmless = 0;
     for path in paths {
-        for offset in 0..sound.file_len(&path).unwrap() {
-            let fs = sound.image();
+        for offset in 0..intact.file_len(&path).unwrap() {
+            let fs = intact.image();
             fs.flip(&path, offset, 1);
             if scrub(&fs).is_err_and(|error| error.is_damage()) {
                 continue;
@@ -95,11 +95,11 @@ fn scrub_detects_every_harmful_bit_flip() {
 
 #[test]
 fn rewrite_is_atomic_and_repairs_any_segment() {
-    let sound = stored();
-    for damaged in files(&sound, "data/log".as_ref()) {
+    let intact = populated_disk();
+    for damaged in files(&intact, "data/log".as_ref()) {
         for mut crash in CRASHES {
             for operations in 0.. {
-                let fs = sound.image();
+                let fs = intact.image();
                 let (mut log, mut state, _) = start(&fs).unwrap();
                 fs.flip(&damaged, 20, 1);
                 fs.stop_after(Some(operations));
@@ -132,16 +132,16 @@ fn rewrite_is_atomic_and_repairs_any_segment() {
 fn replacing_damaged_data_never_leaves_empty_directory() {
     let replace =
         |fs: &MemoryFileSystem, suffix| directory(fs)?.replace_damaged(&meta(20), &mut &b"newer"[..], suffix);
-    let sound = stored();
-    let (_, old, _) = start(&sound.image()).unwrap();
-    let state = files(&sound, "data/snapshots".as_ref())
+    let intact = populated_disk();
+    let (_, old, _) = start(&intact.image()).unwrap();
+    let state = files(&intact, "data/snapshots".as_ref())
         .into_iter()
         .find(|path| path.ends_with("state.bin"))
         .unwrap();
-    for damaged in [files(&sound, "data/log".as_ref()).remove(0), state] {
+    for damaged in [files(&intact, "data/log".as_ref()).remove(0), state] {
         for mut crash in CRASHES {
             for operations in 0.. {
-                let fs = sound.image();
+                let fs = intact.image();
                 fs.flip(&damaged, 2, 1);
                 fs.stop_after(Some(operations));
                 let is_done = replace(&fs, "first").is_ok();
@@ -170,7 +170,7 @@ fn replacing_damaged_data_never_leaves_empty_directory() {
 
 #[test]
 fn truncated_snapshot_replaces_nothing() {
-    let fs = stored();
+    let fs = populated_disk();
     let (_, before, snapshot) = start(&fs).unwrap();
     directory(&fs)
         .unwrap()

@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::transport_support::{Node, PATIENCE, converse, until_closed};
+use crate::support::{Endpoint, NEVER, TIMEOUT, read_to_end, round_trip};
 
 /// The accept queue of each address.
 type Ports = Arc<Mutex<BTreeMap<SocketAddr, mpsc::Sender<DuplexStream>>>>;
@@ -28,16 +28,16 @@ type Ports = Arc<Mutex<BTreeMap<SocketAddr, mpsc::Sender<DuplexStream>>>>;
 struct Pipes {
     ports: Ports,
     address: SocketAddr,
-    coming: Mutex<mpsc::Receiver<DuplexStream>>,
+    incoming: Mutex<mpsc::Receiver<DuplexStream>>,
     dialled: Arc<AtomicUsize>,
 }
 
 impl Pipes {
     fn at(ports: &Ports, address: &str) -> Self {
         let address = address.parse().unwrap();
-        let (sender, coming) = mpsc::channel(16);
+        let (sender, incoming) = mpsc::channel(16);
         ports.lock().unwrap().insert(address, sender);
-        Self { ports: Arc::clone(ports), address, coming: Mutex::new(coming), dialled: Arc::default() }
+        Self { ports: Arc::clone(ports), address, incoming: Mutex::new(incoming), dialled: Arc::default() }
     }
 }
 
@@ -48,7 +48,7 @@ impl StreamLayer for Pipes {
 
     fn accept(&self) -> Pin<Box<dyn Future<Output = io::Result<Accepted>> + Send + '_>> {
         Box::pin(async {
-            let next = poll_fn(|cx| self.coming.lock().unwrap().poll_recv(cx)).await;
+            let next = poll_fn(|cx| self.incoming.lock().unwrap().poll_recv(cx)).await;
             let pipe = next.ok_or(io::ErrorKind::NotConnected)?;
             Ok(Accepted {
                 from: self.address,
@@ -60,11 +60,11 @@ impl StreamLayer for Pipes {
     fn dial(&self, to: &Peer) -> Handshake {
         self.dialled.fetch_add(1, Ordering::SeqCst);
         let address: SocketAddr = to.address.as_str().parse().unwrap();
-        let there = self.ports.lock().unwrap().get(&address).cloned();
+        let listener = self.ports.lock().unwrap().get(&address).cloned();
         Box::pin(async move {
             let (near, far) = duplex(4096);
-            let there = there.ok_or(io::ErrorKind::ConnectionRefused)?;
-            there.send(far).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
+            let listener = listener.ok_or(io::ErrorKind::ConnectionRefused)?;
+            listener.send(far).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
             Ok(ByteStream::new(BufStream::new(near)))
         })
     }
@@ -79,29 +79,27 @@ async fn custom_layer_carries_requests_and_snapshots() {
     let ports = Ports::default();
     let (near, far) = (Pipes::at(&ports, "192.0.2.1:1"), Pipes::at(&ports, "192.0.2.2:1"));
     let dialled = Arc::clone(&near.dialled);
-    let over = |layer| TcpTransport::over(layer, TcpOptions::default()).unwrap();
-    let (mut a, mut b) = (Node::start("a", over(near)), Node::start("b", over(far)));
+    let (mut a, mut b) = (Endpoint::over("a", near), Endpoint::over("b", far));
     assert_eq!(b.peer.address.as_str(), "192.0.2.2:1", "expected the layer's address");
     for _ in 0..3 {
-        converse(&mut a, &mut b).await;
+        round_trip(&mut a, &mut b).await;
     }
     // Many times the capacity of a pipe.
-    a.hand_over(&mut b, &vec![7; 1 << 20]).await;
+    a.transfer_snapshot(&mut b, &vec![7; 1 << 20]).await;
     assert_eq!(
         dialled.load(Ordering::SeqCst),
         2,
         "expected one connection for votes and one for the snapshot"
     );
     b.transport.shutdown();
-    let asked = a.ask(&b.peer);
-    a.failed(asked).await;
+    a.send_expecting_failure(&b.peer).await;
     assert_eq!(ports.lock().unwrap().len(), 1, "shutdown should close the layer");
 }
 
 /// TCP with a one-byte handshake. It hangs unless the client sends `!`.
-struct Knocking(TcpLayer, Arc<AtomicUsize>);
+struct HandshakeLayer(TcpLayer, Arc<AtomicUsize>);
 
-impl StreamLayer for Knocking {
+impl StreamLayer for HandshakeLayer {
     fn bound_address(&self) -> SocketAddr {
         self.0.bound_address()
     }
@@ -136,33 +134,31 @@ impl StreamLayer for Knocking {
     }
 }
 
-/// Nothing in a test ends because of it.
-const NEVER: Duration = Duration::from_secs(3600);
-
-async fn knocking(id: &str, options: TcpOptions) -> (Node, Arc<AtomicUsize>) {
+async fn handshake_endpoint(id: &str, options: TcpOptions) -> (Endpoint, Arc<AtomicUsize>) {
     let opened = Arc::default();
-    let layer = Knocking(TcpLayer::bind("127.0.0.1:0").await.unwrap(), Arc::clone(&opened));
-    (Node::start(id, TcpTransport::over(layer, options).unwrap()), opened)
+    let layer = HandshakeLayer(TcpLayer::bind("127.0.0.1:0").await.unwrap(), Arc::clone(&opened));
+    (Endpoint::start(id, TcpTransport::over(layer, options).unwrap()), opened)
 }
 
 #[tokio::test]
 async fn stalled_handshake_times_out_without_blocking_peers() {
     for limit in [NEVER, Duration::from_millis(800)] {
-        let (mut b, opened) = knocking("b", TcpOptions { io_timeout: limit, ..TcpOptions::default() }).await;
-        let mut stuck = Vec::new();
-        for knock in [&b""[..], b"?", b"?and more"] {
+        let (mut b, opened) =
+            handshake_endpoint("b", TcpOptions { io_timeout: limit, ..TcpOptions::default() }).await;
+        let mut stalled = Vec::new();
+        for greeting in [&b""[..], b"?", b"?and more"] {
             let mut stream = TcpStream::connect(b.transport.bound_address()).await.unwrap();
-            stream.write_all(knock).await.unwrap();
-            stuck.push(stream);
+            stream.write_all(greeting).await.unwrap();
+            stalled.push(stream);
         }
         if limit == NEVER {
-            let (mut a, _) = knocking("a", TcpOptions::default()).await;
-            converse(&mut a, &mut b).await;
+            let (mut a, _) = handshake_endpoint("a", TcpOptions::default()).await;
+            round_trip(&mut a, &mut b).await;
             assert_eq!(opened.load(Ordering::SeqCst), 1);
             continue;
         }
-        for stream in stuck {
-            assert_eq!(until_closed(stream).await, b"");
+        for stream in stalled {
+            assert_eq!(read_to_end(stream).await, b"");
         }
         assert_eq!(opened.load(Ordering::SeqCst), 0);
     }
@@ -171,24 +167,24 @@ async fn stalled_handshake_times_out_without_blocking_peers() {
 #[tokio::test]
 async fn pending_handshakes_count_toward_limit_and_are_evicted() {
     let options = TcpOptions { connections_max: 3, io_timeout: NEVER, ..TcpOptions::default() };
-    let (mut b, _) = knocking("b", options).await;
-    let mut stuck = Vec::new();
+    let (mut b, _) = handshake_endpoint("b", options).await;
+    let mut stalled = Vec::new();
     for _ in 0..20 {
         let stream = TcpStream::connect(b.transport.bound_address()).await.unwrap();
-        stuck.push(stream);
+        stalled.push(stream);
     }
     // All but three are evicted, oldest first. The timeout plays no part.
-    for stream in stuck.drain(..17) {
-        assert_eq!(until_closed(stream).await, b"");
+    for stream in stalled.drain(..17) {
+        assert_eq!(read_to_end(stream).await, b"");
     }
-    let (mut a, _) = knocking("a", TcpOptions::default()).await;
-    converse(&mut a, &mut b).await;
+    let (mut a, _) = handshake_endpoint("a", TcpOptions::default()).await;
+    round_trip(&mut a, &mut b).await;
 }
 
 #[tokio::test]
 async fn stalled_dial_times_out() {
-    struct Nowhere;
-    impl StreamLayer for Nowhere {
+    struct HangingLayer;
+    impl StreamLayer for HangingLayer {
         fn bound_address(&self) -> SocketAddr {
             SocketAddr::from(([127, 0, 0, 1], 1))
         }
@@ -204,74 +200,66 @@ async fn stalled_dial_times_out() {
         fn close(&self) {}
     }
     let options = TcpOptions { connect_timeout: Duration::from_millis(100), ..TcpOptions::default() };
-    let mut a = Node::start("a", TcpTransport::over(Nowhere, options).unwrap());
-    let asked = a.ask(&Peer { id: "b".into(), address: "192.0.2.2:1".into() });
-    match a.failed(asked).await {
+    let mut a = Endpoint::start("a", TcpTransport::over(HangingLayer, options).unwrap());
+    match a.send_expecting_failure(&Peer { id: "b".into(), address: "192.0.2.2:1".into() }).await {
         SendError::Unreachable { source, .. } => assert_eq!(source.kind(), io::ErrorKind::TimedOut),
         other => panic!("{other}"),
     }
 }
 
-async fn plain(id: &str) -> Node {
-    let transport = TcpTransport::bind("127.0.0.1:0", TcpOptions::default()).await;
-    Node::start(id, transport.unwrap())
-}
-
 #[tokio::test]
 async fn address_provider_overrides_configured_address() {
     let known: Arc<Mutex<BTreeMap<ServerId, ServerAddress>>> = Arc::default();
-    let asked = Arc::new(AtomicUsize::new(0));
+    let lookups = Arc::new(AtomicUsize::new(0));
     let provider = {
-        let (known, asked) = (Arc::clone(&known), Arc::clone(&asked));
+        let (known, lookups) = (Arc::clone(&known), Arc::clone(&lookups));
         move |id: &ServerId| {
-            asked.fetch_add(1, Ordering::SeqCst);
+            lookups.fetch_add(1, Ordering::SeqCst);
             known.lock().unwrap().get(id).cloned()
         }
     };
     let transport = TcpTransport::bind("127.0.0.1:0", TcpOptions::default()).await.unwrap();
-    let mut a = Node::start("a", transport.with_address_provider(provider));
-    let mut b = plain("b").await;
-    let free = std::net::TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).unwrap();
-    let real = std::mem::replace(&mut b.peer.address, free.to_string().into());
+    let mut a = Endpoint::start("a", transport.with_address_provider(provider));
+    let mut b = Endpoint::plain("b").await;
+    let unused_address = std::net::TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).unwrap();
+    let real = std::mem::replace(&mut b.peer.address, unused_address.to_string().into());
 
     // Nothing listens at the configured address, and the provider knows no other.
-    let lost = a.ask(&b.peer);
-    let SendError::Unreachable { address, .. } = a.failed(lost).await else {
+    let SendError::Unreachable { address, .. } = a.send_expecting_failure(&b.peer).await else {
         panic!("expected an unreachable error")
     };
-    assert_eq!(address.as_str(), free.to_string(), "expected the configured address");
+    assert_eq!(address.as_str(), unused_address.to_string(), "expected the configured address");
 
     known.lock().unwrap().insert("b".into(), real.clone());
-    converse(&mut a, &mut b).await;
-    a.hand_over(&mut b, b"over a connection of its own").await;
-    let times = asked.load(Ordering::SeqCst);
-    converse(&mut a, &mut b).await;
-    assert_eq!(asked.load(Ordering::SeqCst), times, "a connection that works is kept");
+    round_trip(&mut a, &mut b).await;
+    a.transfer_snapshot(&mut b, b"over a connection of its own").await;
+    let lookups_before = lookups.load(Ordering::SeqCst);
+    round_trip(&mut a, &mut b).await;
+    assert_eq!(lookups.load(Ordering::SeqCst), lookups_before, "a working connection should be reused");
 
     // The server moves, and another one may take over its old address.
     b.transport.shutdown();
-    timeout(PATIENCE, b.transport.stopped()).await.unwrap();
-    let mut moved = plain("b").await;
+    timeout(TIMEOUT, b.transport.stopped()).await.unwrap();
+    let mut moved = Endpoint::plain("b").await;
     known.lock().unwrap().insert("b".into(), moved.peer.address.clone());
-    moved.peer.address = free.to_string().into();
+    moved.peer.address = unused_address.to_string().into();
     let retried = async {
         loop {
-            let asked = a.ask(&moved.peer);
+            let sequence = a.send_request(&moved.peer);
             tokio::select! {
-                () = moved.answer() => break a.answered(asked).await,
-                _ = a.failed(asked) => {}
+                () = moved.respond() => break a.expect_response(sequence).await,
+                _ = a.expect_failure(sequence) => {}
             }
         }
     };
-    timeout(PATIENCE, retried).await.expect("the new address should be dialled");
+    timeout(TIMEOUT, retried).await.expect("the new address should be dialled");
 
     // A server that the provider does not know is dialled at its configured address.
-    let mut c = plain("c").await;
-    converse(&mut a, &mut c).await;
+    let mut c = Endpoint::plain("c").await;
+    round_trip(&mut a, &mut c).await;
 
     // A wrong server at the provider's address is detected too.
     known.lock().unwrap().insert("d".into(), c.peer.address.clone());
-    let mistaken = a.ask(&Peer { id: "d".into(), address: real });
-    let refused = a.failed(mistaken).await.to_string();
+    let refused = a.send_expecting_failure(&Peer { id: "d".into(), address: real }).await.to_string();
     assert!(refused.contains("this is server c, not d"), "{refused}");
 }

@@ -16,14 +16,14 @@ use serde_json::{Value, json};
 
 const NO_LIMITS: Limits = Limits { frame_bytes_max: usize::MAX, items_max: usize::MAX };
 
-fn folder() -> PathBuf {
+fn vectors_dir() -> PathBuf {
     std::env::var_os("WIRE_VECTORS")
         .map_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("testdata/wire"), PathBuf::from)
 }
 
 /// The lines of a file; a missing or empty file is a failure.
 fn vectors(file: &str) -> Vec<Value> {
-    let path = folder().join(file);
+    let path = vectors_dir().join(file);
     let text = fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     let lines: Vec<Value> =
         text.lines().map(|line| serde_json::from_str(line).expect("every line should be JSON")).collect();
@@ -184,7 +184,7 @@ fn in_utc(mut fields: Value) -> Value {
     fields
 }
 
-fn filled(bytes: &[u8], limits: Limits) -> FrameBuffer {
+fn buffer_with(bytes: &[u8], limits: Limits) -> FrameBuffer {
     let mut buffer = FrameBuffer::new(limits);
     buffer.space().extend_from_slice(bytes);
     buffer
@@ -218,7 +218,7 @@ fn go_requests_round_trip() {
         let name = name(&vector);
         let frame = unbase64(&vector["frame_base64"]);
         let stream = vector.get("stream_base64").map(unbase64).unwrap_or_default();
-        let mut buffer = filled(&[&frame[..], &stream[..]].concat(), Limits::default());
+        let mut buffer = buffer_with(&[&frame[..], &stream[..]].concat(), Limits::default());
         let request = buffer.take_request().expect(name).expect(name);
         assert_eq!(request.call(), call(&vector), "{name}");
         assert_eq!(request_fields(&request), recorded(&vector), "{name}");
@@ -243,7 +243,7 @@ fn go_responses_round_trip() {
     for vector in RESPONSES.iter().flat_map(|file| vectors(file)) {
         let name = name(&vector);
         let frame = unbase64(&vector["frame_base64"]);
-        let mut buffer = filled(&frame, Limits::default());
+        let mut buffer = buffer_with(&frame, Limits::default());
         let response = buffer.take_response(call(&vector)).expect(name).expect(name);
         assert_eq!(response_fields(response.body.as_ref()), vector["fields"], "{name}");
         assert_eq!(response.error, vector["error"].as_str().unwrap(), "{name}");
@@ -294,7 +294,7 @@ fn frames_accepted_by_go_decode_identically() {
             assert_eq!(response_fields(response.body.as_ref()), vector["fields"], "{name}");
             continue;
         }
-        let mut buffer = filled(&frame, Limits::default());
+        let mut buffer = buffer_with(&frame, Limits::default());
         let request = buffer.take_request().expect(name).expect(name);
         assert_eq!(request_fields(&request), recorded(&vector), "{name}");
         assert!(buffer.is_empty(), "{name}");
@@ -303,30 +303,30 @@ fn frames_accepted_by_go_decode_identically() {
 
 #[test]
 fn invalid_and_incomplete_frames_match_go() {
-    let mut seen = (0, 0);
+    let (mut rejected, mut incomplete) = (0, 0);
     for vector in vectors("decode_err.jsonl") {
         let name = name(&vector);
         let frame = unbase64(&vector["frame_base64"]);
-        let mut buffer = filled(&frame, NO_LIMITS);
-        let taken = if vector["direction"] == "response" {
-            buffer.take_response(call(&vector)).map(|taken| taken.map(drop))
+        let mut buffer = buffer_with(&frame, NO_LIMITS);
+        let decoded = if vector["direction"] == "response" {
+            buffer.take_response(call(&vector)).map(|decoded| decoded.map(drop))
         } else {
-            buffer.take_request().map(|taken| taken.map(drop))
+            buffer.take_request().map(|decoded| decoded.map(drop))
         };
         match vector["go_connection"].as_str() {
             Some("closed") => {
-                assert!(taken.is_err(), "{name} gave {taken:?}");
-                seen.0 += 1;
+                assert!(decoded.is_err(), "{name} gave {decoded:?}");
+                rejected += 1;
             }
             Some("waits") => {
-                assert_eq!(taken, Ok(None), "{name}");
+                assert_eq!(decoded, Ok(None), "{name}");
                 assert!(buffer.capacity() <= 4 * frame.len() + 8192, "{name} allocated too much");
-                seen.1 += 1;
+                incomplete += 1;
             }
             other => panic!("{name} has an unknown go_connection: {other:?}"),
         }
     }
-    assert!(seen.0 > 0 && seen.1 > 0, "both kinds must occur: {seen:?}");
+    assert!(rejected > 0 && incomplete > 0, "both kinds must occur: {rejected}, {incomplete}");
 }
 
 #[test]
@@ -344,21 +344,22 @@ fn huge_lengths_are_rejected_without_allocating() {
     for bomb in bombs {
         for field in [&b"\xa1x"[..], b"\xa7Entries", b"\xa2ID"] {
             let frame = [b"\x00\x81", field, bomb].concat();
-            let mut open = filled(&frame, NO_LIMITS);
+            let mut open = buffer_with(&frame, NO_LIMITS);
             assert!(matches!(open.take_request(), Ok(None)), "{frame:x?}");
             assert!(open.capacity() < 16 << 10, "{frame:x?}");
-            let mut bounded = filled(&frame, Limits::default());
+            let mut bounded = buffer_with(&frame, Limits::default());
             assert!(matches!(bounded.take_request(), Err(WireError::Malformed(_))), "{frame:x?}");
         }
     }
-    let mut deep = filled(&[b"\x01\x81\xa1x".to_vec(), vec![0x91; 1_000_000]].concat(), Limits::default());
+    let mut deep =
+        buffer_with(&[b"\x01\x81\xa1x".to_vec(), vec![0x91; 1_000_000]].concat(), Limits::default());
     assert!(deep.take_request().is_err());
 }
 
 #[test]
 fn entries_beyond_limit_are_rejected() {
     let frame = [b"\x00\x81\xa7Entries\xdd\x00\x10\x00\x00".to_vec(), vec![0xc0; 1 << 20]].concat();
-    let refused = filled(&frame, Limits::default()).take_request();
+    let refused = buffer_with(&frame, Limits::default()).take_request();
     assert!(matches!(refused, Err(WireError::Malformed(_))), "{refused:?}");
 }
 
@@ -374,8 +375,8 @@ fn small_frames() -> Vec<(Option<Call>, Bytes)> {
 
 fn take(buffer: &mut FrameBuffer, call: Option<Call>) -> Result<bool, WireError> {
     match call {
-        None => buffer.take_request().map(|taken| taken.is_some()),
-        Some(call) => buffer.take_response(call).map(|taken| taken.is_some()),
+        None => buffer.take_request().map(|decoded| decoded.is_some()),
+        Some(call) => buffer.take_response(call).map(|decoded| decoded.is_some()),
     }
 }
 
@@ -383,28 +384,28 @@ fn take(buffer: &mut FrameBuffer, call: Option<Call>) -> Result<bool, WireError>
 fn frame_completes_exactly_at_last_byte() {
     for (call, frame) in small_frames() {
         let mut buffer = FrameBuffer::new(Limits::default());
-        for (at, byte) in frame.iter().enumerate() {
-            assert_eq!(take(&mut buffer, call), Ok(false), "after {at} of {} bytes", frame.len());
+        for (offset, byte) in frame.iter().enumerate() {
+            assert_eq!(take(&mut buffer, call), Ok(false), "after {offset} of {} bytes", frame.len());
             buffer.space().extend_from_slice(&[*byte]);
         }
         assert_eq!(take(&mut buffer, call), Ok(true));
-        let cut = frame.slice(..frame.len() - 1);
-        let whole = match call {
-            None => RequestFrame::decode(&cut, &Limits::default()).map(drop),
-            Some(call) => ResponseFrame::decode(call, cut, &Limits::default()).map(drop),
+        let truncated = frame.slice(..frame.len() - 1);
+        let result = match call {
+            None => RequestFrame::decode(&truncated, &Limits::default()).map(drop),
+            Some(call) => ResponseFrame::decode(call, truncated, &Limits::default()).map(drop),
         };
-        assert!(whole.is_err());
+        assert!(result.is_err());
     }
 }
 
 #[test]
 fn flipped_bytes_cause_no_panic_or_large_allocation() {
     for (call, frame) in small_frames() {
-        for at in 0..frame.len() {
+        for offset in 0..frame.len() {
             for flip in [0x01, 0x20, 0x80, 0xff] {
                 let mut bytes = frame.to_vec();
-                bytes[at] ^= flip;
-                let mut buffer = filled(&bytes, Limits::default());
+                bytes[offset] ^= flip;
+                let mut buffer = buffer_with(&bytes, Limits::default());
                 let _ = take(&mut buffer, call);
                 assert!(buffer.capacity() < 32 << 10);
             }

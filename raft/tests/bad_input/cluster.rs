@@ -7,32 +7,31 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft::core::{Entry, SnapshotMeta};
-use raft::storage::{FileSnapshots, MemoryLog, SnapshotStore};
+use raft::core::Entry;
+use raft::storage::{FileSnapshots, SnapshotStore};
 use raft::testing::MemoryFileSystem;
 use raft::transport::{TcpOptions, TcpTransport};
-use raft::{Config, Configuration, Metrics, Raft, Role, Server, SnapshotWriter, StateMachine};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use raft::{Config, Raft, RaftBuilder, Role, SnapshotWriter, StateMachine};
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-/// Nothing here takes this long; a test that waits for it fails.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+use crate::support::{Stores, TestServer, bootstrap_all, read_to_end, wait_for_leader, wait_until};
 
-/// Held by the test that runs.
-static TURN: Mutex<()> = Mutex::const_new(());
+/// Held by the running test, so that tests run one at a time.
+static SERIAL: Mutex<()> = Mutex::const_new(());
 /// Counts panics in all threads, including those that a runtime catches.
 static PANICS: AtomicU64 = AtomicU64::new(0);
 
 fn count_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        let before = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             PANICS.fetch_add(1, Ordering::SeqCst);
-            before(panic);
+            previous_hook(panic);
         }));
     });
 }
@@ -60,31 +59,17 @@ impl StateMachine for Counter {
     }
 }
 
-pub(crate) struct Node {
-    pub(crate) raft: Raft,
-    applied: Arc<AtomicU64>,
-    snapshots: FileSnapshots,
-}
-
-impl Node {
-    pub(crate) fn metrics(&self) -> Arc<Metrics> {
-        self.raft.metrics().borrow().clone()
-    }
-
-    pub(crate) fn stored_snapshot(&self) -> Option<SnapshotMeta> {
-        self.snapshots.latest().unwrap()
-    }
-}
-
-pub(crate) struct Cluster {
-    pub(crate) nodes: Vec<Node>,
-    /// Proposals that the client saw applied.
+pub(crate) struct LoadedCluster {
+    pub(crate) servers: Vec<TestServer>,
+    counters: Vec<Counter>,
+    snapshot_stores: Vec<FileSnapshots>,
+    /// The number of proposals acknowledged to the client.
     committed: Arc<AtomicU64>,
     memory_before: u64,
     memory_peak: Arc<AtomicU64>,
     background: JoinSet<()>,
     panics_before: u64,
-    _turn: MutexGuard<'static, ()>,
+    _serial: MutexGuard<'static, ()>,
 }
 
 /// A file snapshot store on an in-memory file system. Unlike `MemorySnapshots`, it verifies checksums.
@@ -93,7 +78,7 @@ pub(crate) fn empty_snapshots() -> FileSnapshots {
 }
 
 /// The resident memory of this process, in bytes.
-fn resident() -> u64 {
+fn resident_bytes() -> u64 {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages = statm.split_whitespace().nth(1).and_then(|pages| pages.parse::<u64>().ok());
     // The bound is only checked on Linux.
@@ -105,129 +90,97 @@ fn is_leader(raft: &Raft) -> bool {
     metrics.role == Role::Leader && metrics.ready
 }
 
-impl Cluster {
+impl LoadedCluster {
     pub(crate) async fn start(options: TcpOptions, config: Config) -> Self {
-        let turn = TURN.lock().await;
+        let serial = SERIAL.lock().await;
         count_panics();
         let config = Config {
             // A long timeout, so that late heartbeats on a busy machine cause no election.
             election_timeout: config.election_timeout.max(Duration::from_secs(5)),
             ..config
         };
-        let mut nodes = Vec::new();
+        let (mut servers, mut counters, mut snapshot_stores) = (Vec::new(), Vec::new(), Vec::new());
         for id in ["a", "b", "c"] {
-            let counter = Counter::default();
-            let applied = Arc::clone(&counter.0);
-            let snapshots = empty_snapshots();
+            let (counter, snapshots) = (Counter::default(), empty_snapshots());
+            counters.push(counter.clone());
+            snapshot_stores.push(snapshots.clone());
             let transport = TcpTransport::bind("127.0.0.1:0", options.clone()).await.unwrap();
-            let raft = Raft::builder(id, counter)
-                .config(config.clone())
-                .log_store(MemoryLog::new())
-                .snapshots(snapshots.clone())
-                .transport(transport)
-                .start()
-                .await
-                .unwrap();
-            nodes.push(Node { raft, applied, snapshots });
+            let configure = |builder: RaftBuilder| {
+                builder.config(config.clone()).snapshots(snapshots).transport(transport)
+            };
+            servers.push(TestServer::start_with_machine(id, Stores::default(), |_| counter, configure).await);
         }
-        let voter = |node: &Node| Server::voter(node.raft.id().clone(), node.raft.address().clone());
-        let members = Configuration::new(nodes.iter().map(voter).collect());
-        nodes[0].raft.bootstrap(members).await.unwrap();
+        bootstrap_all(&servers).await;
         let (committed, memory_peak) = (Arc::default(), Arc::default());
         let mut background = JoinSet::new();
-        let rafts: Vec<Raft> = nodes.iter().map(|node| node.raft.clone()).collect();
+        let rafts: Vec<Raft> = servers.iter().map(|server| server.raft.clone()).collect();
         background.spawn(propose(rafts, Arc::clone(&committed)));
         let mut cluster = Self {
-            nodes,
+            servers,
+            counters,
+            snapshot_stores,
             committed,
             memory_before: 0,
             memory_peak,
             background,
             panics_before: PANICS.load(Ordering::SeqCst),
-            _turn: turn,
+            _serial: serial,
         };
-        cluster.commit(20).await;
-        cluster.memory_before = resident();
+        cluster.wait_for_commits(20).await;
+        cluster.memory_before = resident_bytes();
         cluster.background.spawn(watch_memory(Arc::clone(&cluster.memory_peak)));
         cluster
     }
 
     pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
-        let parse = |node: &Node| node.raft.address().as_str().parse().unwrap();
-        self.nodes.iter().map(parse).collect()
+        let parse = |server: &TestServer| server.raft.address().as_str().parse().unwrap();
+        self.servers.iter().map(parse).collect()
     }
 
     /// The highest term of any server.
     pub(crate) fn term(&self) -> u64 {
-        self.nodes.iter().map(|node| node.metrics().term.0).max().unwrap_or(0)
+        self.servers.iter().map(|server| server.raft.current_metrics().term.0).max().unwrap_or(0)
     }
 
     pub(crate) async fn leader(&self) -> usize {
-        let find = async {
-            loop {
-                if let Some(leader) = self.nodes.iter().position(|node| is_leader(&node.raft)) {
-                    return leader;
-                }
-                sleep(Duration::from_millis(5)).await;
-            }
-        };
-        timeout(PATIENCE, find).await.unwrap()
+        wait_for_leader(&self.servers).await
+    }
+
+    pub(crate) fn assert_no_snapshot_stored(&self) {
+        for (server, store) in self.servers.iter().zip(&self.snapshot_stores) {
+            assert_eq!(store.latest().unwrap(), None, "{} stored a snapshot", server.id);
+        }
     }
 
     /// Waits until `count` proposals in total have been acknowledged.
-    pub(crate) async fn commit(&self, count: u64) {
-        let wait = async {
-            while self.committed.load(Ordering::SeqCst) < count {
-                sleep(Duration::from_millis(5)).await;
-            }
-        };
-        timeout(PATIENCE, wait)
-            .await
-            .unwrap_or_else(|_| panic!("the cluster does not commit: {}", self.state()));
+    pub(crate) async fn wait_for_commits(&self, count: u64) {
+        wait_until("commits", || self.committed.load(Ordering::SeqCst) >= count).await;
     }
 
-    pub(crate) async fn still_commits(&self) {
-        self.commit(self.committed.load(Ordering::SeqCst) + 10).await;
+    pub(crate) async fn assert_still_commits(&self) {
+        self.wait_for_commits(self.committed.load(Ordering::SeqCst) + 10).await;
         assert_eq!(PANICS.load(Ordering::SeqCst), self.panics_before, "a thread panicked");
     }
 
-    fn state(&self) -> String {
-        let line = |node: &Node| {
-            let m = node.metrics();
-            format!(
-                "{} {:?} term {} last {} commit {}",
-                node.raft.id(),
-                m.role,
-                m.term,
-                m.last,
-                m.commit_index
-            )
-        };
-        self.nodes.iter().map(line).collect::<Vec<_>>().join("; ")
-    }
-
-    /// The cluster commits, every server applies everything, nothing panicked, and no more memory was taken than this.
-    pub(crate) async fn finish(mut self, memory: u64) {
-        self.still_commits().await;
-        let peak = self.memory_peak.load(Ordering::SeqCst).max(resident());
-        let grown = peak.saturating_sub(self.memory_before);
-        assert!(grown <= memory, "memory grew by {} MiB", grown >> 20);
+    /// Asserts that the cluster still commits, all servers converge, no thread panicked, and memory grew by at most
+    /// `memory_limit` bytes.
+    pub(crate) async fn finish(mut self, memory_limit: u64) {
+        self.assert_still_commits().await;
+        let peak = self.memory_peak.load(Ordering::SeqCst).max(resident_bytes());
+        let growth = peak.saturating_sub(self.memory_before);
+        assert!(growth <= memory_limit, "memory grew by {} MiB", growth >> 20);
         self.background.shutdown().await;
-        let settled = async {
-            loop {
-                let counts: Vec<_> = self.nodes.iter().map(|n| n.applied.load(Ordering::SeqCst)).collect();
-                let commits: Vec<_> = self.nodes.iter().map(|node| node.metrics().commit_index).collect();
-                let all_equal =
-                    counts.iter().all(|c| *c == counts[0]) && commits.iter().all(|c| *c == commits[0]);
-                if all_equal {
-                    return;
-                }
-                sleep(Duration::from_millis(5)).await;
-            }
+        let converged = || {
+            let counts: Vec<_> =
+                self.counters.iter().map(|counter| counter.0.load(Ordering::SeqCst)).collect();
+            let commits: Vec<_> =
+                self.servers.iter().map(|server| server.raft.current_metrics().commit_index).collect();
+            counts.iter().all(|count| *count == counts[0])
+                && commits.iter().all(|wait_for_commits| *wait_for_commits == commits[0])
         };
-        timeout(PATIENCE, settled).await.unwrap_or_else(|_| panic!("not all follow: {}", self.state()));
-        for node in &self.nodes {
-            node.raft.shutdown().await;
+        wait_until("convergence", converged).await;
+        for server in &self.servers {
+            server.raft.shutdown().await;
         }
         assert_eq!(PANICS.load(Ordering::SeqCst), self.panics_before, "a thread panicked");
     }
@@ -250,25 +203,16 @@ async fn propose(rafts: Vec<Raft>, committed: Arc<AtomicU64>) {
 
 async fn watch_memory(peak: Arc<AtomicU64>) {
     loop {
-        peak.fetch_max(resident(), Ordering::SeqCst);
+        peak.fetch_max(resident_bytes(), Ordering::SeqCst);
         sleep(Duration::from_millis(5)).await;
     }
 }
 
 /// Sends `bytes` on a new connection, half-closes it, and returns the response.
-pub(crate) async fn talk(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
+pub(crate) async fn exchange(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).await.unwrap();
     // The server may close the connection during the write.
     let _ = stream.write_all(bytes).await;
     let _ = stream.shutdown().await;
     read_to_end(stream).await
-}
-
-/// Everything up to the end of the connection.
-pub(crate) async fn read_to_end(mut stream: TcpStream) -> Vec<u8> {
-    let mut answer = Vec::new();
-    // A connection closed with unread bytes ends in a reset, which is as good an end.
-    let _ =
-        timeout(PATIENCE, stream.read_to_end(&mut answer)).await.expect("the connection should be closed");
-    answer
 }

@@ -1,16 +1,16 @@
 //! Bad input against running servers: whatever arrives on the Raft port, nothing panics, memory stays bounded, and the
 //! cluster commits.
 //!
-//! Every test starts three servers over TCP with a client that keeps proposing, sends bad input to each of them, and then
-//! waits for more commits. The tests run one at a time, so that memory growth can be attributed to a single test.
+//! Every test starts three servers over TCP with a client that keeps proposing, sends bad input to each of them, and
+//! then waits for more commits. The tests run one at a time, so that memory growth can be attributed to a single test.
 
 #![cfg(unix)]
 #![allow(clippy::disallowed_methods, reason = "tests may start tasks and read the clock")]
 
 mod cluster;
-#[path = "../logged.rs"]
-mod logged;
 mod message;
+#[path = "../support/mod.rs"]
+mod support;
 
 use std::io::Write as _;
 use std::net::SocketAddr;
@@ -28,28 +28,31 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use cluster::{Cluster, PATIENCE, read_to_end, talk};
-use message::{CALLS, Message};
+use crate::support::{TIMEOUT, read_to_end};
+use cluster::{LoadedCluster, exchange};
+use message::{
+    APPEND_ENTRIES, CALLS, INSTALL_SNAPSHOT, Message, REQUEST_PRE_VOTE, REQUEST_VOTE, TIMEOUT_NOW,
+};
 
 /// The memory growth that the fault catalogue allows: twice the largest message.
-const MEMORY: u64 = 2 * (64 << 20);
+const MEMORY_LIMIT: u64 = 2 * (64 << 20);
 
 /// Runs [`exchange`] for each input, 16 at a time.
-async fn talk_all(address: SocketAddr, inputs: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
+async fn exchange_all(address: SocketAddr, inputs: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
     let mut inputs = inputs.into_iter().enumerate();
     let mut open = JoinSet::new();
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     loop {
         while open.len() < 16
             && let Some((number, input)) = inputs.next()
         {
-            open.spawn(async move { (number, talk(address, &input).await) });
+            open.spawn(async move { (number, exchange(address, &input).await) });
         }
         let Some(done) = open.join_next().await else { break };
-        answers.push(done.unwrap());
+        responses.push(done.unwrap());
     }
-    answers.sort_unstable_by_key(|(number, _)| *number);
-    answers.into_iter().map(|(_, answer)| answer).collect()
+    responses.sort_unstable_by_key(|(number, _)| *number);
+    responses.into_iter().map(|(_, response)| response).collect()
 }
 
 /// Every MessagePack header that can announce 2^32-1 bytes or items.
@@ -63,7 +66,7 @@ const BOMBS: [&[u8]; 5] = [
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn huge_lengths_and_deep_nesting_are_rejected() {
-    let cluster = Cluster::start(TcpOptions::default(), Config::default()).await;
+    let cluster = LoadedCluster::start(TcpOptions::default(), Config::default()).await;
     let mut bombs = Vec::new();
     for (_, kind) in CALLS {
         for bomb in BOMBS {
@@ -82,45 +85,46 @@ async fn huge_lengths_and_deep_nesting_are_rejected() {
             stream.write_all(b"\x00\x81\xa2ID\xdb\x03\xf0\x00\x00").await.unwrap();
             waiting.push(stream);
         }
-        for answer in talk_all(address, bombs.clone()).await {
-            assert_eq!(answer, b"", "an oversized message got a response");
+        for response in exchange_all(address, bombs.clone()).await {
+            assert_eq!(response, b"", "an oversized message got a response");
         }
-        cluster.still_commits().await;
+        cluster.assert_still_commits().await;
     }
-    cluster.finish(MEMORY).await;
+    cluster.finish(MEMORY_LIMIT).await;
 }
 
 /// One stale message per RPC: an old term and an already committed entry.
-fn messages() -> Vec<Message> {
+fn stale_messages() -> Vec<Message> {
     (0..CALLS.len()).map(|kind| Message::stale(kind, "x")).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn truncated_and_corrupted_messages_are_harmless() {
-    let cluster = Cluster::start(TcpOptions::default(), Config::default()).await;
+    let cluster = LoadedCluster::start(TcpOptions::default(), Config::default()).await;
     // Ensures that every one-byte index is below the commit index.
-    cluster.commit(300).await;
+    cluster.wait_for_commits(300).await;
     for (number, address) in cluster.addresses().into_iter().enumerate() {
-        for message in messages() {
+        for message in stale_messages() {
             let bytes = message.encode();
-            let cut: Vec<_> = (0..bytes.len()).map(|end| bytes[..end].to_vec()).collect();
-            for (end, answer) in talk_all(address, cut).await.into_iter().enumerate() {
-                assert_eq!(answer, b"", "{message:?} got a response after {end} bytes");
+            let truncated: Vec<_> = (0..bytes.len()).map(|end| bytes[..end].to_vec()).collect();
+            for (end, response) in exchange_all(address, truncated).await.into_iter().enumerate() {
+                assert_eq!(response, b"", "{message:?} got a response after {end} bytes");
             }
             // Each server gets different bit masks.
             let masks: &[u8] = [&[0x01, 0x80][..], &[0x20], &[0xff]][number];
-            let flip = |at: usize, mask: u8| {
+            let flip = |position: usize, mask: u8| {
                 let mut bytes = bytes.clone();
-                bytes[at] ^= mask;
+                bytes[position] ^= mask;
                 bytes
             };
-            let flipped = (0..bytes.len()).flat_map(|at| masks.iter().map(move |mask| flip(at, *mask)));
-            talk_all(address, flipped.collect()).await;
+            let flipped =
+                (0..bytes.len()).flat_map(|position| masks.iter().map(move |mask| flip(position, *mask)));
+            exchange_all(address, flipped.collect()).await;
         }
-        cluster.still_commits().await;
+        cluster.assert_still_commits().await;
     }
-    cluster.finish(MEMORY).await;
+    cluster.finish(MEMORY_LIMIT).await;
 }
 
 /// Values of every MessagePack type. None is valid for every field.
@@ -145,22 +149,22 @@ const VALUES: [&[u8]; 16] = [
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mistyped_duplicate_unknown_and_missing_fields_are_harmless() {
-    let cluster = Cluster::start(TcpOptions::default(), Config::default()).await;
-    cluster.commit(300).await;
+    let cluster = LoadedCluster::start(TcpOptions::default(), Config::default()).await;
+    cluster.wait_for_commits(300).await;
     let mut inputs = Vec::new();
-    for message in messages() {
-        for (at, (key, _)) in message.fields.iter().enumerate() {
+    for message in stale_messages() {
+        for (position, (key, _)) in message.fields.iter().enumerate() {
             for value in VALUES {
                 let mut wrong = message.clone();
-                wrong.fields[at].1 = value.to_vec();
+                wrong.fields[position].1 = value.to_vec();
                 inputs.push(wrong.encode());
             }
             let mut missing = message.clone();
-            missing.fields.remove(at);
+            missing.fields.remove(position);
             inputs.push(missing.encode());
-            let mut twice = message.clone();
-            twice.fields.push((key, b"\xc0".to_vec()));
-            inputs.push(twice.encode());
+            let mut duplicate = message.clone();
+            duplicate.fields.push((key, b"\xc0".to_vec()));
+            inputs.push(duplicate.encode());
         }
         let mut unknown = message.clone();
         unknown.fields.push(("Unknown", [&b"\x93"[..], b"\x01", b"\xa1x", b"\x81\x01\x90"].concat()));
@@ -170,13 +174,13 @@ async fn mistyped_duplicate_unknown_and_missing_fields_are_harmless() {
         inputs.push([&[message.type_byte()][..], b"\x9f", &[0xc0; 15]].concat());
     }
     for address in cluster.addresses() {
-        talk_all(address, inputs.clone()).await;
-        cluster.still_commits().await;
+        exchange_all(address, inputs.clone()).await;
+        cluster.assert_still_commits().await;
     }
-    cluster.finish(MEMORY).await;
+    cluster.finish(MEMORY_LIMIT).await;
 }
 
-fn decoded(kind: usize, answer: Vec<u8>) -> Option<ResponseFrame> {
+fn decode_response(kind: usize, response: Vec<u8>) -> Option<ResponseFrame> {
     let calls = [
         Call::AppendEntries,
         Call::RequestVote,
@@ -185,13 +189,13 @@ fn decoded(kind: usize, answer: Vec<u8>) -> Option<ResponseFrame> {
         Call::RequestPreVote,
         Call::ReadIndex,
     ];
-    (!answer.is_empty())
-        .then(|| ResponseFrame::decode(calls[kind], answer.into(), &Limits::default()).unwrap())
+    (!response.is_empty())
+        .then(|| ResponseFrame::decode(calls[kind], response.into(), &Limits::default()).unwrap())
 }
 
 /// Whether the server closed the connection without a response, returned an error, or rejected the request.
-fn refused(kind: usize, answer: Vec<u8>) -> bool {
-    let Some(frame) = decoded(kind, answer) else { return true };
+fn refused(kind: usize, response: Vec<u8>) -> bool {
+    let Some(frame) = decode_response(kind, response) else { return true };
     !frame.error.is_empty()
         || match frame.body {
             Some(ResponseBody::AppendEntries(body)) => !body.success,
@@ -205,12 +209,12 @@ fn refused(kind: usize, answer: Vec<u8>) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn out_of_range_numbers_and_noncontiguous_entries_are_rejected() {
-    let cluster = Cluster::start(TcpOptions::default(), Config::default()).await;
-    cluster.commit(300).await;
+    let cluster = LoadedCluster::start(TcpOptions::default(), Config::default()).await;
+    cluster.wait_for_commits(300).await;
     let term = cluster.term();
     let mut forged = Vec::new();
-    for message in messages() {
-        for (at, (key, _)) in message.fields.iter().enumerate() {
+    for message in stale_messages() {
+        for (position, (key, _)) in message.fields.iter().enumerate() {
             if !["Term", "PrevLogEntry", "PrevLogTerm", "LeaderCommitIndex", "LastLogIndex", "LastLogTerm"]
                 .contains(key)
             {
@@ -218,14 +222,14 @@ async fn out_of_range_numbers_and_noncontiguous_entries_are_rejected() {
             }
             for value in [1 << 63, u64::MAX] {
                 let mut high = message.clone().with("Term", message::number(term));
-                high.fields[at].1 = message::number(value);
+                high.fields[position].1 = message::number(value);
                 forged.push(high);
             }
         }
     }
-    let entry = |index, of| message::entry(index, of, 0, b"forged");
+    let entry = |index, entry_term| message::entry(index, entry_term, 0, b"forged");
     let append = |prev: u64, entries: Vec<Vec<u8>>| {
-        Message::stale(0, "x")
+        Message::stale(APPEND_ENTRIES, "x")
             .with("Term", message::number(term))
             .with("PrevLogEntry", message::number(prev))
             .with("PrevLogTerm", message::number(term))
@@ -242,18 +246,18 @@ async fn out_of_range_numbers_and_noncontiguous_entries_are_rejected() {
     forged.push(append(5, vec![message::entry(6, term, 5, b"no configuration")]));
     for address in cluster.addresses() {
         let inputs = forged.iter().map(Message::encode).collect();
-        for (message, answer) in forged.iter().zip(talk_all(address, inputs).await) {
-            assert!(refused(message.kind, answer.clone()), "{message:?} was accepted: {answer:x?}");
+        for (message, response) in forged.iter().zip(exchange_all(address, inputs).await) {
+            assert!(refused(message.kind, response.clone()), "{message:?} was accepted: {response:x?}");
         }
-        cluster.still_commits().await;
+        cluster.assert_still_commits().await;
     }
     assert!(cluster.term() < term + 100, "a server adopted a forged term");
-    cluster.finish(MEMORY).await;
+    cluster.finish(MEMORY_LIMIT).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn other_protocols_are_rejected() {
-    let cluster = Cluster::start(TcpOptions::default(), Config::default()).await;
+    let cluster = LoadedCluster::start(TcpOptions::default(), Config::default()).await;
     let mut inputs: Vec<Vec<u8>> =
         (5..=u8::MAX).filter(|kind| *kind != 128).map(|kind| [&[kind][..], b"\x80"].concat()).collect();
     inputs.push(b"GET / HTTP/1.1\r\nHost: raft\r\n\r\n".to_vec());
@@ -262,24 +266,24 @@ async fn other_protocols_are_rejected() {
     inputs.push(vec![0; 100_000]);
     inputs.push(vec![0xff; 100_000]);
     for address in cluster.addresses() {
-        for (input, answer) in inputs.iter().zip(talk_all(address, inputs.clone()).await) {
-            assert_eq!(answer, b"", "{:x?} got a response", &input[..2]);
+        for (input, response) in inputs.iter().zip(exchange_all(address, inputs.clone()).await) {
+            assert_eq!(response, b"", "{:x?} got a response", &input[..2]);
         }
-        cluster.still_commits().await;
+        cluster.assert_still_commits().await;
     }
-    cluster.finish(MEMORY).await;
+    cluster.finish(MEMORY_LIMIT).await;
 }
 
 /// Sends `head`, then one byte at a time until the server closes the connection.
-async fn drip(address: SocketAddr, head: Vec<u8>) {
+async fn trickle(address: SocketAddr, head: Vec<u8>) {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(&head).await.unwrap();
-    let dripping = async {
+    let trickling = async {
         while stream.write_all(b"\x00").await.is_ok() {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, dripping).await.expect("the slow connection should be closed");
+    timeout(TIMEOUT, trickling).await.expect("the slow connection should be closed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -290,16 +294,16 @@ async fn slow_idle_and_churning_connections_do_not_block() {
         connections_max: 100,
         ..TcpOptions::default()
     };
-    let cluster = Cluster::start(options, Config::default()).await;
-    let snapshot = Message::stale(2, "x")
+    let cluster = LoadedCluster::start(options, Config::default()).await;
+    let snapshot = Message::stale(INSTALL_SNAPSHOT, "x")
         .with("Term", message::number(cluster.term()))
         .with("Size", message::number(1 << 20));
     let mut slow = JoinSet::new();
     for address in cluster.addresses() {
-        slow.spawn(drip(address, Vec::new()));
-        slow.spawn(drip(address, b"\x00\x8f\xa4".to_vec()));
-        slow.spawn(drip(address, b"\x00\x81\xa2ID\xdb\x00\x10\x00\x00".to_vec()));
-        slow.spawn(drip(address, snapshot.encode()));
+        slow.spawn(trickle(address, Vec::new()));
+        slow.spawn(trickle(address, b"\x00\x8f\xa4".to_vec()));
+        slow.spawn(trickle(address, b"\x00\x81\xa2ID\xdb\x00\x10\x00\x00".to_vec()));
+        slow.spawn(trickle(address, snapshot.encode()));
     }
     // More idle connections than `connections_max` on each server.
     let mut idle = Vec::new();
@@ -308,20 +312,20 @@ async fn slow_idle_and_churning_connections_do_not_block() {
             idle.push(TcpStream::connect(address).await.unwrap());
         }
     }
-    cluster.still_commits().await;
+    cluster.assert_still_commits().await;
     for address in cluster.addresses() {
         for _ in 0..1000 {
             drop(TcpStream::connect(address).await.unwrap());
         }
     }
-    cluster.still_commits().await;
+    cluster.assert_still_commits().await;
     while let Some(done) = slow.join_next().await {
         done.expect("every slow connection should be closed");
     }
     for stream in idle {
         assert_eq!(read_to_end(stream).await, b"", "an idle connection should be closed without a response");
     }
-    cluster.finish(MEMORY).await;
+    cluster.finish(MEMORY_LIMIT).await;
 }
 
 /// How many files this process may have open.
@@ -333,8 +337,8 @@ fn open_files_max() -> usize {
     soft.map_or(256, |soft| soft.parse().unwrap_or(usize::MAX))
 }
 
-/// Opens 10,000 connections, or as many as the file limit allows, and prints the number. Both ends are in this process, so
-/// a low limit also lowers the servers' `connections_max`.
+/// Opens 10,000 connections, or as many as the file limit allows, and prints the number. Both ends are in this process,
+/// so a low limit also lowers the servers' `connections_max`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn ten_thousand_idle_connections_do_not_block() {
@@ -343,27 +347,27 @@ async fn ten_thousand_idle_connections_do_not_block() {
     let connections_max = defaults.connections_max.min(files / 8);
     let count = (files - 3 * connections_max - 100).min(10_000);
     println!("{count} idle connections, of which each server holds {connections_max}");
-    let cluster = Cluster::start(TcpOptions { connections_max, ..defaults }, Config::default()).await;
+    let cluster = LoadedCluster::start(TcpOptions { connections_max, ..defaults }, Config::default()).await;
     let mut idle = Vec::new();
     for address in cluster.addresses().into_iter().cycle().take(count) {
         idle.push(TcpStream::connect(address).await.unwrap());
     }
-    cluster.still_commits().await;
+    cluster.assert_still_commits().await;
     for address in cluster.addresses() {
-        let answer = talk(address, &Message::stale(0, "x").encode()).await;
-        assert!(decoded(0, answer).is_some(), "a new request got no response");
+        let response = exchange(address, &Message::stale(APPEND_ENTRIES, "x").encode()).await;
+        assert!(decode_response(APPEND_ENTRIES, response).is_some(), "a new request got no response");
     }
-    cluster.finish(MEMORY).await;
+    cluster.finish(MEMORY_LIMIT).await;
     assert_eq!(idle.len(), count);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_with_invalid_size_or_version_are_rejected() {
     let options = TcpOptions { io_timeout: Duration::from_millis(500), ..TcpOptions::default() };
-    let cluster = Cluster::start(options, Config::default()).await;
-    cluster.commit(50).await;
+    let cluster = LoadedCluster::start(options, Config::default()).await;
+    cluster.wait_for_commits(50).await;
     let snapshot = |size: i64, version: i64, body: usize| {
-        let message = Message::stale(2, "x")
+        let message = Message::stale(INSTALL_SNAPSHOT, "x")
             .with("Term", message::number(cluster.term()))
             .with("LastLogIndex", message::number(1 << 40))
             .with("LastLogTerm", message::number(1))
@@ -384,23 +388,21 @@ async fn snapshots_with_invalid_size_or_version_are_rejected() {
         snapshot(10, 7, 1000),
     ];
     for address in cluster.addresses() {
-        for (number, answer) in talk_all(address, inputs.clone()).await.into_iter().enumerate() {
-            assert!(refused(2, answer), "snapshot {number} was accepted");
+        for (number, response) in exchange_all(address, inputs.clone()).await.into_iter().enumerate() {
+            assert!(refused(INSTALL_SNAPSHOT, response), "snapshot {number} was accepted");
         }
-        cluster.still_commits().await;
+        cluster.assert_still_commits().await;
     }
-    for node in &cluster.nodes {
-        let stored = node.stored_snapshot();
-        assert!(stored.is_none(), "nothing of it was kept: {stored:?}");
-    }
-    // One that is whole, but of a leader whose term is over, is read away.
-    let stale =
-        Message::stale(2, "x").with("Term", message::number(0)).with("Size", message::number(3 << 20));
+    cluster.assert_no_snapshot_stored();
+    // A complete snapshot from an old term is drained and rejected.
+    let stale = Message::stale(INSTALL_SNAPSHOT, "x")
+        .with("Term", message::number(0))
+        .with("Size", message::number(3 << 20));
     for address in cluster.addresses() {
-        let answer = talk(address, &[stale.encode(), vec![b'x'; 3 << 20]].concat()).await;
-        assert!(refused(2, answer), "a snapshot of an old term was accepted");
+        let response = exchange(address, &[stale.encode(), vec![b'x'; 3 << 20]].concat()).await;
+        assert!(refused(INSTALL_SNAPSHOT, response), "a snapshot of an old term was accepted");
     }
-    cluster.finish(MEMORY).await;
+    cluster.finish(MEMORY_LIMIT).await;
 }
 
 /// The checksum that a sender announces for this state.
@@ -412,13 +414,13 @@ fn checksum(state: &[u8]) -> u64 {
     snapshots.checksum(last).unwrap().unwrap()
 }
 
-/// Announces a snapshot and sends `body` once the server requests it. Returns the final response, or `None` if the server
-/// did not request the body.
+/// Announces a snapshot and sends `body` once the server requests it. Returns the final response, or `None` if the
+/// server did not request the body.
 async fn offer(address: SocketAddr, head: &Message, body: &[u8]) -> Option<Vec<u8>> {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(&head.encode()).await.unwrap();
     let mut frames = FrameBuffer::new(Limits::default());
-    let asked = loop {
+    let first_response = loop {
         if let Some(frame) = frames.take_response(Call::InstallSnapshot).unwrap() {
             break frame;
         }
@@ -426,7 +428,8 @@ async fn offer(address: SocketAddr, head: &Message, body: &[u8]) -> Option<Vec<u
             return None;
         }
     };
-    let Some(ResponseBody::InstallSnapshot(InstallSnapshotResponse { offset: Some(0), .. })) = asked.body
+    let Some(ResponseBody::InstallSnapshot(InstallSnapshotResponse { offset: Some(0), .. })) =
+        first_response.body
     else {
         return None;
     };
@@ -439,39 +442,36 @@ async fn offer(address: SocketAddr, head: &Message, body: &[u8]) -> Option<Vec<u
 /// The snapshots carry the leader's id, so followers start storing them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_with_wrong_checksum_or_length_is_discarded() {
-    let cluster = Cluster::start(TcpOptions::default(), Config::default()).await;
-    cluster.commit(50).await;
+    let cluster = LoadedCluster::start(TcpOptions::default(), Config::default()).await;
+    cluster.wait_for_commits(50).await;
     let state = [7; 100_000];
-    let (half, right) = (&state[..50_000], checksum(&state));
+    let (half, valid_checksum) = (&state[..50_000], checksum(&state));
     for (what, size, checksum, body) in [
-        ("different state", state.len(), !right, &state[..]),
-        ("longer state", half.len(), right, &state[..]),
-        ("shorter state", state.len(), right, half),
+        ("different state", state.len(), !valid_checksum, &state[..]),
+        ("longer state", half.len(), valid_checksum, &state[..]),
+        ("shorter state", state.len(), valid_checksum, half),
     ] {
         let offered = async {
             loop {
                 let leader = cluster.leader().await;
-                let head = Message::stale(2, cluster.nodes[leader].raft.id().as_str())
+                let head = Message::stale(INSTALL_SNAPSHOT, cluster.servers[leader].raft.id().as_str())
                     .with("Term", message::number(cluster.term()))
                     .with("LastLogIndex", message::number(1 << 40))
                     .with("Size", message::number(size as u64))
                     .with("Checksum", message::number(checksum));
                 // A follower receives one snapshot at a time, and the previous one may still be in progress.
-                if let Some(answer) = offer(cluster.addresses()[(leader + 1) % 3], &head, body).await {
-                    return answer;
+                if let Some(response) = offer(cluster.addresses()[(leader + 1) % 3], &head, body).await {
+                    return response;
                 }
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        let answer = timeout(PATIENCE, offered).await.expect("a follower should request the snapshot");
-        assert!(refused(2, answer), "{what} was accepted");
-        cluster.still_commits().await;
+        let response = timeout(TIMEOUT, offered).await.expect("a follower should request the snapshot");
+        assert!(refused(INSTALL_SNAPSHOT, response), "{what} was accepted");
+        cluster.assert_still_commits().await;
     }
-    for node in &cluster.nodes {
-        let stored = node.stored_snapshot();
-        assert!(stored.is_none(), "{} kept {stored:?}", node.raft.id());
-    }
-    cluster.finish(MEMORY).await;
+    cluster.assert_no_snapshot_stored();
+    cluster.finish(MEMORY_LIMIT).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -479,8 +479,8 @@ async fn unknown_peers_cannot_win_votes_or_depose_leader() {
     // A long timeout, so that a descheduled follower still considers its leader alive.
     let long = Duration::from_secs(10);
     let config = Config { election_timeout: long, disk_stall_limit: long, ..Config::default() };
-    let cluster = Cluster::start(TcpOptions::default(), config).await;
-    cluster.commit(20).await;
+    let cluster = LoadedCluster::start(TcpOptions::default(), config).await;
+    cluster.wait_for_commits(20).await;
     let (leader, term) = (cluster.leader().await, cluster.term());
     let long_log = |message: Message| {
         message.with("LastLogIndex", message::number(1 << 40)).with("LastLogTerm", message::number(1 << 40))
@@ -488,49 +488,50 @@ async fn unknown_peers_cannot_win_votes_or_depose_leader() {
     let mut forged = Vec::new();
     for id in ["stranger", ""] {
         for claimed in [term + 1, 1 << 62, (1 << 63) - 1, 1 << 63, u64::MAX] {
-            for kind in [1, 4] {
+            for kind in [REQUEST_VOTE, REQUEST_PRE_VOTE] {
                 forged.push(long_log(Message::stale(kind, id)).with("Term", message::number(claimed)));
             }
         }
-        forged.push(Message::stale(3, id));
-        forged.push(Message::stale(3, id).with("Term", message::number(term)));
+        forged.push(Message::stale(TIMEOUT_NOW, id));
+        forged.push(Message::stale(TIMEOUT_NOW, id).with("Term", message::number(term)));
         // No id, and no address to fall back on.
-        let nameless = long_log(Message::stale(1, "")).with("Addr", b"\xa0".to_vec());
+        let nameless = long_log(Message::stale(REQUEST_VOTE, "")).with("Addr", b"\xa0".to_vec());
         forged.push(nameless.with("Candidate", b"\xa0".to_vec()).with("Term", message::number(1 << 62)));
     }
     for address in cluster.addresses() {
         let inputs = forged.iter().map(Message::encode).collect();
-        for (message, answer) in forged.iter().zip(talk_all(address, inputs).await) {
-            assert!(refused(message.kind, answer), "{message:?} was granted");
+        for (message, response) in forged.iter().zip(exchange_all(address, inputs).await) {
+            assert!(refused(message.kind, response), "{message:?} was granted");
         }
     }
     // A second leader in the same term contacts the real leader.
-    let rival = Message::stale(0, "rival")
+    let rival = Message::stale(APPEND_ENTRIES, "rival")
         .with("Term", message::number(term))
         .with("PrevLogEntry", message::number(0))
         .with("PrevLogTerm", message::number(0))
         .with("Entries", message::list(&[message::entry(1, term, 0, b"forged")]));
-    let answer = talk(cluster.addresses()[leader], &rival.encode()).await;
-    assert!(refused(0, answer), "the leader followed a rival");
-    cluster.still_commits().await;
+    let response = exchange(cluster.addresses()[leader], &rival.encode()).await;
+    assert!(refused(APPEND_ENTRIES, response), "the leader followed a rival");
+    cluster.assert_still_commits().await;
     assert_eq!((cluster.leader().await, cluster.term()), (leader, term), "the leader or term changed");
-    cluster.finish(MEMORY).await;
+    cluster.finish(MEMORY_LIMIT).await;
 }
 
-/// The number of one-byte proposals, unless the `PROPOSALS` variable overrides it. Takes a few seconds in a debug build.
+/// The number of one-byte proposals, unless the `PROPOSALS` variable overrides it. Takes a few seconds in a debug
+/// build.
 const PROPOSALS: usize = 50_000;
 const CLIENTS: usize = 1000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oversized_and_excess_proposals_are_rejected() {
     let config = Config { proposal_queue: 256, ..Config::default() };
-    let cluster = Cluster::start(TcpOptions::default(), config).await;
-    let leader = cluster.nodes[cluster.leader().await].raft.clone();
+    let cluster = LoadedCluster::start(TcpOptions::default(), config).await;
+    let leader = cluster.servers[cluster.leader().await].raft.clone();
     let size = 100 << 20;
     let refused = leader.propose(vec![0_u8; size]).await;
     assert!(matches!(refused, Err(ProposeError::TooLarge { size: s, .. }) if s == size), "{refused:?}");
-    let given = std::env::var("PROPOSALS").ok().and_then(|text| text.parse().ok());
-    let proposals = given.unwrap_or(PROPOSALS);
+    let requested = std::env::var("PROPOSALS").ok().and_then(|text| text.parse().ok());
+    let proposals = requested.unwrap_or(PROPOSALS);
     let mut clients = JoinSet::new();
     for _ in 0..CLIENTS {
         let raft = leader.clone();
@@ -550,23 +551,24 @@ async fn oversized_and_excess_proposals_are_rejected() {
     }
     let (mut applied, mut overloaded) = (0, 0);
     while let Some(done) = clients.join_next().await {
-        let (some, refused) = done.unwrap();
-        applied += some;
-        overloaded += refused;
+        let (client_applied, client_overloaded) = done.unwrap();
+        applied += client_applied;
+        overloaded += client_overloaded;
     }
     assert!(applied >= 256, "{applied} of {proposals} proposals were applied");
     assert!(overloaded > 0, "{CLIENTS} clients did not fill a queue of 256");
-    cluster.finish(MEMORY + size as u64).await;
+    cluster.finish(MEMORY_LIMIT + size as u64).await;
 }
 
-/// Three names with line breaks or terminal control sequences, which must be escaped in logs, and one valid unusual name.
+/// Three names with line breaks or terminal control sequences, which must be escaped in logs, and one valid unusual
+/// name.
 const NAMES: [&str; 4] =
     ["a\n2026-01-01 ERROR forged", "b\r\x1b[2J\x1b[31m", "c\u{2028}\u{85}d", "ü漢 \"<&>"];
 
 /// Adds a non-voter through the current leader. Returns false if the id or address is invalid.
-async fn add(cluster: &Cluster, id: &str, address: &str) -> bool {
+async fn add(cluster: &LoadedCluster, id: &str, address: &str) -> bool {
     loop {
-        let leader = &cluster.nodes[cluster.leader().await].raft;
+        let leader = &cluster.servers[cluster.leader().await].raft;
         match leader.add_nonvoter(id.into(), address.into(), None).await {
             Ok(_) => return true,
             Err(ChangeError::Invalid(_)) => return false,
@@ -575,9 +577,9 @@ async fn add(cluster: &Cluster, id: &str, address: &str) -> bool {
     }
 }
 
-async fn remove(cluster: &Cluster, id: &str) {
+async fn remove(cluster: &LoadedCluster, id: &str) {
     loop {
-        let leader = &cluster.nodes[cluster.leader().await].raft;
+        let leader = &cluster.servers[cluster.leader().await].raft;
         match leader.remove_server(id.into(), None).await {
             Ok(_) | Err(ChangeError::Invalid(_)) => return,
             Err(_) => sleep(Duration::from_millis(20)).await,
@@ -588,8 +590,8 @@ async fn remove(cluster: &Cluster, id: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn server_names_cannot_inject_log_lines() {
-    let lines = logged::start();
-    let cluster = Cluster::start(TcpOptions::default(), Config::default()).await;
+    let lines = support::logs::capture_all();
+    let cluster = LoadedCluster::start(TcpOptions::default(), Config::default()).await;
     let term = cluster.term();
     let long = "n".repeat(4096);
     for name in NAMES.into_iter().chain([long.as_str()]) {
@@ -598,13 +600,13 @@ async fn server_names_cannot_inject_log_lines() {
             message.with("Term", message::number(term)).encode()
         };
         let mut inputs: Vec<_> = (0..CALLS.len()).map(forged).collect();
-        let suffrage = Message::stale(0, name).with(
+        let suffrage = Message::stale(APPEND_ENTRIES, name).with(
             "Entries",
             message::list(&[message::entry(1, 1, 5, &message::configuration(name, name, 9))]),
         );
         inputs.push(suffrage.encode());
         for address in cluster.addresses() {
-            talk_all(address, inputs.clone()).await;
+            exchange_all(address, inputs.clone()).await;
         }
         // Such names must not become members either: the configuration entry could not be replicated.
         for (id, address) in [(name, "127.0.0.1:1"), ("d", name)] {
@@ -613,10 +615,10 @@ async fn server_names_cannot_inject_log_lines() {
                 remove(&cluster, id).await;
             }
         }
-        cluster.still_commits().await;
+        cluster.assert_still_commits().await;
     }
-    cluster.finish(MEMORY).await;
-    let lines = lines.taken();
+    cluster.finish(MEMORY_LIMIT).await;
+    let lines = lines.take();
     assert!(!lines.is_empty(), "nothing was logged");
     for line in lines {
         let plain = |c: char| !c.is_control() && c != '\u{2028}';
@@ -625,45 +627,41 @@ async fn server_names_cannot_inject_log_lines() {
     }
 }
 
-/// If it were stored, its high term would make it the newest snapshot: a restart would load it, and it would displace the
-/// real ones.
+/// If it were stored, its high term would make it the newest snapshot: a restart would load it, and it would displace
+/// the real ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_below_commit_index_is_not_stored() {
-    let cluster = Cluster::start(TcpOptions::default(), Config::default()).await;
-    cluster.commit(50).await;
-    let forged = Message::stale(2, "x")
+    let cluster = LoadedCluster::start(TcpOptions::default(), Config::default()).await;
+    cluster.wait_for_commits(50).await;
+    let forged = Message::stale(INSTALL_SNAPSHOT, "x")
         .with("Term", message::number(cluster.term()))
         .with("LastLogIndex", message::number(1))
         .with("LastLogTerm", message::number(1 << 40))
         .with("Size", message::number(5));
     for address in cluster.addresses() {
-        talk(address, &[&forged.encode()[..], b"state"].concat()).await;
-        cluster.still_commits().await;
+        exchange(address, &[&forged.encode()[..], b"state"].concat()).await;
+        cluster.assert_still_commits().await;
     }
-    for node in &cluster.nodes {
-        let stored = node.stored_snapshot();
-        assert!(stored.is_none(), "{} kept {stored:?}", node.raft.id());
-    }
-    cluster.finish(MEMORY).await;
+    cluster.assert_no_snapshot_stored();
+    cluster.finish(MEMORY_LIMIT).await;
 }
 
-/// Whoever sends a snapshot without end must not keep the leader's out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn endless_snapshot_does_not_block_leader_snapshot() {
-    let cluster = Cluster::start(TcpOptions::default(), Config::default()).await;
-    cluster.commit(50).await;
+    let cluster = LoadedCluster::start(TcpOptions::default(), Config::default()).await;
+    cluster.wait_for_commits(50).await;
     let leader = cluster.leader().await;
-    let leader_id = cluster.nodes[leader].raft.id().as_str();
+    let leader_id = cluster.servers[leader].raft.id().as_str();
     let victim = cluster.addresses()[(leader + 1) % 3];
     let snapshot = |id: &str, size: u64| {
-        let message = Message::stale(2, id).with("Term", message::number(cluster.term()));
+        let message = Message::stale(INSTALL_SNAPSHOT, id).with("Term", message::number(cluster.term()));
         message.with("Size", message::number(size)).encode()
     };
     let mut endless = TcpStream::connect(victim).await.unwrap();
     endless.write_all(&[&snapshot("x", 1 << 62)[..], &[0; 1 << 17]].concat()).await.unwrap();
     sleep(Duration::from_millis(100)).await;
-    let answer = talk(victim, &[&snapshot(leader_id, 5)[..], b"state"].concat()).await;
-    assert!(decoded(2, answer).is_some(), "the leader's snapshot got no response");
+    let response = exchange(victim, &[&snapshot(leader_id, 5)[..], b"state"].concat()).await;
+    assert!(decode_response(INSTALL_SNAPSHOT, response).is_some(), "the leader's snapshot got no response");
     drop(endless);
-    cluster.finish(MEMORY).await;
+    cluster.finish(MEMORY_LIMIT).await;
 }

@@ -3,7 +3,15 @@
 /// A key and the bytes of its value.
 pub(crate) type Field = (&'static str, Vec<u8>);
 
-/// The calls, each with its type byte.
+/// Indexes into [`CALLS`].
+pub(crate) const APPEND_ENTRIES: usize = 0;
+pub(crate) const REQUEST_VOTE: usize = 1;
+pub(crate) const INSTALL_SNAPSHOT: usize = 2;
+pub(crate) const TIMEOUT_NOW: usize = 3;
+pub(crate) const REQUEST_PRE_VOTE: usize = 4;
+const READ_INDEX: usize = 5;
+
+/// The name and type byte of each RPC.
 pub(crate) const CALLS: [(&str, u8); 6] = [
     ("AppendEntries", 0),
     ("RequestVote", 1),
@@ -25,21 +33,21 @@ impl Message {
     pub(crate) fn stale(kind: usize, id: &str) -> Self {
         let mut fields = vec![("Addr", text("x:1")), ("ID", text(id)), ("ProtocolVersion", vec![3])];
         fields.push(("Term", number(1)));
-        let more: Vec<Field> = match kind {
-            0 => vec![
+        let specific: Vec<Field> = match kind {
+            APPEND_ENTRIES => vec![
                 ("Entries", list(&[entry(2, 1, 0, b"forged")])),
                 ("Leader", text("x:1")),
                 ("LeaderCommitIndex", number(1)),
                 ("PrevLogEntry", number(1)),
                 ("PrevLogTerm", number(1)),
             ],
-            1 => vec![
+            REQUEST_VOTE => vec![
                 ("Candidate", text("x:1")),
                 ("LastLogIndex", number(1)),
                 ("LastLogTerm", number(1)),
                 ("LeadershipTransfer", vec![0xc2]),
             ],
-            2 => vec![
+            INSTALL_SNAPSHOT => vec![
                 ("Configuration", raw(&configuration("x", "x:1", 0))),
                 ("ConfigurationIndex", number(1)),
                 ("LastLogIndex", number(1)),
@@ -49,27 +57,26 @@ impl Message {
                 ("Size", number(0)),
                 ("SnapshotVersion", number(1)),
             ],
-            3 | 5 => {
-                // A TimeoutNow of a Go server has no term, nor has a read.
+            TIMEOUT_NOW | READ_INDEX => {
+                // ReadIndex has no term, and neither has hashicorp/raft's TimeoutNow.
                 fields.retain(|(key, _)| *key != "Term");
                 Vec::new()
             }
             _ => vec![("LastLogIndex", number(1)), ("LastLogTerm", number(1))],
         };
-        fields.extend(more);
+        fields.extend(specific);
         Self { kind, fields }
     }
 
     /// Adds a field, or replaces the one with that key.
     pub(crate) fn with(mut self, key: &'static str, value: Vec<u8>) -> Self {
-        match self.fields.iter_mut().find(|(known, _)| *known == key) {
+        match self.fields.iter_mut().find(|(existing, _)| *existing == key) {
             Some(field) => field.1 = value,
             None => self.fields.push((key, value)),
         }
         self
     }
 
-    /// The byte that names the call.
     pub(crate) const fn type_byte(&self) -> u8 {
         CALLS[self.kind].1
     }

@@ -18,39 +18,43 @@ pub(crate) struct Operation {
     pub(crate) invoked: u64,
     /// `None` if the outcome is unknown to the client.
     pub(crate) returned: Option<u64>,
-    pub(crate) what: What,
+    pub(crate) kind: OperationKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum What {
+pub(crate) enum OperationKind {
     /// A write at this position in the command order.
     Write(usize),
     /// A read that observed this many commands.
     Read(usize),
 }
 
-/// C1: the state is the list of all commands, so the order is known. A history is linearizable if and only if no operation
-/// is ordered before one that had returned when it was invoked.
+/// C1: the state is the list of all commands, so the order is known. A history is linearizable if and only if no
+/// operation is ordered before one that had returned when it was invoked.
 pub(crate) fn linearizable(history: &[Operation]) -> Result<(), String> {
-    let mut moments: Vec<(u64, bool, &Operation)> = Vec::new();
+    let mut events: Vec<(u64, bool, &Operation)> = Vec::new();
     for operation in history {
-        moments.push((operation.invoked, true, operation));
-        moments.extend(operation.returned.map(|returned| (returned, false, operation)));
+        events.push((operation.invoked, true, operation));
+        events.extend(operation.returned.map(|returned| (returned, false, operation)));
     }
-    moments.sort_by_key(|(moment, ..)| *moment);
+    events.sort_by_key(|(timestamp, ..)| *timestamp);
     // The most commands that any completed operation has observed.
-    let mut seen = 0;
-    for (_, begins, operation) in moments {
-        match operation.what {
-            What::Write(before) if begins && before < seen => {
-                return Err(format!("{operation:?} is ordered before the {seen} commands already observed"));
+    let mut observed = 0;
+    for (_, is_invocation, operation) in events {
+        match operation.kind {
+            OperationKind::Write(position) if is_invocation && position < observed => {
+                return Err(format!(
+                    "{operation:?} is ordered before the {observed} commands already observed"
+                ));
             }
-            What::Read(found) if begins && found < seen => {
-                return Err(format!("{operation:?} is stale: {seen} commands were observed before it began"));
+            OperationKind::Read(count) if is_invocation && count < observed => {
+                return Err(format!(
+                    "{operation:?} is stale: {observed} commands were observed before it began"
+                ));
             }
-            What::Write(before) if !begins => seen = seen.max(before + 1),
-            What::Read(found) if !begins => seen = seen.max(found),
-            What::Write(_) | What::Read(_) => {}
+            OperationKind::Write(position) if !is_invocation => observed = observed.max(position + 1),
+            OperationKind::Read(count) if !is_invocation => observed = observed.max(count),
+            OperationKind::Write(_) | OperationKind::Read(_) => {}
         }
     }
     Ok(())
@@ -58,57 +62,57 @@ pub(crate) fn linearizable(history: &[Operation]) -> Result<(), String> {
 
 /// The outcome of a command, as known to its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum CommandStatus {
     /// Acknowledged at this position.
-    Done {
-        at: usize,
+    Acknowledged {
+        position: usize,
         returned: u64,
     },
     /// Certainly not applied.
-    Refused,
+    Rejected,
     Unknown,
 }
 
 /// The history and invariant violations of one run.
-pub(crate) struct Truth {
+pub(crate) struct Checker {
     start: Instant,
     /// Commands in the order in which the first server applied each.
     order: Mutex<Vec<u64>>,
     leaders: Mutex<BTreeMap<Term, ServerId>>,
-    wrong: Mutex<Vec<String>>,
-    commands: Mutex<BTreeMap<u64, (u64, Fate)>>,
+    violations: Mutex<Vec<String>>,
+    commands: Mutex<BTreeMap<u64, (u64, CommandStatus)>>,
     reads: Mutex<Vec<Operation>>,
     /// The time of each leader's last heartbeat to any peer.
     heartbeats: Mutex<BTreeMap<(ServerId, Term), Instant>>,
-    moment: AtomicU64,
-    next: AtomicU64,
+    timestamp: AtomicU64,
+    last_value: AtomicU64,
     hash: AtomicU64,
     /// The number of operations that were made to hang.
     pub(crate) hung: AtomicU64,
     pub(crate) stop: AtomicBool,
 }
 
-impl Truth {
+impl Checker {
     pub(crate) fn new(seed: u64) -> Arc<Self> {
         Arc::new(Self {
             start: Instant::now(),
             order: Mutex::default(),
             leaders: Mutex::default(),
-            wrong: Mutex::default(),
+            violations: Mutex::default(),
             commands: Mutex::default(),
             reads: Mutex::default(),
             heartbeats: Mutex::default(),
-            moment: AtomicU64::new(0),
-            next: AtomicU64::new(0),
+            timestamp: AtomicU64::new(0),
+            last_value: AtomicU64::new(0),
             hash: AtomicU64::new(seed),
             hung: AtomicU64::new(0),
             stop: AtomicBool::new(false),
         })
     }
 
-    pub(crate) fn wrong(&self, sentence: String) {
-        self.note(&sentence);
-        lock(&self.wrong).push(sentence);
+    pub(crate) fn violation(&self, message: String) {
+        self.record_event(&message);
+        lock(&self.violations).push(message);
     }
 
     pub(crate) fn elapsed(&self) -> Duration {
@@ -116,7 +120,7 @@ impl Truth {
     }
 
     /// Folds an event and its time into the hash of the run.
-    pub(crate) fn note(&self, event: &str) {
+    pub(crate) fn record_event(&self, event: &str) {
         let fold = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
         let time = self.elapsed().as_nanos().to_le_bytes();
         let hash = time.iter().chain(event.as_bytes()).fold(self.hash.load(Ordering::Relaxed), fold);
@@ -128,28 +132,28 @@ impl Truth {
     }
 
     /// Returns the next logical timestamp in the order of all client events.
-    pub(crate) fn moment(&self) -> u64 {
-        self.moment.fetch_add(1, Ordering::SeqCst)
+    pub(crate) fn timestamp(&self) -> u64 {
+        self.timestamp.fetch_add(1, Ordering::SeqCst)
     }
 
     /// Allocates a unique command and records its invocation.
-    pub(crate) fn fresh(&self) -> u64 {
-        let value = self.next.fetch_add(1, Ordering::Relaxed) + 1;
-        lock(&self.commands).insert(value, (self.moment(), Fate::Unknown));
+    pub(crate) fn new_command(&self) -> u64 {
+        let value = self.last_value.fetch_add(1, Ordering::Relaxed) + 1;
+        lock(&self.commands).insert(value, (self.timestamp(), CommandStatus::Unknown));
         value
     }
 
     /// Records the outcome that a client received.
-    pub(crate) fn learns(&self, value: u64, fate: Fate) {
-        self.note(&format!("{value} {fate:?}"));
-        if let Some((_, known)) = lock(&self.commands).get_mut(&value) {
-            *known = fate;
+    pub(crate) fn record_status(&self, value: u64, status: CommandStatus) {
+        self.record_event(&format!("{value} {status:?}"));
+        if let Some((_, recorded)) = lock(&self.commands).get_mut(&value) {
+            *recorded = status;
         }
     }
 
-    pub(crate) fn reads(&self, invoked: u64, mode: &str, found: usize) {
-        self.note(&format!("{mode} {found}"));
-        let read = Operation { invoked, returned: Some(self.moment()), what: What::Read(found) };
+    pub(crate) fn record_read(&self, invoked: u64, mode: &str, count: usize) {
+        self.record_event(&format!("{mode} {count}"));
+        let read = Operation { invoked, returned: Some(self.timestamp()), kind: OperationKind::Read(count) };
         lock(&self.reads).push(read);
     }
 
@@ -159,11 +163,11 @@ impl Truth {
         match order.get(position) {
             None if position == order.len() => order.push(value),
             Some(first) if *first == value => {}
-            other => {
-                self.wrong(format!("{id} applied {value} at {position}, but other servers applied {other:?}"))
-            }
+            other => self.violation(format!(
+                "{id} applied {value} at {position}, but other servers applied {other:?}"
+            )),
         }
-        self.note(&format!("{id} {position} {value}"));
+        self.record_event(&format!("{id} {position} {value}"));
     }
 
     pub(crate) fn order(&self) -> Vec<u64> {
@@ -175,73 +179,76 @@ impl Truth {
         let now = Instant::now();
         let last = lock(&self.heartbeats).insert((id.clone(), term), now);
         if let Some(gap) = last.map(|last| now - last).filter(|gap| *gap > limit) {
-            self.wrong(format!("{id} sent no heartbeat for {gap:?} in term {term}"));
+            self.violation(format!("{id} sent no heartbeat for {gap:?} in term {term}"));
         }
     }
 
     /// S1: at most one leader per term, and a server's leadership terms never decrease.
-    pub(crate) async fn follow(self: Arc<Self>, raft: Raft) {
+    pub(crate) async fn watch_leadership(self: Arc<Self>, raft: Raft) {
         let (mut watch, id) = (raft.leadership(), raft.id().clone());
         drop(raft);
         let mut newest = Term(0);
         while let Some(leadership) = watch.next().await {
-            self.note(&format!("{id} {leadership:?}"));
+            self.record_event(&format!("{id} {leadership:?}"));
             let raft::Leadership::Leader { term } = leadership else { continue };
             if term < newest {
-                self.wrong(format!("{id} leads in {term} after {newest}"));
+                self.violation(format!("{id} leads in {term} after {newest}"));
             }
             newest = term;
             let leader = lock(&self.leaders).entry(term).or_insert_with(|| id.clone()).clone();
             if leader != id {
-                self.wrong(format!("{leader} and {id} lead in term {term}"));
+                self.violation(format!("{leader} and {id} lead in term {term}"));
             }
         }
     }
 
-    /// Checks the client history. C3: no acknowledged command is lost, and no rejected one is applied. C4: no command is
-    /// applied twice, however often it was sent.
-    pub(crate) fn judge(&self) -> Outcome {
+    /// Checks the client history. C3: no acknowledged command is lost, and no rejected one is applied. C4: no command
+    /// is applied twice, however often it was sent.
+    pub(crate) fn finish(&self) -> Outcome {
         let order = self.order();
-        let places: BTreeMap<u64, usize> = order.iter().enumerate().map(|(at, value)| (*value, at)).collect();
+        let positions: BTreeMap<u64, usize> =
+            order.iter().enumerate().map(|(position, value)| (*value, position)).collect();
         if order.iter().collect::<BTreeSet<_>>().len() != order.len() {
-            self.wrong("a command was applied twice".to_owned());
+            self.violation("a command was applied twice".to_owned());
         }
         let mut history = lock(&self.reads).clone();
         let reads = history.len();
         let mut acknowledged = 0;
-        for (value, (invoked, fate)) in lock(&self.commands).iter() {
-            let place = places.get(value).copied();
+        for (value, (invoked, status)) in lock(&self.commands).iter() {
+            let position = positions.get(value).copied();
             let mut returned = None;
-            match fate {
-                Fate::Done { at, returned: moment } => {
+            match status {
+                CommandStatus::Acknowledged { position: expected, returned: timestamp } => {
                     acknowledged += 1;
-                    returned = Some(*moment);
-                    if place != Some(*at) {
-                        self.wrong(format!("{value} was acknowledged at {at} but is at {place:?}"));
+                    returned = Some(*timestamp);
+                    if position != Some(*expected) {
+                        self.violation(format!(
+                            "{value} was acknowledged at {expected} but is at {position:?}"
+                        ));
                     }
                 }
-                Fate::Refused if place.is_some() => {
-                    self.wrong(format!("{value} was rejected but applied"));
+                CommandStatus::Rejected if position.is_some() => {
+                    self.violation(format!("{value} was rejected but applied"));
                 }
-                Fate::Refused | Fate::Unknown => {}
+                CommandStatus::Rejected | CommandStatus::Unknown => {}
             }
-            if let Some(place) = place {
-                history.push(Operation { invoked: *invoked, returned, what: What::Write(place) });
+            if let Some(position) = position {
+                history.push(Operation { invoked: *invoked, returned, kind: OperationKind::Write(position) });
             }
         }
-        if let Err(sentence) = linearizable(&history) {
-            self.wrong(sentence);
+        if let Err(message) = linearizable(&history) {
+            self.violation(message);
         }
         let (hash, time) = (self.hash(), self.elapsed());
         let hung = self.hung.load(Ordering::Relaxed);
-        Outcome { wrong: lock(&self.wrong).clone(), acknowledged, reads, hash, time, hung }
+        Outcome { violations: lock(&self.violations).clone(), acknowledged, reads, hash, time, hung }
     }
 }
 
 /// The result of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Outcome {
-    pub(crate) wrong: Vec<String>,
+    pub(crate) violations: Vec<String>,
     pub(crate) acknowledged: usize,
     pub(crate) reads: usize,
     pub(crate) hash: u64,
@@ -252,9 +259,9 @@ pub(crate) struct Outcome {
 
 #[test]
 fn linearizability_checker_classifies_known_histories() {
-    let operation = |invoked, returned, what| Operation { invoked, returned, what };
-    let (write, read) = (What::Write, What::Read);
-    let right = [
+    let operation = |invoked, returned, kind| Operation { invoked, returned, kind };
+    let (write, read) = (OperationKind::Write, OperationKind::Read);
+    let valid = [
         operation(0, Some(1), write(0)),
         operation(2, Some(5), read(1)),
         operation(3, Some(4), write(1)),
@@ -262,13 +269,13 @@ fn linearizability_checker_classifies_known_histories() {
         operation(7, Some(8), read(2)),
         operation(9, Some(10), read(3)),
     ];
-    assert_eq!(linearizable(&right), Ok(()));
-    let stale = [right[0], operation(2, Some(3), read(0))];
-    let backwards = [right[0], operation(1, Some(2), read(1)), operation(3, Some(4), read(0))];
+    assert_eq!(linearizable(&valid), Ok(()));
+    let stale = [valid[0], operation(2, Some(3), read(0))];
+    let backwards = [valid[0], operation(1, Some(2), read(1)), operation(3, Some(4), read(0))];
     let overtaking = [operation(0, Some(1), write(1)), operation(2, Some(3), write(0))];
     let from_the_future = [operation(0, Some(1), read(1)), operation(2, Some(3), write(0))];
     let late_unknown = [operation(0, Some(1), read(1)), operation(2, None, write(0))];
-    for wrong in [&stale[..], &backwards, &overtaking, &from_the_future, &late_unknown] {
-        assert!(linearizable(wrong).is_err(), "{wrong:?}");
+    for invalid in [&stale[..], &backwards, &overtaking, &from_the_future, &late_unknown] {
+        assert!(linearizable(invalid).is_err(), "{invalid:?}");
     }
 }

@@ -10,86 +10,89 @@ use raft::{ProposeError, Raft};
 use rand::RngExt;
 use tokio::time::{sleep, timeout};
 
-use super::checker::{Fate, Truth, lock};
-use super::{PATIENCE, Random, SERVERS};
+use super::checker::{Checker, CommandStatus, lock};
+use super::{Random, SERVERS, TIMEOUT};
 
 /// A running server, as clients see it.
 #[derive(Clone)]
-pub(crate) struct Up {
+pub(crate) struct RunningServer {
     pub(crate) raft: Raft,
     pub(crate) values: Arc<Mutex<Vec<u64>>>,
 }
 
-pub(crate) type Servers = Arc<Mutex<Vec<Option<Up>>>>;
+pub(crate) type Servers = Arc<Mutex<Vec<Option<RunningServer>>>>;
 
 fn command(value: u64) -> Bytes {
     Bytes::copy_from_slice(&value.to_le_bytes())
 }
 
-fn place(answer: &Bytes) -> usize {
-    String::from_utf8_lossy(answer).parse().unwrap_or(usize::MAX)
+fn parse_position(response: &Bytes) -> usize {
+    String::from_utf8_lossy(response).parse().unwrap_or(usize::MAX)
 }
 
 /// R3: every call must complete. Reports a violation if this one does not.
-async fn in_time<T>(truth: &Truth, what: &str, call: impl Future<Output = T>) -> Option<T> {
-    let ended = timeout(PATIENCE, call).await;
-    if ended.is_err() {
-        truth.wrong(format!("{what} timed out"));
+async fn with_timeout<T>(checker: &Checker, what: &str, call: impl Future<Output = T>) -> Option<T> {
+    let result = timeout(TIMEOUT, call).await;
+    if result.is_err() {
+        checker.violation(format!("{what} timed out"));
     }
-    ended.ok()
+    result.ok()
 }
 
 /// Proposes a new command. Returns whether it was acknowledged.
-pub(crate) async fn propose(up: &Up, truth: &Truth) -> bool {
-    let value = truth.fresh();
-    let Some(ended) = in_time(truth, "a proposal", up.raft.propose(command(value))).await else {
+pub(crate) async fn propose(server: &RunningServer, checker: &Checker) -> bool {
+    let value = checker.new_command();
+    let Some(result) = with_timeout(checker, "a proposal", server.raft.propose(command(value))).await else {
         return false;
     };
-    let fate = match &ended {
-        Ok(applied) => Fate::Done { at: place(&applied.response), returned: truth.moment() },
-        Err(ProposeError::NotLeader { .. } | ProposeError::Overloaded) => Fate::Refused,
-        Err(_) => Fate::Unknown,
+    let status = match &result {
+        Ok(applied) => CommandStatus::Acknowledged {
+            position: parse_position(&applied.response),
+            returned: checker.timestamp(),
+        },
+        Err(ProposeError::NotLeader { .. } | ProposeError::Overloaded) => CommandStatus::Rejected,
+        Err(_) => CommandStatus::Unknown,
     };
-    truth.learns(value, fate);
-    ended.is_ok()
+    checker.record_status(value, status);
+    result.is_ok()
 }
 
-async fn read(up: &Up, truth: &Truth, random: &mut Random, confirmed: bool) {
-    let invoked = truth.moment();
-    let found = || lock(&up.values).len();
+async fn read(server: &RunningServer, checker: &Checker, random: &mut Random, confirmed: bool) {
+    let invoked = checker.timestamp();
+    let applied_count = || lock(&server.values).len();
     match random.random_range(0..4) {
-        _ if !confirmed => truth.reads(invoked, "unconfirmed", found()),
+        _ if !confirmed => checker.record_read(invoked, "unconfirmed", applied_count()),
         0 => {
-            if let Some(Ok(read)) = in_time(truth, "a lease read", up.raft.lease_read()).await {
-                let found = found();
+            if let Some(Ok(read)) = with_timeout(checker, "a lease read", server.raft.lease_read()).await {
+                let count = applied_count();
                 if read.is_valid() {
-                    truth.reads(invoked, "lease", found);
+                    checker.record_read(invoked, "lease", count);
                 }
             }
         }
         1 => {
-            if let Some(Ok(_)) = in_time(truth, "a barrier", up.raft.barrier()).await {
-                truth.reads(invoked, "log", found());
+            if let Some(Ok(_)) = with_timeout(checker, "a barrier", server.raft.barrier()).await {
+                checker.record_read(invoked, "log", applied_count());
             }
         }
         _ => {
-            if let Some(Ok(_)) = in_time(truth, "a read", up.raft.linearizable_read()).await {
-                truth.reads(invoked, "index", found());
+            if let Some(Ok(_)) = with_timeout(checker, "a read", server.raft.linearizable_read()).await {
+                checker.record_read(invoked, "index", applied_count());
             }
         }
     }
 }
 
 /// Runs one client. `confirmed: false` plants a defect: the client reads local state without confirming leadership.
-pub(crate) async fn client(up: Servers, truth: Arc<Truth>, mut random: Random, confirmed: bool) {
-    while !truth.stop.load(Ordering::Relaxed) {
-        let at = random.random_range(0..SERVERS.len());
-        let chosen = lock(&up)[at].clone();
-        if let Some(up) = chosen {
+pub(crate) async fn client(servers: Servers, checker: Arc<Checker>, mut random: Random, confirmed: bool) {
+    while !checker.stop.load(Ordering::Relaxed) {
+        let position = random.random_range(0..SERVERS.len());
+        let chosen = lock(&servers)[position].clone();
+        if let Some(server) = chosen {
             if random.random_bool(0.4) {
-                read(&up, &truth, &mut random, confirmed).await;
+                read(&server, &checker, &mut random, confirmed).await;
             } else {
-                propose(&up, &truth).await;
+                propose(&server, &checker).await;
             }
         }
         sleep(Duration::from_millis(random.random_range(1..8))).await;
@@ -97,27 +100,27 @@ pub(crate) async fn client(up: Servers, truth: Arc<Truth>, mut random: Random, c
 }
 
 /// Retries a request on random servers until one responds.
-async fn insist(
+async fn send_with_retries(
     request: &SessionRequest<'_>,
-    up: &Servers,
-    truth: &Truth,
+    servers: &Servers,
+    checker: &Checker,
     random: &mut Random,
 ) -> Option<usize> {
     loop {
-        let at = random.random_range(0..SERVERS.len());
-        let chosen = lock(up)[at].clone();
-        if let Some(up) = chosen {
-            match in_time(truth, "a session request", request.send(&up.raft)).await {
-                Some(Ok(done)) => return Some(place(&done.response)),
+        let position = random.random_range(0..SERVERS.len());
+        let chosen = lock(servers)[position].clone();
+        if let Some(server) = chosen {
+            match with_timeout(checker, "a session request", request.send(&server.raft)).await {
+                Some(Ok(done)) => return Some(parse_position(&done.response)),
                 Some(Err(SessionError::Propose(_))) => {}
                 Some(Err(error)) => {
-                    truth.wrong(format!("a session request failed: {error}"));
+                    checker.violation(format!("a session request failed: {error}"));
                     return None;
                 }
                 None => return None,
             }
         }
-        if truth.stop.load(Ordering::Relaxed) {
+        if checker.stop.load(Ordering::Relaxed) {
             return None;
         }
         sleep(Duration::from_millis(random.random_range(1..20))).await;
@@ -125,24 +128,28 @@ async fn insist(
 }
 
 /// Runs a client that retries each command in a session until it is acknowledged, and so sends duplicates.
-pub(crate) async fn insistent_client(up: Servers, truth: Arc<Truth>, mut random: Random) {
+pub(crate) async fn session_client(servers: Servers, checker: Arc<Checker>, mut random: Random) {
     let mut session = None;
-    while !truth.stop.load(Ordering::Relaxed) {
-        let at = random.random_range(0..SERVERS.len());
-        let chosen = lock(&up)[at].clone();
-        if let Some(up) = chosen
+    while !checker.stop.load(Ordering::Relaxed) {
+        let position = random.random_range(0..SERVERS.len());
+        let chosen = lock(&servers)[position].clone();
+        if let Some(server) = chosen
             && session.is_none()
         {
             // Draws from a clone, so that the session id does not shift the random stream.
-            let drawn = random.clone().random();
-            let opened = in_time(&truth, "opening a session", Session::open_as(&up.raft, drawn)).await;
+            let session_id = random.clone().random();
+            let opened =
+                with_timeout(&checker, "opening a session", Session::open_as(&server.raft, session_id)).await;
             session = opened.and_then(Result::ok);
         }
         if let Some(session) = &mut session {
-            let value = truth.fresh();
+            let value = checker.new_command();
             let request = session.request(command(value));
-            if let Some(at) = insist(&request, &up, &truth, &mut random).await {
-                truth.learns(value, Fate::Done { at, returned: truth.moment() });
+            if let Some(position) = send_with_retries(&request, &servers, &checker, &mut random).await {
+                checker.record_status(
+                    value,
+                    CommandStatus::Acknowledged { position, returned: checker.timestamp() },
+                );
             }
         }
         sleep(Duration::from_millis(random.random_range(1..20))).await;

@@ -13,32 +13,33 @@ use rand::RngExt;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::checker::{Truth, lock};
-use super::clients::{Servers, Up, propose};
-use super::server::{Dice, Journal, Log, Pace, Recorded};
-use super::{Options, PATIENCE, Random, SERVERS, random};
+use super::checker::{Checker, lock};
+use super::clients::{RunningServer, Servers, propose};
+use super::server::{CheckedMachine, Latency, RandomCrash, RecordingTransport, SimulatedLog};
+use super::{Options, Random, SERVERS, TIMEOUT, random};
 
 /// The shutdown deadline: five seconds for a hung thread, plus a margin.
 const STOP_LIMIT: Duration = Duration::from_millis(5_100);
 
-struct Node {
+/// A simulated machine. It outlives the server processes that run on it.
+struct Host {
     id: &'static str,
     fs: MemoryFileSystem,
-    pace: Arc<Mutex<Pace>>,
+    latency: Arc<Mutex<Latency>>,
     watch: Option<JoinHandle<()>>,
     /// Whether an injected fault persists until the next restart.
-    doomed: bool,
+    needs_restart: bool,
     starts: u64,
 }
 
-pub(crate) struct Cluster {
+pub(crate) struct SimulatedCluster {
     seed: u64,
     options: Options,
     config: Config,
-    truth: Arc<Truth>,
+    checker: Arc<Checker>,
     network: MemoryNetwork,
-    nodes: Vec<Node>,
-    up: Servers,
+    hosts: Vec<Host>,
+    running: Servers,
     random: Random,
 }
 
@@ -61,14 +62,14 @@ fn config(random: &mut Random) -> Config {
     }
 }
 
-impl Cluster {
-    pub(crate) fn new(seed: u64, options: Options, truth: Arc<Truth>) -> Self {
-        let node = |(number, id): (u64, &'static str)| Node {
+impl SimulatedCluster {
+    pub(crate) fn new(seed: u64, options: Options, checker: Arc<Checker>) -> Self {
+        let host = |(number, id): (u64, &'static str)| Host {
             id,
             fs: MemoryFileSystem::new(),
-            pace: Arc::new(Mutex::new(Pace::new(random(seed, 100 + number)))),
+            latency: Arc::new(Mutex::new(Latency::new(random(seed, 100 + number)))),
             watch: None,
-            doomed: false,
+            needs_restart: false,
             starts: 0,
         };
         let mut faults = random(seed, 0);
@@ -84,254 +85,259 @@ impl Cluster {
             seed,
             options,
             config: config(&mut faults),
-            truth,
+            checker,
             network,
-            nodes: (0..).zip(SERVERS).map(node).collect(),
-            up: Arc::new(Mutex::new(vec![None; SERVERS.len()])),
+            hosts: (0..).zip(SERVERS).map(host).collect(),
+            running: Arc::new(Mutex::new(vec![None; SERVERS.len()])),
             random: faults,
         }
     }
 
     pub(crate) fn servers(&self) -> Servers {
-        Arc::clone(&self.up)
+        Arc::clone(&self.running)
     }
 
-    fn handle(&self, at: usize) -> Option<Up> {
-        lock(&self.up)[at].clone()
+    fn running_server(&self, position: usize) -> Option<RunningServer> {
+        lock(&self.running)[position].clone()
     }
 
     pub(crate) async fn bootstrap(&mut self) {
-        for at in 0..SERVERS.len() {
-            self.start(at).await;
+        for position in 0..SERVERS.len() {
+            self.start(position).await;
         }
         let members = SERVERS.iter().map(|id| Server::voter(*id, address(id))).collect();
-        if let Some(first) = self.handle(0)
+        if let Some(first) = self.running_server(0)
             && let Err(error) = first.raft.bootstrap(Configuration::new(members)).await
         {
-            self.truth.wrong(format!("bootstrap failed: {error}"));
+            self.checker.violation(format!("bootstrap failed: {error}"));
         }
     }
 
-    fn open(&self, at: usize) -> Result<(FileLog, FileSnapshots), StorageError> {
-        let node = &self.nodes[at];
-        let mut directory = DataDirectory::open_on(Arc::new(node.fs.clone()), "data")?;
-        directory.bind_id(&node.id.into())?;
+    fn open(&self, position: usize) -> Result<(FileLog, FileSnapshots), StorageError> {
+        let host = &self.hosts[position];
+        let mut directory = DataDirectory::open_on(Arc::new(host.fs.clone()), "data")?;
+        directory.bind_id(&host.id.into())?;
         let mut options = LogOptions::default();
         options.segment_bytes = 2000;
         Ok((directory.log(options)?, directory.snapshots(2)?))
     }
 
     /// Runs disk and state machine as tasks with simulated latency, or on real threads.
-    fn executor(&self, at: usize) -> Executor {
+    fn executor(&self, position: usize) -> Executor {
         if self.options.threads {
             return Executor::threads();
         }
-        let (pace, truth) = (Arc::clone(&self.nodes[at].pace), Arc::clone(&self.truth));
+        let (latency, checker) = (Arc::clone(&self.hosts[position].latency), Arc::clone(&self.checker));
         Executor::tasks(move |operation| {
-            let takes = lock(&pace).takes(operation);
-            if takes == Duration::MAX {
-                truth.hung.fetch_add(1, Ordering::Relaxed);
+            let duration = lock(&latency).duration(operation);
+            if duration == Duration::MAX {
+                checker.hung.fetch_add(1, Ordering::Relaxed);
             }
-            takes
+            duration
         })
     }
 
-    async fn start(&mut self, at: usize) {
-        let (log, snapshots) = match self.open(at) {
+    async fn start(&mut self, position: usize) {
+        let (log, snapshots) = match self.open(position) {
             Ok(stores) => stores,
             Err(error) => {
-                return self.truth.wrong(format!("{} failed to open its stores: {error}", SERVERS[at]));
+                return self
+                    .checker
+                    .violation(format!("{} failed to open its stores: {error}", SERVERS[position]));
             }
         };
-        let executor = self.executor(at);
-        let node = &mut self.nodes[at];
-        node.starts += 1;
+        let executor = self.executor(position);
+        let host = &mut self.hosts[position];
+        host.starts += 1;
         let values = Arc::new(Mutex::new(Vec::new()));
-        let journal = Journal { id: node.id, truth: Arc::clone(&self.truth), values: Arc::clone(&values) };
-        let transport = Recorded {
-            inner: self.network.transport(address(node.id)),
-            id: node.id.into(),
-            truth: Arc::clone(&self.truth),
+        let journal =
+            CheckedMachine { id: host.id, checker: Arc::clone(&self.checker), values: Arc::clone(&values) };
+        let transport = RecordingTransport {
+            inner: self.network.transport(address(host.id)),
+            id: host.id.into(),
+            checker: Arc::clone(&self.checker),
             gap: (!self.options.threads).then_some(self.config.election_timeout / 2),
         };
-        let log = Log {
+        let log = SimulatedLog {
             log,
-            sleeps: self.options.threads.then(|| Arc::clone(&node.pace)),
-            lies: self.options.disks_lie,
-            kept_back: Vec::new(),
+            thread_latency: self.options.threads.then(|| Arc::clone(&host.latency)),
+            early_ack: self.options.early_ack,
+            unwritten: Vec::new(),
         };
-        let started = Raft::builder(node.id, SessionStateMachine::new(journal))
+        let started = Raft::builder(host.id, SessionStateMachine::new(journal))
             .config(self.config.clone())
             .log_store(log)
             .snapshots(snapshots)
             .transport(transport)
             .executor(executor)
-            .seed(self.seed.wrapping_mul(1000) + node.starts * 10 + at as u64)
+            .seed(self.seed.wrapping_mul(1000) + host.starts * 10 + position as u64)
             .start()
             .await;
         match started {
             Ok(raft) => {
-                node.watch = Some(tokio::spawn(Arc::clone(&self.truth).follow(raft.clone())));
-                lock(&self.up)[at] = Some(Up { raft, values });
+                host.watch = Some(tokio::spawn(Arc::clone(&self.checker).watch_leadership(raft.clone())));
+                lock(&self.running)[position] = Some(RunningServer { raft, values });
             }
-            Err(error) => self.truth.wrong(format!("{} failed to start: {error}", node.id)),
+            Err(error) => self.checker.violation(format!("{} failed to start: {error}", host.id)),
         }
     }
 
-    fn states(&self) -> String {
-        let state = |up: &Option<Up>| {
-            up.as_ref().map_or_else(String::new, |up| {
-                let metrics = up.raft.metrics().borrow().clone();
+    fn describe(&self) -> String {
+        let state = |server: &Option<RunningServer>| {
+            server.as_ref().map_or_else(String::new, |server| {
+                let metrics = server.raft.metrics().borrow().clone();
                 format!(
                     "{} {} in {}, log to {}, commit {}, applied {}, {} commands, store failed: {}; ",
-                    up.raft.id(),
+                    server.raft.id(),
                     metrics.role,
                     metrics.term,
                     metrics.last,
                     metrics.commit_index,
                     metrics.applied_index,
-                    lock(&up.values).len(),
+                    lock(&server.values).len(),
                     metrics.storage_failed
                 )
             })
         };
-        let states: String = lock(&self.up).iter().map(state).collect();
-        format!("{states}{} commands in all", self.truth.order().len())
+        let describe: String = lock(&self.running).iter().map(state).collect();
+        format!("{describe}{} commands in all", self.checker.order().len())
     }
 
-    /// Simulates a power failure, possibly during a write. All pending calls must complete, and shutdown must finish even if
-    /// the disk hangs.
-    async fn crash(&mut self, at: usize) {
-        let Some(up) = lock(&self.up)[at].take() else { return };
-        let node = &mut self.nodes[at];
-        self.truth.note(&format!("crash {}", node.id));
-        node.fs.stop_after(Some(self.random.random_range(0..6)));
+    /// Simulates a power failure, possibly during a write. All pending calls must complete, and shutdown must finish
+    /// even if the disk hangs.
+    async fn crash(&mut self, position: usize) {
+        let Some(server) = lock(&self.running)[position].take() else { return };
+        let host = &mut self.hosts[position];
+        self.checker.record_event(&format!("crash {}", host.id));
+        host.fs.stop_after(Some(self.random.random_range(0..6)));
         sleep(Duration::from_millis(self.random.random_range(0..5))).await;
-        let began = Instant::now();
-        let limit = if self.options.threads { PATIENCE } else { STOP_LIMIT };
-        if timeout(limit, up.raft.shutdown()).await.is_err() {
-            self.truth.wrong(format!("{} did not stop within {:?}", node.id, began.elapsed()));
+        let start_time = Instant::now();
+        let limit = if self.options.threads { TIMEOUT } else { STOP_LIMIT };
+        if timeout(limit, server.raft.shutdown()).await.is_err() {
+            self.checker.violation(format!("{} did not stop within {:?}", host.id, start_time.elapsed()));
         }
-        drop(up);
-        if let Some(watch) = node.watch.take()
-            && timeout(PATIENCE, watch).await.is_err()
+        drop(server);
+        if let Some(watch) = host.watch.take()
+            && timeout(TIMEOUT, watch).await.is_err()
         {
-            self.truth.wrong(format!("the leadership watch of {} did not end", node.id));
+            self.checker.violation(format!("the leadership watch of {} did not end", host.id));
         }
-        node.fs.crash(&mut Dice(&mut self.random));
-        node.doomed = false;
-        lock(&node.pace).hangs = None;
+        host.fs.crash(&mut RandomCrash(&mut self.random));
+        host.needs_restart = false;
+        lock(&host.latency).hangs = None;
     }
 
-    pub(crate) async fn disturb(&mut self) {
+    pub(crate) async fn inject_fault(&mut self) {
         let pause = self.random.random_range(10..150);
         sleep(Duration::from_millis(pause)).await;
-        self.look_at_memory();
-        let at = self.random.random_range(0..SERVERS.len());
-        let other = (at + self.random.random_range(1..SERVERS.len())) % SERVERS.len();
-        let is_up = self.handle(at).is_some();
-        let dice = self.random.random_range(0..18);
-        self.truth.note(&format!("fault {dice} {at} {other}"));
-        let id = SERVERS[at];
-        match dice {
+        self.check_memory();
+        let position = self.random.random_range(0..SERVERS.len());
+        let other = (position + self.random.random_range(1..SERVERS.len())) % SERVERS.len();
+        let is_up = self.running_server(position).is_some();
+        let fault = self.random.random_range(0..18);
+        self.checker.record_event(&format!("fault {fault} {position} {other}"));
+        let id = SERVERS[position];
+        match fault {
             0..=1 => self.network.cut(address(id), address(SERVERS[other])),
             2..=3 => self.network.isolate(address(id)),
             4..=6 => self.network.heal(),
             7..=10 if is_up => {
-                self.crash(at).await;
+                self.crash(position).await;
                 if self.random.random_bool(0.5) {
-                    self.start(at).await;
+                    self.start(position).await;
                 }
             }
-            7..=10 => self.start(at).await,
-            11..=13 if is_up => self.break_disk(at),
-            14 => lock(&self.nodes[at].pace).write = self.random.random_range(0..200_000),
-            15 => lock(&self.nodes[at].pace).apply = self.random.random_range(0..100_000),
+            7..=10 => self.start(position).await,
+            11..=13 if is_up => self.inject_storage_fault(position),
+            14 => lock(&self.hosts[position].latency).write = self.random.random_range(0..200_000),
+            15 => lock(&self.hosts[position].latency).apply = self.random.random_range(0..100_000),
             16 => {
-                let Some(up) = self.handle(at) else { return };
-                if timeout(PATIENCE, up.raft.transfer_leadership(None)).await.is_err() {
-                    self.truth.wrong("a leadership transfer timed out".to_owned());
+                let Some(server) = self.running_server(position) else { return };
+                if timeout(TIMEOUT, server.raft.transfer_leadership(None)).await.is_err() {
+                    self.checker.violation("a leadership transfer timed out".to_owned());
                 }
             }
             _ => {
-                let Some(up) = self.handle(at) else { return };
-                let _ = timeout(Duration::from_millis(50), up.raft.snapshot()).await;
+                let Some(server) = self.running_server(position) else { return };
+                let _ = timeout(Duration::from_millis(50), server.raft.snapshot()).await;
             }
         }
     }
 
     /// Injects a failed sync, a full disk, a hung disk or a hung state machine.
-    fn break_disk(&mut self, at: usize) {
-        let node = &mut self.nodes[at];
-        node.doomed = true;
+    fn inject_storage_fault(&mut self, position: usize) {
+        let host = &mut self.hosts[position];
+        host.needs_restart = true;
         match self.random.random_range(0..5) {
-            0 => node.fs.fail_syncs(1, LostPages::Lost),
-            1 => node.fs.fail_syncs(1, LostPages::Kept),
-            2 => node.fs.set_capacity(Some(node.fs.used() + self.random.random_range(0..500))),
+            0 => host.fs.fail_syncs(1, LostPages::Lost),
+            1 => host.fs.fail_syncs(1, LostPages::Kept),
+            2 => host.fs.set_capacity(Some(host.fs.used() + self.random.random_range(0..500))),
             // A hung thread would leak for the rest of the test process.
             _ if self.options.threads => {}
-            3 => lock(&node.pace).hangs = Some(Operation::Write),
-            _ => lock(&node.pace).hangs = Some(Operation::Apply),
+            3 => lock(&host.latency).hangs = Some(Operation::Write),
+            _ => lock(&host.latency).hangs = Some(Operation::Apply),
         }
     }
 
     /// R1: the in-memory log stays within its limits.
-    fn look_at_memory(&self) {
-        for up in lock(&self.up).iter().flatten() {
-            let bytes = up.raft.metrics().borrow().log_bytes;
+    fn check_memory(&self) {
+        for server in lock(&self.running).iter().flatten() {
+            let bytes = server.raft.metrics().borrow().log_bytes;
             // Allows for what was admitted just before the limit was reached, and for the leader's uncommitted entries.
             if bytes > self.config.log_bytes_max + self.config.uncommitted_bytes_max {
-                self.truth.wrong(format!("{} keeps {bytes} bytes of its log in memory", up.raft.id()));
+                self.checker
+                    .violation(format!("{} keeps {bytes} bytes of its log in memory", server.raft.id()));
             }
         }
     }
 
     /// Clears all faults. A new command must then commit, and all servers must converge.
-    pub(crate) async fn settle(&mut self) {
+    pub(crate) async fn heal_and_converge(&mut self) {
         self.network.heal();
-        for at in 0..SERVERS.len() {
-            if self.nodes[at].doomed {
-                self.crash(at).await;
+        for position in 0..SERVERS.len() {
+            if self.hosts[position].needs_restart {
+                self.crash(position).await;
             }
             {
-                let mut pace = lock(&self.nodes[at].pace);
-                (pace.write, pace.apply) = (1000, 1000);
+                let mut latency = lock(&self.hosts[position].latency);
+                (latency.write, latency.apply) = (1000, 1000);
             }
-            if self.handle(at).is_none() {
-                self.start(at).await;
+            if self.running_server(position).is_none() {
+                self.start(position).await;
             }
         }
-        let fresh = timeout(PATIENCE, async {
+        let committed = timeout(TIMEOUT, async {
             loop {
-                for at in 0..SERVERS.len() {
-                    let Some(up) = self.handle(at) else { continue };
-                    if propose(&up, &self.truth).await {
+                for position in 0..SERVERS.len() {
+                    let Some(server) = self.running_server(position) else { continue };
+                    if propose(&server, &self.checker).await {
                         return;
                     }
                 }
                 sleep(Duration::from_millis(10)).await;
             }
         });
-        if fresh.await.is_err() {
+        if committed.await.is_err() {
             return self
-                .truth
-                .wrong(format!("no command committed after the faults ended: {}", self.states()));
+                .checker
+                .violation(format!("no command committed after the faults ended: {}", self.describe()));
         }
-        let equal = timeout(PATIENCE, async {
-            let complete =
-                |up: &Option<Up>| up.as_ref().is_some_and(|up| *lock(&up.values) == self.truth.order());
-            while !lock(&self.up).iter().all(complete) {
+        let converged = timeout(TIMEOUT, async {
+            let complete = |server: &Option<RunningServer>| {
+                server.as_ref().is_some_and(|server| *lock(&server.values) == self.checker.order())
+            };
+            while !lock(&self.running).iter().all(complete) {
                 sleep(Duration::from_millis(5)).await;
             }
         });
-        if equal.await.is_err() {
-            self.truth.wrong(format!("the servers did not converge: {}", self.states()));
+        if converged.await.is_err() {
+            self.checker.violation(format!("the servers did not converge: {}", self.describe()));
         }
     }
 
-    pub(crate) async fn end(&mut self) {
-        for at in 0..SERVERS.len() {
-            self.crash(at).await;
+    pub(crate) async fn crash_all(&mut self) {
+        for position in 0..SERVERS.len() {
+            self.crash(position).await;
         }
     }
 }

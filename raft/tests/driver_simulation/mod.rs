@@ -1,9 +1,9 @@
-//! Complete servers under fault injection: the real actor, disk, state machine and snapshots, on an in-memory network and
-//! a file system that loses unsynced data.
+//! Complete servers under fault injection: the real actor, disk, state machine and snapshots, on an in-memory network
+//! and a file system that loses unsynced data.
 //!
 //! On a paused clock and one thread, the seed determines every event of a run. Replay one with
-//! `DRIVER_SEED=17 cargo test -p raft --test main one_seed`; `DRIVER_SEEDS=3000` runs more seeds. A few runs use threads
-//! and the real clock, as in production; there the seed determines only the faults.
+//! `DRIVER_SEED=17 cargo test -p raft --test main one_seed`; `DRIVER_SEEDS=3000` runs more seeds. A few runs use
+//! threads and the real clock, as in production; there the seed determines only the faults.
 //!
 //! Each run checks that:
 //! * there is one leader per term, and all servers apply commands in the same order;
@@ -25,8 +25,8 @@ use std::time::Duration;
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
 
-use checker::{Outcome, Truth, lock};
-use cluster::Cluster;
+use checker::{Checker, Outcome, lock};
+use cluster::SimulatedCluster;
 
 pub(crate) type Random = Xoshiro256PlusPlus;
 
@@ -34,58 +34,62 @@ pub(crate) type Random = Xoshiro256PlusPlus;
 const SEEDS: u64 = 4;
 const SERVERS: [&str; 3] = ["a", "b", "c"];
 /// Far longer than any step takes, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How a run is run.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Options {
     /// Uses threads and the real clock.
     pub(crate) threads: bool,
     /// Planted defect: disks acknowledge writes before they are durable.
-    pub(crate) disks_lie: bool,
+    pub(crate) early_ack: bool,
     /// Planted defect: clients read local state without confirming leadership.
     pub(crate) reads_unconfirmed: bool,
 }
 
-fn random(seed: u64, what: u64) -> Random {
-    Random::seed_from_u64(seed.wrapping_mul(1_000_003).wrapping_add(what))
+fn random(seed: u64, stream: u64) -> Random {
+    Random::seed_from_u64(seed.wrapping_mul(1_000_003).wrapping_add(stream))
 }
 
-async fn story(seed: u64, options: Options) -> Outcome {
-    let truth = Truth::new(seed);
-    let mut cluster = Cluster::new(seed, options, Arc::clone(&truth));
+async fn run_scenario(seed: u64, options: Options) -> Outcome {
+    let checker = Checker::new(seed);
+    let mut cluster = SimulatedCluster::new(seed, options, Arc::clone(&checker));
     cluster.bootstrap().await;
-    let mut working = Vec::new();
+    let mut client_tasks = Vec::new();
     for number in 0..3 {
-        let (up, truth) = (cluster.servers(), Arc::clone(&truth));
+        let (servers, checker) = (cluster.servers(), Arc::clone(&checker));
         let confirmed = !options.reads_unconfirmed;
-        working.push(tokio::spawn(clients::client(up, truth, random(seed, 10 + number), confirmed)));
+        client_tasks.push(tokio::spawn(clients::client(
+            servers,
+            checker,
+            random(seed, 10 + number),
+            confirmed,
+        )));
     }
-    let (up, known) = (cluster.servers(), Arc::clone(&truth));
-    working.push(tokio::spawn(clients::insistent_client(up, known, random(seed, 20))));
+    let session_client = clients::session_client(cluster.servers(), Arc::clone(&checker), random(seed, 20));
+    client_tasks.push(tokio::spawn(session_client));
     tokio::time::sleep(Duration::from_millis(300)).await;
     for _ in 0..if options.threads { 12 } else { 30 } {
-        cluster.disturb().await;
+        cluster.inject_fault().await;
     }
-    truth.stop.store(true, Ordering::Relaxed);
-    cluster.settle().await;
-    for client in working {
-        if tokio::time::timeout(PATIENCE, client).await.is_err() {
-            truth.wrong("a client did not finish".to_owned());
+    checker.stop.store(true, Ordering::Relaxed);
+    cluster.heal_and_converge().await;
+    for client in client_tasks {
+        if tokio::time::timeout(TIMEOUT, client).await.is_err() {
+            checker.violation("a client did not finish".to_owned());
         }
     }
-    cluster.end().await;
-    truth.judge()
+    cluster.crash_all().await;
+    checker.finish()
 }
 
 /// R4: only deliberately hung tasks are still alive.
-async fn nothing_is_left(outcome: &mut Outcome) {
+async fn check_no_leaked_tasks(outcome: &mut Outcome) {
     // Longer than the in-memory network's response timeout.
     tokio::time::sleep(Duration::from_secs(10)).await;
     let alive = tokio::runtime::Handle::current().metrics().num_alive_tasks() as u64;
     let hung = outcome.hung;
     if alive != hung {
-        outcome.wrong.push(format!("{alive} tasks are still alive, but only {hung} were hung"));
+        outcome.violations.push(format!("{alive} tasks are still alive, but only {hung} were hung"));
     }
 }
 
@@ -93,19 +97,19 @@ async fn nothing_is_left(outcome: &mut Outcome) {
 fn run(seed: u64, options: Options) -> Outcome {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     runtime.unwrap().block_on(async {
-        let mut outcome = story(seed, options).await;
-        nothing_is_left(&mut outcome).await;
+        let mut outcome = run_scenario(seed, options).await;
+        check_no_leaked_tasks(&mut outcome).await;
         outcome
     })
 }
 
-fn variable(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
 #[test]
 fn acknowledged_commands_survive_network_disk_and_process_faults() {
-    let count = variable("DRIVER_SEEDS").unwrap_or(SEEDS);
+    let count = env_number("DRIVER_SEEDS").unwrap_or(SEEDS);
     let next = AtomicU64::new(0);
     let outcomes = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
@@ -123,30 +127,31 @@ fn acknowledged_commands_survive_network_disk_and_process_faults() {
         }
     });
     let outcomes = outcomes.into_inner().unwrap();
-    let sum = |of: fn(&Outcome) -> usize| outcomes.iter().map(|(_, outcome)| of(outcome)).sum::<usize>();
+    let sum =
+        |field: fn(&Outcome) -> usize| outcomes.iter().map(|(_, outcome)| field(outcome)).sum::<usize>();
     let (acknowledged, reads) = (sum(|outcome| outcome.acknowledged), sum(|outcome| outcome.reads));
     let time: Duration = outcomes.iter().map(|(_, outcome)| outcome.time).sum();
     println!("{count} seeds, {time:?} simulated, {acknowledged} commands acknowledged, {reads} reads");
     let failures: Vec<String> = outcomes
         .iter()
         .flat_map(|(seed, outcome)| {
-            outcome.wrong.iter().take(3).map(move |sentence| format!("seed {seed}: {sentence}"))
+            outcome.violations.iter().take(3).map(move |message| format!("seed {seed}: {message}"))
         })
         .collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    let least = usize::try_from(count).unwrap_or(0);
-    assert!(acknowledged > least * 20 && reads > least * 20, "the clients made too little progress");
+    let seeds = usize::try_from(count).unwrap_or(0);
+    assert!(acknowledged > seeds * 20 && reads > seeds * 20, "the clients made too little progress");
 }
 
 #[test]
 fn one_seed_replays_identically() {
-    let seeds = variable("DRIVER_SEED").map_or_else(|| vec![1], |seed| vec![seed]);
+    let seeds = env_number("DRIVER_SEED").map_or_else(|| vec![1], |seed| vec![seed]);
     for seed in seeds {
         let (first, second) = (run(seed, Options::default()), run(seed, Options::default()));
-        println!("seed {seed}: hash {:016x}, {:?}, {:?}", first.hash, first.time, first.wrong);
+        println!("seed {seed}: hash {:016x}, {:?}, {:?}", first.hash, first.time, first.violations);
         assert_eq!((first.hash, first.time), (second.hash, second.time), "seed {seed} is not deterministic");
         assert_eq!((first.acknowledged, first.reads), (second.acknowledged, second.reads));
-        assert_eq!(first.wrong, [""; 0]);
+        assert_eq!(first.violations, [""; 0]);
         assert_ne!(
             run(seed + 1000, Options::default()).hash,
             first.hash,
@@ -156,31 +161,32 @@ fn one_seed_replays_identically() {
 }
 
 /// Returns the first seed that detects a violation, and its message.
-fn hunt(options: Options) -> Option<(u64, String)> {
-    (0..100).find_map(|seed| run(seed, options).wrong.first().map(|sentence| (seed, sentence.clone())))
+fn find_violation(options: Options) -> Option<(u64, String)> {
+    (0..100).find_map(|seed| run(seed, options).violations.first().map(|message| (seed, message.clone())))
 }
 
 #[test]
 #[ignore = "slow"]
 fn planted_defects_are_found() {
-    let lies = hunt(Options { disks_lie: true, ..Options::default() });
-    println!("early acknowledgements: {lies:?}");
-    assert!(lies.is_some());
-    let stale = hunt(Options { reads_unconfirmed: true, ..Options::default() });
+    let lost_write = find_violation(Options { early_ack: true, ..Options::default() });
+    println!("early acknowledgements: {lost_write:?}");
+    assert!(lost_write.is_some());
+    let stale = find_violation(Options { reads_unconfirmed: true, ..Options::default() });
     println!("unconfirmed reads: {stale:?}");
-    assert!(stale.is_some_and(|(_, sentence)| sentence.contains("stale")));
+    assert!(stale.is_some_and(|(_, message)| message.contains("stale")));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invariants_hold_with_threads_and_real_clock() {
     let options = Options { threads: true, ..Options::default() };
-    let runs: Vec<_> = (0..10).map(|seed| (seed, tokio::spawn(story(seed, options)))).collect();
+    let runs: Vec<_> = (0..10).map(|seed| (seed, tokio::spawn(run_scenario(seed, options)))).collect();
     let (mut failures, mut acknowledged, mut reads) = (Vec::new(), 0, 0);
     for (seed, run) in runs {
         let outcome = run.await.unwrap();
         acknowledged += outcome.acknowledged;
         reads += outcome.reads;
-        failures.extend(outcome.wrong.into_iter().take(3).map(|sentence| format!("seed {seed}: {sentence}")));
+        failures
+            .extend(outcome.violations.into_iter().take(3).map(|message| format!("seed {seed}: {message}")));
     }
     // On a busy machine a single run may make no progress, so only the total is checked.
     assert!(acknowledged > 0 && reads > 0, "the clients made no progress");

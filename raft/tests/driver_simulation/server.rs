@@ -14,27 +14,27 @@ use raft::{Operation, ServerAddress, ServerId, SnapshotWriter, StateMachine};
 use rand::RngExt;
 
 use super::Random;
-use super::checker::{Truth, lock};
+use super::checker::{Checker, lock};
 
 /// The state machine of one server process: the list of all applied commands.
 #[derive(Clone)]
-pub(crate) struct Journal {
+pub(crate) struct CheckedMachine {
     pub(crate) id: &'static str,
-    pub(crate) truth: Arc<Truth>,
+    pub(crate) checker: Arc<Checker>,
     pub(crate) values: Arc<Mutex<Vec<u64>>>,
 }
 
-impl StateMachine for Journal {
+impl StateMachine for CheckedMachine {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
         let mut values = lock(&self.values);
-        let answer = |entry: &Entry| {
+        let apply = |entry: &Entry| {
             let value = entry.data.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
             let position = values.len();
-            self.truth.applied(self.id, position, value);
+            self.checker.applied(self.id, position, value);
             values.push(value);
             Bytes::from(position.to_string())
         };
-        commands.iter().map(answer).collect()
+        commands.iter().map(apply).collect()
     }
 
     fn snapshot(&self) -> SnapshotWriter {
@@ -50,7 +50,7 @@ impl StateMachine for Journal {
         let restored: Vec<u64> =
             bytes.as_chunks::<8>().0.iter().map(|bytes| u64::from_le_bytes(*bytes)).collect();
         for (position, value) in restored.iter().enumerate() {
-            self.truth.applied(self.id, position, *value);
+            self.checker.applied(self.id, position, *value);
         }
         *lock(&self.values) = restored;
         Ok(())
@@ -58,7 +58,7 @@ impl StateMachine for Journal {
 }
 
 /// The simulated latency of one server's disk and state machine.
-pub(crate) struct Pace {
+pub(crate) struct Latency {
     pub(crate) random: Random,
     /// The maximum duration of a write, in microseconds.
     pub(crate) write: u64,
@@ -68,55 +68,55 @@ pub(crate) struct Pace {
     pub(crate) hangs: Option<Operation>,
 }
 
-impl Pace {
+impl Latency {
     pub(crate) fn new(random: Random) -> Self {
         Self { random, write: 3_000, apply: 1_000, hangs: None }
     }
 
-    pub(crate) fn takes(&mut self, operation: Operation) -> Duration {
+    pub(crate) fn duration(&mut self, operation: Operation) -> Duration {
         if self.hangs == Some(operation) {
             return Duration::MAX;
         }
-        let longest = match operation {
+        let max_micros = match operation {
             Operation::Write | Operation::Written => self.write / 2,
             Operation::Store => self.write * 4,
             _ => self.apply / 2,
         };
-        Duration::from_micros(self.random.random_range(0..=longest))
+        Duration::from_micros(self.random.random_range(0..=max_micros))
     }
 }
 
 /// A file log with injected latency and an optional planted defect.
-pub(crate) struct Log {
+pub(crate) struct SimulatedLog {
     pub(crate) log: FileLog,
     /// Set when running on threads, where the log itself sleeps. On a paused clock the executor adds the latency.
-    pub(crate) sleeps: Option<Arc<Mutex<Pace>>>,
+    pub(crate) thread_latency: Option<Arc<Mutex<Latency>>>,
     /// Planted defect: the latest batch is acknowledged, but only written with the next one.
-    pub(crate) lies: bool,
-    pub(crate) kept_back: Vec<Write>,
+    pub(crate) early_ack: bool,
+    pub(crate) unwritten: Vec<Write>,
 }
 
-impl LogStore for Log {
+impl LogStore for SimulatedLog {
     fn recover(&mut self) -> Result<Recovered, StorageError> {
         self.log.recover()
     }
 
     fn write(&mut self, writes: &[Write]) -> Result<(), StorageError> {
-        if let Some(pace) = &self.sleeps {
-            std::thread::sleep(lock(pace).takes(Operation::Write));
+        if let Some(latency) = &self.thread_latency {
+            std::thread::sleep(lock(latency).duration(Operation::Write));
         }
-        if self.lies {
-            let before = std::mem::replace(&mut self.kept_back, writes.to_vec());
-            return if before.is_empty() { Ok(()) } else { self.log.write(&before) };
+        if self.early_ack {
+            let previous = std::mem::replace(&mut self.unwritten, writes.to_vec());
+            return if previous.is_empty() { Ok(()) } else { self.log.write(&previous) };
         }
         self.log.write(writes)
     }
 }
 
 /// Keeps a random part of what was not synced.
-pub(crate) struct Dice<'a>(pub(crate) &'a mut Random);
+pub(crate) struct RandomCrash<'a>(pub(crate) &'a mut Random);
 
-impl CrashChoice for Dice<'_> {
+impl CrashChoice for RandomCrash<'_> {
     fn file(&mut self, _path: &Path, units: u64) -> Kept {
         let torn = [Torn::Cut, Torn::Zeros, Torn::Garbage][self.0.random_range(0..3)];
         Kept { units: self.0.random_range(0..=units), torn, hole: self.0.random_bool(0.2) }
@@ -128,24 +128,24 @@ impl CrashChoice for Dice<'_> {
 }
 
 /// A transport that reports every outgoing request to the checker.
-pub(crate) struct Recorded {
+pub(crate) struct RecordingTransport {
     pub(crate) inner: MemoryTransport,
     pub(crate) id: ServerId,
-    pub(crate) truth: Arc<Truth>,
+    pub(crate) checker: Arc<Checker>,
     /// The maximum interval between a leader's heartbeats. Only checked on a simulated clock.
     pub(crate) gap: Option<Duration>,
 }
 
-impl Recorded {
-    fn note(&self, to: &Peer, sequence: Sequence, request: &Request) {
-        self.truth.note(&format!("{} {} {sequence:?} {request:?}", self.id, to.id));
+impl RecordingTransport {
+    fn record_event(&self, to: &Peer, sequence: Sequence, request: &Request) {
+        self.checker.record_event(&format!("{} {} {sequence:?} {request:?}", self.id, to.id));
         if let (Request::Heartbeat { term, .. }, Some(gap)) = (request, self.gap) {
-            self.truth.heartbeat(&self.id, *term, gap);
+            self.checker.heartbeat(&self.id, *term, gap);
         }
     }
 }
 
-impl Transport for Recorded {
+impl Transport for RecordingTransport {
     fn start(&self, local: Peer, inbox: Inbox) {
         self.inner.start(local, inbox);
     }
@@ -155,7 +155,7 @@ impl Transport for Recorded {
     }
 
     fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: ExpectedPeer) {
-        self.note(to, sequence, &request);
+        self.record_event(to, sequence, &request);
         self.inner.send(to, sequence, request, regard);
     }
 
@@ -168,7 +168,7 @@ impl Transport for Recorded {
         state: SnapshotState,
         checksum: Option<u64>,
     ) {
-        self.note(to, sequence, &request);
+        self.record_event(to, sequence, &request);
         self.inner.send_snapshot(to, sequence, request, regard, state, checksum);
     }
 

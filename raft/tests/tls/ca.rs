@@ -17,25 +17,25 @@ use rcgen::{
 };
 use tempfile::TempDir;
 
-static AUTHORITIES: AtomicUsize = AtomicUsize::new(0);
+static NEXT_CA_NUMBER: AtomicUsize = AtomicUsize::new(0);
 
 /// Signs certificates, and stores them with its own in a temporary directory.
-pub(crate) struct Authority {
+pub(crate) struct TestCa {
     issuer: Issuer<'static, KeyPair>,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 /// The PEM files of one server.
 #[derive(Clone)]
-pub(crate) struct Files {
+pub(crate) struct CertFiles {
     pub(crate) certificate: PathBuf,
     pub(crate) key: PathBuf,
-    pub(crate) authority: PathBuf,
+    pub(crate) ca: PathBuf,
 }
 
-impl Files {
+impl CertFiles {
     pub(crate) fn load(&self) -> MutualTls {
-        MutualTls::from_pem_files(&self.certificate, &self.key, &self.authority).unwrap()
+        MutualTls::from_pem_files(&self.certificate, &self.key, &self.ca).unwrap()
     }
 
     /// A transport on a free port.
@@ -50,7 +50,7 @@ impl Files {
 
     pub(crate) fn roots(&self) -> RootCertStore {
         let mut roots = RootCertStore::empty();
-        for certificate in CertificateDer::pem_file_iter(&self.authority).unwrap() {
+        for certificate in CertificateDer::pem_file_iter(&self.ca).unwrap() {
             roots.add(certificate.unwrap()).unwrap();
         }
         roots
@@ -65,40 +65,40 @@ impl Files {
     }
 }
 
-impl Authority {
+impl TestCa {
     pub(crate) fn new() -> Self {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         // Unique names, so that a foreign certificate fails with an unknown issuer instead of a bad signature.
-        let number = AUTHORITIES.fetch_add(1, Ordering::Relaxed);
+        let number = NEXT_CA_NUMBER.fetch_add(1, Ordering::Relaxed);
         params.distinguished_name.push(DnType::CommonName, format!("authority {number}"));
-        let folder = tempfile::tempdir().unwrap();
-        let own = params.self_signed(&key).unwrap();
-        fs::write(folder.path().join("ca.pem"), own.pem()).unwrap();
-        Self { issuer: Issuer::new(params, key), folder }
+        let dir = tempfile::tempdir().unwrap();
+        let ca_certificate = params.self_signed(&key).unwrap();
+        fs::write(dir.path().join("ca.pem"), ca_certificate.pem()).unwrap();
+        Self { issuer: Issuer::new(params, key), dir }
     }
 
     /// Issues a certificate for these DNS names and IP addresses.
-    pub(crate) fn issue(&self, names: &[&str]) -> Files {
+    pub(crate) fn issue(&self, names: &[&str]) -> CertFiles {
         self.issue_with(names, |_| {})
     }
 
     /// Issues a certificate with an additional URI name.
-    pub(crate) fn issue_uri(&self, names: &[&str], uri: &str) -> Files {
+    pub(crate) fn issue_uri(&self, names: &[&str], uri: &str) -> CertFiles {
         let uri = SanType::URI(uri.try_into().unwrap());
         self.issue_with(names, |params| params.subject_alt_names.push(uri))
     }
 
     /// Issues a certificate that is valid only for client authentication.
-    pub(crate) fn issue_to_client(&self, names: &[&str]) -> Files {
+    pub(crate) fn issue_client_only(&self, names: &[&str]) -> CertFiles {
         self.issue_with(names, |params| {
             params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         })
     }
 
     /// Issues a revoked certificate, and the revocation list that contains it.
-    pub(crate) fn issue_revoked(&self, names: &[&str]) -> (Files, CertificateRevocationListDer<'static>) {
+    pub(crate) fn issue_revoked(&self, names: &[&str]) -> (CertFiles, CertificateRevocationListDer<'static>) {
         let serial = SerialNumber::from(vec![7]);
         let files = self.issue_with(names, |params| params.serial_number = Some(serial.clone()));
         let revoked = RevokedCertParams {
@@ -119,27 +119,27 @@ impl Authority {
     }
 
     /// Issues a certificate that expired long ago.
-    pub(crate) fn issue_expired(&self, names: &[&str]) -> Files {
+    pub(crate) fn issue_expired(&self, names: &[&str]) -> CertFiles {
         self.issue_with(names, |params| {
             params.not_before = date_time_ymd(2001, 1, 1);
             params.not_after = date_time_ymd(2002, 1, 1);
         })
     }
 
-    fn issue_with(&self, names: &[&str], change: impl FnOnce(&mut CertificateParams)) -> Files {
+    fn issue_with(&self, names: &[&str], customize: impl FnOnce(&mut CertificateParams)) -> CertFiles {
         let key = KeyPair::generate().unwrap();
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let mut params = CertificateParams::new(names).unwrap();
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        change(&mut params);
+        customize(&mut params);
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
-        let number = fs::read_dir(self.folder.path()).unwrap().count();
-        let file = |what: &str| self.folder.path().join(format!("{what}-{number}.pem"));
-        let files = Files {
+        let number = fs::read_dir(self.dir.path()).unwrap().count();
+        let file = |what: &str| self.dir.path().join(format!("{what}-{number}.pem"));
+        let files = CertFiles {
             certificate: file("certificate"),
             key: file("key"),
-            authority: self.folder.path().join("ca.pem"),
+            ca: self.dir.path().join("ca.pem"),
         };
         fs::write(&files.certificate, certificate.pem()).unwrap();
         fs::write(&files.key, key.serialize_pem()).unwrap();
@@ -148,6 +148,6 @@ impl Authority {
 }
 
 /// The bound address with `localhost` instead of the IP address.
-pub(crate) fn by_name(bound: SocketAddr) -> String {
+pub(crate) fn localhost_address(bound: SocketAddr) -> String {
     format!("localhost:{}", bound.port())
 }

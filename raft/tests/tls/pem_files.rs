@@ -5,42 +5,42 @@ use std::path::Path;
 
 use raft::transport::tls::{MutualTls, TlsError};
 
-use super::ca::Authority;
+use super::ca::TestCa;
 
-fn error(certificate: &Path, key: &Path, authority: &Path) -> TlsError {
-    MutualTls::from_pem_files(certificate, key, authority).expect_err("the files should be rejected")
+fn load_error(certificate: &Path, key: &Path, ca: &Path) -> TlsError {
+    MutualTls::from_pem_files(certificate, key, ca).expect_err("the files should be rejected")
 }
 
 #[test]
 fn unusable_file_error_names_path_and_reason() {
-    let authority = Authority::new();
-    let (one, other) = (authority.issue(&["one.example"]), authority.issue(&["other.example"]));
-    let (certificate, key, ca) = (one.certificate.as_path(), one.key.as_path(), one.authority.as_path());
+    let issuer = TestCa::new();
+    let (one, other) = (issuer.issue(&["one.example"]), issuer.issue(&["other.example"]));
+    let (certificate, key, ca) = (one.certificate.as_path(), one.key.as_path(), one.ca.as_path());
     MutualTls::from_pem_files(certificate, key, ca).unwrap();
 
     let missing = ca.with_file_name("missing.pem");
-    let unreadable = error(certificate, &missing, ca);
+    let unreadable = load_error(certificate, &missing, ca);
     assert!(matches!(&unreadable, TlsError::Unreadable { path, .. } if *path == missing), "{unreadable}");
     assert!(unreadable.to_string().contains("missing.pem"), "{unreadable}");
 
-    let swapped = error(key, certificate, ca);
+    let swapped = load_error(key, certificate, ca);
     assert!(matches!(&swapped, TlsError::NoCertificate { path, .. } if path == key), "{swapped}");
-    let keyless = error(certificate, certificate, ca);
+    let keyless = load_error(certificate, certificate, ca);
     assert!(matches!(&keyless, TlsError::NoKey { path, .. } if path == certificate), "{keyless}");
-    let mismatch = error(certificate, &other.key, ca);
+    let mismatch = load_error(certificate, &other.key, ca);
     assert!(matches!(mismatch, TlsError::Unusable(_)), "{mismatch}");
 
     let empty = ca.with_file_name("empty.pem");
     fs::write(&empty, "").unwrap();
-    let nobody = error(certificate, key, &empty);
-    assert!(matches!(&nobody, TlsError::NoCertificate { path, .. } if *path == empty), "{nobody}");
+    let empty_ca = load_error(certificate, key, &empty);
+    assert!(matches!(&empty_ca, TlsError::NoCertificate { path, .. } if *path == empty), "{empty_ca}");
     let broken = ca.with_file_name("broken.pem");
     fs::write(&broken, "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n").unwrap();
-    let nonsense = error(certificate, key, &broken);
-    assert!(matches!(nonsense, TlsError::Unusable(_)), "{nonsense}");
+    let invalid_ca = load_error(certificate, key, &broken);
+    assert!(matches!(invalid_ca, TlsError::Unusable(_)), "{invalid_ca}");
 
     let large = ca.with_file_name("large.pem");
     fs::write(&large, vec![b'x'; (1 << 20) + 1]).unwrap();
-    let unreadable = error(&large, key, ca);
+    let unreadable = load_error(&large, key, ca);
     assert!(unreadable.to_string().contains("larger than 1048576 bytes"), "{unreadable}");
 }

@@ -9,16 +9,16 @@ use raft::transport::wire::{AppendEntriesRequest, Header, Limits, Log, RequestFr
 use raft::{Config, Configuration, Server, Time};
 
 /// Three cores whose disks and network have no latency.
-struct Cluster {
+struct CoreCluster {
     cores: Vec<RaftCore>,
     now: Time,
     inputs: VecDeque<(usize, Input)>,
     effects: Vec<Effect>,
     /// The sender and sequence number of each request, indexed by reply token.
-    asked: Vec<(usize, Sequence)>,
+    requests: Vec<(usize, Sequence)>,
 }
 
-impl Cluster {
+impl CoreCluster {
     fn new() -> Self {
         let (now, mut effects) = (Time::ZERO, Vec::new());
         let core = |id: usize| {
@@ -28,41 +28,41 @@ impl Cluster {
         let cores: Vec<RaftCore> = (0..3).map(core).collect::<Result<_, _>>().unwrap();
         let members = (0..3).map(|id: usize| Server::voter(id.to_string(), id.to_string()));
         let configuration = Configuration::new(members.collect());
-        let found = Input::Bootstrap { request: RequestId(0), configuration };
-        let inputs = VecDeque::from([(0, found)]);
-        let mut cluster = Self { cores, now, inputs, effects, asked: Vec::new() };
+        let bootstrap = Input::Bootstrap { request: RequestId(0), configuration };
+        let inputs = VecDeque::from([(0, bootstrap)]);
+        let mut cluster = Self { cores, now, inputs, effects, requests: Vec::new() };
         while !cluster.cores[0].is_ready() {
-            cluster.settle();
+            cluster.run_until_idle();
             cluster.now = cluster.cores.iter().map(RaftCore::next_wake).min().unwrap().max(cluster.now);
-            cluster.inputs.extend((0..3).map(|at| (at, Input::Tick)));
+            cluster.inputs.extend((0..3).map(|position| (position, Input::Tick)));
         }
-        cluster.settle();
+        cluster.run_until_idle();
         cluster
     }
 
-    fn settle(&mut self) {
-        while let Some((at, input)) = self.inputs.pop_front() {
-            self.cores[at].step(self.now, input, &mut self.effects);
+    fn run_until_idle(&mut self) {
+        while let Some((position, input)) = self.inputs.pop_front() {
+            self.cores[position].step(self.now, input, &mut self.effects);
             for effect in self.effects.drain(..) {
                 match effect {
                     Effect::Persist(write) => {
-                        self.inputs.push_back((at, Input::Persisted { through: write.id }));
+                        self.inputs.push_back((position, Input::Persisted { through: write.id }));
                     }
                     Effect::Send { to, sequence, request, regard } => {
                         let (from, reply) =
-                            (self.cores[at].me().clone(), ReplyToken(self.asked.len() as u64));
+                            (self.cores[position].me().clone(), ReplyToken(self.requests.len() as u64));
                         let to = to.id.as_str().parse().unwrap();
-                        self.asked.push((at, sequence));
+                        self.requests.push((position, sequence));
                         let request = Input::Request { from, request, reply, regard: Some(regard) };
                         self.inputs.push_back((to, request));
                     }
                     Effect::Respond { reply, response } => {
-                        let (asker, sequence) = self.asked[usize::try_from(reply.0).unwrap()];
-                        let from = self.cores[at].me().id.clone();
-                        self.inputs.push_back((asker, Input::Response { from, sequence, response }));
+                        let (sender, sequence) = self.requests[usize::try_from(reply.0).unwrap()];
+                        let from = self.cores[position].me().id.clone();
+                        self.inputs.push_back((sender, Input::Response { from, sequence, response }));
                     }
                     Effect::Commit { through } => {
-                        self.inputs.push_back((at, Input::Applied { index: through }));
+                        self.inputs.push_back((position, Input::Applied { index: through }));
                     }
                     _ => {}
                 }
@@ -75,24 +75,24 @@ impl Cluster {
         let commands = vec![(Bytes::from_static(b"command"), Bytes::new()); count];
         let before = self.cores[0].commit_index();
         self.inputs.push_back((0, Input::Propose { request: RequestId(1), commands }));
-        let used = allocation_counter::measure(|| self.settle()).count_total;
+        let allocations = allocation_counter::measure(|| self.run_until_idle()).count_total;
         assert_eq!(self.cores[0].commit_index().0, before.0 + count as u64);
-        used
+        allocations
     }
 }
 
 #[test]
 fn core_allocations_are_independent_of_batch_size() {
-    let mut cluster = Cluster::new();
+    let mut cluster = CoreCluster::new();
     // Warm up, so that the queues reach their final capacity.
     for _ in 0..20 {
         cluster.allocations(500);
     }
-    let few = (0..20).map(|_| cluster.allocations(1)).min().unwrap();
-    let many = (0..20).map(|_| cluster.allocations(500)).min().unwrap();
-    assert!(few <= 60, "{few} allocations for one command");
+    let single = (0..20).map(|_| cluster.allocations(1)).min().unwrap();
+    let batch = (0..20).map(|_| cluster.allocations(500)).min().unwrap();
+    assert!(single <= 60, "{single} allocations for one command");
     // The three logs may allocate new blocks.
-    assert!(many <= few + 6, "{many} allocations for 500 commands, {few} for one");
+    assert!(batch <= single + 6, "{batch} allocations for 500 commands, {single} for one");
 }
 
 #[test]
@@ -111,13 +111,15 @@ fn codec_allocates_only_per_decoded_command() {
         RequestFrame::AppendEntries(request)
     };
     let mut out = BytesMut::with_capacity(1 << 20);
-    let written = allocation_counter::measure(|| frame(0).encode(TimeFormat::Legacy, &mut out)).count_total;
-    assert_eq!(written, 0);
-    let many = frame(500);
-    let written = allocation_counter::measure(|| many.encode(TimeFormat::Legacy, &mut out)).count_total;
-    assert_eq!(written, 0);
+    let encode_allocations =
+        allocation_counter::measure(|| frame(0).encode(TimeFormat::Legacy, &mut out)).count_total;
+    assert_eq!(encode_allocations, 0);
+    let batch = frame(500);
+    let encode_allocations =
+        allocation_counter::measure(|| batch.encode(TimeFormat::Legacy, &mut out)).count_total;
+    assert_eq!(encode_allocations, 0);
 
-    let cost = |count: u64| {
+    let decode_allocations = |count: u64| {
         let mut bytes = BytesMut::new();
         frame(count).encode(TimeFormat::Legacy, &mut bytes);
         let bytes = bytes.freeze();
@@ -127,7 +129,7 @@ fn codec_allocates_only_per_decoded_command() {
         };
         allocation_counter::measure(|| drop(read())).count_total
     };
-    let (one, many) = (cost(1), cost(501));
+    let (one, batch) = (decode_allocations(1), decode_allocations(501));
     assert!(one <= 20, "{one} allocations for a message with one command");
-    assert!(many <= one + 500 + 20, "{many} allocations for 501 commands, {one} for one");
+    assert!(batch <= one + 500 + 20, "{batch} allocations for 501 commands, {one} for one");
 }

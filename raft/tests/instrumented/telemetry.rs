@@ -1,43 +1,44 @@
-//! Every figure that is documented is reported.
-#![allow(clippy::disallowed_methods, reason = "a recorder is shared by all threads")]
-#![allow(missing_docs, reason = "a test")]
-
-mod cluster_support;
+//! The reported metrics match the documented ones.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cluster_support::{Cluster, address};
 use metrics::{
     Counter, CounterFn, Gauge, GaugeFn, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder,
     SharedString, Unit,
 };
 use raft::core::SnapshotMeta;
-use raft::storage::{MemoryLog, MemorySnapshots};
 use raft::telemetry::{Kind, METRICS};
 use raft::{Config, EntryId};
 
-type Seen = Arc<Mutex<BTreeMap<String, (Kind, Vec<f64>)>>>;
+use crate::support::{Cluster, address};
+
+/// The kind and the reported values of each metric.
+type Samples = Arc<Mutex<BTreeMap<String, (Kind, Vec<f64>)>>>;
 
 #[derive(Clone, Default)]
-struct Remembering(Seen);
+struct TestRecorder(Samples);
 
-struct One(Seen, String, Kind);
+struct MetricHandle {
+    samples: Samples,
+    name: String,
+    kind: Kind,
+}
 
-impl One {
-    fn note(&self, value: f64) {
-        let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.entry(self.1.clone()).or_insert_with(|| (self.2, Vec::new())).1.push(value);
+impl MetricHandle {
+    fn push(&self, value: f64) {
+        let mut samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
+        samples.entry(self.name.clone()).or_insert_with(|| (self.kind, Vec::new())).1.push(value);
     }
 }
 
-impl CounterFn for One {
+impl CounterFn for MetricHandle {
     fn increment(&self, value: u64) {
         // Counters are created at 0, which does not count as a report.
         if value > 0 {
-            self.note(f64::from(u32::try_from(value).unwrap()));
+            self.push(f64::from(u32::try_from(value).unwrap()));
         }
     }
 
@@ -46,7 +47,7 @@ impl CounterFn for One {
     }
 }
 
-impl GaugeFn for One {
+impl GaugeFn for MetricHandle {
     fn increment(&self, _: f64) {
         panic!("gauges should only be set");
     }
@@ -56,44 +57,44 @@ impl GaugeFn for One {
     }
 
     fn set(&self, value: f64) {
-        self.note(value);
+        self.push(value);
     }
 }
 
-impl HistogramFn for One {
+impl HistogramFn for MetricHandle {
     fn record(&self, value: f64) {
-        self.note(value);
+        self.push(value);
     }
 }
 
-impl Remembering {
-    fn one(&self, key: &Key, kind: Kind) -> Arc<One> {
-        Arc::new(One(Arc::clone(&self.0), key.name().to_owned(), kind))
+impl TestRecorder {
+    fn handle(&self, key: &Key, kind: Kind) -> Arc<MetricHandle> {
+        Arc::new(MetricHandle { samples: Arc::clone(&self.0), name: key.name().to_owned(), kind })
     }
 }
 
-impl Recorder for Remembering {
+impl Recorder for TestRecorder {
     fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
 
     fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
-        Counter::from_arc(self.one(key, Kind::Counter))
+        Counter::from_arc(self.handle(key, Kind::Counter))
     }
 
     fn register_gauge(&self, key: &Key, _: &Metadata<'_>) -> Gauge {
-        Gauge::from_arc(self.one(key, Kind::Gauge))
+        Gauge::from_arc(self.handle(key, Kind::Gauge))
     }
 
     fn register_histogram(&self, key: &Key, _: &Metadata<'_>) -> Histogram {
-        Histogram::from_arc(self.one(key, Kind::Histogram))
+        Histogram::from_arc(self.handle(key, Kind::Histogram))
     }
 }
 
 #[tokio::test]
 async fn reported_metrics_match_documented_metrics() {
-    let recorder = Remembering::default();
-    let seen = Arc::clone(&recorder.0);
+    let recorder = TestRecorder::default();
+    let samples = Arc::clone(&recorder.0);
     metrics::set_global_recorder(recorder).expect("no other test should install a recorder");
 
     let mut cluster =
@@ -105,13 +106,12 @@ async fn reported_metrics_match_documented_metrics() {
     leader.snapshot().await.unwrap();
     let meta = SnapshotMeta { last: EntryId::new(1, 1), size: 2, ..SnapshotMeta::default() };
     leader.restore(meta, io::Cursor::new(b"y\n")).await.unwrap();
-    let node = cluster.start("d", MemoryLog::new(), MemorySnapshots::default()).await;
-    cluster.nodes.push(node);
+    cluster.add("d").await;
     leader.add_voter("d".into(), address("d").into(), None).await.unwrap();
 
     let missing = || -> Vec<&str> {
-        let seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
-        METRICS.iter().map(|figure| figure.name).filter(|name| !seen.contains_key(*name)).collect()
+        let samples = samples.lock().unwrap_or_else(PoisonError::into_inner);
+        METRICS.iter().map(|metric| metric.name).filter(|name| !samples.contains_key(*name)).collect()
     };
     for n in 0..2000 {
         if missing().is_empty() {
@@ -122,16 +122,16 @@ async fn reported_metrics_match_documented_metrics() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert_eq!(missing(), [""; 0]);
-    let seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
-    let known: BTreeMap<&str, Kind> = METRICS.iter().map(|figure| (figure.name, figure.kind)).collect();
-    for (name, (kind, values)) in &*seen {
+    let samples = samples.lock().unwrap_or_else(PoisonError::into_inner);
+    let known: BTreeMap<&str, Kind> = METRICS.iter().map(|metric| (metric.name, metric.kind)).collect();
+    for (name, (kind, values)) in &*samples {
         assert_eq!(known.get(name.as_str()), Some(kind), "{name}");
         assert!(values.iter().all(|value| value.is_finite() && *value >= 0.0), "{name}: {values:?}");
     }
-    assert!(seen["raft_thread_main_saturation"].1.iter().all(|part| *part <= 1.0));
-    assert_eq!(seen["raft_peers"].1.last(), Some(&4.0));
-    assert_eq!(seen["raft_restore"].1, [1.0]);
-    assert_eq!(seen["raft_barrier"].1, [1.0]);
+    assert!(samples["raft_thread_main_saturation"].1.iter().all(|part| *part <= 1.0));
+    assert_eq!(samples["raft_peers"].1.last(), Some(&4.0));
+    assert_eq!(samples["raft_restore"].1, [1.0]);
+    assert_eq!(samples["raft_barrier"].1, [1.0]);
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn every_metric_is_documented() {
     };
     let table: String = METRICS
         .iter()
-        .map(|figure| format!("| `{}` | {} | {} |\n", figure.name, kind(figure.kind), figure.meaning))
+        .map(|metric| format!("| `{}` | {} | {} |\n", metric.name, kind(metric.kind), metric.meaning))
         .collect();
     if std::env::var_os("UPDATE_DOCS").is_some() {
         let (before, rest) =

@@ -1,6 +1,4 @@
-//! Collects what is logged, each event as one text.
-
-#![allow(dead_code, reason = "each test program uses its own part")]
+//! Captures log events, one line of text per event.
 
 use std::cell::OnceCell;
 use std::fmt::{Debug, Write as _};
@@ -12,11 +10,11 @@ use tracing::{Event, Metadata, Subscriber};
 
 /// The events captured so far.
 #[derive(Clone, Default)]
-pub(crate) struct Lines(Arc<Mutex<Vec<String>>>);
+pub(crate) struct CapturedLogs(Arc<Mutex<Vec<String>>>);
 
-impl Lines {
+impl CapturedLogs {
     /// Whether a single event contains all of `parts`.
-    pub(crate) fn say(&self, parts: &[&str]) -> bool {
+    pub(crate) fn contains(&self, parts: &[&str]) -> bool {
         let lines = self.0.lock().unwrap();
         lines.iter().any(|line| parts.iter().all(|part| line.contains(part)))
     }
@@ -25,14 +23,14 @@ impl Lines {
         self.0.lock().unwrap().push(line);
     }
 
-    pub(crate) fn taken(&self) -> Vec<String> {
+    pub(crate) fn take(&self) -> Vec<String> {
         std::mem::take(&mut *self.0.lock().unwrap())
     }
 }
 
-struct Text(String);
+struct LineVisitor(String);
 
-impl Visit for Text {
+impl Visit for LineVisitor {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         write!(self.0, " {}={value:?}", field.name()).unwrap();
     }
@@ -44,12 +42,12 @@ impl Visit for Text {
 
 thread_local! {
     /// The events of this thread, if it called [`capture_thread`].
-    static HERE: OnceCell<Lines> = const { OnceCell::new() };
+    static THREAD_LOGS: OnceCell<CapturedLogs> = const { OnceCell::new() };
 }
 
 struct Collector {
     /// Receives the events of all threads. If `None`, only threads that opted in are captured, each separately.
-    all: Option<Lines>,
+    all: Option<CapturedLogs>,
 }
 
 impl Subscriber for Collector {
@@ -66,8 +64,8 @@ impl Subscriber for Collector {
     fn record_follows_from(&self, _: &Id, _: &Id) {}
 
     fn event(&self, event: &Event<'_>) {
-        if let Some(lines) = self.all.clone().or_else(|| HERE.with(|lines| lines.get().cloned())) {
-            let mut text = Text(event.metadata().target().to_owned());
+        if let Some(lines) = self.all.clone().or_else(|| THREAD_LOGS.with(|lines| lines.get().cloned())) {
+            let mut text = LineVisitor(event.metadata().target().to_owned());
             event.record(&mut text);
             lines.push(text.0);
         }
@@ -79,9 +77,9 @@ impl Subscriber for Collector {
 }
 
 /// Captures the events of all threads for the rest of the process.
-pub(crate) fn start() -> Lines {
-    let lines = Lines::default();
-    collect_into(Some(lines.clone()));
+pub(crate) fn capture_all() -> CapturedLogs {
+    let lines = CapturedLogs::default();
+    install_subscriber(Some(lines.clone()));
     lines
 }
 
@@ -89,17 +87,17 @@ pub(crate) fn start() -> Lines {
 ///
 /// This still installs a global subscriber. A thread-local one would miss callsites that another thread reached first,
 /// because `tracing` caches that no subscriber is interested in them.
-pub(crate) fn start_here() -> Lines {
+pub(crate) fn capture_thread() -> CapturedLogs {
     static STARTED: Once = Once::new();
-    STARTED.call_once(|| collect_into(None));
-    HERE.with(|lines| {
-        let lines = lines.get_or_init(Lines::default);
-        lines.taken();
+    STARTED.call_once(|| install_subscriber(None));
+    THREAD_LOGS.with(|lines| {
+        let lines = lines.get_or_init(CapturedLogs::default);
+        lines.take();
         lines.clone()
     })
 }
 
-fn collect_into(all: Option<Lines>) {
+fn install_subscriber(all: Option<CapturedLogs>) {
     tracing::subscriber::set_global_default(Collector { all })
         .expect("no other subscriber should be installed");
     // Covers callsites that were reached during the installation.

@@ -112,6 +112,6 @@ pub(crate) fn layouts() -> Vec<LogOptions> {
         options
     };
     let growing = [200, 1500, 1 << 20].map(|bytes| (bytes, u32::MAX));
-    let filled = [(200, 0), (1500, 1), (16_000, 1)];
-    growing.into_iter().chain(filled).map(layout).collect()
+    let preallocated = [(200, 0), (1500, 1), (16_000, 1)];
+    growing.into_iter().chain(preallocated).map(layout).collect()
 }

@@ -1,0 +1,12 @@
+//! Tests that install a global allocator or metrics recorder.
+//!
+//! They can run in parallel: allocations are counted per thread, and only the telemetry test starts a driver, which is
+//! what reports metrics.
+#![allow(clippy::disallowed_methods, reason = "tests may start tasks and read the clock")]
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod allocations;
+mod log_allocations;
+mod telemetry;

@@ -1,0 +1,97 @@
+//! Memory stays bounded when a state machine falls behind.
+
+use raft::storage::{MemoryLog, MemorySnapshots};
+use raft::{Config, ProposeError};
+
+use super::{propose_until_accepted, start_on};
+use crate::support::{Cluster, RaftExt as _, Stores, TestServer, address, with_timeout};
+
+/// When the leader's state machine falls behind, proposals are rejected before memory fills up, and accepted again
+/// later.
+#[tokio::test]
+async fn slow_state_machine_applies_backpressure() {
+    let limit = 64 << 10;
+    let config = Config {
+        log_bytes_max: limit,
+        snapshot_threshold_bytes: limit / 4,
+        trailing_logs: 0,
+        ..Config::default()
+    };
+    let (raft, journal, gate) = start_on(config, MemoryLog::new(), MemorySnapshots::default()).await;
+    gate.close();
+    let mut taken = 0;
+    let refused = loop {
+        match raft.submit(vec![b'x'; 1000]).await {
+            Ok(_) => taken += 1,
+            Err(error) => break error,
+        }
+        assert!(taken < 1000, "proposals were never rejected");
+    };
+    assert_eq!(refused, ProposeError::Overloaded);
+    raft.wait_for("the metrics", |m| m.log_bytes >= limit).await;
+    assert!(raft.metrics().borrow().log_bytes <= limit + 2000);
+    gate.open();
+    propose_until_accepted(&raft, "again").await;
+    assert_eq!(journal.commands().len(), taken + 1);
+}
+
+/// Simultaneous proposals reach the leader in a single actor iteration.
+#[tokio::test]
+async fn simultaneous_proposals_respect_memory_limit() {
+    let limit = 64 << 10;
+    let config = Config {
+        log_bytes_max: limit,
+        snapshot_threshold_bytes: limit / 4,
+        append_bytes_max: 4 << 10,
+        ..Config::default()
+    };
+    let (raft, _, gate) = start_on(config, MemoryLog::new(), MemorySnapshots::default()).await;
+    gate.close();
+    let mut clients = tokio::task::JoinSet::new();
+    for _ in 0..500 {
+        let raft = raft.clone();
+        clients.spawn(async move { raft.submit(vec![b'x'; 1000]).await.is_ok() });
+    }
+    let taken =
+        with_timeout("the responses", clients.join_all()).await.into_iter().filter(|taken| *taken).count();
+    let bytes = taken * 1000;
+    assert!(bytes > limit / 2 && bytes < limit + (5 << 10), "{bytes} bytes of {limit}");
+    gate.open();
+}
+
+/// A follower whose state machine falls behind stays within its memory limit, does not slow the others, and catches up
+/// later.
+#[tokio::test]
+async fn slow_follower_is_bounded_and_catches_up() {
+    let limit = 64 << 10;
+    let config = Config {
+        log_bytes_max: limit,
+        snapshot_threshold_bytes: limit / 4,
+        append_bytes_max: 4 << 10,
+        trailing_logs: 0,
+        ..Config::default()
+    };
+    let cluster = Cluster::bootstrapped(&["a", "b"], config).await;
+    let TestServer { raft: slow, journal, .. } = cluster.start("s", Stores::default()).await;
+    let gate = &journal.gate;
+    let leader = cluster.leader().await.raft.clone();
+    with_timeout("the promotion", leader.add_voter("s".into(), address("s").into(), None)).await.unwrap();
+    gate.close();
+    let mut peak_bytes = 0;
+    for n in 0..300 {
+        let command = format!("{n} {}", "x".repeat(1000));
+        let propose = async {
+            while leader.propose(command.clone()).await.is_err() {
+                tokio::task::yield_now().await;
+            }
+        };
+        with_timeout("a commit", propose).await;
+        peak_bytes = peak_bytes.max(slow.metrics().borrow().log_bytes);
+    }
+    assert!(peak_bytes >= limit / 2, "the follower should have fallen behind: {peak_bytes} bytes");
+    assert!(peak_bytes <= limit + (8 << 10), "{peak_bytes} bytes");
+    gate.open();
+    let end = leader.barrier().await.unwrap().index;
+    slow.wait_for("catching up", |m| m.applied_index >= end).await;
+    assert_eq!(journal.commands().len(), 300);
+}

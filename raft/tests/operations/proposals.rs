@@ -1,0 +1,47 @@
+//! Submitting without waiting, and proposing in a given term.
+
+use bytes::Bytes;
+use raft::storage::{MemoryLog, MemorySnapshots};
+use raft::{Config, ProposeError};
+
+use super::{follower, start_on};
+use crate::support::{Cluster, with_timeout};
+
+#[tokio::test]
+async fn submit_returns_entry_id_before_apply() {
+    let (raft, journal, gate) =
+        start_on(Config::default(), MemoryLog::new(), MemorySnapshots::default()).await;
+    gate.close();
+    let one = with_timeout("the entry id", raft.submit("one")).await.unwrap();
+    let two = with_timeout("the entry id", raft.submit("two")).await.unwrap();
+    assert_eq!((two.id.term, two.id.index), (one.id.term, one.id.index.next()));
+    drop(one);
+    gate.open();
+    let id = two.id;
+    assert_eq!(with_timeout("the response", two.applied()).await.unwrap().id, id);
+    assert_eq!(journal.commands(), ["one", "two"]);
+    raft.shutdown().await;
+    let stopped = raft.submit("three").await.expect_err("a stopped server should reject commands");
+    assert!(stopped == ProposeError::Stopped && !stopped.may_be_applied());
+
+    let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
+    cluster.leader().await;
+    let refused = follower(&cluster).raft.submit("x").await;
+    assert!(matches!(refused, Err(ProposeError::NotLeader { .. })), "{refused:?}");
+}
+
+#[tokio::test]
+async fn proposal_for_earlier_term_is_rejected() {
+    let cluster = Cluster::bootstrapped(&["a", "b"], Config::default()).await;
+    let first = cluster.leader().await;
+    let term = first.raft.current_metrics().term;
+    first.raft.propose_in_term(term, "kept", Bytes::new()).await.unwrap();
+    for _ in 0..2 {
+        cluster.leader().await.raft.transfer_leadership(None).await.unwrap();
+    }
+    let leader = cluster.leader().await;
+    let refused = leader.raft.propose_in_term(term, "late", Bytes::new()).await;
+    assert!(matches!(refused, Err(ProposeError::NotLeader { .. })), "{refused:?}");
+    leader.raft.barrier().await.unwrap();
+    assert_eq!(leader.commands(), ["kept"]);
+}

@@ -1,0 +1,263 @@
+//! Restoring a snapshot from outside the cluster.
+
+use std::io::{self, Read};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use raft::core::SnapshotMeta;
+use raft::storage::{MemoryLog, MemorySnapshots, SnapshotStore};
+use raft::testing::{Faults, Operation};
+use raft::{Config, EntryId, Executor, LogIndex, Operation as Executed, ProposeError, Raft, RestoreError};
+
+use super::{follower, propose_until_accepted, start_on};
+use crate::support::{Cluster, Gate, Journal, RaftExt as _, Stores, TIMEOUT, start_single, with_timeout};
+
+/// A snapshot from outside the cluster.
+fn external_snapshot(index: u64, state: &str) -> (SnapshotMeta, io::Cursor<Vec<u8>>) {
+    let meta =
+        SnapshotMeta { last: EntryId::new(3, index), size: state.len() as u64, ..SnapshotMeta::default() };
+    (meta, io::Cursor::new(state.as_bytes().to_vec()))
+}
+
+#[tokio::test]
+async fn external_snapshot_is_restored_on_every_server() {
+    let origin = Cluster::bootstrapped(&["x"], Config::default()).await;
+    for n in 0..30 {
+        origin.servers[0].raft.propose(format!("old {n}")).await.unwrap();
+    }
+    let taken = origin.servers[0].raft.snapshot().await.unwrap();
+    let (meta, state) = origin.servers[0].raft.open_snapshot(taken.last).await.unwrap();
+
+    let mut cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
+    let leader = cluster.leader().await;
+    leader.raft.propose("gone").await.unwrap();
+    let members = leader.raft.configuration();
+    let restored = with_timeout("the restore", leader.raft.restore(meta.clone(), state)).await.unwrap();
+    assert!(restored.index > meta.last.index);
+    assert_eq!(restored.term, leader.raft.stats().term);
+    assert_eq!(leader.raft.configuration(), members, "the restore changed the configuration");
+    leader.raft.linearizable_read().await.unwrap();
+    let applied = leader.raft.propose("new").await.unwrap();
+    assert_eq!(
+        applied.id.index,
+        LogIndex(restored.index.0 + 2),
+        "expected exactly one leader entry between the restore and the proposal"
+    );
+    let mut expected: Vec<String> = (0..30).map(|n| format!("old {n}")).collect();
+    expected.push("new".to_owned());
+    cluster.wait_for("the restore", |server| server.commands() == expected).await;
+    cluster.wait_for("the snapshot", |server| server.raft.stats().last_snapshot == restored).await;
+    for position in 0..3 {
+        cluster.restart(position).await;
+    }
+    cluster.leader().await;
+    cluster.wait_for("recovery", |server| server.commands() == expected).await;
+    // Restores again, now from an index below the end of the log. Indexes keep increasing.
+    let leader = cluster.leader().await;
+    let before = leader.raft.stats().last.index;
+    let (meta, state) = external_snapshot(2, "again\n");
+    let restored = with_timeout("the restore", leader.raft.restore(meta, state)).await.unwrap();
+    assert!(restored.index > before);
+    cluster.wait_for("the restore", |server| server.commands() == ["again"]).await;
+}
+
+#[tokio::test]
+async fn failed_restore_changes_nothing() {
+    let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
+    cluster.leader().await;
+    cluster.wait_for("a leader", |server| server.raft.metrics().borrow().leader.is_some()).await;
+    let (meta, state) = external_snapshot(9, "x\n");
+    let refused = follower(&cluster).raft.restore(meta, state).await;
+    assert!(matches!(refused, Err(RestoreError::NotLeader { leader: Some(_) })), "{refused:?}");
+
+    let faults = Faults::new();
+    let snapshots = MemorySnapshots::default();
+    let (raft, journal, _) =
+        start_on(Config::default(), MemoryLog::new(), faults.store(snapshots.clone())).await;
+    raft.propose("kept").await.unwrap();
+    let (meta, _) = external_snapshot(9, "short\n");
+    let refused = raft.restore(meta.clone(), io::empty()).await;
+    assert!(matches!(refused, Err(RestoreError::WrongSize { expected: 6, read: 0 })), "{refused:?}");
+    let refused = raft.restore(meta.clone(), io::repeat(b'x')).await;
+    assert!(matches!(refused, Err(RestoreError::WrongSize { expected: 6, .. })), "{refused:?}");
+    let broken = Read::chain(io::Cursor::new(b"sho".to_vec()), FailingReader);
+    let refused = raft.restore(meta, broken).await;
+    assert!(matches!(refused, Err(RestoreError::State(_))), "{refused:?}");
+    let (meta, state) = external_snapshot(u64::MAX, "x\n");
+    let refused = raft.restore(meta, state).await;
+    assert!(matches!(refused, Err(RestoreError::Invalid)), "{refused:?}");
+    for operation in [Operation::CreateSnapshot, Operation::WriteSnapshot, Operation::FinishSnapshot] {
+        faults.fail(operation, 0);
+        let (meta, state) = external_snapshot(9, "x\n");
+        let refused = raft.restore(meta, state).await;
+        assert!(matches!(refused, Err(RestoreError::Write(_) | RestoreError::Storage(_))), "{refused:?}");
+    }
+    assert_eq!(faults.failed(), 3);
+    raft.propose("and more").await.expect("the server should keep accepting commands");
+    assert_eq!(journal.commands(), ["kept", "and more"]);
+    assert_eq!(snapshots.latest().unwrap(), None);
+    raft.shutdown().await;
+    let (meta, state) = external_snapshot(9, "x\n");
+    assert!(matches!(raft.restore(meta, state).await, Err(RestoreError::Stopped)));
+}
+
+/// A restore whose reader blocks forever stops blocking proposals once it is cancelled, and returns on shutdown.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stalled_restore_can_be_cancelled() {
+    let (raft, journal, _) = start_on(Config::default(), MemoryLog::new(), MemorySnapshots::default()).await;
+    let reader_gate = Gate::default();
+    reader_gate.close();
+    let restore = |index| {
+        let (raft, state) = (raft.clone(), BlockingReader(reader_gate.clone()));
+        tokio::spawn(async move { raft.restore(external_snapshot(index, "x\n").0, state).await })
+    };
+    let abandoned = restore(5);
+    propose_until_overloaded(&raft).await;
+    abandoned.abort();
+    propose_until_accepted(&raft, "y").await;
+    let waiting = restore(9);
+    propose_until_overloaded(&raft).await;
+    with_timeout("the shutdown", raft.shutdown()).await;
+    let end = with_timeout("the response", waiting).await.unwrap();
+    assert!(matches!(end, Err(RestoreError::OutcomeUnknown)), "{end:?}");
+    assert!(journal.commands().contains(&"y".to_owned()));
+    reader_gate.open();
+}
+
+/// A cancelled restore stores nothing, however late its data arrives. The next start would load it as the newest
+/// snapshot.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cancelled_restore_stores_nothing() {
+    let snapshots = MemorySnapshots::default();
+    let (raft, journal, _) = start_on(Config::default(), MemoryLog::new(), snapshots.clone()).await;
+    let reader_gate = Gate::default();
+    reader_gate.close();
+    let (handle, state) =
+        (raft.clone(), io::Cursor::new(b"x\n".to_vec()).chain(BlockingReader(reader_gate.clone())));
+    let abandoned = tokio::spawn(async move { handle.restore(external_snapshot(5, "x\n").0, state).await });
+    propose_until_overloaded(&raft).await;
+    abandoned.abort();
+    propose_until_accepted(&raft, "y").await;
+    reader_gate.open();
+    raft.shutdown().await;
+    assert_eq!(snapshots.latest().unwrap(), None);
+    assert!(journal.commands().contains(&"y".to_owned()));
+}
+
+/// The same backup is restored again after a cancelled attempt. Both have the same identity, and the first attempt's
+/// cleanup runs after the second has been installed.
+#[tokio::test(start_paused = true)]
+async fn cancelled_restore_does_not_remove_retried_snapshot() {
+    let (log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
+    let slow = Arc::new(AtomicBool::new(true));
+    let executor = {
+        let slow = Arc::clone(&slow);
+        Executor::tasks(move |operation| match operation {
+            Executed::Store if slow.load(Ordering::SeqCst) => TIMEOUT / 2,
+            _ => Duration::ZERO,
+        })
+    };
+    let (raft, _) = start_simulated(log.clone(), snapshots.clone(), executor).await;
+    let (handle, (meta, _)) = (raft.clone(), external_snapshot(1000, "x\n"));
+    let abandoned = tokio::spawn(async move { handle.restore(meta, io::empty()).await });
+    tokio::time::sleep(TIMEOUT / 8).await;
+    cancel_restore(&raft, &abandoned).await;
+    slow.store(false, Ordering::SeqCst);
+    let (meta, state) = external_snapshot(1000, "x\n");
+    let restored = with_timeout("the restore", raft.restore(meta, state)).await.unwrap();
+    tokio::time::sleep(TIMEOUT).await;
+    assert_eq!(snapshots.latest().unwrap().map(|meta| meta.last), Some(restored));
+    raft.propose("y").await.unwrap();
+    raft.shutdown().await;
+    let (raft, journal) = start_simulated(log, snapshots, Executor::tasks(|_| Duration::ZERO)).await;
+    raft.linearizable_read().await.unwrap();
+    assert_eq!(journal.commands(), ["x", "y"]);
+}
+
+/// The same while the retry is still being stored: no write may be acknowledged that a restart would replace with it.
+#[tokio::test(start_paused = true)]
+async fn cancelled_restore_does_not_unblock_writes_during_retry() {
+    let store_times = Arc::new(Mutex::new(vec![TIMEOUT / 2, TIMEOUT / 4]));
+    let executor = Executor::tasks(move |operation| match operation {
+        Executed::Store => store_times.lock().unwrap().pop().unwrap_or_default(),
+        _ => Duration::ZERO,
+    });
+    let (raft, _) = start_simulated(MemoryLog::new(), MemorySnapshots::default(), executor).await;
+    let (handle, (meta, _)) = (raft.clone(), external_snapshot(1000, "x\n"));
+    let abandoned = tokio::spawn(async move { handle.restore(meta, io::empty()).await });
+    tokio::time::sleep(TIMEOUT / 8).await;
+    cancel_restore(&raft, &abandoned).await;
+    let (next, (meta, state)) = (raft.clone(), external_snapshot(1000, "x\n"));
+    let restored = tokio::spawn(async move { next.restore(meta, state).await });
+    // Lets the first attempt finish.
+    tokio::time::sleep(TIMEOUT / 4).await;
+    assert_eq!(raft.propose("y").await, Err(ProposeError::Overloaded));
+    with_timeout("the restore", restored).await.unwrap().unwrap();
+}
+
+/// Cancels a running restore, and waits until the server accepts commands again.
+async fn cancel_restore<T>(raft: &Raft, restore: &tokio::task::JoinHandle<T>) {
+    assert_eq!(raft.propose("x").await, Err(ProposeError::Overloaded));
+    restore.abort();
+    propose_until_accepted(raft, "gone").await;
+}
+
+/// Proposes until a running restore blocks proposals.
+async fn propose_until_overloaded(raft: &Raft) {
+    let retry = async {
+        while raft.propose("x").await != Err(ProposeError::Overloaded) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    with_timeout("the restore to start", retry).await;
+}
+
+/// Starts a single-voter cluster whose executor simulates latency on a paused clock.
+async fn start_simulated(log: MemoryLog, snapshots: MemorySnapshots, executor: Executor) -> (Raft, Journal) {
+    let journal = Journal::default();
+    let builder = Stores { log, snapshots }.builder("a", journal.clone());
+    (start_single(builder.executor(executor)).await, journal)
+}
+
+struct BlockingReader(Gate);
+
+impl Read for BlockingReader {
+    fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+        self.0.wait();
+        Ok(0)
+    }
+}
+
+struct FailingReader;
+
+impl Read for FailingReader {
+    fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+        Err(io::Error::other("injected read error"))
+    }
+}
+
+#[tokio::test]
+async fn restore_aborts_proposals_waiting_to_be_applied() {
+    let (raft, journal, gate) =
+        start_on(Config::default(), MemoryLog::new(), MemorySnapshots::default()).await;
+    raft.propose("first").await.unwrap();
+    gate.close();
+    // The first command blocks in the state machine, and the second is queued behind it.
+    let applying = raft.submit("at work").await.unwrap();
+    let index = applying.id.index;
+    raft.wait_for("the commit", |m| m.commit_index >= index).await;
+    let waiting = raft.submit("waiting").await.unwrap();
+    let index = waiting.id.index;
+    raft.wait_for("the commit", |m| m.commit_index >= index).await;
+    let (meta, state) = external_snapshot(0, "restored\n");
+    let restored = with_timeout("the restore", raft.restore(meta, state)).await.unwrap();
+    assert!(restored.index > index);
+    let aborted =
+        with_timeout("the response", waiting.applied()).await.expect_err("the command should not be applied");
+    assert!(aborted == ProposeError::AbortedByRestore && aborted.may_be_applied(), "{aborted}");
+    gate.open();
+    applying.applied().await.expect("the command being applied should succeed");
+    raft.barrier().await.unwrap();
+    assert_eq!(journal.commands(), ["restored"]);
+}

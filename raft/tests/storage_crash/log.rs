@@ -1,0 +1,172 @@
+//! The file log under crashes, failed syncs and a full disk.
+
+use raft::storage::{LogOptions, LogStore};
+use raft::testing::{Always, Kept, LostPages, MemoryFileSystem, Torn};
+
+use super::{CrashOutcome, crash_outcomes};
+use crate::support::storage::{append, disk, layouts, log_on, log_with, script, states};
+
+/// Runs the script on a disk that stops after `operations`. Returns the number of acknowledged calls, and whether the
+/// script finished.
+fn run_until(fs: &MemoryFileSystem, options: LogOptions, operations: u64) -> (usize, bool) {
+    fs.stop_after(Some(operations));
+    let mut log = log_with(fs, options);
+    if log.recover().is_err() {
+        return (0, false);
+    }
+    let calls = script();
+    for (acknowledged, call) in calls.iter().enumerate() {
+        if log.write(call).is_err() {
+            return (acknowledged, false);
+        }
+    }
+    (calls.len(), true)
+}
+
+#[test]
+#[ignore = "slow"]
+fn crash_keeps_writes_atomic_and_acknowledged_entries() {
+    let states = states(&script());
+    for options in layouts() {
+        for operations in 0.. {
+            let mut completed = false;
+            for outcome in crash_outcomes() {
+                let fs = disk();
+                let (acknowledged, done) = run_until(&fs, options, operations);
+                completed = done;
+                fs.crash(&mut { outcome });
+                let context = || format!("{options:?}, {operations} operations, {outcome:?}");
+
+                let mut log = log_with(&fs, options);
+                let found = log.recover().unwrap_or_else(|error| panic!("{}: {error}", context()));
+                let candidates = &states[acknowledged..states.len().min(acknowledged + 2)];
+                assert!(candidates.contains(&found), "{}: {acknowledged} acknowledged, {found:?}", context());
+
+                // Recovered data must be durable, even if the call that wrote it never returned.
+                fs.crash(&mut Always { kept: Kept::NOTHING, names: false });
+                let mut log = log_with(&fs, options);
+                assert_eq!(log.recover().unwrap(), found, "{}", context());
+
+                // The log accepts new writes.
+                let last = found.entries.last().map_or(found.base.index, |entry| entry.id.index).0;
+                log.write(&[append(9, last + 1..=last + 1, 5)]).expect("the store should be usable");
+                fs.crash(&mut Always { kept: Kept::NOTHING, names: false });
+                let again = log_with(&fs, options).recover().unwrap();
+                assert_eq!(again.entries.len(), found.entries.len() + 1, "{}", context());
+            }
+            if completed {
+                assert!(operations > 30, "the script used too few operations");
+                break;
+            }
+        }
+    }
+}
+
+/// Fails every sync in turn: of a call's data, of a new segment, and of the directory after a rename.
+#[test]
+fn failed_sync_poisons_log_without_losing_acknowledged_entries() {
+    let calls = script();
+    let states = states(&calls);
+    let lose_unsynced = Always { kept: Kept::NOTHING, names: false };
+    for (options, pages) in layouts()
+        .into_iter()
+        .flat_map(|options| [LostPages::Kept, LostPages::Lost].map(|pages| (options, pages)))
+    {
+        let (mut failed, mut clean_runs) = (0, 0);
+        loop {
+            let context = || format!("{options:?}, {pages:?}, sync {failed}");
+            let fs = disk();
+            let mut log = log_with(&fs, options);
+            log.recover().unwrap();
+            fs.fail_syncs_after(failed, 1, pages);
+            let acknowledged = calls.iter().take_while(|call| log.write(call).is_ok()).count();
+            if acknowledged == calls.len() {
+                // Either no sync was left to fail, or it belonged to a spare segment that is not needed yet.
+                drop(log);
+                fs.crash(&mut lose_unsynced.clone());
+                assert_eq!(log_with(&fs, options).recover().unwrap(), states[calls.len()], "{}", context());
+                (failed, clean_runs) = (failed + 1, clean_runs + 1);
+                if clean_runs == 3 {
+                    break;
+                }
+                continue;
+            }
+            clean_runs = 0;
+            let operations = fs.operations();
+            let error = log.write(&calls[acknowledged]).expect_err("the log should be poisoned").to_string();
+            assert!(error.contains("earlier write failed"), "{}: {error}", context());
+            assert_eq!(fs.operations(), operations, "{}: a poisoned log accessed the disk", context());
+
+            // The process restarts without a reboot, so the page cache still shows the lost pages.
+            fs.kill();
+            let mut log = log_with(&fs, options);
+            let found = log.recover().unwrap_or_else(|error| panic!("{}: {error}", context()));
+            assert!(states[acknowledged..=acknowledged + 1].contains(&found), "{}: {found:?}", context());
+            let last = found.entries.last().map_or(found.base.index, |entry| entry.id.index).0;
+            let next = append(9, last + 1..=last + 1, 300);
+            for step in 0..2 {
+                fs.crash(&mut lose_unsynced.clone());
+                let mut log = log_with(&fs, options);
+                let again = log.recover().unwrap_or_else(|error| panic!("{}: {error}", context()));
+                let mut expected = found.clone();
+                if step == 1 {
+                    expected.entries.extend(next.entries.clone());
+                } else {
+                    log.write(std::slice::from_ref(&next)).unwrap();
+                }
+                assert_eq!(again, expected, "{}", context());
+            }
+            failed += 1;
+        }
+        assert!(failed >= calls.len() as u64, "expected at least one sync per call");
+    }
+}
+
+/// Before each call the disk is full. Its capacity then grows in small steps until the call succeeds.
+#[test]
+fn d11_write_to_full_disk_is_atomic_and_retryable() {
+    let calls = script();
+    let states = states(&calls);
+    for segment_bytes in [200, 1500, 1 << 20] {
+        for crashed in 0..=calls.len() {
+            for sixteenths in [0, 7, 16] {
+                let context = || format!("{segment_bytes} B segments, call {crashed}, {sixteenths}/16 kept");
+                let fs = disk();
+                let mut log = log_on(&fs, segment_bytes);
+                log.recover().unwrap();
+                for call in &calls[..crashed] {
+                    let mut capacity = fs.used();
+                    fs.set_capacity(Some(capacity));
+                    while let Err(error) = log.write(call) {
+                        assert!(error.is_full() && log.may_try_again(), "{}: {error}", context());
+                        capacity += 41;
+                        fs.set_capacity(Some(capacity));
+                    }
+                }
+                fs.set_capacity(Some(fs.used() + 20));
+                if let Some(call) = calls.get(crashed) {
+                    log.write(call).expect_err("the disk should be full");
+                }
+                drop(log);
+                let names = u32::MAX;
+                fs.crash(&mut CrashOutcome {
+                    sixteenths,
+                    extra: 0,
+                    torn: Torn::Cut,
+                    hole: false,
+                    names,
+                    names_decided: 0,
+                });
+                let mut log = log_on(&fs, segment_bytes);
+                let found = log.recover().unwrap_or_else(|error| panic!("{}: {error}", context()));
+                assert_eq!(found, states[crashed], "{}", context());
+                fs.set_capacity(None);
+                if let Some(call) = calls.get(crashed) {
+                    log.write(call).unwrap_or_else(|error| panic!("{}: {error}", context()));
+                    let again = log_on(&fs, segment_bytes).recover().unwrap();
+                    assert_eq!(again, states[crashed + 1], "{}", context());
+                }
+            }
+        }
+    }
+}
