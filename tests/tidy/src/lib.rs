@@ -2,7 +2,7 @@
 
 #![cfg(test)]
 
-mod circles;
+mod cycles;
 mod guards;
 mod layers;
 mod source;

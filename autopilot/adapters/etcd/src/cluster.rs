@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::details::{Database, Process};
+use crate::member_metrics::{Database, Process};
 use crate::error::{CallError, OptionsError};
 use crate::gateway::{Gateway, WRITE_LIMIT};
 use crate::guard::{self, Change};

@@ -13,7 +13,7 @@ mod gateway;
 mod options;
 mod wire;
 
-mod details;
+mod member_metrics;
 mod survey;
 mod versions;
 
@@ -28,7 +28,7 @@ mod watcher;
 
 pub use cluster::EtcdCluster;
 pub use deprecated::*;
-pub use details::Database;
+pub use member_metrics::Database;
 pub use error::OptionsError;
 pub use options::Options;
 pub use versions::Note;

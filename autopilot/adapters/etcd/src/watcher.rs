@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, watch};
 use crate::advice;
 use crate::application::{Application, LEDGER};
 use crate::cluster::{EtcdCluster, ZONE};
-use crate::details::Database;
+use crate::member_metrics::Database;
 use crate::lock::{Holder, Lock};
 use crate::policy::{Policy, is_called};
 use crate::survey::Survey;

@@ -2,7 +2,7 @@
 
 mod metrics;
 mod progress;
-mod silence;
+mod failure_detector;
 mod split;
 mod surveyor;
 
@@ -35,7 +35,7 @@ pub(crate) struct Member {
     pub(crate) follows: bool,
     /// Why it did not respond in this survey.
     pub(crate) error: Option<String>,
-    pub(crate) silence: silence::Silence,
+    pub(crate) silence: failure_detector::Silence,
     pub(crate) progress: progress::Progress,
     /// Whether the leader is sending it a snapshot.
     pub(crate) installing: bool,

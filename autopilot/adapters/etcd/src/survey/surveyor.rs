@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 
 use super::metrics::Metrics;
-use super::silence::Silence;
+use super::failure_detector::Silence;
 use super::{Member, Survey, split};
 use crate::error::{CallError, OptionsError};
 use crate::gateway::{Access, Gateway};
