@@ -116,12 +116,12 @@ pub fn parse(text: &str) -> Result<Duration, DurationError> {
     let malformed = || DurationError::Malformed(text.to_owned());
     let (mut rest, mut total) = (text, 0);
     while !rest.is_empty() {
-        let (number, tail) = split(rest, |c| c.is_ascii_digit() || c == '.');
-        let (unit, tail) = split(tail.trim_start(), char::is_alphabetic);
+        let (number, tail) = split_prefix(rest, |c| c.is_ascii_digit() || c == '.');
+        let (unit, tail) = split_prefix(tail.trim_start(), char::is_alphabetic);
         let nanos = match UNITS.iter().find(|(names, _)| names.contains(&unit)) {
             Some((_, nanos)) => *nanos,
-            None if unit.is_empty() && tail.is_empty() => return Err(without_unit(text)),
-            None => return Err(lower_case(text).unwrap_or_else(malformed)),
+            None if unit.is_empty() && tail.is_empty() => return Err(missing_unit_error(text)),
+            None => return Err(uppercase_error(text).unwrap_or_else(malformed)),
         };
         total += scaled(number, nanos).ok_or_else(malformed)?;
         if total > i64::MAX as u128 {
@@ -129,12 +129,12 @@ pub fn parse(text: &str) -> Result<Duration, DurationError> {
         }
         rest = tail.trim_start();
     }
-    Ok(Duration::from_nanos(u64::try_from(total).expect("less than the limit")))
+    Ok(Duration::from_nanos(u64::try_from(total).expect("the total is within the limit")))
 }
 
 /// Splits off the longest matching prefix.
-fn split(text: &str, belongs: impl Fn(char) -> bool) -> (&str, &str) {
-    text.split_at(text.find(|c| !belongs(c)).unwrap_or(text.len()))
+fn split_prefix(text: &str, predicate: impl Fn(char) -> bool) -> (&str, &str) {
+    text.split_at(text.find(|c| !predicate(c)).unwrap_or(text.len()))
 }
 
 /// Multiplies `nanos` by a decimal number.
@@ -153,16 +153,16 @@ fn scaled(number: &str, nanos: u128) -> Option<u128> {
 }
 
 /// A large number was probably counted in nanoseconds, as in JSON, and a small one in seconds.
-fn without_unit(text: &str) -> DurationError {
+fn missing_unit_error(text: &str) -> DurationError {
     let nanos = text.parse().ok().filter(|nanos| *nanos >= NANOS_MIN);
     let hint = nanos.map_or_else(|| format!("{text}s"), |nanos| format(Duration::from_nanos(nanos)));
     DurationError::NoUnit { text: text.to_owned(), hint }
 }
 
-fn lower_case(text: &str) -> Option<DurationError> {
+fn uppercase_error(text: &str) -> Option<DurationError> {
     let hint = text.to_lowercase();
-    let meant = hint != text && parse(&hint).is_ok();
-    meant.then(|| DurationError::Capitals { text: text.to_owned(), hint })
+    let is_valid_in_lowercase = hint != text && parse(&hint).is_ok();
+    is_valid_in_lowercase.then(|| DurationError::Capitals { text: text.to_owned(), hint })
 }
 
 /// Validates a duration and returns its text, so that it is sent as typed.
@@ -289,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_written_as_go_does() {
+    fn durations_are_formatted_like_go() {
         for (nanos, text) in [
             (0, "0s"),
             (1, "1ns"),
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn what_people_write_is_understood() {
+    fn human_notation_is_parsed() {
         for (text, seconds) in [
             ("0", 0.0),
             ("2h 5min", 7_500.0),
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_be_meant_in_two_ways_is_refused_with_the_right_spelling() {
+    fn ambiguous_input_is_rejected_with_hint() {
         for (text, hint) in [
             ("30", "write 30s"),
             ("1m30", "write 1m30s"),
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn malformed_and_overlong_input_is_rejected() {
         assert_eq!(parse(" "), Err(DurationError::Empty));
         for text in
             ["-1s", "s", ".s", "ten seconds", "10 parsecs", "1.2.3s", "1 30s", "1,5s", "NaNs", "infs", "PT5M"]
@@ -358,13 +358,13 @@ mod tests {
     }
 
     #[test]
-    fn numbers_in_json_are_nanoseconds_unless_nobody_can_mean_them() {
+    fn json_numbers_are_nanoseconds_unless_implausibly_small() {
         let read = |json| serde_json::from_str::<GoDuration>(json).map(|d| d.0).map_err(|e| e.to_string());
         assert_eq!(read("\"10s\""), Ok(Duration::from_secs(10)));
         assert_eq!(read("200000000"), Ok(Duration::from_millis(200)));
         assert_eq!(read("1e10"), Ok(Duration::from_secs(10)));
         assert_eq!(read("0"), Ok(Duration::ZERO));
-        for (json, said) in [
+        for (json, expected_error) in [
             ("30", "write \"30s\""),
             ("\"30\"", "write 30s"),
             ("\"soon\"", "soon"),
@@ -372,13 +372,13 @@ mod tests {
             ("-1e9", "negative"),
         ] {
             let error = read(json).expect_err(json);
-            assert!(error.contains(said), "{error}");
+            assert!(error.contains(expected_error), "{error}");
         }
         assert!(read("true").is_err());
     }
 
     #[test]
-    fn what_is_sent_is_what_was_typed() {
+    fn checked_returns_input_without_reformatting() {
         assert_eq!(checked("1m\r").as_deref(), Ok("1m"));
         assert!(checked("30").is_err());
     }

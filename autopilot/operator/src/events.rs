@@ -58,16 +58,16 @@ impl EventLog {
 
     /// Adds an event of this run.
     fn push(&self, event: &Event, now: Time) {
-        self.keep(api::Event { change: event.is_change(), ..shown(&event.into(), now) });
+        self.insert(api::Event { change: event.is_change(), ..to_api_event(&event.into(), now) });
     }
 
     /// Adds the audit log of earlier leaders, except for terms in which this process led.
     pub(crate) fn inherit(&self, autopilot: &Autopilot) {
         let mut ring = self.ring.lock();
-        let known: BTreeSet<u64> = ring.changes.iter().map(|event| event.term).collect();
+        let known_terms: BTreeSet<u64> = ring.changes.iter().map(|event| event.term).collect();
         let mut previous = 0;
-        for entry in autopilot.inherited_audit().iter().filter(|entry| !known.contains(&entry.term.0)) {
-            let event = shown(entry, autopilot.now());
+        for entry in autopilot.inherited_audit().iter().filter(|entry| !known_terms.contains(&entry.term.0)) {
+            let event = to_api_event(entry, autopilot.now());
             previous = event.index.max(previous + 1);
             ring.changes.push_back(api::Event { index: previous, ..event });
         }
@@ -87,7 +87,7 @@ impl EventLog {
         Reason { code, text }: Reason,
     ) {
         tracing::info!(what = %kind, %by, reason = %text, "autopilot");
-        self.keep(api::Event {
+        self.insert(api::Event {
             index: term << TERM_SHIFT,
             time_unix_ms: unix_ms(),
             kind: kind.to_owned(),
@@ -104,21 +104,21 @@ impl EventLog {
     }
 
     /// Stores an event, under a higher index if its own is taken.
-    fn keep(&self, event: api::Event) {
+    fn insert(&self, event: api::Event) {
         let mut ring = self.ring.lock();
         let index = event.index.max(ring.last_index + 1);
         ring.last_index = index;
-        let kept = if event.change { &mut ring.changes } else { &mut ring.others };
-        if kept.len() == EVENTS_MAX {
-            kept.pop_front();
+        let queue = if event.change { &mut ring.changes } else { &mut ring.others };
+        if queue.len() == EVENTS_MAX {
+            queue.pop_front();
         }
-        kept.push_back(api::Event { index, ..event });
+        queue.push_back(api::Event { index, ..event });
         drop(ring);
         self.last.send_replace(index);
     }
 }
 
-fn shown(entry: &AuditEntry, now: Time) -> api::Event {
+fn to_api_event(entry: &AuditEntry, now: Time) -> api::Event {
     let age = u64::try_from(entry.age(now).as_millis()).unwrap_or(u64::MAX);
     api::Event {
         index: (entry.term.0 << TERM_SHIFT) + entry.sequence,
@@ -142,7 +142,7 @@ pub(crate) async fn record(mut changes: watch::Receiver<Option<Autopilot>>, log:
         let current = changes.borrow_and_update().clone();
         if let Some(autopilot) = current {
             // Copy until it ends: the last event gives the cause.
-            copy(log, &autopilot).await;
+            copy_events(log, &autopilot).await;
         }
         if changes.changed().await.is_err() {
             return;
@@ -150,13 +150,13 @@ pub(crate) async fn record(mut changes: watch::Receiver<Option<Autopilot>>, log:
     }
 }
 
-async fn copy(log: &EventLog, autopilot: &Autopilot) {
+async fn copy_events(log: &EventLog, autopilot: &Autopilot) {
     let mut events = autopilot.events();
     let mut states = autopilot.state_changes();
-    let mut told = 0;
-    let mut tell = |event: &Event| {
-        if event.sequence > told {
-            told = event.sequence;
+    let mut last_sequence = 0;
+    let mut publish = |event: &Event| {
+        if event.sequence > last_sequence {
+            last_sequence = event.sequence;
             tracing::info!(what = %event.what, server = %event.server, by = %event.actor, reason = %event.reason, "autopilot");
             metrics::count_event(event);
 
@@ -165,18 +165,18 @@ async fn copy(log: &EventLog, autopilot: &Autopilot) {
     };
     // Events from before this subscription.
     for event in autopilot.audit().await.unwrap_or_default() {
-        tell(&event);
+        publish(&event);
     }
     let ended = async { while states.changed().await.is_ok() {} };
     tokio::pin!(ended);
     loop {
-        let told = tokio::select! {
+        let received = tokio::select! {
             biased;
-            told = events.recv() => told,
+            received = events.recv() => received,
             () = &mut ended => return,
         };
-        match told {
-            Ok(event) => tell(&event),
+        match received {
+            Ok(event) => publish(&event),
             Err(RecvError::Lagged(missed)) => tracing::warn!(missed, "autopilot events were missed"),
             Err(RecvError::Closed) => return,
         }

@@ -13,7 +13,8 @@ use crate::api::repair::Backup;
 use crate::http::{ApiError, Reply};
 use crate::settings::{AutopilotSettings, Policy, Rules, Versioned};
 
-const FIXED: ApiError = ApiError::NotImplemented("this program sets the autopilot configuration itself");
+const FIXED_CONFIGURATION: ApiError =
+    ApiError::NotImplemented("this program sets the autopilot configuration itself");
 
 /// The program that runs autopilot. Only [`Host::runs`] is required.
 #[async_trait]
@@ -27,7 +28,7 @@ pub trait Host: Send + Sync + 'static {
         stale: bool,
     ) -> Result<Option<(Versioned<AutopilotSettings>, Policy)>, ApiError> {
         let _ = stale;
-        Err(FIXED)
+        Err(FIXED_CONFIGURATION)
     }
 
     /// Stores a configuration if the current one has this modify index, and returns whether it had.
@@ -38,7 +39,7 @@ pub trait Host: Send + Sync + 'static {
         index: u64,
     ) -> Result<bool, ApiError> {
         let _ = (settings, policy, index);
-        Err(FIXED)
+        Err(FIXED_CONFIGURATION)
     }
 
     /// Returns what autopilot would run with if this configuration were stored. Without rules, the promoter stays.
@@ -53,7 +54,8 @@ pub trait Host: Send + Sync + 'static {
         None
     }
 
-    /// Returns why this autopilot must not write to the cluster, if so. It then takes no overrides and approves no stop.
+    /// Returns why this autopilot must not write to the cluster, if so. It then takes no overrides and approves no
+    /// stop.
     fn read_only(&self, autopilot: &Autopilot) -> Option<String> {
         let _ = autopilot;
         None

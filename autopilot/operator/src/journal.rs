@@ -44,12 +44,12 @@ struct Line<'a> {
 
 /// The current time on autopilot's clock and in Unix milliseconds.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Present {
+pub(crate) struct ClockReading {
     now: Time,
     unix_ms: u64,
 }
 
-impl Present {
+impl ClockReading {
     pub(crate) fn of(autopilot: &Autopilot) -> Self {
         Self { now: autopilot.now(), unix_ms: unix_ms() }
     }
@@ -66,43 +66,42 @@ impl Present {
 
 /// A journal file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Part {
+pub(crate) struct JournalFile {
     /// The creation time in Unix milliseconds, also its name.
-    pub(crate) begun_unix_ms: u64,
-    /// The modification time.
-    pub(crate) written_unix_ms: u64,
+    pub(crate) created_unix_ms: u64,
+    pub(crate) modified_unix_ms: u64,
     pub(crate) bytes: u64,
 }
 
 /// Lists the journal files, oldest first.
-pub(crate) fn list(data_dir: &Path) -> io::Result<Vec<Part>> {
+pub(crate) fn list(data_dir: &Path) -> io::Result<Vec<JournalFile>> {
     let entries = match fs::read_dir(data_dir.join(DIRECTORY)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
-    let mut parts = Vec::new();
+    let mut files = Vec::new();
     for entry in entries {
         let entry = entry?;
         let name = entry.file_name();
         let number = name.to_str().and_then(|name| name.strip_suffix(SUFFIX)?.parse().ok());
-        if let Some(begun_unix_ms) = number {
+        if let Some(created_unix_ms) = number {
             let metadata = entry.metadata()?;
-            let written = metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
-            let written_unix_ms = u64::try_from(written.as_millis()).unwrap_or(u64::MAX);
-            parts.push(Part { begun_unix_ms, written_unix_ms, bytes: metadata.len() });
+            let modified = metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+            let modified_unix_ms = u64::try_from(modified.as_millis()).unwrap_or(u64::MAX);
+            files.push(JournalFile { created_unix_ms, modified_unix_ms, bytes: metadata.len() });
         }
     }
-    parts.sort_by_key(|part| part.begun_unix_ms);
-    Ok(parts)
+    files.sort_by_key(|file| file.created_unix_ms);
+    Ok(files)
 }
 
 /// Reads a raw file. The newest is unfinished, but ends after a whole line.
-pub(crate) fn read(data_dir: &Path, begun_unix_ms: u64) -> io::Result<Vec<u8>> {
-    fs::read(path(data_dir, begun_unix_ms))
+pub(crate) fn read(data_dir: &Path, created_unix_ms: u64) -> io::Result<Vec<u8>> {
+    fs::read(path(data_dir, created_unix_ms))
 }
 
-fn path(data_dir: &Path, begun_unix_ms: u64) -> PathBuf {
-    data_dir.join(DIRECTORY).join(format!("{begun_unix_ms}{SUFFIX}"))
+fn path(data_dir: &Path, created_unix_ms: u64) -> PathBuf {
+    data_dir.join(DIRECTORY).join(format!("{created_unix_ms}{SUFFIX}"))
 }
 
 /// The journal writer.
@@ -136,9 +135,9 @@ impl Journal {
         for line in lines {
             let full = |file: &GzEncoder<File>| Ok(file.get_ref().metadata()?.len() >= FILE_BYTES_MAX);
             if self.file.as_ref().map_or(Ok::<_, io::Error>(true), full)? {
-                self.file = Some(self.begin(unix_ms)?);
+                self.file = Some(self.rotate(unix_ms)?);
             }
-            let file = self.file.as_mut().expect("begun above");
+            let file = self.file.as_mut().expect("a file was created above");
             file.write_all((line + "\n").as_bytes())?;
             // Keep this round readable even if a later write fails.
             file.flush()?;
@@ -147,19 +146,19 @@ impl Journal {
     }
 
     /// Frees space and creates the next file.
-    fn begin(&mut self, unix_ms: u64) -> io::Result<GzEncoder<File>> {
+    fn rotate(&mut self, unix_ms: u64) -> io::Result<GzEncoder<File>> {
         if let Some(full) = self.file.take() {
             full.finish()?;
         }
         fs::create_dir_all(self.data_dir.join(DIRECTORY))?;
-        let mut parts = list(&self.data_dir)?;
-        let newest = parts.last().map_or(0, |part| part.begun_unix_ms);
-        let mut bytes: u64 = parts.iter().map(|part| part.bytes).sum();
-        for oldest in parts.drain(..) {
+        let mut files = list(&self.data_dir)?;
+        let newest = files.last().map_or(0, |file| file.created_unix_ms);
+        let mut bytes: u64 = files.iter().map(|file| file.bytes).sum();
+        for oldest in files.drain(..) {
             if bytes + FILE_BYTES_MAX <= BYTES_MAX {
                 break;
             }
-            fs::remove_file(path(&self.data_dir, oldest.begun_unix_ms))?;
+            fs::remove_file(path(&self.data_dir, oldest.created_unix_ms))?;
             bytes -= oldest.bytes;
         }
         // A clock that was set back must not overwrite a file.
@@ -190,10 +189,10 @@ async fn follow(mut journal: Journal, autopilot: &Autopilot) -> Journal {
         rounds.retain(|round| last.is_none_or(|last| round.record.inputs.now > last));
         last = rounds.last().map(|round| round.record.inputs.now).or(last);
         rounds.retain(|round| round.record.inputs.view.configuration.servers().len() <= SERVERS_MAX);
-        let present = Present::of(autopilot);
+        let clock = ClockReading::of(autopilot);
         let write = move || {
-            let lines = rounds.iter().map(|round| present.line(&round.record, round.settings.as_deref()));
-            journal.append(present.unix_ms, lines);
+            let lines = rounds.iter().map(|round| clock.line(&round.record, round.settings.as_deref()));
+            journal.append(clock.unix_ms, lines);
             journal
         };
         journal = tokio::task::spawn_blocking(write).await.expect("writing does not panic");
@@ -222,8 +221,8 @@ mod tests {
 
     /// Appends a round one second after it ran.
     fn append(journal: &mut Journal, record: &Record, unix_ms: u64) {
-        let present = Present { now: record.inputs.now + std::time::Duration::from_secs(1), unix_ms };
-        journal.append(unix_ms, std::iter::once(present.line(record, None)));
+        let clock = ClockReading { now: record.inputs.now + std::time::Duration::from_secs(1), unix_ms };
+        journal.append(unix_ms, std::iter::once(clock.line(record, None)));
     }
 
     fn lines(bytes: &[u8]) -> Vec<String> {
@@ -231,37 +230,41 @@ mod tests {
     }
 
     #[test]
-    fn every_round_can_be_read_while_the_file_is_still_being_written() {
+    fn rounds_are_readable_while_file_is_open() {
         let data = tempfile::tempdir().expect("a temporary directory");
         let record = record();
         let mut journal = Journal::new(data.path());
         for n in 1..=3 {
             append(&mut journal, &record, 5_000);
-            let parts = list(data.path()).expect("a directory");
-            assert_eq!(parts.len(), 1);
-            let lines = lines(&read(data.path(), parts[0].begun_unix_ms).expect("a file"));
+            let files = list(data.path()).expect("a directory");
+            assert_eq!(files.len(), 1);
+            let lines = lines(&read(data.path(), files[0].created_unix_ms).expect("a file"));
             assert_eq!(lines.len(), n);
-            assert!(lines[0].starts_with(r#"{"unix_ms":4000,"inputs":{"#), "a second ago: {}", lines[0]);
+            assert!(
+                lines[0].starts_with(r#"{"unix_ms":4000,"inputs":{"#),
+                "the round is dated one second earlier: {}",
+                lines[0]
+            );
             assert_eq!(serde_json::from_str::<Record>(&lines[n - 1]).expect("a record"), record);
         }
     }
 
     #[test]
-    fn a_clock_that_was_set_back_overwrites_nothing_and_the_oldest_make_room() {
+    fn rotation_deletes_oldest_file_and_tolerates_clock_rollback() {
         let data = tempfile::tempdir().expect("a temporary directory");
         fs::create_dir(data.path().join(DIRECTORY)).expect("a directory");
         let size = 16 << 20;
-        for begun in [10, 20, 30, 40] {
-            File::create(path(data.path(), begun)).and_then(|file| file.set_len(size)).expect("a file");
+        for created in [10, 20, 30, 40] {
+            File::create(path(data.path(), created)).and_then(|file| file.set_len(size)).expect("a file");
         }
         append(&mut Journal::new(data.path()), &record(), 7);
-        let begun: Vec<u64> =
-            list(data.path()).expect("a directory").iter().map(|p| p.begun_unix_ms).collect();
-        assert_eq!(begun, [20, 30, 40, 41]);
+        let created: Vec<u64> =
+            list(data.path()).expect("a directory").iter().map(|file| file.created_unix_ms).collect();
+        assert_eq!(created, [20, 30, 40, 41]);
     }
 
     #[test]
-    fn a_disk_that_takes_nothing_costs_the_rounds_and_nothing_else() {
+    fn journal_recovers_after_write_failure() {
         let data = tempfile::tempdir().expect("a temporary directory");
         let record = record();
         let mut journal = Journal::new(data.path());

@@ -24,7 +24,7 @@ use crate::journal;
 use crate::metrics::Metrics;
 
 /// How often histograms are drained when no scraper does it.
-const UPKEEP: Duration = Duration::from_secs(5);
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Serves the operator API for one server.
 pub struct Operator(Arc<Context>);
@@ -46,8 +46,8 @@ impl Operator {
             history: History::default(),
             metrics,
             journal,
-            waiting: Arc::new(Semaphore::new(Self::WAITING_MAX)),
-            claiming: tokio::sync::Mutex::default(),
+            blocking_queries: Arc::new(Semaphore::new(Self::WAITING_MAX)),
+            restart_claim_lock: tokio::sync::Mutex::default(),
             stopping: CancellationToken::new(),
         }))
     }
@@ -63,7 +63,7 @@ impl Operator {
         };
         let upkeep = async {
             loop {
-                tokio::time::sleep(UPKEEP).await;
+                tokio::time::sleep(UPKEEP_INTERVAL).await;
                 metrics.upkeep();
             }
         };
@@ -93,7 +93,7 @@ impl Operator {
     /// none of its own.
     #[must_use]
     pub fn standalone_endpoints(&self) -> Vec<Endpoint> {
-        let own = Routes::new(Arc::clone(&self.0))
+        let standalone_routes = Routes::new(Arc::clone(&self.0))
             .route(Method::GET, "/livez", Place::Local, Permission::None, standalone::livez)
             .route(Method::GET, "/readyz", Place::Local, Permission::None, standalone::readyz)
             .route(Method::GET, "/v1/status/leader", Place::Local, Permission::None, standalone::leader)
@@ -112,7 +112,7 @@ impl Operator {
                 Permission::Operate,
                 standalone::transfer_leader,
             );
-        [self.endpoints(), own.finish()].concat()
+        [self.endpoints(), standalone_routes.finish()].concat()
     }
 
     /// Returns the endpoints of the API.
@@ -137,7 +137,7 @@ impl Operator {
             .route(get(), "/v1/operator/autopilot/plan", Leader, View, plan::plan)
             .route(put(), "/v1/operator/autopilot/plan", Leader, Operate, plan::apply)
             .route(put(), "/v1/operator/autopilot/prune", Leader, OperateOrServer, plan::prune)
-            .route(get(), "/v1/operator/autopilot/orders", Leader, View, overrides::orders)
+            .route(get(), "/v1/operator/autopilot/orders", Leader, View, overrides::list)
             .route(put(), "/v1/operator/autopilot/cordon", Leader, Operate, overrides::cordon)
             .route(delete(), "/v1/operator/autopilot/cordon", Leader, Operate, overrides::uncordon)
             .route(put(), "/v1/operator/autopilot/drain", Leader, Operate, overrides::drain)
@@ -159,8 +159,8 @@ impl Operator {
             .route(delete(), "/v1/operator/autopilot/restart", Leader, Operate, restart::release)
             .route(get(), "/v1/operator/autopilot/tombstones", Leader, View, overrides::tombstones)
             .route(get(), "/v1/agent/autopilot/events", Leader, View, events::events)
-            .route(get(), "/v1/agent/autopilot/rounds", Local, View, plan::parts)
-            .route(get(), "/v1/agent/autopilot/rounds/{name}", Local, View, plan::part)
+            .route(get(), "/v1/agent/autopilot/rounds", Local, View, plan::journal_files)
+            .route(get(), "/v1/agent/autopilot/rounds/{name}", Local, View, plan::journal_file)
             .route(get(), "/v1/agent/history", Leader, View, ui::history)
             .route(get(), "/v1/agent/metrics", Local, View, metrics::metrics)
             .finish()
@@ -169,7 +169,7 @@ impl Operator {
     /// Returns the permits for blocking queries, which the host's own endpoints share.
     #[must_use]
     pub fn blocking_queries(&self) -> &Semaphore {
-        &self.0.waiting
+        &self.0.blocking_queries
     }
 
     /// Adds a change that did not pass through autopilot to the audit log.
@@ -199,8 +199,8 @@ impl Operator {
     ///
     /// # Errors
     /// No server has that id or name, or several have the name.
-    pub fn find_server(&self, asked: &str) -> Result<ServerId, ApiError> {
-        target::find(&self.0, self.0.autopilot().ok().as_ref(), asked)
+    pub fn find_server(&self, id_or_name: &str) -> Result<ServerId, ApiError> {
+        target::find(&self.0, self.0.autopilot().ok().as_ref(), id_or_name)
     }
 }
 

@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn blanks_and_quotes_around_a_value_are_none_of_it() {
+    fn surrounding_whitespace_and_quotes_are_stripped() {
         for text in ["10s", " 10s ", "10s\r", "\"10s\"", "'10s'\r\n", "\" 10s \""] {
             assert_eq!(plain(text), "10s", "{text:?}");
         }

@@ -126,8 +126,8 @@ pub struct Zone {
 impl From<ZoneState> for Zone {
     fn from(zone: ZoneState) -> Self {
         Self {
-            servers: names(&zone.servers),
-            voters: names(&zone.voters),
+            servers: id_strings(&zone.servers),
+            voters: id_strings(&zone.voters),
             failure_tolerance: zone.failure_tolerance,
         }
     }
@@ -178,10 +178,13 @@ impl Upgrade {
         let mut zones: BTreeMap<String, Versions> = BTreeMap::new();
         let mut all = Versions::default();
         for (servers, list) in [
-            (&target.voters, (|of| &mut of.target_version_voters) as fn(&mut Versions) -> &mut Vec<String>),
-            (&target.nonvoters, |of| &mut of.target_version_non_voters),
-            (&other.voters, |of| &mut of.other_version_voters),
-            (&other.nonvoters, |of| &mut of.other_version_non_voters),
+            (
+                &target.voters,
+                (|group| &mut group.target_version_voters) as fn(&mut Versions) -> &mut Vec<String>,
+            ),
+            (&target.nonvoters, |group| &mut group.target_version_non_voters),
+            (&other.voters, |group| &mut group.other_version_voters),
+            (&other.nonvoters, |group| &mut group.other_version_non_voters),
         ] {
             for id in servers {
                 list(&mut all).push(id.to_string());
@@ -194,8 +197,8 @@ impl Upgrade {
             status: status.to_string(),
             target_version: target_version.unwrap_or_default(),
             versions: all,
-            target_version_read_replicas: names(&target.read_replicas),
-            other_version_read_replicas: names(&other.read_replicas),
+            target_version_read_replicas: id_strings(&target.read_replicas),
+            other_version_read_replicas: id_strings(&other.read_replicas),
             redundancy_zones: zones,
             needs,
             next: next.map(|id| id.to_string()),
@@ -203,7 +206,7 @@ impl Upgrade {
     }
 }
 
-fn names(servers: &[ServerId]) -> Vec<String> {
+fn id_strings(servers: &[ServerId]) -> Vec<String> {
     servers.iter().map(ToString::to_string).collect()
 }
 

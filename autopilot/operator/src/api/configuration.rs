@@ -111,9 +111,9 @@ impl AutopilotConfiguration {
     /// Lists the settings that differ in `after`.
     pub fn changes_to(&self, after: &Self) -> Vec<SettingChange> {
         let [before, after] = [self, after].map(|configuration| {
-            let mut all = json!(configuration);
-            all["Policy"] = json!(configuration.policy);
-            all
+            let mut document = json!(configuration);
+            document["Policy"] = json!(configuration.policy);
+            document
         });
         let mut changes = Vec::new();
         compare("", &before, &after, &mut changes);
@@ -128,36 +128,37 @@ impl AutopilotConfiguration {
     /// # Errors
     /// A key is unknown or a value has the wrong type. The message gives its location.
     pub fn updated(&self, body: &[u8]) -> Result<Self, String> {
-        let given: Map<String, Value> = serde_json::from_slice(body).map_err(|error| error.to_string())?;
+        let input: Map<String, Value> = serde_json::from_slice(body).map_err(|error| error.to_string())?;
         let [health, removal, changes, policy] = ["Health", "Removal", "Changes", "Policy"]
-            .map(|group| given.keys().any(|name| name.eq_ignore_ascii_case(group)));
-        let mut known = serde_json::to_value(Self::default()).expect("its own values are JSON");
-        known["Policy"] = serde_json::to_value(Policy::default()).expect("its own values are JSON");
-        known["Policy"]["Promoter"] = json!({});
+            .map(|group| input.keys().any(|name| name.eq_ignore_ascii_case(group)));
+        let mut template =
+            serde_json::to_value(Self::default()).expect("the configuration serializes to JSON");
+        template["Policy"] = serde_json::to_value(Policy::default()).expect("the policy serializes to JSON");
+        template["Policy"]["Promoter"] = json!({});
         for omitted in ["TargetVersion", "HaltedVersion"] {
-            known["Policy"]["Upgrade"][omitted] = Value::Null;
+            template["Policy"]["Upgrade"][omitted] = Value::Null;
         }
-        let new: Self = serde_path_to_error::deserialize(as_known(Value::Object(given), &known))
+        let new: Self = serde_path_to_error::deserialize(normalize_keys(Value::Object(input), &template))
             .map_err(|error| error.to_string())?;
         // In a whole response that is sent back, a missing `Policy` means that none is set.
-        let is_whole = health && removal && changes;
-        let source = |named: bool| if named { &new } else { self };
+        let is_complete = health && removal && changes;
+        let source = |is_present: bool| if is_present { &new } else { self };
         Ok(Self {
             health: source(health).health.clone(),
             removal: source(removal).removal.clone(),
             changes: source(changes).changes.clone(),
-            policy: source(policy || is_whole).policy.clone(),
+            policy: source(policy || is_complete).policy.clone(),
             ..new
         })
     }
 }
 
-/// Drops nulls from objects and spells their keys as in `known`.
-fn as_known(given: Value, known: &Value) -> Value {
-    let (Value::Object(given), Value::Object(known)) = (&given, known) else { return given };
-    let keys = given.iter().filter(|(_, value)| !value.is_null()).map(|(name, value)| {
-        match known.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)) {
-            Some((name, known)) => (name.clone(), as_known(value.clone(), known)),
+/// Drops nulls from objects and spells their keys as in `template`.
+fn normalize_keys(input: Value, template: &Value) -> Value {
+    let (Value::Object(input), Value::Object(template)) = (&input, template) else { return input };
+    let keys = input.iter().filter(|(_, value)| !value.is_null()).map(|(name, value)| {
+        match template.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)) {
+            Some((name, template)) => (name.clone(), normalize_keys(value.clone(), template)),
             None => (name.clone(), value.clone()),
         }
     });
@@ -310,7 +311,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_setting_goes_out_and_comes_back() {
+    fn settings_round_trip_through_json() {
         let settings = AutopilotSettings {
             health: HealthPolicy { flap_limit: 7, witnesses: 2, ..HealthPolicy::reference() },
             removal: RemovalPolicy { only_when_replaced: true, ..RemovalPolicy::default() },
@@ -320,42 +321,43 @@ mod tests {
         let stored = Versioned { value: settings.clone(), create_index: 4, modify_index: 12 };
         let text = serde_json::to_string(&AutopilotConfiguration::from(stored)).expect("JSON");
         assert!(text.contains(r#""VoterAfter":"30s","NonvoterAfter":null"#), "{text}");
-        let back: AutopilotConfiguration = serde_json::from_str(&text).expect("its own text");
-        assert_eq!(AutopilotSettings::from(back), settings);
+        let decoded: AutopilotConfiguration =
+            serde_json::from_str(&text).expect("the serialized form parses");
+        assert_eq!(AutopilotSettings::from(decoded), settings);
     }
 
     #[test]
-    fn what_is_left_out_takes_its_default_and_what_is_unknown_is_refused() {
-        let read = |text| serde_json::from_str::<AutopilotConfiguration>(text).map(AutopilotSettings::from);
-        assert_eq!(read("{}").expect("empty"), AutopilotSettings::default());
-        let partial = read(r#"{"Removal":{"Budget":1},"Health":{"Samples":5}}"#).expect("partial");
+    fn missing_keys_default_and_unknown_keys_fail() {
+        let parse = |text| serde_json::from_str::<AutopilotConfiguration>(text).map(AutopilotSettings::from);
+        assert_eq!(parse("{}").expect("empty"), AutopilotSettings::default());
+        let partial = parse(r#"{"Removal":{"Budget":1},"Health":{"Samples":5}}"#).expect("partial");
         let expected = AutopilotSettings {
             removal: RemovalPolicy { budget: 1, ..AutopilotSettings::removal_default() },
             health: HealthPolicy { samples: 5, ..HealthPolicy::default() },
             ..AutopilotSettings::default()
         };
         assert_eq!(partial, expected);
-        assert!(read(r#"{"Removal":{"Budgt":1}}"#).is_err());
+        assert!(parse(r#"{"Removal":{"Budgt":1}}"#).is_err());
     }
 
     #[test]
-    fn a_body_with_only_consul_keys_keeps_the_groups() {
+    fn consul_only_body_keeps_extension_groups() {
         let default = AutopilotConfiguration::default();
         let groups =
             br#"{"Health":{"Samples":5},"Removal":{"Budget":1},"Changes":{"Max":2},"Policy":{"Target":3}}"#;
-        let set = default.updated(groups).expect("valid");
+        let configured = default.updated(groups).expect("valid");
         assert_eq!(
-            set.updated(br#"{"MinQuorum":3}"#),
-            Ok(AutopilotConfiguration { min_quorum: 3, ..set.clone() })
+            configured.updated(br#"{"MinQuorum":3}"#),
+            Ok(AutopilotConfiguration { min_quorum: 3, ..configured.clone() })
         );
-        let cleared = AutopilotConfiguration { policy: Policy::default(), ..set.clone() };
-        assert_eq!(set.updated(br#"{"policy":null}"#), Ok(cleared));
-        assert_eq!(set.updated(&serde_json::to_vec(&default).expect("JSON")), Ok(default));
+        let cleared = AutopilotConfiguration { policy: Policy::default(), ..configured.clone() };
+        assert_eq!(configured.updated(br#"{"policy":null}"#), Ok(cleared));
+        assert_eq!(configured.updated(&serde_json::to_vec(&default).expect("JSON")), Ok(default));
     }
 
     #[test]
-    fn null_is_not_set_and_names_are_read_as_go_reads_them() {
-        let read = |text: &str| {
+    fn nulls_are_ignored_and_keys_are_case_insensitive() {
+        let parse = |text: &str| {
             AutopilotConfiguration::default().updated(text.as_bytes()).map(AutopilotSettings::from)
         };
         let expected = AutopilotSettings {
@@ -366,8 +368,8 @@ mod tests {
         };
         let body = r#"{"CleanupDeadServers":false,"LastContactThreshold":null,"ServerStabilizationTime":null,
             "minquorum":3,"Health":null,"removal":{"budget":1,"VoterAfter":null,"CoolDown":null}}"#;
-        assert_eq!(read(body).expect("as the Go client sends it"), expected);
-        for (body, said) in [
+        assert_eq!(parse(body).expect("a body from the Go client parses"), expected);
+        for (body, expected_error) in [
             (r#"{"ServerStabilizationTime": "30"}"#, "write 30s"),
             (r#"{"ServerStabilizationTime": "5M"}"#, "write 5m"),
             (r#"{"Removal": {"VoterAfter": 30}}"#, "write \"30s\""),
@@ -378,8 +380,8 @@ mod tests {
             (r#"{"Policy": {"Upgrade": {"Mode": "sideways"}}}"#, "Policy.Upgrade.Mode: unknown variant"),
             ("[]", "invalid type"),
         ] {
-            let error = read(body).expect_err(body).to_string();
-            assert!(error.contains(said), "{error}");
+            let error = parse(body).expect_err(body).to_string();
+            assert!(error.contains(expected_error), "{error}");
         }
     }
 }

@@ -13,28 +13,28 @@ pub(crate) async fn events(context: Arc<Context>, call: Arc<Call>) -> Result<Rep
     if let Ok(autopilot) = context.autopilot() {
         context.events.inherit(&autopilot);
     }
-    let look = || context.events.after(after, audit);
+    let new_events = || context.events.after(after, audit);
     let Some(wait) = call.params.wait()? else {
-        return Ok(Reply::json(&call, &look()));
+        return Ok(Reply::json(&call, &new_events()));
     };
-    let _place = context.waiting.try_acquire().map_err(|_| {
+    let _permit = context.blocking_queries.try_acquire().map_err(|_| {
         ApiError::Busy("too many blocking queries; retry later or use another server".to_owned())
     })?;
-    let mut news = context.events.watch();
-    let mut leaders = context.host.runs();
+    let mut last_index = context.events.watch();
+    let mut runs = context.host.runs();
     // Ignore earlier leader changes.
-    leaders.mark_unchanged();
-    let come = async {
-        while look().is_empty() {
+    runs.mark_unchanged();
+    let wait_for_events = async {
+        while new_events().is_empty() {
             tokio::select! {
-                changed = news.changed() => if changed.is_err() { return },
+                changed = last_index.changed() => if changed.is_err() { return },
                 // The leader changed; the client's next request finds the new one.
-                _ = leaders.changed() => return,
+                _ = runs.changed() => return,
                 () = context.stopping.cancelled() => return,
             }
         }
     };
     // A timeout yields an empty response.
-    let _ = tokio::time::timeout(wait, come).await;
-    Ok(Reply::json(&call, &look()))
+    let _ = tokio::time::timeout(wait, wait_for_events).await;
+    Ok(Reply::json(&call, &new_events()))
 }

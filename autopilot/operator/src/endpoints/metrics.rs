@@ -14,8 +14,8 @@ pub(crate) async fn metrics(context: Arc<Context>, call: Arc<Call>) -> Result<Re
         crate::metrics::report_memory();
         context.host.report_metrics();
     });
-    let wanted = call.params.get("format").map(|format| format == "prometheus");
-    if wanted.unwrap_or_else(|| is_prometheus(call.header("accept").unwrap_or_default())) {
+    let prometheus_requested = call.params.get("format").map(|format| format == "prometheus");
+    if prometheus_requested.unwrap_or_else(|| is_prometheus(call.header("accept").unwrap_or_default())) {
         let latencies =
             context.state().map(|state| crate::metrics::render_latencies(&state)).unwrap_or_default();
         return Ok(Reply::new(
@@ -30,8 +30,8 @@ pub(crate) async fn metrics(context: Arc<Context>, call: Arc<Call>) -> Result<Re
 /// Returns whether `Accept` names the Prometheus text format. As in Consul, plain text without a version does not
 /// count: many JSON clients send it.
 fn is_prometheus(accept: &str) -> bool {
-    accept.to_ascii_lowercase().split(',').any(|kind| {
-        let mut parts = kind.split(';').map(str::trim);
+    accept.to_ascii_lowercase().split(',').any(|media_type| {
+        let mut parts = media_type.split(';').map(str::trim);
         match parts.next() {
             Some("application/openmetrics-text") => true,
             Some("text/plain") => parts.any(|part| part.starts_with("version=")),
@@ -45,7 +45,7 @@ mod tests {
     use super::is_prometheus;
 
     #[test]
-    fn prometheus_is_known_by_what_it_accepts() {
+    fn prometheus_is_detected_by_accept_header() {
         for accept in [
             "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.4,*/*;q=0.1",
             "Text/Plain ; version=0.0.4;q=1,*/*;q=0.1",

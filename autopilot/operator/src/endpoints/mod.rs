@@ -35,9 +35,9 @@ pub(crate) struct Context {
     /// The journal directory, if enabled.
     pub(crate) journal: Option<PathBuf>,
     /// Permits for blocking queries.
-    pub(crate) waiting: Arc<Semaphore>,
+    pub(crate) blocking_queries: Arc<Semaphore>,
     /// Serializes the claims of rolling restarts.
-    pub(crate) claiming: Mutex<()>,
+    pub(crate) restart_claim_lock: Mutex<()>,
     pub(crate) stopping: CancellationToken,
 }
 
@@ -50,7 +50,7 @@ impl Context {
     pub(crate) fn acting_for(&self, call: &Call) -> Result<Autopilot, ApiError> {
         let autopilot = self.autopilot()?;
         match self.host.read_only(&autopilot) {
-            Some(why) => Err(ApiError::Conflict(format!("nothing was changed: {why}"))),
+            Some(reason) => Err(ApiError::Conflict(format!("nothing was changed: {reason}"))),
             None => Ok(autopilot.acting_as(call.actor()?)),
         }
     }

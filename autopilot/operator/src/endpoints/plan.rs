@@ -16,57 +16,57 @@ use crate::api::autopilot::{Explained, Fact, Pruned, RoundsPart};
 use crate::clock::date;
 use crate::duration::GoDuration;
 use crate::http::{ApiError, Call, Reply};
-use crate::journal::{self, Present};
+use crate::journal::{self, ClockReading};
 
 /// Explains the status of one server, by id or name, or of all.
 pub(crate) async fn explain(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot()?;
     let state = autopilot.state();
-    let asked = call.params.get("server").filter(|name| !name.is_empty());
-    let wanted = match asked.map(|asked| target::find(&context, Some(&autopilot), asked)).transpose() {
-        // It may be a former member.
-        Err(ApiError::NotFound(_)) => asked.map(ServerId::from),
-        found => found?,
-    };
-    let servers = state.servers.values().filter(|server| wanted.as_ref().is_none_or(|id| *id == server.id));
+    let requested = call.params.get("server").filter(|name| !name.is_empty());
+    let selected =
+        match requested.map(|requested| target::find(&context, Some(&autopilot), requested)).transpose() {
+            // It may be a former member.
+            Err(ApiError::NotFound(_)) => requested.map(ServerId::from),
+            found => found?,
+        };
+    let servers = state.servers.values().filter(|server| selected.as_ref().is_none_or(|id| *id == server.id));
     let plan = autopilot.last_plan();
     let explained: Vec<Explained> = servers
         .filter_map(|server| Some((server, autopilot::core::explain(&state, &plan, &server.id)?)))
-        .map(|(server, explanation)| wire(explanation, server, state.at))
+        .map(|(server, explanation)| explanation_response(explanation, server, state.at))
         .collect();
-    match wanted {
+    match selected {
         Some(id) if explained.is_empty() => {
-            let stones = autopilot.tombstones().await?;
-            let stone = stones.iter().find(|stone| stone.id == id);
-            let stone = stone.ok_or_else(|| {
+            let tombstones = autopilot.tombstones().await?;
+            let tombstone = tombstones.iter().find(|tombstone| tombstone.id == id);
+            let tombstone = tombstone.ok_or_else(|| {
                 ApiError::NotFound(format!(
                     "no current or former member has the id or name {:?}",
                     id.as_str()
                 ))
             })?;
-            Ok(Reply::json(&call, &[removed(stone, autopilot.now())]))
+            Ok(Reply::json(&call, &[explain_removal(tombstone, autopilot.now())]))
         }
         _ => Ok(Reply::json(&call, &explained)),
     }
 }
 
-/// Explains a removed server.
-fn removed(stone: &Tombstone, now: Time) -> Explained {
-    let when = date(stone.at, now, true);
+fn explain_removal(tombstone: &Tombstone, now: Time) -> Explained {
+    let removed_at = date(tombstone.at, now, true);
     let fact = Fact {
         topic: Topic::Removal.to_string(),
-        code: stone.why.code().to_owned(),
-        text: format!("Removed by {} at {when}: {}.", stone.by, stone.why),
+        code: tombstone.why.code().to_owned(),
+        text: format!("Removed by {} at {removed_at}: {}.", tombstone.by, tombstone.why),
         earliest_in: None,
     };
-    Explained { id: stone.id.to_string(), name: String::new(), facts: vec![fact] }
+    Explained { id: tombstone.id.to_string(), name: String::new(), facts: vec![fact] }
 }
 
-fn wire(explanation: Explanation, server: &ServerState, now: Time) -> Explained {
+fn explanation_response(explanation: Explanation, server: &ServerState, now: Time) -> Explained {
     let policy = server.details.get(NO_VOTE).map(|why| Fact {
         topic: Topic::Vote.to_string(),
         code: NO_VOTE.to_owned(),
-        text: sentence(why),
+        text: to_sentence(why),
         earliest_in: None,
     });
     let facts = explanation.facts.into_iter().map(|fact| Fact {
@@ -82,9 +82,9 @@ fn wire(explanation: Explanation, server: &ServerState, now: Time) -> Explained 
     }
 }
 
-fn sentence(phrase: &str) -> String {
-    let mut letters = phrase.chars();
-    letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).chain(['.']).collect()
+fn to_sentence(phrase: &str) -> String {
+    let mut chars = phrase.chars();
+    chars.next().into_iter().flat_map(char::to_uppercase).chain(chars).chain(['.']).collect()
 }
 
 /// The key of the detail in which policies explain a non-voter.
@@ -92,18 +92,18 @@ const NO_VOTE: &str = "no-vote";
 
 /// Returns the steps that autopilot would take next.
 pub(crate) async fn plan(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let proposal = context.autopilot()?.plan().await?;
+    let plan = context.autopilot()?.plan().await?;
     if call.params.get("format") == Some("text") {
-        return Ok(Reply::new(StatusCode::OK, "text/plain; charset=utf-8", proposal.to_string()));
+        return Ok(Reply::new(StatusCode::OK, "text/plain; charset=utf-8", plan.to_string()));
     }
-    Ok(Reply::json(&call, &proposal))
+    Ok(Reply::json(&call, &plan))
 }
 
 /// Performs the steps of an approved plan that need no waiting.
 pub(crate) async fn apply(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let proposal: DryRunPlan = serde_json::from_slice(&call.body)
+    let plan: DryRunPlan = serde_json::from_slice(&call.body)
         .map_err(|error| ApiError::BadRequest(format!("invalid plan request: {error}")))?;
-    match context.acting_for(&call)?.apply(proposal).await {
+    match context.acting_for(&call)?.apply(plan).await {
         Ok(report) => Ok(Reply::json(&call, &report)),
         Err(ApplyError::Request(error)) => Err(error.into()),
         // Nothing was changed, and a retry fails again.
@@ -132,13 +132,13 @@ pub(crate) async fn inputs(context: Arc<Context>, call: Arc<Call>) -> Result<Rep
     let last = call.params.number("last")?.unwrap_or(RECORDS_DEFAULT);
     let autopilot = context.autopilot()?;
     let rounds = autopilot.recorded_rounds().await?;
-    let present = Present::of(&autopilot);
+    let clock = ClockReading::of(&autopilot);
     let skipped = rounds.len().saturating_sub(usize::try_from(last).unwrap_or(usize::MAX));
     // A large cluster yields tens of thousands of entries, too many for an async worker.
     let write = move || {
         let mut text = String::new();
         for round in rounds.iter().skip(skipped) {
-            text.push_str(&present.line(&round.record, round.settings.as_deref()));
+            text.push_str(&clock.line(&round.record, round.settings.as_deref()));
             text.push('\n');
         }
         text
@@ -148,42 +148,44 @@ pub(crate) async fn inputs(context: Arc<Context>, call: Arc<Call>) -> Result<Rep
 }
 
 /// Lists this server's journal files, from all its terms as leader.
-pub(crate) async fn parts(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+pub(crate) async fn journal_files(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let data_dir = context
         .journal
         .clone()
         .ok_or(ApiError::NotImplemented("this server does not record autopilot rounds"))?;
-    let listed = on_disk(move || journal::list(&data_dir)).await.map_err(|error| unreadable(&error))?;
-    let parts = listed.iter().map(|part| RoundsPart {
-        name: part.begun_unix_ms.to_string(),
-        begun_unix_ms: part.begun_unix_ms,
-        written_unix_ms: part.written_unix_ms,
-        bytes: part.bytes,
+    let files = blocking_io(move || journal::list(&data_dir)).await.map_err(|error| read_error(&error))?;
+    let body = files.iter().map(|file| RoundsPart {
+        name: file.created_unix_ms.to_string(),
+        begun_unix_ms: file.created_unix_ms,
+        written_unix_ms: file.modified_unix_ms,
+        bytes: file.bytes,
     });
-    Ok(Reply::json(&call, &parts.collect::<Vec<_>>()))
+    Ok(Reply::json(&call, &body.collect::<Vec<_>>()))
 }
 
 /// Returns one journal file: gzip, one round per line.
-pub(crate) async fn part(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+pub(crate) async fn journal_file(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let name = call.path_after("/v1/agent/autopilot/rounds/")?;
-    let unknown = || ApiError::NotFound(format!("no recorded rounds named {name:?}"));
-    let begun = name.parse().map_err(|_| unknown())?;
+    let not_found = || ApiError::NotFound(format!("no recorded rounds named {name:?}"));
+    let created_unix_ms = name.parse().map_err(|_| not_found())?;
     let data_dir = context
         .journal
         .clone()
         .ok_or(ApiError::NotImplemented("this server does not record autopilot rounds"))?;
-    match on_disk(move || journal::read(&data_dir, begun)).await {
+    match blocking_io(move || journal::read(&data_dir, created_unix_ms)).await {
         Ok(bytes) => Ok(Reply::new(StatusCode::OK, "application/gzip", bytes)),
-        Err(error) if error.kind() == ErrorKind::NotFound => Err(unknown()),
-        Err(error) => Err(unreadable(&error)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Err(not_found()),
+        Err(error) => Err(read_error(&error)),
     }
 }
 
-fn unreadable(error: &io::Error) -> ApiError {
+fn read_error(error: &io::Error) -> ApiError {
     ApiError::Failed(format!("cannot read the recorded rounds: {error}"))
 }
 
-async fn on_disk<T: Send + 'static>(read: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+async fn blocking_io<T: Send + 'static>(
+    read: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     tokio::task::spawn_blocking(read).await.expect("reading does not panic")
 }
 

@@ -7,27 +7,31 @@ use std::sync::Arc;
 use autopilot::Promoter;
 
 use super::Context;
-use super::state::{changed_promoter, invalid, shown, validated};
+use super::state::{changed_promoter, invalid_configuration, to_api_configuration, validated};
 use crate::api::Reason;
 use crate::api::autopilot::Preview;
 use crate::http::{ApiError, Call, Reply};
 use crate::settings::{ByRules, PromoterKind, Rules};
 
 pub(crate) async fn preview(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let current = context.host.configuration(false).await?.map(shown).unwrap_or_default();
-    let wanted = current.updated(&call.body).map_err(invalid)?;
-    let changes = current.changes_to(&wanted);
-    let (settings, policy) = validated(wanted)?;
+    let current = context.host.configuration(false).await?.map(to_api_configuration).unwrap_or_default();
+    let proposed = current.updated(&call.body).map_err(invalid_configuration)?;
+    let changes = current.changes_to(&proposed);
+    let (settings, policy) = validated(proposed)?;
     let has_policy =
         Rules::new(settings.clone(), policy.without_promoter(), PromoterKind::default()) != Rules::default();
-    let own = changed_promoter(&context, &current, &policy)?.map(ByRules::custom);
+    let custom_promoter = changed_promoter(&context, &current, &policy)?.map(ByRules::custom);
     let (config, rules) = context.host.candidate(settings, policy);
-    let promoter = rules.clone().map(Rules::promoter).or(own).map(|it| Arc::new(it) as Arc<dyn Promoter>);
+    let promoter = rules
+        .clone()
+        .map(Rules::promoter)
+        .or(custom_promoter)
+        .map(|promoter| Arc::new(promoter) as Arc<dyn Promoter>);
     let autopilot = context.autopilot()?;
     let autopilot::plan::Preview { proposal, state, .. } = autopilot.preview(config, promoter).await?;
 
-    let of_rules = rules.iter().flat_map(|rules| rules.warnings(&state));
-    let mut warnings: Vec<_> = of_rules.map(|(code, text)| Reason::new(code, &text)).collect();
+    let rule_warnings = rules.iter().flat_map(|rules| rules.warnings(&state));
+    let mut warnings: Vec<_> = rule_warnings.map(|(code, text)| Reason::new(code, &text)).collect();
     let (before, after) = (proposal.failure_tolerance, state.failure_tolerance);
     if after < before {
         warnings.push(Reason::new(
@@ -36,12 +40,11 @@ pub(crate) async fn preview(context: Arc<Context>, call: Arc<Call>) -> Result<Re
         ));
     }
     let current = autopilot.state();
-    for server in
-        state.servers.values().filter(|it| current.server(&it.id).is_some_and(|now| now.health.healthy))
-    {
-        if let Some(why) = server.health.reasons.first() {
+    let is_healthy_now = |id| current.server(id).is_some_and(|server| server.health.healthy);
+    for server in state.servers.values().filter(|server| is_healthy_now(&server.id)) {
+        if let Some(reason) = server.health.reasons.first() {
             let name = if server.name.is_empty() { server.id.as_str() } else { &server.name };
-            warnings.push(Reason::new("becomes-unhealthy", &format!("{name} would be unhealthy: {why}")));
+            warnings.push(Reason::new("becomes-unhealthy", &format!("{name} would be unhealthy: {reason}")));
         }
     }
     if has_policy && rules.is_none() {

@@ -9,28 +9,28 @@ use std::time::Duration;
 use autopilot::overrides::{MaintenanceWindow, OverrideRequest};
 
 use super::Context;
-use super::overrides::{order, server};
+use super::overrides::{apply_override, required_server};
 use crate::api::Reason;
 use crate::api::autopilot::RestartStatus;
 use crate::duration::short;
 use crate::http::{ApiError, Call, Reply};
 
 /// How long a claim lasts without a renewal.
-const CLAIM: Duration = Duration::from_secs(60);
+const CLAIM_TTL: Duration = Duration::from_secs(60);
 /// The reason of a claim's window is this prefix and the id of the run.
-const PREFIX: &str = "rolling restart ";
+const CLAIM_REASON_PREFIX: &str = "rolling restart ";
 
 fn claim_reason(call: &Call) -> Result<String, ApiError> {
     match call.audited_text("run")? {
         "" => Err(ApiError::BadRequest("Missing run: specify a unique id with ?run=".to_owned())),
-        run => Ok(format!("{PREFIX}{run}")),
+        run => Ok(format!("{CLAIM_REASON_PREFIX}{run}")),
     }
 }
 
 /// Claims a server or renews the claim. Returns 409 while another run has one.
 pub(crate) async fn claim(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let (autopilot, why) = (context.acting_for(&call)?, claim_reason(&call)?);
-    let server = server(&context, &autopilot, &call)?;
+    let server = required_server(&context, &autopilot, &call)?;
     if let Some(alarm) = context.host.notes(&autopilot.state()).into_iter().find(|note| note.code == "alarm")
     {
         return Err(ApiError::Conflict(format!(
@@ -38,12 +38,12 @@ pub(crate) async fn claim(context: Arc<Context>, call: Arc<Call>) -> Result<Repl
             alarm.text
         )));
     }
-    let _claiming = context.claiming.lock().await;
-    let (hand, now) = (autopilot.overrides().await?, autopilot.now());
-    let is_other = |window: &&MaintenanceWindow| {
-        window.until > now && window.order.why.starts_with(PREFIX) && window.order.why != why
+    let _guard = context.restart_claim_lock.lock().await;
+    let (overrides, now) = (autopilot.overrides().await?, autopilot.now());
+    let is_other_claim = |window: &&MaintenanceWindow| {
+        window.until > now && window.order.why.starts_with(CLAIM_REASON_PREFIX) && window.order.why != why
     };
-    if let Some(MaintenanceWindow { order, until, .. }) = hand.windows.iter().find(is_other) {
+    if let Some(MaintenanceWindow { order, until, .. }) = overrides.windows.iter().find(is_other_claim) {
         return Err(ApiError::Conflict(format!(
             "another rolling restart by {} is in progress; if it has crashed, its claim expires in {}",
             order.by,
@@ -51,26 +51,26 @@ pub(crate) async fn claim(context: Arc<Context>, call: Arc<Call>) -> Result<Repl
         )));
     }
     let window =
-        OverrideRequest::Schedule { server: Some(server), starts_in: Duration::ZERO, lasts: CLAIM, why };
-    order(&call, &autopilot, window).await
+        OverrideRequest::Schedule { server: Some(server), starts_in: Duration::ZERO, lasts: CLAIM_TTL, why };
+    apply_override(&call, &autopilot, window).await
 }
 
 /// Ends a run's claim on a server, and with it the approval to stop that server.
 pub(crate) async fn release(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let (autopilot, why) = (context.acting_for(&call)?, claim_reason(&call)?);
-    let server = server(&context, &autopilot, &call)?;
-    let is_own =
+    let server = required_server(&context, &autopilot, &call)?;
+    let is_own_claim =
         |window: &MaintenanceWindow| window.server.as_ref() == Some(&server) && window.order.why == why;
-    if autopilot.overrides().await?.windows.iter().any(is_own) {
+    if autopilot.overrides().await?.windows.iter().any(is_own_claim) {
         autopilot.cancel_leave(server.clone()).await?;
     }
-    order(&call, &autopilot, OverrideRequest::EndWindow { server, why }).await
+    apply_override(&call, &autopilot, OverrideRequest::EndWindow { server, why }).await
 }
 
 /// Observes a server now, instead of returning the last round's state.
 pub(crate) async fn status(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot()?;
-    let id = server(&context, &autopilot, &call)?;
+    let id = required_server(&context, &autopilot, &call)?;
     // Read first, so that the state is at least as new as the generation.
     let generation = autopilot.known_server(id.clone()).await?.and_then(|known| known.incarnation);
     let state = autopilot.compute_state().await?;

@@ -46,8 +46,8 @@ pub(crate) async fn configuration(context: Arc<Context>, call: Arc<Call>) -> Res
 /// Transfers leadership to `id`, or to the best candidate.
 pub(crate) async fn transfer_leader(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.acting_for(&call)?;
-    let asked = call.params.get("id").filter(|id| !id.is_empty());
-    let to = asked.map(|asked| target::find(&context, Some(&autopilot), asked)).transpose()?;
+    let requested = call.params.get("id").filter(|id| !id.is_empty());
+    let to = requested.map(|requested| target::find(&context, Some(&autopilot), requested)).transpose()?;
     if let Some(id) = &to
         && let Some(reason) = autopilot.overrides().await?.blocked_by(id, autopilot.now())
     {

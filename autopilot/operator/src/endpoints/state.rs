@@ -29,10 +29,14 @@ pub(crate) async fn configuration(context: Arc<Context>, call: Arc<Call>) -> Res
         )
     })?;
     let index = stored.0.modify_index.max(1);
-    Ok(context.host.with_freshness(Reply::json(&call, &shown(stored)).with_header("x-consul-index", index)))
+    Ok(context.host.with_freshness(
+        Reply::json(&call, &to_api_configuration(stored)).with_header("x-consul-index", index),
+    ))
 }
 
-pub(super) fn shown((settings, policy): (Versioned<AutopilotSettings>, Policy)) -> AutopilotConfiguration {
+pub(super) fn to_api_configuration(
+    (settings, policy): (Versioned<AutopilotSettings>, Policy),
+) -> AutopilotConfiguration {
     AutopilotConfiguration { policy, ..settings.into() }
 }
 
@@ -42,8 +46,8 @@ pub(crate) async fn configure(context: Arc<Context>, call: Arc<Call>) -> Result<
     for _ in 0..CONFIGURE_ATTEMPTS {
         let stored = context.host.configuration(false).await?;
         let index = stored.as_ref().map_or(0, |(settings, _)| settings.modify_index);
-        let current = stored.map(shown).unwrap_or_default();
-        let body = current.updated(&call.body).map_err(invalid)?;
+        let current = stored.map(to_api_configuration).unwrap_or_default();
+        let body = current.updated(&call.body).map_err(invalid_configuration)?;
         let (changes, by) = (describe_changes(&current, &body), call.actor()?);
         let (settings, policy) = validated(body)?;
         changed_promoter(&context, &current, &policy)?;
@@ -71,15 +75,15 @@ fn describe_changes(before: &AutopilotConfiguration, after: &AutopilotConfigurat
     if changes.is_empty() { "no setting changed".to_owned() } else { changes.join(", ") }
 }
 
-pub(super) fn invalid(error: impl Display) -> ApiError {
+pub(super) fn invalid_configuration(error: impl Display) -> ApiError {
     ApiError::BadRequest(format!("Error parsing autopilot config: {error}"))
 }
 
 pub(super) fn validated(body: AutopilotConfiguration) -> Result<(AutopilotSettings, Policy), ApiError> {
     let policy = body.policy.clone().unpacked();
     let settings = AutopilotSettings::from(body);
-    settings.validate().and_then(|()| policy.validate()).map_err(invalid)?;
-    settings.config().validate().map_err(invalid)?;
+    settings.validate().and_then(|()| policy.validate()).map_err(invalid_configuration)?;
+    settings.config().validate().map_err(invalid_configuration)?;
     Ok((settings, policy))
 }
 
@@ -93,19 +97,21 @@ pub(super) fn changed_promoter(
     if policy.promoter == current.policy.promoter {
         return Ok(None);
     }
-    let refused = |why: &dyn Display| invalid(format!("Policy.Promoter: {why}; nothing was changed"));
+    let refused = |reason: &dyn Display| {
+        invalid_configuration(format!("Policy.Promoter: {reason}; nothing was changed"))
+    };
     match context.host.own_promoter() {
-        own if policy.promoter.is_empty() => Ok(own),
-        Some(own) => {
+        custom if policy.promoter.is_empty() => Ok(custom),
+        Some(custom) => {
             let settings = serde_json::Value::Object(policy.promoter.clone()).to_string();
-            own.with_settings(&settings).map(Some).map_err(|error| refused(&error))
+            custom.with_settings(&settings).map(Some).map_err(|error| refused(&error))
         }
         None => Err(refused(&"this program has no promoter of its own")),
     }
 }
 
 /// Returns the local autopilot and its latest state.
-fn current(context: &Context) -> Result<(Autopilot, Arc<State>), ApiError> {
+fn current_state(context: &Context) -> Result<(Autopilot, Arc<State>), ApiError> {
     let autopilot = context.autopilot()?;
     let state = context.host.state(&autopilot);
     if state.is_empty() {
@@ -117,8 +123,8 @@ fn current(context: &Context) -> Result<(Autopilot, Arc<State>), ApiError> {
 /// Returns health for load balancers and dashboards: 429 if anything is unhealthy, or if the requested severity is
 /// reached.
 pub(crate) async fn health(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let alarming = alarming(&call)?;
-    let (autopilot, state) = current(&context)?;
+    let threshold = severity_threshold(&call)?;
+    let (autopilot, state) = current_state(&context)?;
     let now = autopilot.now();
     let servers = state.servers.values().map(|server| ServerHealth {
         id: server.id.to_string(),
@@ -144,38 +150,44 @@ pub(crate) async fn health(context: Arc<Context>, call: Arc<Call>) -> Result<Rep
         locked_out: context.host.locked_out(),
         notes: notes(&context, &autopilot, &state),
     };
-    let alarm = alarming.map_or(!state.healthy, |least| state.severity >= least);
+    let alarm = threshold.map_or(!state.healthy, |threshold| state.severity >= threshold);
     let status = if alarm { StatusCode::TOO_MANY_REQUESTS } else { StatusCode::OK };
     Ok(Reply::json(&call, &body).with_status(status))
 }
 
 /// Returns the requested severity threshold for an error status, if any.
-fn alarming(call: &Call) -> Result<Option<Severity>, ApiError> {
-    let Some(asked) = call.params.get("severity").filter(|asked| !asked.is_empty()) else { return Ok(None) };
+fn severity_threshold(call: &Call) -> Result<Option<Severity>, ApiError> {
+    let Some(requested) = call.params.get("severity").filter(|requested| !requested.is_empty()) else {
+        return Ok(None);
+    };
     let known = [Severity::Informational, Severity::Degraded, Severity::QuorumAtRisk];
-    let named = known.into_iter().find(|severity| severity.as_str() == asked);
-    named.map(Some).ok_or_else(|| {
+    let matching = known.into_iter().find(|severity| severity.as_str() == requested);
+    matching.map(Some).ok_or_else(|| {
         let names = known.map(Severity::as_str).join(", ");
-        ApiError::BadRequest(format!("Invalid severity: {asked:?} is not one of {names}"))
+        ApiError::BadRequest(format!("Invalid severity: {requested:?} is not one of {names}"))
     })
 }
 
 /// Returns autopilot's full state, with the reasons for its decisions.
 pub(crate) async fn state(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let (autopilot, state) = current(&context)?;
+    let (autopilot, state) = current_state(&context)?;
     let rules = context.host.rules();
     let policies = rules.policies();
     let mut body = AutopilotState {
-        redundancy_zones: policies.zones(&state).into_iter().map(|(name, it)| (name, it.into())).collect(),
+        redundancy_zones: policies
+            .zones(&state)
+            .into_iter()
+            .map(|(name, zone)| (name, zone.into()))
+            .collect(),
         upgrade: policies.upgrade(&state).map(|info| Upgrade::new(info, |id| zone_of(&policies, &state, id))),
         notes: notes(&context, &autopilot, &state),
         last_backup: context.host.last_backup(),
         ..AutopilotState::new(&state, &autopilot.last_plan(), autopilot.now())
     };
     for server in state.servers.values() {
-        if let Some(shown) = body.servers.get_mut(server.id.as_str()) {
-            shown.upgrade_version = rules.version(server).unwrap_or_default().to_owned();
-            shown.redundancy_zone = rules.zone(server).unwrap_or_default().to_owned();
+        if let Some(entry) = body.servers.get_mut(server.id.as_str()) {
+            entry.upgrade_version = rules.version(server).unwrap_or_default().to_owned();
+            entry.redundancy_zone = rules.zone(server).unwrap_or_default().to_owned();
         }
     }
     Ok(Reply::json(&call, &body))

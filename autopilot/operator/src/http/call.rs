@@ -66,11 +66,11 @@ impl Call {
     pub fn new(method: Method, path: &str, query: &str) -> Result<Self, ApiError> {
         let params = Params::parse(query)?;
         // Errors may show the query.
-        let others = query.split('&').filter(|part| !part.starts_with("token="));
+        let other_params = query.split('&').filter(|part| !part.starts_with("token="));
         Ok(Self {
             method,
             path: path.to_owned(),
-            query: others.collect::<Vec<_>>().join("&"),
+            query: other_params.collect::<Vec<_>>().join("&"),
             pretty: params.flag("pretty"),
             params,
             headers: HeaderMap::new(),
@@ -84,7 +84,7 @@ impl Call {
     }
 
     pub(super) async fn read(request: Request, limit: usize) -> Result<Self, ApiError> {
-        let (call, body) = Self::begin(request)?;
+        let (call, body) = Self::split_request(request)?;
         let body = tokio::time::timeout(BODY_TIMEOUT, read_body(body, limit))
             .await
             .map_err(|_| ApiError::Timeout)??;
@@ -92,13 +92,13 @@ impl Call {
     }
 
     pub(super) fn read_without_body(request: Request) -> Result<Self, ApiError> {
-        let (call, body) = Self::begin(request)?;
+        let (call, body) = Self::split_request(request)?;
         Ok(Self { upload: Some(Arc::new(Mutex::new(Some(body)))), ..call })
     }
 
-    fn begin(request: Request) -> Result<(Self, Body), ApiError> {
+    fn split_request(request: Request) -> Result<(Self, Body), ApiError> {
         let (parts, body) = request.into_parts();
-        refuse_foreign_pages(&parts.method, &parts.headers)?;
+        reject_cross_origin_write(&parts.method, &parts.headers)?;
         let call = Self::new(parts.method, parts.uri.path(), parts.uri.query().unwrap_or_default())?;
         Ok((Self { headers: parts.headers, extensions: parts.extensions, ..call }, body))
     }
@@ -108,7 +108,7 @@ impl Call {
     /// # Errors
     /// The query is malformed, or a page of another site sent a write.
     pub fn of_head(request: &Request) -> Result<Self, ApiError> {
-        refuse_foreign_pages(request.method(), request.headers())?;
+        reject_cross_origin_write(request.method(), request.headers())?;
         let call = Self::new(
             request.method().clone(),
             request.uri().path(),
@@ -149,9 +149,11 @@ impl Call {
     /// # Errors
     /// The query is malformed.
     pub fn waiting(&self, wait: Duration) -> Result<Self, ApiError> {
-        let others = self.query.split('&').filter(|part| !part.starts_with("wait="));
-        let query =
-            others.chain([format!("wait={}ms", wait.as_millis()).as_str()]).collect::<Vec<_>>().join("&");
+        let other_params = self.query.split('&').filter(|part| !part.starts_with("wait="));
+        let query = other_params
+            .chain([format!("wait={}ms", wait.as_millis()).as_str()])
+            .collect::<Vec<_>>()
+            .join("&");
         Ok(Self { params: Params::parse(&query)?, query, ..self.clone() })
     }
 
@@ -215,7 +217,7 @@ async fn read_body(mut body: Body, limit: usize) -> Result<Bytes, ApiError> {
 }
 
 /// Rejects cross-origin writes, based on the origin that browsers send.
-fn refuse_foreign_pages(method: &Method, headers: &HeaderMap) -> Result<(), ApiError> {
+fn reject_cross_origin_write(method: &Method, headers: &HeaderMap) -> Result<(), ApiError> {
     if method == Method::GET || method == Method::HEAD {
         return Ok(());
     }
@@ -229,7 +231,7 @@ fn refuse_foreign_pages(method: &Method, headers: &HeaderMap) -> Result<(), ApiE
     let same_origin = headers.contains_key("x-requested-with");
     let problem = if !same_origin && Some(host) != text(header::HOST) {
         "is not served by this server"
-    } else if is_own_name(host) || (same_origin && scheme == "https") {
+    } else if is_rebinding_safe(host) || (same_origin && scheme == "https") {
         return Ok(());
     } else {
         "may only read; open it with HTTPS, an IP address or localhost"
@@ -239,7 +241,7 @@ fn refuse_foreign_pages(method: &Method, headers: &HeaderMap) -> Result<(), ApiE
 
 /// Returns whether only this server's pages can use this host name. Any other name is open to DNS rebinding by its
 /// owner.
-fn is_own_name(host: &str) -> bool {
+fn is_rebinding_safe(host: &str) -> bool {
     let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
     host.parse::<SocketAddr>().is_ok() || name.parse::<IpAddr>().is_ok() || name == "localhost"
 }
@@ -258,57 +260,57 @@ mod tests {
 
     #[tokio::test]
     async fn bodies_are_read_up_to_their_limit() {
-        let of = |size: usize| request("PUT", "/v1/kv/a").body(Body::from(vec![7; size])).expect("valid");
-        assert_eq!(read(of(10), 10).await.expect("fits").body.len(), 10);
-        assert_eq!(read(of(11), 10).await.err(), Some(ApiError::TooLarge { limit: 10 }));
+        let build = |size: usize| request("PUT", "/v1/kv/a").body(Body::from(vec![7; size])).expect("valid");
+        assert_eq!(read(build(10), 10).await.expect("within the limit").body.len(), 10);
+        assert_eq!(read(build(11), 10).await.err(), Some(ApiError::TooLarge { limit: 10 }));
     }
 
     #[tokio::test]
     async fn paths_are_decoded_and_bad_queries_refused() {
-        let of = |uri: &str| request("GET", uri).body(Body::empty()).expect("valid");
-        let call = read(of("/v1/kv/a%2Fb%20c?raw"), 0).await.expect("valid");
+        let build = |uri: &str| request("GET", uri).body(Body::empty()).expect("valid");
+        let call = read(build("/v1/kv/a%2Fb%20c?raw"), 0).await.expect("valid");
         assert_eq!(call.path_after("/v1/kv/").as_deref(), Ok("a/b c"));
         assert!(call.params.flag("raw"));
-        assert!(matches!(read(of("/v1/kv/a?x=%f"), 0).await, Err(ApiError::BadRequest(_))));
+        assert!(matches!(read(build("/v1/kv/a?x=%f"), 0).await, Err(ApiError::BadRequest(_))));
     }
 
     #[tokio::test]
-    async fn what_is_left_of_a_wait_takes_the_place_of_all_of_it() {
-        let of = |uri: &str| request("GET", uri).body(Body::empty()).expect("valid");
-        let call = read(of("/v1/kv/a?index=7&wait=5m&raw"), 0).await.expect("valid");
-        let left = call.waiting(Duration::from_secs(200)).expect("valid");
+    async fn waiting_replaces_wait_parameter() {
+        let build = |uri: &str| request("GET", uri).body(Body::empty()).expect("valid");
+        let call = read(build("/v1/kv/a?index=7&wait=5m&raw"), 0).await.expect("valid");
+        let shortened = call.waiting(Duration::from_secs(200)).expect("valid");
         assert_eq!(
-            (left.wait(), left.query.as_str()),
+            (shortened.wait(), shortened.query.as_str()),
             (Ok(Duration::from_secs(200)), "index=7&raw&wait=200000ms")
         );
-        assert!(left.params.flag("raw"));
+        assert!(shortened.params.flag("raw"));
     }
 
     #[tokio::test]
-    async fn pages_of_other_sites_may_not_change_anything() {
-        let at = |host: &str, method: &str, origin: &str| {
+    async fn cross_origin_writes_are_rejected() {
+        let request_to = |host: &str, method: &str, origin: &str| {
             let request = request(method, "/v1/kv/a").header("host", host).header("origin", origin);
             request.body(Body::empty()).expect("valid")
         };
-        let of = |method: &str, origin: &str| at("127.0.0.1:8500", method, origin);
-        assert!(matches!(read(of("PUT", "http://evil.example"), 0).await, Err(ApiError::Forbidden(_))));
-        assert!(matches!(read(of("DELETE", "null"), 0).await, Err(ApiError::Forbidden(_))));
-        assert!(read(of("PUT", "http://127.0.0.1:8500"), 0).await.is_ok());
-        assert!(read(of("GET", "http://evil.example"), 0).await.is_ok());
-        for own in ["localhost:8500", "localhost", "[::1]:8500", "10.0.0.1"] {
-            assert!(read(at(own, "PUT", &format!("http://{own}")), 0).await.is_ok(), "{own}");
+        let build = |method: &str, origin: &str| request_to("127.0.0.1:8500", method, origin);
+        assert!(matches!(read(build("PUT", "http://evil.example"), 0).await, Err(ApiError::Forbidden(_))));
+        assert!(matches!(read(build("DELETE", "null"), 0).await, Err(ApiError::Forbidden(_))));
+        assert!(read(build("PUT", "http://127.0.0.1:8500"), 0).await.is_ok());
+        assert!(read(build("GET", "http://evil.example"), 0).await.is_ok());
+        for host in ["localhost:8500", "localhost", "[::1]:8500", "10.0.0.1"] {
+            assert!(read(request_to(host, "PUT", &format!("http://{host}")), 0).await.is_ok(), "{host}");
         }
         // DNS rebinding.
-        let rebound = at("evil.example:8500", "PUT", "http://evil.example:8500");
+        let rebound = request_to("evil.example:8500", "PUT", "http://evil.example:8500");
         assert!(matches!(read(rebound, 0).await, Err(ApiError::Forbidden(_))));
 
         for (origin, allowed) in
             [("https://ops.example", true), ("http://10.0.0.9:8080", true), ("http://ops.example", false)]
         {
-            let mut proxied = of("PUT", origin);
+            let mut proxied = build("PUT", origin);
             proxied.headers_mut().insert("x-requested-with", "autopilot".parse().expect("valid"));
             assert_eq!(read(proxied, 0).await.is_ok(), allowed, "{origin}");
-            assert!(read(of("PUT", origin), 0).await.is_err(), "{origin}");
+            assert!(read(build("PUT", origin), 0).await.is_err(), "{origin}");
         }
     }
 }

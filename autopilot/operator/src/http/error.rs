@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_may_be_retried_after_a_query_to_the_engine_timed_out() {
+    fn engine_query_timeout_is_retryable() {
         let error =
             RequestError::Cluster(ClusterError::Unavailable { reason: "timed out after 1s".to_owned() });
         assert!(ApiError::from(error).may_be_retried());

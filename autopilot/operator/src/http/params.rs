@@ -59,12 +59,12 @@ impl Params {
 
     /// Returns the first value of a parameter.
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.pairs.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+        self.pairs.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
     /// Returns every value of a parameter.
     pub fn all(&self, name: &str) -> impl Iterator<Item = &str> {
-        self.pairs.iter().filter(move |(known, _)| known == name).map(|(_, value)| value.as_str())
+        self.pairs.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
     /// Returns whether a flag is present and not false.
@@ -101,15 +101,15 @@ impl Params {
 
     /// Parses an optional duration.
     pub fn duration(&self, name: &str) -> Result<Option<Duration>, ApiError> {
-        let given = self.get(name).filter(|text| !text.is_empty());
-        let parsed = given.map(duration::parse).transpose();
+        let raw = self.get(name).filter(|text| !text.is_empty());
+        let parsed = raw.map(duration::parse).transpose();
         parsed.map_err(|error| ApiError::BadRequest(format!("Invalid {name}: {error}")))
     }
 
     /// Returns the `wait` parameter, if present.
     pub fn wait(&self) -> Result<Option<Duration>, ApiError> {
-        let given = self.get("wait").filter(|text| !text.is_empty());
-        let parsed = given.map(duration::parse).transpose();
+        let raw = self.get("wait").filter(|text| !text.is_empty());
+        let parsed = raw.map(duration::parse).transpose();
         let wait = parsed.map_err(|error| ApiError::BadRequest(format!("Invalid wait time: {error}")))?;
         Ok(wait.map(|wait| wait.min(WAIT_MAX)))
     }
@@ -173,21 +173,21 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_and_nonsense_are_refused() {
-        let bad = |result: Result<_, ApiError>| matches!(result, Err(ApiError::BadRequest(_)));
-        assert!(bad(params("stale&consistent").consistency().map(drop)));
-        assert!(bad(params("index=x").blocking().map(drop)));
-        assert!(bad(params("index=1&wait=soon").blocking().map(drop)));
-        assert!(bad(params("cas=-1").number("cas").map(drop)));
-        assert!(bad(Params::parse("a=%zz").map(drop)));
-        assert!(bad(Params::parse("a=%ff").map(drop)));
-        assert!(bad(Params::parse(&"a&".repeat(65)).map(drop)));
+    fn conflicting_and_malformed_parameters_are_rejected() {
+        let is_bad_request = |result: Result<_, ApiError>| matches!(result, Err(ApiError::BadRequest(_)));
+        assert!(is_bad_request(params("stale&consistent").consistency().map(drop)));
+        assert!(is_bad_request(params("index=x").blocking().map(drop)));
+        assert!(is_bad_request(params("index=1&wait=soon").blocking().map(drop)));
+        assert!(is_bad_request(params("cas=-1").number("cas").map(drop)));
+        assert!(is_bad_request(Params::parse("a=%zz").map(drop)));
+        assert!(is_bad_request(Params::parse("a=%ff").map(drop)));
+        assert!(is_bad_request(Params::parse(&"a&".repeat(65)).map(drop)));
     }
 
     #[test]
-    fn waits_have_a_default_and_a_cap() {
+    fn wait_has_default_and_maximum() {
         let wait = |query| params(query).blocking().expect("valid").map(|b| b.wait.as_secs());
-        assert_eq!(wait("wait=10s"), None, "nothing to wait for without an index");
+        assert_eq!(wait("wait=10s"), None, "a query without an index does not block");
         assert_eq!(wait("index=0"), None);
         assert_eq!(wait("index=5"), Some(300));
         assert_eq!(wait("index=5&wait=10s"), Some(10));
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn encoding_survives() {
+    fn percent_encoding_round_trips() {
         let text = "a/b c&d=ü%";
         assert_eq!(decode(&encode(text, ""), true).as_deref(), Ok(text));
     }

@@ -14,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::call::Call;
 use super::error::ApiError;
-use super::streaming::{HELD_KIB, Rest, Source};
+use super::streaming::{Rest, STREAM_BUFFER_KIB, Source};
 
 /// The header that says that nothing was changed and a retry is safe.
 pub const NOT_APPLIED: &str = "x-autopilot-not-applied";
@@ -40,12 +40,12 @@ impl ResponseBudget {
 }
 
 /// A body that holds its share of the budget until it is sent.
-struct Counted {
+struct BudgetedBody {
     body: Bytes,
     _permit: OwnedSemaphorePermit,
 }
 
-impl AsRef<[u8]> for Counted {
+impl AsRef<[u8]> for BudgetedBody {
     fn as_ref(&self) -> &[u8] {
         &self.body
     }
@@ -105,15 +105,15 @@ impl Reply {
     /// # Errors
     /// The source fails on its first chunk.
     pub fn streamed(content_type: &'static str, mut source: impl Source) -> Result<Self, ApiError> {
-        let mut beginning = Vec::new();
-        let more = source.write(&mut beginning).map_err(|error| ApiError::Failed(error.to_string()))?;
-        let rest = more.then(|| Rest::of(source));
-        Ok(Self { rest, ..Self::new(StatusCode::OK, content_type, beginning) })
+        let mut first_chunk = Vec::new();
+        let more = source.write(&mut first_chunk).map_err(|error| ApiError::Failed(error.to_string()))?;
+        let rest = more.then(|| Rest::from_source(source));
+        Ok(Self { rest, ..Self::new(StatusCode::OK, content_type, first_chunk) })
     }
 
     /// Appends a body streamed from another server, with an idle timeout of `idle_max`.
     pub fn followed_by(self, rest: Incoming, idle_max: Duration) -> Self {
-        Self { rest: Some(Rest::handed_on(rest, idle_max)), ..self }
+        Self { rest: Some(Rest::relayed(rest, idle_max)), ..self }
     }
 
     /// Sets the status.
@@ -133,7 +133,7 @@ impl Reply {
     /// The budget is used up.
     pub fn counted(mut self, budget: &ResponseBudget) -> Result<Self, ApiError> {
         let kib = match &self.rest {
-            Some(_) => HELD_KIB,
+            Some(_) => STREAM_BUFFER_KIB,
             None if self.body.len() >= LARGE_BYTES => {
                 u32::try_from(self.body.len() >> 10).unwrap_or(u32::MAX)
             }
@@ -152,9 +152,9 @@ impl Reply {
 impl IntoResponse for Reply {
     fn into_response(self) -> Response {
         let body = match (self.rest, self.permit) {
-            (Some(rest), permit) => rest.after(self.body, permit),
+            (Some(rest), permit) => rest.into_body(self.body, permit),
             (None, Some(permit)) => {
-                Body::from(Bytes::from_owner(Counted { body: self.body, _permit: permit }))
+                Body::from(Bytes::from_owner(BudgetedBody { body: self.body, _permit: permit }))
             }
             (None, None) => Body::from(self.body),
         };
@@ -190,17 +190,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_answer_counts_until_it_is_sent() {
-        let room = ResponseBudget::new(1000);
-        let answer =
-            |kib: usize| Reply::new(StatusCode::OK, "text/plain", vec![7_u8; kib << 10]).counted(&room);
-        let first = answer(600).expect("there is room");
+    fn large_response_holds_budget_until_sent() {
+        let budget = ResponseBudget::new(1000);
+        let reply =
+            |kib: usize| Reply::new(StatusCode::OK, "text/plain", vec![7_u8; kib << 10]).counted(&budget);
+        let first = reply(600).expect("the budget is unused");
         assert_eq!(first.body.len(), 600 << 10);
-        assert!(matches!(answer(600), Err(ApiError::Busy(_))));
-        assert!(answer(1).is_ok(), "small ones always fit");
+        assert!(matches!(reply(600), Err(ApiError::Busy(_))));
+        assert!(reply(1).is_ok(), "small responses are not charged");
         let response = first.into_response();
-        assert!(answer(600).is_err());
+        assert!(reply(600).is_err());
         drop(response);
-        assert!(answer(600).is_ok());
+        assert!(reply(600).is_ok());
     }
 }

@@ -72,7 +72,7 @@ impl Access {
     }
 }
 
-type Responding = Pin<Box<dyn Future<Output = Result<Reply, ApiError>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Reply, ApiError>> + Send>>;
 
 /// A handler with its method, path and requirements.
 #[derive(Clone)]
@@ -88,7 +88,7 @@ pub struct Endpoint {
     pub permission: Permission,
     /// `None` if the handler streams the body.
     body_limit: Option<usize>,
-    handler: Arc<dyn Fn(Arc<Call>) -> Responding + Send + Sync>,
+    handler: Arc<dyn Fn(Arc<Call>) -> ResponseFuture + Send + Sync>,
 }
 
 impl Endpoint {
@@ -106,7 +106,8 @@ impl Endpoint {
         let inner = self.handler;
         let handler = Arc::new(move |call| {
             let (inner, runtime) = (Arc::clone(&inner), runtime.clone());
-            Box::pin(async move { run_on(&runtime, async move { inner(call).await }).await? }) as Responding
+            Box::pin(async move { run_on(&runtime, async move { inner(call).await }).await? })
+                as ResponseFuture
         });
         Self { handler, ..self }
     }
@@ -128,8 +129,9 @@ pub async fn run_on<T: Send + 'static>(
     runtime: &Handle,
     handler: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, ApiError> {
-    let ended = AbortOnDropHandle::new(runtime.spawn(handler)).await;
-    ended.map_err(|_| ApiError::OutcomeUnknown("the handler did not finish; see the server's log".to_owned()))
+    let joined = AbortOnDropHandle::new(runtime.spawn(handler)).await;
+    joined
+        .map_err(|_| ApiError::OutcomeUnknown("the handler did not finish; see the server's log".to_owned()))
 }
 
 impl fmt::Debug for Endpoint {
@@ -165,7 +167,7 @@ impl<S: Send + Sync + 'static> Routes<S> {
         F: Future<Output = Result<Reply, ApiError>> + Send + 'static,
     {
         let state = Arc::clone(&self.state);
-        let handler = Arc::new(move |call| Box::pin(handler(Arc::clone(&state), call)) as Responding);
+        let handler = Arc::new(move |call| Box::pin(handler(Arc::clone(&state), call)) as ResponseFuture);
         self.endpoints.push(Endpoint {
             method,
             path,
@@ -220,8 +222,8 @@ pub fn router(endpoints: impl IntoIterator<Item = Endpoint>, gateway: &Arc<impl 
     for endpoint in endpoints {
         let (path, method) =
             (endpoint.path, MethodFilter::try_from(endpoint.method.clone()).expect("a standard method"));
-        let served = Arc::new((endpoint, Arc::clone(gateway) as Arc<dyn Gateway>));
-        let handler = async move |request: Request| served.0.respond(request, &*served.1).await;
+        let route = Arc::new((endpoint, Arc::clone(gateway) as Arc<dyn Gateway>));
+        let handler = async move |request: Request| route.0.respond(request, &*route.1).await;
         router = router.route(path, on(method, handler));
     }
     router.method_not_allowed_fallback(wrong_method)

@@ -19,7 +19,7 @@ use tokio::time::Sleep;
 /// The approximate chunk size.
 pub const PIECE_BYTES: usize = 64 * 1024;
 /// The memory one response may hold, in KiB: a chunk and the connection's unsent data.
-pub(super) const HELD_KIB: u32 = 192;
+pub(super) const STREAM_BUFFER_KIB: u32 = 192;
 
 /// A body that is produced in chunks.
 pub trait Source: Send + Unpin + 'static {
@@ -36,18 +36,22 @@ pub(super) struct Rest {
 }
 
 impl Rest {
-    pub(super) fn of(source: impl Source) -> Self {
-        Self { body: Box::pin(Made { source: Some(source), rested: false }) }
+    pub(super) fn from_source(source: impl Source) -> Self {
+        Self { body: Box::pin(SourceBody { source: Some(source), yielded: false }) }
     }
 
-    /// Relays another server's body. Truncation, or idling for longer than `limit`, is passed on as an error.
-    pub(super) fn handed_on(body: Incoming, limit: Duration) -> Self {
-        Self { body: Box::pin(HandedOn { body, limit, silent: None }) }
+    /// Relays another server's body. Truncation, or idling for longer than `idle_timeout`, is passed on as an error.
+    pub(super) fn relayed(body: Incoming, idle_timeout: Duration) -> Self {
+        Self { body: Box::pin(RelayedBody { body, idle_timeout, idle_timer: None }) }
     }
 
     /// Returns the whole body, which holds its share of the budget until it is dropped.
-    pub(super) fn after(self, beginning: Bytes, room: Option<OwnedSemaphorePermit>) -> axum::body::Body {
-        axum::body::Body::new(Whole { beginning: Some(beginning), rest: self, _room: room })
+    pub(super) fn into_body(
+        self,
+        first_chunk: Bytes,
+        permit: Option<OwnedSemaphorePermit>,
+    ) -> axum::body::Body {
+        axum::body::Body::new(ChainedBody { first_chunk: Some(first_chunk), rest: self, _permit: permit })
     }
 }
 
@@ -57,97 +61,99 @@ impl fmt::Debug for Rest {
     }
 }
 
-struct Whole {
-    beginning: Option<Bytes>,
+/// A first chunk, followed by the streamed remainder.
+struct ChainedBody {
+    first_chunk: Option<Bytes>,
     rest: Rest,
-    _room: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
-type Next = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
+type FramePoll = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
-impl Body for Whole {
+impl Body for ChainedBody {
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Next {
-        match self.beginning.take() {
-            Some(beginning) => Poll::Ready(Some(Ok(Frame::data(beginning)))),
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> FramePoll {
+        match self.first_chunk.take() {
+            Some(first_chunk) => Poll::Ready(Some(Ok(Frame::data(first_chunk)))),
             None => self.rest.body.as_mut().poll_frame(context),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
-        let (rest, beginning) =
-            (self.rest.body.size_hint(), self.beginning.as_ref().map_or(0, Bytes::len) as u64);
+        let (rest, first_chunk) =
+            (self.rest.body.size_hint(), self.first_chunk.as_ref().map_or(0, Bytes::len) as u64);
         // Preserve an exact length.
-        rest.exact().map_or_else(SizeHint::new, |rest| SizeHint::with_exact(rest + beginning))
+        rest.exact().map_or_else(SizeHint::new, |rest| SizeHint::with_exact(rest + first_chunk))
     }
 }
 
 /// A locally produced body.
-struct Made<S: Source> {
+struct SourceBody<S: Source> {
     /// `None` once exhausted.
     source: Option<S>,
     /// Whether the task has yielded since the last chunk.
-    rested: bool,
+    yielded: bool,
 }
 
-impl<S: Source> Body for Made<S> {
+impl<S: Source> Body for SourceBody<S> {
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Next {
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> FramePoll {
         let this = self.get_mut();
         let Some(source) = &mut this.source else { return Poll::Ready(None) };
-        if !this.rested {
-            this.rested = true;
+        if !this.yielded {
+            this.yielded = true;
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let mut piece = Vec::with_capacity(PIECE_BYTES + PIECE_BYTES / 4);
-        let more = source.write(&mut piece);
-        this.rested = false;
+        let mut chunk = Vec::with_capacity(PIECE_BYTES + PIECE_BYTES / 4);
+        let more = source.write(&mut chunk);
+        this.yielded = false;
         if !matches!(more, Ok(true)) {
-            this.let_go();
+            this.drop_source();
         }
-        Poll::Ready(Some(more.map(|_| Frame::data(piece.into())).map_err(Into::into)))
+        Poll::Ready(Some(more.map(|_| Frame::data(chunk.into())).map_err(Into::into)))
     }
 }
 
-impl<S: Source> Made<S> {
+impl<S: Source> SourceBody<S> {
     /// Drops the source, which is slow if it holds the last reference to much deleted data.
-    fn let_go(&mut self) {
+    fn drop_source(&mut self) {
         if let (Some(source), Ok(runtime)) = (self.source.take(), tokio::runtime::Handle::try_current()) {
             runtime.spawn_blocking(move || drop(source));
         }
     }
 }
 
-impl<S: Source> Drop for Made<S> {
+impl<S: Source> Drop for SourceBody<S> {
     fn drop(&mut self) {
-        self.let_go();
+        self.drop_source();
     }
 }
 
-struct HandedOn {
+/// A body that is relayed from another server.
+struct RelayedBody {
     body: Incoming,
-    limit: Duration,
-    /// The idle timer; runs while waiting for data.
-    silent: Option<Pin<Box<Sleep>>>,
+    idle_timeout: Duration,
+    /// Runs while waiting for data.
+    idle_timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl Body for HandedOn {
+impl Body for RelayedBody {
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Next {
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> FramePoll {
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) {
-            self.silent = None;
+            self.idle_timer = None;
             return Poll::Ready(frame.map(|frame| frame.map_err(Into::into)));
         }
-        let limit = self.limit;
-        let silent = self.silent.get_or_insert_with(|| Box::pin(tokio::time::sleep(limit)));
-        silent.as_mut().poll(context).map(|()| Some(Err(io::Error::from(io::ErrorKind::TimedOut).into())))
+        let idle_timeout = self.idle_timeout;
+        let idle_timer = self.idle_timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(idle_timeout)));
+        idle_timer.as_mut().poll(context).map(|()| Some(Err(io::Error::from(io::ErrorKind::TimedOut).into())))
     }
 
     fn size_hint(&self) -> SizeHint {

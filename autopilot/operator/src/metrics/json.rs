@@ -74,8 +74,9 @@ impl Report {
     /// Leaves out gauges that are NaN, which JSON cannot express.
     #[allow(clippy::cast_precision_loss, reason = "the format has floating-point sums")]
     pub(super) fn new(gauges: &[(Key, f64)], counters: &[(Key, u64)], histograms: &[(Key, Summary)]) -> Self {
-        let labels =
-            |key: &Key| key.labels().map(|it| (it.key().to_owned(), it.value().to_owned())).collect();
+        let labels = |key: &Key| {
+            key.labels().map(|label| (label.key().to_owned(), label.value().to_owned())).collect()
+        };
         let sample = |key: &Key, count, sum| Sample {
             name: dotted(key.name()),
             count,
@@ -88,8 +89,8 @@ impl Report {
         let summarize = |(key, Summary { count, sum, extremes }): &(Key, Summary)| {
             let recent = || extremes.iter().filter(|(period, ..)| period + 1 >= now);
             Sample {
-                min: Some(recent().map(|it| it.1).reduce(f64::min).unwrap_or(0.0)),
-                max: Some(recent().map(|it| it.2).reduce(f64::max).unwrap_or(0.0)),
+                min: Some(recent().map(|(_, min, _)| *min).reduce(f64::min).unwrap_or(0.0)),
+                max: Some(recent().map(|(_, _, max)| *max).reduce(f64::max).unwrap_or(0.0)),
                 mean: (*count > 0).then(|| sum / *count as f64),
                 ..sample(key, *count, *sum)
             }

@@ -47,10 +47,11 @@ pub(crate) fn render_latencies(state: &State) -> String {
         let samples: String = state.servers.values().filter_map(sample).collect();
         format!("# HELP {name} {help}\n# TYPE {name} gauge\n{samples}\n")
     };
-    family("autopilot_server_sync_seconds", "time in which a member persists an entry", |it| it.sync_time)
-        + &family("autopilot_server_round_trip_seconds", "round trip from the leader to a member", |it| {
-            it.round_trip
-        })
+    family("autopilot_server_sync_seconds", "time in which a member persists an entry", |latency| {
+        latency.sync_time
+    }) + &family("autopilot_server_round_trip_seconds", "round trip from the leader to a member", |latency| {
+        latency.round_trip
+    })
 }
 
 /// Reports the memory of this process, where the system shows it.
@@ -80,11 +81,11 @@ pub(crate) async fn count_decisions(mut runs: watch::Receiver<Option<Autopilot>>
     loop {
         let current = runs.borrow_and_update().clone();
         if let Some(autopilot) = current {
-            let (mut states, mut counted) = (autopilot.state_changes(), Time::default());
+            let (mut states, mut last_counted) = (autopilot.state_changes(), Time::default());
             while states.changed().await.is_ok() {
                 // The state is published a moment before its plan.
                 let plan = autopilot.last_plan();
-                if std::mem::replace(&mut counted, plan.at) == plan.at {
+                if std::mem::replace(&mut last_counted, plan.at) == plan.at {
                     continue;
                 }
                 count_plan(&plan);

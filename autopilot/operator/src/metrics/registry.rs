@@ -79,7 +79,7 @@ impl Metrics {
         fn values<H, V: Copy>(table: &Table<H, V>) -> Vec<(Key, V)> {
             let table = table.read();
             let mut values: Vec<_> =
-                table.iter().map(|(key, series)| (served(key), *series.value.lock())).collect();
+                table.iter().map(|(key, series)| (exported_key(key), *series.value.lock())).collect();
             values.sort_by(|one, other| one.0.cmp(&other.0));
             values
         }
@@ -100,7 +100,7 @@ impl Metrics {
             let find = || metrics::with_recorder(|global| register(global, key));
             std::thread::Builder::new().spawn_scoped(scope, find).ok()?.join().ok()
         });
-        let handles = global.into_iter().chain([register(&self.0.prometheus, &served(key))]).collect();
+        let handles = global.into_iter().chain([register(&self.0.prometheus, &exported_key(key))]).collect();
         Arc::clone(
             table.write().entry(key.clone()).or_insert(Arc::new(Series { handles, value: Mutex::default() })),
         )
@@ -113,38 +113,42 @@ impl Default for Metrics {
     }
 }
 
-fn served_name(name: &str) -> KeyName {
+fn exported_name(name: &str) -> KeyName {
     format!("{}{name}", if name.starts_with("raft_") { "consul_" } else { "" }).into()
 }
 
-fn served(key: &Key) -> Key {
-    Key::from_parts(served_name(key.name()), key.labels().cloned().collect::<Vec<_>>())
+fn exported_key(key: &Key) -> Key {
+    Key::from_parts(exported_name(key.name()), key.labels().cloned().collect::<Vec<_>>())
 }
 
 impl Recorder for Metrics {
     fn describe_counter(&self, name: KeyName, unit: Option<Unit>, help: SharedString) {
-        self.0.prometheus.describe_counter(served_name(name.as_str()), unit, help);
+        self.0.prometheus.describe_counter(exported_name(name.as_str()), unit, help);
     }
 
     fn describe_gauge(&self, name: KeyName, unit: Option<Unit>, help: SharedString) {
-        self.0.prometheus.describe_gauge(served_name(name.as_str()), unit, help);
+        self.0.prometheus.describe_gauge(exported_name(name.as_str()), unit, help);
     }
 
     fn describe_histogram(&self, name: KeyName, unit: Option<Unit>, help: SharedString) {
-        self.0.prometheus.describe_histogram(served_name(name.as_str()), unit, help);
+        self.0.prometheus.describe_histogram(exported_name(name.as_str()), unit, help);
     }
 
     fn register_counter(&self, key: &Key, metadata: &Metadata<'_>) -> Counter {
-        Counter::from_arc(self.series(&self.0.counters, key, |to, key| to.register_counter(key, metadata)))
+        Counter::from_arc(
+            self.series(&self.0.counters, key, |recorder, key| recorder.register_counter(key, metadata)),
+        )
     }
 
     fn register_gauge(&self, key: &Key, metadata: &Metadata<'_>) -> Gauge {
-        Gauge::from_arc(self.series(&self.0.gauges, key, |to, key| to.register_gauge(key, metadata)))
+        Gauge::from_arc(
+            self.series(&self.0.gauges, key, |recorder, key| recorder.register_gauge(key, metadata)),
+        )
     }
 
     fn register_histogram(&self, key: &Key, metadata: &Metadata<'_>) -> Histogram {
         Histogram::from_arc(
-            self.series(&self.0.histograms, key, |to, key| to.register_histogram(key, metadata)),
+            self.series(&self.0.histograms, key, |recorder, key| recorder.register_histogram(key, metadata)),
         )
     }
 }
@@ -191,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_formats_show_the_values_of_this_registry_only() {
+    fn both_formats_report_only_this_registry() {
         let (metrics, other) = (Metrics::new(), Metrics::new());
         other.record(|| metrics::counter!("raft_apply").increment(100));
         metrics.record(|| {

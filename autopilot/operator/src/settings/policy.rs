@@ -13,14 +13,14 @@ pub const POLICY_BYTES_MAX: usize = 16 * 1024;
 
 /// Starts the entry of `Leader.Avoided` that stores the upgrade keys which earlier versions do not know. They stop at
 /// an unknown key, but keep this entry and match no server with it: a metadata name has no blank.
-const EXTENSION: &str = "upgrade settings=";
+const UPGRADE_EXTENSION: &str = "upgrade settings=";
 /// Starts the entry of `Leader.Avoided` that stores [`Policy::promoter`], in the same way.
 const PROMOTER_EXTENSION: &str = "promoter settings=";
-/// The canary time that earlier versions read while [`EXTENSION`] is in use, so that their leaders do not undo a
-/// rollback.
+/// The canary time that earlier versions read while [`UPGRADE_EXTENSION`] is in use, so that their leaders do not
+/// undo a rollback.
 const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);
 
-/// The content of the [`EXTENSION`] entry.
+/// The content of the [`UPGRADE_EXTENSION`] entry.
 #[derive(Serialize, Deserialize)]
 struct Extension {
     target: Option<String>,
@@ -82,25 +82,26 @@ impl Policy {
         if target.is_some() || halted.is_some() {
             let canary = stored.upgrade.canary.replace(GoDuration(FOREVER));
             let extension = serde_json::json!(Extension { target, halted, canary });
-            stored.leader.avoided.push(format!("{EXTENSION}{extension}"));
+            stored.leader.avoided.push(format!("{UPGRADE_EXTENSION}{extension}"));
         }
         if !stored.promoter.is_empty() {
             let settings = Value::Object(std::mem::take(&mut stored.promoter));
             stored.leader.avoided.push(format!("{PROMOTER_EXTENSION}{settings}"));
         }
-        serde_json::to_vec(&stored).expect("plain numbers and texts are always JSON")
+        serde_json::to_vec(&stored).expect("a policy serializes to JSON")
     }
 
     /// Converts the stored form back.
     pub fn unpacked(mut self) -> Self {
-        self.leader.avoided.retain(|place| {
+        self.leader.avoided.retain(|entry| {
             let settings =
-                place.strip_prefix(PROMOTER_EXTENSION).and_then(|json| serde_json::from_str(json).ok());
+                entry.strip_prefix(PROMOTER_EXTENSION).and_then(|json| serde_json::from_str(json).ok());
             settings.map(|settings| self.promoter = settings).is_none()
         });
         let upgrade = &mut self.upgrade;
-        self.leader.avoided.retain(|place| {
-            let extension = place.strip_prefix(EXTENSION).and_then(|json| serde_json::from_str(json).ok());
+        self.leader.avoided.retain(|entry| {
+            let extension =
+                entry.strip_prefix(UPGRADE_EXTENSION).and_then(|json| serde_json::from_str(json).ok());
             let Some(Extension { target, halted, canary }) = extension else { return true };
             (upgrade.target_version, upgrade.halted_version) = (target, halted);
             // Any other value was set through a leader of an earlier version.
@@ -175,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_stored_form_has_only_keys_that_earlier_versions_know() {
+    fn stored_form_is_readable_by_earlier_versions() {
         let upgrade = json!({"Canary": "1h", "TargetVersion": "1.3", "HaltedVersion": "1.4"});
         let policy = Policy::deserialize(
             json!({"Upgrade": upgrade, "Leader": {"Avoided": ["n1"]}, "Promoter": {"voters": 5}}),

@@ -63,13 +63,13 @@ impl Rules {
         policies.read_replicas = policy.read_replicas || self.promoter == PromoterKind::ReadReplicas;
         policies.upgrade = self.upgrade();
         policies.target = policy.target;
-        policies.zones = given(&self.redundancy_zone_tag).map(Zones::by);
+        policies.zones = non_blank(&self.redundancy_zone_tag).map(Zones::by);
         policies.spread = (!policy.spread.is_empty()).then(|| Spread::over(policy.spread.clone()));
         let [preferred, avoided] =
-            [&policy.leader.preferred, &policy.leader.avoided].map(|places| places.iter());
+            [&policy.leader.preferred, &policy.leader.avoided].map(|selectors| selectors.iter());
         let mut leader = LeaderPreference::default();
-        leader.preferred = preferred.map(|text| place(text)).collect();
-        leader.avoided = avoided.map(|text| place(text)).collect();
+        leader.preferred = preferred.map(|text| parse_selector(text)).collect();
+        leader.avoided = avoided.map(|text| parse_selector(text)).collect();
         leader.settle = policy.leader.settle.0;
         policies.leader =
             Some(leader).filter(|leader| !leader.preferred.is_empty() || !leader.avoided.is_empty());
@@ -77,24 +77,24 @@ impl Rules {
     }
 
     fn upgrade(&self) -> Option<Upgrade> {
-        let wanted = &self.policy.upgrade;
-        let tag = given(&self.upgrade_version_tag);
-        let mode = match wanted.mode {
+        let configured = &self.policy.upgrade;
+        let tag = non_blank(&self.upgrade_version_tag);
+        let mode = match configured.mode {
             _ if self.disable_upgrade_migration => UpgradeMode::Disabled,
             Some(Mode::Rolling) => UpgradeMode::Rolling,
             Some(Mode::BlueGreen) => UpgradeMode::BlueGreen,
             // For compatibility, versions are ignored unless configured.
-            None => {
-                tag.or(wanted.target_version.as_deref().and_then(given)).map(|_| UpgradeMode::BlueGreen)?
-            }
+            None => tag
+                .or(configured.target_version.as_deref().and_then(non_blank))
+                .map(|_| UpgradeMode::BlueGreen)?,
         };
         let mut upgrade = Upgrade::default();
         upgrade.mode = mode;
         upgrade.tag = tag.map(str::to_owned);
-        upgrade.canary = wanted.canary.map(|canary| canary.0);
-        upgrade.tolerance = wanted.tolerance;
-        upgrade.target_version.clone_from(&wanted.target_version);
-        upgrade.halted_version.clone_from(&wanted.halted_version);
+        upgrade.canary = configured.canary.map(|canary| canary.0);
+        upgrade.tolerance = configured.tolerance;
+        upgrade.target_version.clone_from(&configured.target_version);
+        upgrade.halted_version.clone_from(&configured.halted_version);
         Some(upgrade)
     }
 
@@ -129,14 +129,14 @@ impl Rules {
 
     /// Returns a server's redundancy zone, or its failure domain if zones are not used.
     pub fn zone<'a>(&self, server: &'a ServerState) -> Option<&'a str> {
-        let tag = given(&self.redundancy_zone_tag).unwrap_or(META_ZONE);
+        let tag = non_blank(&self.redundancy_zone_tag).unwrap_or(META_ZONE);
         server.meta.get(tag).map(String::as_str)
     }
 
     /// Returns the promoter that these rules describe.
     pub fn promoter(self) -> ByRules {
         // Disabling upgrades alone does not set a policy.
-        let tag = given(&self.redundancy_zone_tag).or(given(&self.upgrade_version_tag));
+        let tag = non_blank(&self.redundancy_zone_tag).or(non_blank(&self.upgrade_version_tag));
         let is_plain = tag.is_none() && self.policy.without_promoter().is_default();
         let inner: Arc<dyn Promoter> = match self.promoter {
             _ if !is_plain => Arc::new(self.policies()),
@@ -147,12 +147,12 @@ impl Rules {
     }
 }
 
-fn given(tag: &str) -> Option<&str> {
+fn non_blank(tag: &str) -> Option<&str> {
     Some(tag.trim()).filter(|tag| !tag.is_empty())
 }
 
 /// `KEY=VALUE`, or the id or name of a server.
-fn place(text: &str) -> Selector {
+fn parse_selector(text: &str) -> Selector {
     match text.split_once('=') {
         Some((key, value)) => Selector::Tagged { key: key.trim().to_owned(), value: value.trim().to_owned() },
         None => Selector::Server(text.trim().into()),
@@ -207,8 +207,7 @@ impl Promoter for ByRules {
     /// Returns the rules as JSON; `None` for the default.
     fn settings(&self) -> Option<String> {
         let is_default = self.rules == Rules::default();
-        (!is_default)
-            .then(|| serde_json::to_string(&self.rules).expect("plain numbers and texts are always JSON"))
+        (!is_default).then(|| serde_json::to_string(&self.rules).expect("rules serialize to JSON"))
     }
 }
 
@@ -222,16 +221,16 @@ mod tests {
     use super::*;
 
     fn rules(json: &str) -> Rules {
-        serde_json::from_str(json).expect("good rules")
+        serde_json::from_str(json).expect("valid rules")
     }
 
     #[test]
-    fn it_is_a_policy_like_the_ones_inside() {
+    fn configured_promoter_passes_conformance_suite() {
         promoter_conformance(&rules(r#"{"RedundancyZoneTag": "zone", "Policy": {"Target": 3}}"#).promoter());
     }
 
     #[test]
-    fn without_a_policy_the_promoter_of_the_server_decides_under_its_old_name() {
+    fn startup_promoter_is_used_without_policy() {
         for (json, name) in [
             ("{}", "stable"),
             (r#"{"DisableUpgradeMigration": true}"#, "stable"),
@@ -246,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_decide_only_where_somebody_says_so() {
+    fn upgrades_are_off_unless_configured() {
         let mode = |json| rules(json).policies().upgrade.map(|upgrade| (upgrade.mode, upgrade.tag));
         let tag = || Some("version".to_owned());
         assert_eq!(mode(r#"{"Policy": {"Upgrade": {"Canary": "1h"}}}"#), None);
@@ -255,27 +254,28 @@ mod tests {
             mode(r#"{"Policy": {"Upgrade": {"Mode": "rolling"}}}"#),
             Some((UpgradeMode::Rolling, None))
         );
-        let off = r#"{"UpgradeVersionTag": "version", "DisableUpgradeMigration": true}"#;
-        assert_eq!(mode(off), Some((UpgradeMode::Disabled, tag())));
+        let disabled = r#"{"UpgradeVersionTag": "version", "DisableUpgradeMigration": true}"#;
+        assert_eq!(mode(disabled), Some((UpgradeMode::Disabled, tag())));
     }
 
     #[test]
-    fn the_settings_of_a_promoter_make_the_same_one_again() {
+    fn promoter_settings_round_trip() {
         assert_eq!(Rules::default().promoter().settings(), None);
-        let set = rules(r#"{"RedundancyZoneTag": "zone", "Policy": {"Upgrade": {"Mode": "blue-green"}}}"#);
-        let settings = set.clone().promoter().settings().expect("not the default");
-        assert_eq!(rules(&settings), set);
+        let configured =
+            rules(r#"{"RedundancyZoneTag": "zone", "Policy": {"Upgrade": {"Mode": "blue-green"}}}"#);
+        let settings = configured.clone().promoter().settings().expect("not the default");
+        assert_eq!(rules(&settings), configured);
     }
 
     #[test]
-    fn a_lost_zone_is_counted_as_a_whole() {
+    fn zone_is_default_failure_domain() {
         let mut inputs = Situation::new("n1").voter("n2").voter("n3").inputs;
         for (id, zone) in [("n1", "a"), ("n2", "a"), ("n3", "b")] {
             let known = inputs.known.servers.get_mut(&ServerId::from(id)).expect("known");
             known.meta = BTreeMap::from([(META_ZONE.to_owned(), zone.to_owned())]).into();
         }
         let state = autopilot::core::Round::run(&inputs, &Rules::default().promoter()).state;
-        let domains = state.domain_tolerance.expect("zones are told");
+        let domains = state.domain_tolerance.expect("servers have zones");
         assert_eq!((domains.worst, domains.best), (0, 1), "two of three voters are in zone a");
         assert!(!domains.domains["a"].expendable && domains.domains["b"].expendable);
     }

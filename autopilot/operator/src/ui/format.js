@@ -4,10 +4,10 @@ export const HOUR_MS = 3600 * 1000;
 
 export const by = (id) => document.getElementById(id);
 
-export function make(tag, properties, ...inside) {
+export function make(tag, properties, ...children) {
   const element = document.createElement(tag);
   Object.assign(element, properties);
-  element.append(...inside.filter((part) => part));
+  element.append(...children.filter((part) => part));
   return element;
 }
 
@@ -46,11 +46,11 @@ export const nameOf = (server) => server.Name || server.ID;
 export const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 /// Describes an operator override, as in "Cordoned by alice: new kernel".
-export const attributed = (what, order) => `${what} by ${order.By}${order.Why ? `: ${order.Why}` : ""}`;
+export const attributed = (what, override) => `${what} by ${override.By}${override.Why ? `: ${override.Why}` : ""}`;
 
-export function maintenance(order) {
-  const [start, end] = [milliseconds(order.StartsIn), milliseconds(order.Left)];
+export function maintenance(override) {
+  const [start, end] = [milliseconds(override.StartsIn), milliseconds(override.Left)];
   return start > 0
-    ? `${attributed("Maintenance scheduled", order)} (starts in ${roughly(start)}, lasts ${roughly(end - start)})`
-    : `${attributed("In maintenance", order)} (${roughly(end)} left)`;
+    ? `${attributed("Maintenance scheduled", override)} (starts in ${roughly(start)}, lasts ${roughly(end - start)})`
+    : `${attributed("In maintenance", override)} (${roughly(end)} left)`;
 }

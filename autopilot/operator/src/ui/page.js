@@ -156,14 +156,14 @@ async function refresh() {
   try {
     // Browsers open six connections to a server. Small batches leave some for the probe and for operator actions.
     const state = await get("operator/autopilot/state");
-    const [members, explained, orders] = await all(get("agent/members"), get("operator/autopilot/explain"), get("operator/autopilot/orders"));
+    const [members, explained, overrides] = await all(get("agent/members"), get("operator/autopilot/explain"), get("operator/autopilot/orders"));
     const [plan, history, recent] = await all(dryRun(), get("agent/history"),
       get("agent/autopilot/events", { index: events.at(-1)?.Index ?? 0 }));
     const tombstones = await get("operator/autopilot/tombstones");
     for (const member of members) names.set(member.Tags.id, member.Name);
-    showSummary(state, orders, named);
+    showSummary(state, overrides, named);
     showUpgrade(state.Upgrade, named);
-    showServers(state, explained, orders, act);
+    showServers(state, explained, overrides, act);
     showRemoved(state, tombstones, named);
     showNext(plan, state.Decisions);
     showPlots(state, history);

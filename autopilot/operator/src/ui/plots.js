@@ -7,7 +7,7 @@ const WIDTH = 320, HEIGHT = 90, LEFT = 60, TOP = 8, BOTTOM = 72;
 const compact = new Intl.NumberFormat(undefined, { notation: "compact", maximumSignificantDigits: 4 });
 const count = (value) => (value < 1e7 ? value.toLocaleString() : compact.format(value));
 
-function drawn(tag, attributes, text = "") {
+function svgElement(tag, attributes, text = "") {
   const element = document.createElementNS("http://www.w3.org/2000/svg", tag);
   for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
   element.textContent = text;
@@ -29,15 +29,15 @@ function plot(title, format, [start, end], samples, value, steps) {
     if (value !== null) path += before === null ? `M${x(at)} ${y(value)}h0` : (steps ? `H${x(at)}V${y(value)}` : `L${x(at)} ${y(value)}`);
     before = value;
   }
-  const svg = drawn("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "img",
+  const svg = svgElement("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "img",
     "aria-label": `${title}: from ${format(Math.min(...values))} to ${format(Math.max(...values))}, latest ${format(last)}` });
   svg.append(
     ...[[TOP, high], [BOTTOM, low]].flatMap(([at, value]) => [
-      drawn("line", { x1: LEFT, x2: WIDTH, y1: at, y2: at }),
-      drawn("text", { x: LEFT - 5, y: at + 4, "text-anchor": "end" }, at === TOP && high === low ? "" : format(value))]),
-    drawn("path", { d: path }),
-    drawn("text", { x: LEFT, y: HEIGHT - 4 }, new Date(start).toLocaleTimeString()),
-    drawn("text", { x: WIDTH, y: HEIGHT - 4, "text-anchor": "end" }, new Date(end).toLocaleTimeString()));
+      svgElement("line", { x1: LEFT, x2: WIDTH, y1: at, y2: at }),
+      svgElement("text", { x: LEFT - 5, y: at + 4, "text-anchor": "end" }, at === TOP && high === low ? "" : format(value))]),
+    svgElement("path", { d: path }),
+    svgElement("text", { x: LEFT, y: HEIGHT - 4 }, new Date(start).toLocaleTimeString()),
+    svgElement("text", { x: WIDTH, y: HEIGHT - 4, "text-anchor": "end" }, new Date(end).toLocaleTimeString()));
   return make("figure", {}, make("figcaption", {}, title, make("strong", { className: "if-fresh" }, format(last))), svg);
 }
 

@@ -7,31 +7,31 @@ const REDUNDANT = ["already-voter", "not-dead", "is-leader"];
 
 export const isVoter = (server) => ["leader", "voter"].includes(server.Status);
 
-const has = (orders, server) => orders.some((order) => order.Server === server.ID);
+const has = (overrides, server) => overrides.some((override) => override.Server === server.ID);
 
-function role(server, orders) {
+function role(server, overrides) {
   if (isVoter(server)) return server.Status;
   if (server.ReadReplica || server.NodeType === "read-replica") return "read replica";
-  const eligible = server.Healthy && !has(orders.Cordoned, server) && !has(orders.Drained, server);
+  const eligible = server.Healthy && !has(overrides.Cordoned, server) && !has(overrides.Drained, server);
   return eligible ? "standby" : "non-voter";
 }
 
-function overrides(server, orders) {
-  const own = (list) => list.filter((order) => order.Server === server.ID);
+function describeOverrides(server, overrides) {
+  const own = (list) => list.filter((override) => override.Server === server.ID);
   return [
-    ...own(orders.Cordoned).map((order) => attributed("Cordoned", order)),
-    ...own(orders.Drained).map((order) => attributed("Drained", order)),
-    ...own(orders.Maintenance).map(maintenance),
-    ...own(orders.Leaving).map((hold) => `Approved to stop (${roughly(milliseconds(hold.Left))} left)`),
+    ...own(overrides.Cordoned).map((override) => attributed("Cordoned", override)),
+    ...own(overrides.Drained).map((override) => attributed("Drained", override)),
+    ...own(overrides.Maintenance).map(maintenance),
+    ...own(overrides.Leaving).map((hold) => `Approved to stop (${roughly(milliseconds(hold.Left))} left)`),
   ];
 }
 
 /// The one line that explains a server's state.
 function reason(server, facts, overridden) {
   if (!server.Healthy) {
-    const silence = milliseconds(server.LastContact);
-    const cause = server.NodeStatus === "failed" && silence > 0
-      ? `failed: no response for ${roughly(silence)}` : server.Reasons?.[0]?.Text ?? "no data yet";
+    const lastContact = milliseconds(server.LastContact);
+    const cause = server.NodeStatus === "failed" && lastContact > 0
+      ? `failed: no response for ${roughly(lastContact)}` : server.Reasons?.[0]?.Text ?? "no data yet";
     return server.JoiningFor ? { level: "warning", text: `Joining: ${cause}` } : { level: "bad", text: `✕ ${sentence(cause)}` };
   }
   if (server.Doubts?.length) return { level: "warning", text: `Suspect: ${server.Doubts[0].Text}` };
@@ -60,24 +60,24 @@ function details(server, facts, line, newest) {
     make("ul", {}, ...texts.map((text) => make("li", {}, text))));
 }
 
-function card(server, facts, orders, newest, act) {
-  const active = overrides(server, orders);
-  const { level, text } = reason(server, facts, has(orders.Cordoned, server) || has(orders.Drained, server));
+function card(server, facts, overrides, newest, act) {
+  const active = describeOverrides(server, overrides);
+  const { level, text } = reason(server, facts, has(overrides.Cordoned, server) || has(overrides.Drained, server));
   const button = (label, method, action) =>
     make("button", { type: "button", id: `${action}-${server.ID}`, onclick: () => act({ label, method, action, server }) }, label);
   return make("article", { className: `server ${level}` },
     make("div", { className: "head" },
       make("h4", {}, nameOf(server)),
       make("span", { className: "quiet" }, server.UpgradeVersion || server.Version),
-      make("span", { className: "role" }, make("span", { className: "if-stale" }, "last reported: "), role(server, orders))),
+      make("span", { className: "role" }, make("span", { className: "if-stale" }, "last reported: "), role(server, overrides))),
     make("p", { className: "reason if-fresh" }, text),
     latency(server),
     make("p", { className: "if-stale" }, `Unknown; last reported ${server.Healthy ? "healthy" : "unhealthy"}`),
     ...active.map((override) => make("p", { className: "override" }, override)),
     details(server, facts, text, newest),
     make("div", { className: "buttons" },
-      has(orders.Cordoned, server) ? button("Uncordon", "DELETE", "cordon") : button("Cordon", "PUT", "cordon"),
-      has(orders.Drained, server) ? button("Undrain", "DELETE", "drain") : button("Drain", "PUT", "drain"),
+      has(overrides.Cordoned, server) ? button("Uncordon", "DELETE", "cordon") : button("Cordon", "PUT", "cordon"),
+      has(overrides.Drained, server) ? button("Undrain", "DELETE", "drain") : button("Drain", "PUT", "drain"),
       button("Safe to stop?", "PUT", "safe-to-stop")));
 }
 
@@ -93,7 +93,7 @@ function replaceCards(sections) {
 }
 
 /// `act` is called with `{ label, method, action, server }` when a button is pressed.
-export function showServers(state, explained, orders, act) {
+export function showServers(state, explained, overrides, act) {
   const facts = new Map(explained.map((server) => [server.ID, server.Facts.filter((fact) => !REDUNDANT.includes(fact.Code))]));
   const servers = Object.values(state.Servers).sort((a, b) => nameOf(a).localeCompare(nameOf(b), undefined, { numeric: true }));
   const zoneOf = (server) => server.RedundancyZone || server.Meta.zone || "";
@@ -107,15 +107,15 @@ export function showServers(state, explained, orders, act) {
     (zone || zones.length > 1) && make("h3", {}, zone ? `Zone ${zone}` : "No zone",
       isCritical(zone) && make("span", { className: "critical if-fresh" }, "losing it stops writes")),
     make("div", { className: "servers" }, ...servers.filter((server) => zoneOf(server) === zone)
-      .map((server) => card(server, facts.get(server.ID) ?? [], orders, newest, act))))));
+      .map((server) => card(server, facts.get(server.ID) ?? [], overrides, newest, act))))));
 }
 
 /// Shows the servers that were removed in the last hour and have not rejoined. `named` replaces ids with names.
 export function showRemoved(state, tombstones, named) {
-  const age = (stone) => Math.max(0, Date.now() - Date.parse(stone.Since));
-  const recent = tombstones.filter((stone) => !state.Servers[stone.ID] && age(stone) < HOUR_MS).sort((a, b) => age(a) - age(b));
+  const age = (tombstone) => Math.max(0, Date.now() - Date.parse(tombstone.Since));
+  const recent = tombstones.filter((tombstone) => !state.Servers[tombstone.ID] && age(tombstone) < HOUR_MS).sort((a, b) => age(a) - age(b));
   by("removed").hidden = recent.length === 0;
-  by("removed").lastElementChild.replaceChildren(...recent.map((stone) => make("article", { className: "server removed" },
-    make("div", { className: "head" }, make("h4", {}, named(stone.ID)), make("span", { className: "role" }, "removed")),
-    make("p", {}, named(`Removed ${roughly(age(stone))} ago by ${stone.By}: ${stone.Reason.Text}`)))));
+  by("removed").lastElementChild.replaceChildren(...recent.map((tombstone) => make("article", { className: "server removed" },
+    make("div", { className: "head" }, make("h4", {}, named(tombstone.ID)), make("span", { className: "role" }, "removed")),
+    make("p", {}, named(`Removed ${roughly(age(tombstone))} ago by ${tombstone.By}: ${tombstone.Reason.Text}`)))));
 }

@@ -58,13 +58,13 @@ export function verdict(state) {
 
 const lastBackup = (backup) => (backup ? ` · last backup ${new Date(backup.TimeUnixMs).toLocaleString()} on ${backup.Node}` : "");
 
-export function showSummary(state, orders, named) {
+export function showSummary(state, overrides, named) {
   by("details").textContent = `Leader ${named(state.Leader) || "none"} · ${state.Voters.length} ${state.Voters.length === 1 ? "voter" : "voters"}`
     + ` · quorum ${state.Quorum}${lastBackup(state.LastBackup)} · updated ${new Date().toLocaleTimeString()}`;
   const notes = [
     ...(state.Notes ?? []).map((note) => sentence(named(note.Text))),
-    ...(orders.Paused ? [`${attributed("Autopilot is paused", orders.Paused)} (${roughly(milliseconds(orders.Paused.Left))} left)`] : []),
-    ...orders.Maintenance.filter((order) => !order.Server).map((order) => `Whole cluster: ${maintenance(order)}`),
+    ...(overrides.Paused ? [`${attributed("Autopilot is paused", overrides.Paused)} (${roughly(milliseconds(overrides.Paused.Left))} left)`] : []),
+    ...overrides.Maintenance.filter((override) => !override.Server).map((override) => `Whole cluster: ${maintenance(override)}`),
   ];
   by("notes").replaceChildren(...notes.map((note) => make("li", {}, note)));
 }
