@@ -17,22 +17,23 @@ pub(crate) fn adapt(finding: &Finding, state: &State) -> Option<Finding> {
         );
     }
     // The notes `standby` and `version-refused` explain why the promoter leaves a learner waiting.
-    let waits = server.blocked_by.as_ref().is_some_and(|it| matches!(it.reason, Reason::NotWanted { .. }));
-    (!waits).then_some(finding)
+    let is_standby =
+        server.blocked_by.as_ref().is_some_and(|blocked| matches!(blocked.reason, Reason::NotWanted { .. }));
+    (!is_standby).then_some(finding)
 }
 
 /// The advice for a cluster in which a minimum size keeps `dead` of the `voters`; `None` if removing them gains
 /// nothing.
 pub(crate) fn shrink(voters: usize, healthy: usize, dead: usize) -> Option<String> {
     let tolerance = |voters: usize| healthy.checked_sub(voters / 2 + 1);
-    let left = voters.checked_sub(dead)?;
-    let (now, then) = (tolerance(voters)?, tolerance(left)?);
-    (then > now).then(|| {
+    let remaining = voters.checked_sub(dead)?;
+    let (before, after) = (tolerance(voters)?, tolerance(remaining)?);
+    (after > before).then(|| {
         format!(
-            "{voters} voters with {dead} dead tolerate {}, while {left} voters would tolerate {}; \
-             --autopilot-min-quorum {left} permits the removal once --dead-after has passed",
-            failures(now),
-            failures(then)
+            "{voters} voters with {dead} dead tolerate {}, while {remaining} voters would tolerate {}; \
+             --autopilot-min-quorum {remaining} permits the removal once --dead-after has passed",
+            failures(before),
+            failures(after)
         )
     })
 }
@@ -54,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_running_voter_gets_a_remedy_that_etcd_has() {
+    fn running_voter_gets_etcd_specific_remedy() {
         let state = Round::run(&Situation::new("a").voter("b").inputs, &StablePromoter).state;
         let text = |code| {
             adapt(&Finding::new(code, "drain it").about(autopilot::ServerId::from("b")), &state)
@@ -66,13 +67,13 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_is_advised_only_if_it_raises_the_tolerance() {
-        for (voters, healthy, dead, words) in [
+    fn removal_is_advised_only_if_tolerance_rises() {
+        for (voters, healthy, dead, expected) in [
             (4, 3, 1, "no failure, while 3 voters would tolerate one failure; --autopilot-min-quorum 3"),
             (5, 3, 2, "--autopilot-min-quorum 3"),
             (6, 5, 1, "one failure, while 5 voters would tolerate 2 failures"),
         ] {
-            assert!(shrink(voters, healthy, dead).expect(words).contains(words), "{words}");
+            assert!(shrink(voters, healthy, dead).expect(expected).contains(expected), "{expected}");
         }
         for (voters, healthy, dead) in [(3, 2, 1), (5, 4, 1), (4, 3, 0), (6, 3, 3)] {
             assert_eq!(shrink(voters, healthy, dead), None);

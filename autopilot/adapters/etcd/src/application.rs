@@ -12,15 +12,15 @@ use tokio::sync::mpsc;
 use crate::cluster::EtcdCluster;
 
 /// The key of the ledger. Its value is a line with a Unix timestamp in seconds, followed by the ledger.
-pub(crate) const LEDGER: &str = "/autopilot/ledger";
+pub(crate) const LEDGER_KEY: &str = "/autopilot/ledger";
 /// The maximum clock skew between two watchers.
-const SKEW: Duration = Duration::from_secs(2);
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(2);
 
 /// The application for one run of autopilot.
 pub(crate) struct Application {
     pub(crate) cluster: Arc<EtcdCluster>,
     pub(crate) config: Config,
-    pub(crate) acts: bool,
+    pub(crate) is_active: bool,
     pub(crate) events: mpsc::Sender<Event>,
     pub(crate) stored: Mutex<Option<Arc<Ledger>>>,
 }
@@ -47,29 +47,33 @@ impl ApplicationIntegration for Application {
     }
 
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
-        let Some(kept) = self.cluster.survey().await?.leader()?.get(LEDGER).await? else { return Ok(None) };
-        let text = String::from_utf8_lossy(&kept.value()).into_owned();
-        let (made, ledger) = text.split_once('\n').unwrap_or_default();
+        let Some(entry) = self.cluster.survey().await?.leader()?.get(LEDGER_KEY).await? else {
+            return Ok(None);
+        };
+        let text = String::from_utf8_lossy(&entry.value()).into_owned();
+        let (stored_at, ledger) = text.split_once('\n').unwrap_or_default();
         // Autopilot would pause until an operator resumes it, and a watcher accepts no overrides.
         Ledger::decode(ledger.as_bytes())
-            .map_err(|error| format!("{error}; delete the key {LEDGER} to go on without it"))?;
-        let age =
-            made.parse().ok().and_then(|made| (unix_time() + SKEW).checked_sub(Duration::from_secs(made)));
+            .map_err(|error| format!("{error}; delete the key {LEDGER_KEY} to go on without it"))?;
+        let age = stored_at
+            .parse()
+            .ok()
+            .and_then(|stored_at| (unix_time() + CLOCK_SKEW_MAX).checked_sub(Duration::from_secs(stored_at)));
         Ok(Some(StoredLedger {
             ledger: ledger.into(),
             age: age.unwrap_or(Ledger::AGE_MAX * 2),
-            age_min: age.unwrap_or_default().saturating_sub(SKEW * 2),
+            age_min: age.unwrap_or_default().saturating_sub(CLOCK_SKEW_MAX * 2),
         }))
     }
 
     async fn store_ledger(&self, ledger: &Arc<Ledger>) -> Result<(), ApplicationError> {
-        let Some(lock) = self.cluster.lock.as_ref().filter(|_| self.acts) else { return Ok(()) };
+        let Some(lock) = self.cluster.lock.as_ref().filter(|_| self.is_active) else { return Ok(()) };
         // By default etcd keeps every value that a key ever had, until its disk quota is used up.
         if self.stored.lock().as_ref().is_some_and(|stored| ledger.adds_only_health_to(stored)) {
             return Ok(());
         }
         let value = [format!("{}\n", unix_time().as_secs()).into_bytes(), ledger.encode()].concat();
-        lock.put(self.cluster.survey().await?.leader()?, LEDGER, &value).await?;
+        lock.put(self.cluster.survey().await?.leader()?, LEDGER_KEY, &value).await?;
         *self.stored.lock() = Some(Arc::clone(ledger));
         Ok(())
     }

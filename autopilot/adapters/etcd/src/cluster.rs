@@ -15,16 +15,16 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::member_metrics::{Database, Process};
 use crate::error::{CallError, OptionsError};
-use crate::gateway::{Gateway, WRITE_LIMIT};
+use crate::gateway::{Gateway, WRITE_TIMEOUT};
 use crate::guard::{self, Change};
 use crate::lock::Lock;
+use crate::member_metrics::{Database, Process};
 use crate::options::Options;
 use crate::survey::{Survey, Surveyor};
 
 /// The key that records the last change that a watcher requested.
-const INTENT: &str = "/autopilot/intent";
+const INTENT_KEY: &str = "/autopilot/intent";
 /// How long a probe waits for its first entry to reach the members, and how often it checks.
 const MARKER_WAIT: Duration = Duration::from_millis(250);
 const MARKER_POLL: Duration = Duration::from_millis(25);
@@ -42,7 +42,7 @@ pub(crate) const ZONE: &str = "zone";
 pub struct EtcdCluster {
     surveyor: tokio::sync::Mutex<Surveyor>,
     /// The index of the configuration that the caller has seen last.
-    shown: Mutex<Option<LogIndex>>,
+    last_view_index: Mutex<Option<LogIndex>>,
     /// The lock that a watcher must hold to make a change.
     pub(crate) lock: Option<Lock>,
     /// Set for a watcher that only observes, and must append nothing to the log.
@@ -66,7 +66,7 @@ impl EtcdCluster {
     pub fn new(options: Options) -> Result<Self, OptionsError> {
         Ok(Self {
             surveyor: Surveyor::new(options)?.into(),
-            shown: Mutex::default(),
+            last_view_index: Mutex::default(),
             lock: None,
             read_only: false,
             processes: Mutex::default(),
@@ -121,7 +121,7 @@ impl EtcdCluster {
             return Ok(last);
         }
         let survey = surveyor.survey().await?;
-        if !self.read_only && survey.has_silent_leader() {
+        if !self.read_only && survey.has_unresponsive_leader() {
             // A leader whose database hangs serves no status, but keeps leading until it must sync a log entry.
             // Only the entry matters, so the response is not awaited for long.
             let source = survey.source.header.member_id.server();
@@ -139,15 +139,15 @@ impl EtcdCluster {
     }
 
     async fn change(&self, change: Change, expected: Option<LogIndex>) -> Result<LogIndex, ClusterError> {
-        let expected = expected.or(*self.shown.lock());
+        let expected = expected.or(*self.last_view_index.lock());
         // This clock keeps running while the process or the machine is suspended.
         let clock = Clock::system();
-        let mut began = clock.now();
+        let mut started_at = clock.now();
         if let Some(lock) = &self.lock {
             let survey = self.survey().await?;
-            began = clock.now();
+            started_at = clock.now();
             // This goes through the log behind any change of unknown outcome, so the next survey shows that one.
-            lock.put(survey.leader()?, INTENT, change.to_string().as_bytes()).await?;
+            lock.put(survey.leader()?, INTENT_KEY, change.to_string().as_bytes()).await?;
         }
         let survey = self.fresh_survey().await?;
         let leader = survey.leader()?;
@@ -155,15 +155,15 @@ impl EtcdCluster {
             return Err(ClusterError::ConfigurationMoved { index: survey.index });
         }
         let Some((path, body)) = guard::request(&survey.members, &change)? else { return Ok(survey.index) };
-        if clock.now().since(began) > WRITE_LIMIT {
+        if clock.now().since(started_at) > WRITE_TIMEOUT {
             return Err(ClusterError::Refused {
                 reason: "the member status read from etcd is stale".to_owned(),
             });
         }
-        leader.write::<Value>(path, body).await.map_err(CallError::of_change)?;
+        leader.write::<Value>(path, body).await.map_err(CallError::into_change_error)?;
         // The change has been applied, even if no member reports it yet.
         let after = self.fresh_survey().await.map_or(survey.index.next(), |after| after.index);
-        *self.shown.lock() = Some(after);
+        *self.last_view_index.lock() = Some(after);
         Ok(after)
     }
 }
@@ -185,7 +185,7 @@ impl Cluster for EtcdCluster {
 
     async fn view(&self) -> Result<ClusterView, ClusterError> {
         let survey = self.survey().await?;
-        *self.shown.lock() = Some(survey.index);
+        *self.last_view_index.lock() = Some(survey.index);
         Ok(survey.view())
     }
 
@@ -194,7 +194,7 @@ impl Cluster for EtcdCluster {
         let processes = self.processes.lock();
         processes
             .iter()
-            .filter_map(|(id, it)| Some((id.clone(), Latency::new(Some(it.sync_time?), None))))
+            .filter_map(|(id, process)| Some((id.clone(), Latency::new(Some(process.sync_time?), None))))
             .collect()
     }
 

@@ -34,10 +34,10 @@ pub enum OptionsError {
 pub(crate) enum CallError {
     /// It never reached etcd.
     #[error("{0}")]
-    Unsent(String),
+    NotSent(String),
     /// It may have been carried out.
     #[error("{0}")]
-    Unanswered(String),
+    NoResponse(String),
     /// The connection closed without an HTTP/1 response, as on a gRPC-only port. It may have been carried out.
     #[error("{0}")]
     NotHttp(String),
@@ -54,7 +54,7 @@ pub(crate) enum CallError {
 }
 
 /// etcd's errors for a missing or invalid token.
-const LOGIN: [&str; 3] = ["user name is empty", "invalid auth token", "revision of auth store is old"];
+const LOGIN_ERRORS: [&str; 3] = ["user name is empty", "invalid auth token", "revision of auth store is old"];
 
 /// What the gateway reports when its own member rejects its certificate.
 const GATEWAY_REJECTED: [&str; 5] =
@@ -82,28 +82,29 @@ fn hint(text: &str) -> &'static str {
         ("CommonName", "; use a certificate without a common name, plus a user and password"),
         ("not supported for learner", "; use a voter as the endpoint"),
     ];
-    hints.into_iter().find(|(words, _)| text.contains(words)).map_or("", |(_, hint)| hint)
+    hints.into_iter().find(|(phrase, _)| text.contains(phrase)).map_or("", |(_, hint)| hint)
 }
 
 impl CallError {
-    pub(crate) fn says(&self, words: &str) -> bool {
-        matches!(self, Self::Etcd(text) if text.contains(words))
+    pub(crate) fn message_contains(&self, phrase: &str) -> bool {
+        matches!(self, Self::Etcd(text) if text.contains(phrase))
     }
 
-    pub(crate) fn wants_login(&self) -> bool {
-        LOGIN.iter().any(|words| self.says(words))
+    pub(crate) fn needs_login(&self) -> bool {
+        LOGIN_ERRORS.iter().any(|phrase| self.message_contains(phrase))
     }
 
     /// Why a status request failed.
-    pub(crate) fn of_status(&self, url: &str) -> String {
+    pub(crate) fn describe_status_failure(&self, url: &str) -> String {
         match self {
-            Self::NotHttp(why) => {
+            Self::NotHttp(cause) => {
                 format!(
-                    "{url}: {why}; if etcd runs with --listen-client-http-urls, give that URL of every member"
+                    "{url}: {cause}; if etcd runs with --listen-client-http-urls, give that URL of every member"
                 )
             }
             Self::Etcd(text)
-                if url.starts_with("https:") && GATEWAY_REJECTED.iter().any(|words| text.contains(words)) =>
+                if url.starts_with("https:")
+                    && GATEWAY_REJECTED.iter().any(|phrase| text.contains(phrase)) =>
             {
                 format!(
                     "{url}: {text}; etcd's JSON gateway connects to its own member with the server certificate, which therefore needs the extended key usage clientAuth"
@@ -119,13 +120,13 @@ impl CallError {
     }
 
     /// Converts the error of a change. The outcome is unknown unless the error is a known refusal.
-    pub(crate) fn of_change(self) -> ClusterError {
+    pub(crate) fn into_change_error(self) -> ClusterError {
         let reason = self.to_string();
-        if matches!(self, Self::Unsent(_) | Self::Login(_)) {
+        if matches!(self, Self::NotSent(_) | Self::Login(_)) {
             ClusterError::Unavailable { reason }
-        } else if self.says("etcdserver: not leader") {
+        } else if self.message_contains("etcdserver: not leader") {
             ClusterError::NotLeader { leader: None }
-        } else if self.wants_login() || REFUSALS.iter().any(|words| self.says(words)) {
+        } else if self.needs_login() || REFUSALS.iter().any(|phrase| self.message_contains(phrase)) {
             ClusterError::Refused { reason }
         } else {
             ClusterError::OutcomeUnknown { reason }
@@ -138,22 +139,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_may_have_been_made_unless_it_is_known_to_be_refused() {
+    fn change_outcome_is_unknown_unless_refused() {
         let etcd = |text| CallError::Etcd(format!("etcdserver: {text}"));
-        for (error, maybe) in [
+        for (error, may_have_changed) in [
             (etcd("unhealthy cluster"), false),
             (etcd("can only promote a learner member which is in sync with leader"), false),
             (etcd("not leader"), false),
             (etcd("invalid auth token"), false),
-            (CallError::Unsent("connection refused".to_owned()), false),
+            (CallError::NotSent("connection refused".to_owned()), false),
             (CallError::Login("no leader".to_owned()), false),
             (CallError::Timeout, true),
             (etcd("no leader"), true),
             (etcd("request timed out, possibly due to previous leader failure"), true),
             (etcd("words of a later version"), true),
-            (CallError::Unanswered("permission denied".to_owned()), true),
+            (CallError::NoResponse("permission denied".to_owned()), true),
         ] {
-            assert_eq!(error.clone().of_change().may_have_changed(), maybe, "{error:?}");
+            assert_eq!(error.clone().into_change_error().may_have_changed(), may_have_changed, "{error:?}");
         }
     }
 }

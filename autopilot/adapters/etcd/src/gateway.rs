@@ -16,23 +16,23 @@ use crate::options::Options;
 use crate::wire::{KeyValue, Range, base64};
 
 /// The timeout for a request that goes through etcd's log.
-pub(crate) const WRITE_LIMIT: Duration = Duration::from_secs(3);
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 /// After this many timeouts in a row, a member counts as hung for that kind of request.
-const TIMEOUTS_HUNG: u32 = 3;
+const HUNG_AFTER_TIMEOUTS: u32 = 3;
 /// How long the result of a scrape is reused. Scrapes are expensive, and a probe surveys many times a second.
 const SCRAPE_TTL: Duration = Duration::from_secs(1);
 
 type Scrape = Result<String, CallError>;
 
 /// What the clients of all members share.
-pub(crate) struct Access {
+pub(crate) struct Shared {
     pub(crate) options: Options,
     tls: TlsConfig,
     /// Shared by all members, because a learner does not issue tokens.
     token: Mutex<Option<String>>,
 }
 
-impl Access {
+impl Shared {
     pub(crate) fn new(options: Options) -> Result<Arc<Self>, OptionsError> {
         options.credentials()?;
         Ok(Arc::new(Self { tls: options.tls()?, options, token: Mutex::default() }))
@@ -48,31 +48,31 @@ impl Access {
 pub(crate) struct Gateway {
     pub(crate) url: String,
     agent: ureq::Agent,
-    access: Arc<Access>,
+    shared: Arc<Shared>,
     /// Consecutive timeouts, by path.
     timeouts: Arc<Mutex<BTreeMap<&'static str, u32>>>,
-    scraped: Arc<Mutex<Option<(Instant, Scrape)>>>,
+    last_scrape: Arc<Mutex<Option<(Instant, Scrape)>>>,
 }
 
 impl Gateway {
-    pub(crate) fn new(url: String, access: &Arc<Access>) -> Self {
+    pub(crate) fn new(url: String, shared: &Arc<Shared>) -> Self {
         let config = ureq::Agent::config_builder().http_status_as_error(false).max_redirects(0).proxy(None);
-        let agent = config.tls_config(access.tls.clone()).build().into();
-        Self { url, agent, access: Arc::clone(access), timeouts: Arc::default(), scraped: Arc::default() }
+        let agent = config.tls_config(shared.tls.clone()).build().into();
+        Self { url, agent, shared: Arc::clone(shared), timeouts: Arc::default(), last_scrape: Arc::default() }
     }
 
     /// A read-only request. A hung member is awaited only briefly, or it would make the others look slow in a probe.
     /// The request continues in the background, and a response restores the full timeout.
-    pub(crate) async fn ask<T: DeserializeOwned>(
+    pub(crate) async fn query<T: DeserializeOwned>(
         &self,
         path: &'static str,
         body: Value,
     ) -> Result<T, CallError> {
-        let limit = self.access.options.timeout;
-        let call = self.call(path, body, limit);
-        let hung = self.timeouts.lock().get(path).is_some_and(|count| *count >= TIMEOUTS_HUNG);
+        let timeout = self.shared.options.timeout;
+        let call = self.call(path, body, timeout);
+        let hung = self.timeouts.lock().get(path).is_some_and(|count| *count >= HUNG_AFTER_TIMEOUTS);
         if hung {
-            tokio::time::timeout(limit / 8, call).await.unwrap_or(Err(CallError::Timeout))
+            tokio::time::timeout(timeout / 8, call).await.unwrap_or(Err(CallError::Timeout))
         } else {
             call.await
         }
@@ -84,38 +84,38 @@ impl Gateway {
         path: &'static str,
         body: Value,
     ) -> Result<T, CallError> {
-        self.call(path, body, WRITE_LIMIT).await
+        self.call(path, body, WRITE_TIMEOUT).await
     }
 
     /// Reads a key once a quorum has confirmed that this member is up to date.
     pub(crate) async fn get(&self, key: &str) -> Result<Option<KeyValue>, CallError> {
-        Ok(self.ask::<Range>("kv/range", json!({ "key": base64(key) })).await?.kvs.pop())
+        Ok(self.query::<Range>("kv/range", json!({ "key": base64(key) })).await?.kvs.pop())
     }
 
     /// The member's Prometheus metrics.
     pub(crate) async fn metrics(&self) -> Scrape {
-        let recent = self.scraped.lock().clone().filter(|(at, _)| at.elapsed() < SCRAPE_TTL);
+        let recent = self.last_scrape.lock().clone().filter(|(at, _)| at.elapsed() < SCRAPE_TTL);
         if let Some((_, scrape)) = recent {
             return scrape;
         }
         let scrape = self.scrape().await;
-        *self.scraped.lock() = Some((Instant::now(), scrape.clone()));
+        *self.last_scrape.lock() = Some((Instant::now(), scrape.clone()));
         scrape
     }
 
     async fn scrape(&self) -> Scrape {
         let request = self.agent.get(format!("{}/metrics", self.url));
-        let request = request.config().timeout_global(Some(self.access.options.timeout)).build();
+        let request = request.config().timeout_global(Some(self.shared.options.timeout)).build();
         blocking(move || match request.call()? {
-            mut answer if answer.status().is_success() => Ok(answer.body_mut().read_to_string()?),
-            answer => Err(CallError::Etcd(answer.status().to_string())),
+            mut response if response.status().is_success() => Ok(response.body_mut().read_to_string()?),
+            response => Err(CallError::Etcd(response.status().to_string())),
         })
         .await
     }
 
     /// Logs in again in the background. The old token stays if that fails, since a login needs a quorum.
     pub(crate) fn renew_token(&self) {
-        if self.access.options.user.is_some() {
+        if self.shared.options.user.is_some() {
             let this = self.clone();
             tokio::task::spawn_blocking(move || this.log_in());
         }
@@ -125,38 +125,43 @@ impl Gateway {
         &self,
         path: &'static str,
         body: Value,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<T, CallError> {
         let this = self.clone();
-        let answer = blocking(move || {
-            let token = this.access.token();
-            let response = this.post(path, &body, token.as_deref(), limit);
+        let response = blocking(move || {
+            let token = this.shared.token();
+            let response = this.post(path, &body, token.as_deref(), timeout);
             if matches!(response, Err(CallError::Timeout)) {
                 *this.timeouts.lock().entry(path).or_default() += 1;
             } else {
                 this.timeouts.lock().remove(path);
             }
             match response {
-                Err(error) if error.wants_login() && this.access.options.user.is_some() => {
-                    this.access.token.lock().take_if(|kept| Some(&*kept) == token.as_ref());
-                    this.post(path, &body, Some(&this.log_in()?), limit)
+                Err(error) if error.needs_login() && this.shared.options.user.is_some() => {
+                    this.shared.token.lock().take_if(|cached| Some(&*cached) == token.as_ref());
+                    this.post(path, &body, Some(&this.log_in()?), timeout)
                 }
                 response => response,
             }
         });
-        serde_json::from_value(answer.await?)
-            .map_err(|error| CallError::Unanswered(format!("not a valid etcd response: {error}")))
+        serde_json::from_value(response.await?)
+            .map_err(|error| CallError::NoResponse(format!("not a valid etcd response: {error}")))
     }
 
     fn log_in(&self) -> Result<String, CallError> {
-        let credentials = self.access.options.credentials();
+        let credentials = self.shared.options.credentials();
         let (name, password) =
             credentials.map_err(|error| CallError::Login(error.to_string()))?.unwrap_or_default();
-        let answer =
-            self.post("auth/authenticate", &json!({ "name": name, "password": password }), None, WRITE_LIMIT);
-        let answer = answer.map_err(|error| CallError::Login(format!("cannot log in as {name}: {error}")))?;
-        let token = answer["token"].as_str().unwrap_or_default().to_owned();
-        *self.access.token.lock() = Some(token.clone());
+        let response = self.post(
+            "auth/authenticate",
+            &json!({ "name": name, "password": password }),
+            None,
+            WRITE_TIMEOUT,
+        );
+        let response =
+            response.map_err(|error| CallError::Login(format!("cannot log in as {name}: {error}")))?;
+        let token = response["token"].as_str().unwrap_or_default().to_owned();
+        *self.shared.token.lock() = Some(token.clone());
         Ok(token)
     }
 
@@ -165,21 +170,21 @@ impl Gateway {
         path: &str,
         body: &Value,
         token: Option<&str>,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Value, CallError> {
         let mut request = self.agent.post(format!("{}/v3/{path}", self.url));
         if let Some(token) = token {
             request = request.header("authorization", token);
         }
-        let mut answer = request.config().timeout_global(Some(limit)).build().send_json(body)?;
-        let (status, text) = (answer.status(), answer.body_mut().read_to_string()?);
+        let mut response = request.config().timeout_global(Some(timeout)).build().send_json(body)?;
+        let (status, text) = (response.status(), response.body_mut().read_to_string()?);
         // A streaming response has one line per message, and its errors are nested one level deeper.
         let json = serde_json::Deserializer::from_str(&text).into_iter().next().and_then(Result::ok);
         let json: Value = json.unwrap_or_default();
         match json["message"].as_str().or_else(|| json["error"]["message"].as_str()) {
             Some(message) => Err(CallError::Etcd(message.to_owned())),
             None if status.is_success() => Ok(json),
-            None if status == 404 => Err(CallError::Unsent(
+            None if status == 404 => Err(CallError::NotSent(
                 "etcd's JSON gateway was not found; is this a client URL, and is enable-grpc-gateway on?"
                     .to_owned(),
             )),
@@ -191,14 +196,14 @@ impl Gateway {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, CallError> + Send + 'static,
 ) -> Result<T, CallError> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| CallError::Unanswered(error.to_string()))?
+    tokio::task::spawn_blocking(work).await.map_err(|error| CallError::NoResponse(error.to_string()))?
 }
 
 impl From<ureq::Error> for CallError {
     fn from(error: ureq::Error) -> Self {
         match error {
             ureq::Error::Io(error) if error.kind() == ErrorKind::ConnectionRefused => {
-                Self::Unsent("connection refused".to_owned())
+                Self::NotSent("connection refused".to_owned())
             }
             ureq::Error::Io(error)
                 if matches!(
@@ -209,9 +214,9 @@ impl From<ureq::Error> for CallError {
                 Self::NotHttp(error.to_string())
             }
             ureq::Error::Protocol(error) => Self::NotHttp(error.to_string()),
-            ureq::Error::Io(error) => Self::Unanswered(error.to_string()),
+            ureq::Error::Io(error) => Self::NoResponse(error.to_string()),
             ureq::Error::Timeout(_) => Self::Timeout,
-            error => Self::Unanswered(error.to_string()),
+            error => Self::NoResponse(error.to_string()),
         }
     }
 }

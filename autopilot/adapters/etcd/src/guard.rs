@@ -29,7 +29,7 @@ impl fmt::Display for Change {
 }
 
 /// Address changes are unsupported: in some versions `member update` turns a learner into a voter.
-const MOVE: ClusterError = ClusterError::Unsupported { what: "change the address of a member" };
+const ADDRESS_CHANGE: ClusterError = ClusterError::Unsupported { what: "change the address of a member" };
 
 /// Returns the path and body of the request for a change, or `None` if it is already in effect.
 pub(crate) fn request(
@@ -40,32 +40,34 @@ pub(crate) fn request(
         let found = members.iter().find(|member| member.id() == *id);
         found.ok_or_else(|| ConfigurationError::UnknownServer { id: id.clone() })
     };
-    let is_at = |member: &Member, address: &ServerAddress| {
-        address.as_str().split(',').all(|url| member.listed.peer_urls.iter().any(|own| own == url))
+    let has_address = |member: &Member, address: &ServerAddress| {
+        address.as_str().split(',').all(|url| member.listed.peer_urls.iter().any(|peer_url| peer_url == url))
     };
     let voters = || members.iter().filter(|member| !member.listed.is_learner);
-    let (all, following) = (voters().count(), voters().filter(|voter| voter.follows).count());
+    let (total, following) = (voters().count(), voters().filter(|voter| voter.follows).count());
     // Only members that follow the leader are promoted and only dead ones are removed, so quorum is preserved.
-    if following <= all / 2 {
-        return refused(format!("only {following} of {all} voters respond and follow the leader"));
+    if following <= total / 2 {
+        return refused(format!("only {following} of {total} voters respond and follow the leader"));
     }
     Ok(Some(match change {
-        Change::Add(id, address) => match (find(id), members.iter().find(|member| is_at(member, address))) {
-            (Ok(member), _) if !is_at(member, address) => return Err(MOVE),
-            (_, Some(_)) => return Ok(None),
-            (_, None) => {
-                let urls: Vec<&str> = address.as_str().split(',').collect();
-                ("cluster/member/add", json!({ "peerURLs": urls, "isLearner": true }))
+        Change::Add(id, address) => {
+            match (find(id), members.iter().find(|member| has_address(member, address))) {
+                (Ok(member), _) if !has_address(member, address) => return Err(ADDRESS_CHANGE),
+                (_, Some(_)) => return Ok(None),
+                (_, None) => {
+                    let urls: Vec<&str> = address.as_str().split(',').collect();
+                    ("cluster/member/add", json!({ "peerURLs": urls, "isLearner": true }))
+                }
             }
-        },
+        }
         Change::Promote(id, address) => match find(id)? {
-            member if !is_at(member, address) => return Err(MOVE),
+            member if !has_address(member, address) => return Err(ADDRESS_CHANGE),
             member if !member.listed.is_learner => return Ok(None),
             member if !member.follows => {
                 return refused(format!("{} does not follow the leader", member.name()));
             }
             member => match members.iter().find_map(|member| forbids_promotion(&member.status.version)) {
-                Some(why) => return refused(why),
+                Some(reason) => return refused(reason),
                 None => ("cluster/member/promote", json!({ "ID": member.listed.id.text() })),
             },
         },
@@ -114,9 +116,9 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_judged_by_how_the_members_are_now() {
+    fn change_is_checked_against_current_members() {
         let promote = || Change::Promote("4".into(), "at4".into());
-        for (letters, version, change, said) in [
+        for (letters, version, change, expected) in [
             ("VVvL", "3.5.24", promote(), "member/promote"),
             ("VVVL", "3.5.19", promote(), "no learner is promoted"),
             ("VVVl", "3.5.24", promote(), "does not follow"),
@@ -131,8 +133,8 @@ mod tests {
             ("VVv", "3.5.24", Change::Transfer("2".into()), "transfer-leadership"),
             ("VVv", "3.5.24", Change::Transfer("3".into()), "not a voter that follows"),
         ] {
-            let judged = format!("{:?}", request(&members(letters, version), &change));
-            assert!(judged.contains(said), "{letters}, {change}: {judged}");
+            let outcome = format!("{:?}", request(&members(letters, version), &change));
+            assert!(outcome.contains(expected), "{letters}, {change}: {outcome}");
         }
     }
 }

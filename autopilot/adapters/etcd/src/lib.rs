@@ -28,8 +28,8 @@ mod watcher;
 
 pub use cluster::EtcdCluster;
 pub use deprecated::*;
-pub use member_metrics::Database;
 pub use error::OptionsError;
+pub use member_metrics::Database;
 pub use options::Options;
 pub use versions::Note;
 pub use watcher::{Report, Settings, Watcher, WatcherMode};

@@ -41,24 +41,24 @@ impl Lock {
     }
 
     /// Renews the lock, or acquires it if it is free. Neither renewing nor waiting writes to etcd.
-    pub(crate) async fn contend(&self, leader: &Gateway) -> Result<Holder, CallError> {
-        let mut held = leader.get(KEY).await?;
+    pub(crate) async fn try_acquire(&self, leader: &Gateway) -> Result<Holder, CallError> {
+        let mut entry = leader.get(KEY).await?;
         // A copy, as `etcdctl make-mirror` makes it, has no lease and would never expire.
-        if held.as_ref().is_none_or(|held| held.lease == Number(0)) {
+        if entry.as_ref().is_none_or(|entry| entry.lease == Number(0)) {
             let Lease { id } = leader.write("lease/grant", json!({ "TTL": TTL.as_secs() })).await?;
             *self.lease.lock() = Some(id);
             // A missing key also has lease 0.
-            let free = json!({ "key": base64(KEY), "target": "LEASE", "lease": "0" });
+            let is_free = json!({ "key": base64(KEY), "target": "LEASE", "lease": "0" });
             let put = json!({ "key": base64(KEY), "value": base64(&self.name), "lease": id.text() });
-            put_if(leader, &free, &put).await?;
-            held = leader.get(KEY).await?;
+            put_if(leader, &is_free, &put).await?;
+            entry = leader.get(KEY).await?;
         }
-        match held {
-            Some(held) if Some(held.lease) != self.lease() => {
-                Ok(Holder::Other { name: String::from_utf8_lossy(&held.value()).into_owned() })
+        match entry {
+            Some(entry) if Some(entry.lease) != self.lease() => {
+                Ok(Holder::Other { name: String::from_utf8_lossy(&entry.value()).into_owned() })
             }
-            Some(held) if renew(leader, held.lease).await? => Ok(Holder::This { lease: held.lease }),
-            _ => Err(CallError::Unsent("the lease has expired".to_owned())),
+            Some(entry) if renew(leader, entry.lease).await? => Ok(Holder::This { lease: entry.lease }),
+            _ => Err(CallError::NotSent("the lease has expired".to_owned())),
         }
     }
 
@@ -66,10 +66,10 @@ impl Lock {
     pub(crate) async fn put(&self, leader: &Gateway, key: &str, value: &[u8]) -> Result<(), ClusterError> {
         let lost = || ClusterError::Refused { reason: "this watcher does not hold the lock".to_owned() };
         let lease = self.lease().ok_or_else(lost)?;
-        let held = json!({ "key": base64(KEY), "target": "LEASE", "lease": lease.text() });
+        let is_held = json!({ "key": base64(KEY), "target": "LEASE", "lease": lease.text() });
         let put = json!({ "key": base64(key), "value": base64(value) });
         let written = renew(leader, lease).await.map_err(CallError::unavailable)?
-            && put_if(leader, &held, &put).await.map_err(CallError::unavailable)?;
+            && put_if(leader, &is_held, &put).await.map_err(CallError::unavailable)?;
         written.then_some(()).ok_or_else(lost)
     }
 
@@ -83,14 +83,11 @@ impl Lock {
 
 /// Returns false if the lease has expired.
 async fn renew(leader: &Gateway, lease: Number) -> Result<bool, CallError> {
-    let answer: Value = leader.write("lease/keepalive", json!({ "ID": lease.text() })).await?;
-    Ok(answer["result"]["TTL"]
-        .as_str()
-        .and_then(|left| left.parse::<i64>().ok())
-        .is_some_and(|left| left > 0))
+    let response: Value = leader.write("lease/keepalive", json!({ "ID": lease.text() })).await?;
+    Ok(response["result"]["TTL"].as_str().and_then(|ttl| ttl.parse::<i64>().ok()).is_some_and(|ttl| ttl > 0))
 }
 
-async fn put_if(leader: &Gateway, equal: &Value, put: &Value) -> Result<bool, CallError> {
-    let request = json!({ "compare": [equal], "success": [{ "request_put": put }] });
+async fn put_if(leader: &Gateway, condition: &Value, put: &Value) -> Result<bool, CallError> {
+    let request = json!({ "compare": [condition], "success": [{ "request_put": put }] });
     Ok(leader.write::<Transaction>("kv/txn", request).await?.succeeded)
 }

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_start_time_that_moves_by_exactly_a_second_is_not_a_restart() {
+    fn one_second_start_time_jitter_is_not_restart() {
         let mut process = Process::default();
         for (seconds, started) in
             [("1.0e+03", 1_000_000), ("1001", 1_000_000), ("1001.4", 1_001_400), ("x", 1_001_400)]

@@ -61,8 +61,8 @@ impl Options {
 
     /// The endpoints as URLs.
     pub(crate) fn urls(&self) -> Result<Vec<String>, OptionsError> {
-        let given = self.endpoints.iter().filter(|endpoint| !endpoint.trim().is_empty());
-        let urls: Vec<String> = given.map(|endpoint| self.url(endpoint)).collect::<Result<_, _>>()?;
+        let endpoints = self.endpoints.iter().filter(|endpoint| !endpoint.trim().is_empty());
+        let urls: Vec<String> = endpoints.map(|endpoint| self.url(endpoint)).collect::<Result<_, _>>()?;
         if urls.is_empty() { Err(OptionsError::NoEndpoint) } else { Ok(urls) }
     }
 
@@ -70,27 +70,27 @@ impl Options {
     /// password is never sent unencrypted.
     pub(crate) fn url(&self, endpoint: &str) -> Result<String, OptionsError> {
         // Anything before an @ is a credential and must not appear in errors.
-        let shown = endpoint.rsplit('@').next().unwrap_or_default();
-        let wrong = |problem| Err(OptionsError::Endpoint { endpoint: shown.to_owned(), problem });
+        let redacted = endpoint.rsplit('@').next().unwrap_or_default();
+        let invalid = |problem| Err(OptionsError::Endpoint { endpoint: redacted.to_owned(), problem });
         let malformed = "is not a URL like http://127.0.0.1:2379";
         if endpoint.contains('@') {
-            return wrong("contains credentials; pass the user and password separately");
+            return invalid("contains credentials; pass the user and password separately");
         }
         let scheme = if self.authority.is_some() { "https" } else { "http" };
         let text = endpoint.trim().trim_end_matches('/').to_ascii_lowercase();
-        let (place, usual) = match text.split_once("://") {
+        let (address, default_port) = match text.split_once("://") {
             None => (text.as_str(), ":2379"),
-            Some((given, place)) if given == scheme => (place, ""),
-            Some(("https", _)) => return wrong("uses HTTPS but no CA certificate is given"),
-            Some(("http", _)) => return wrong("uses plain HTTP but a CA certificate is given"),
-            Some(_) => return wrong(malformed),
+            Some((prefix, address)) if prefix == scheme => (address, ""),
+            Some(("https", _)) => return invalid("uses HTTPS but no CA certificate is given"),
+            Some(("http", _)) => return invalid("uses plain HTTP but a CA certificate is given"),
+            Some(_) => return invalid(malformed),
         };
-        match place.parse::<Uri>().ok().as_ref().and_then(Uri::authority) {
-            Some(found) if found.host() == place => Ok(format!("{scheme}://{place}{usual}")),
-            Some(found) if found == place && found.port_u16().is_some() && !found.host().is_empty() => {
-                Ok(format!("{scheme}://{place}"))
+        match address.parse::<Uri>().ok().as_ref().and_then(Uri::authority) {
+            Some(parsed) if parsed.host() == address => Ok(format!("{scheme}://{address}{default_port}")),
+            Some(parsed) if parsed == address && parsed.port_u16().is_some() && !parsed.host().is_empty() => {
+                Ok(format!("{scheme}://{address}"))
             }
-            _ => wrong(malformed),
+            _ => invalid(malformed),
         }
     }
 
@@ -105,19 +105,19 @@ impl Options {
 
     /// Returns the contents of the TLS files, to detect a change.
     pub(crate) fn tls_files(&self) -> Vec<Option<Vec<u8>>> {
-        let own = self.identity.iter().flat_map(|(certificate, key)| [certificate, key]);
-        self.authority.iter().chain(own).map(|file| std::fs::read(file).ok()).collect()
+        let client_files = self.identity.iter().flat_map(|(certificate, key)| [certificate, key]);
+        self.authority.iter().chain(client_files).map(|file| std::fs::read(file).ok()).collect()
     }
 
     pub(crate) fn tls(&self) -> Result<TlsConfig, OptionsError> {
-        let authorities = self.authority.as_deref().map(certificates).transpose()?.unwrap_or_default();
-        let own = self.identity.as_ref().map(|(certificate, key)| match self.authority {
+        let ca_certs = self.authority.as_deref().map(certificates).transpose()?.unwrap_or_default();
+        let client_cert = self.identity.as_ref().map(|(certificate, key)| match self.authority {
             Some(_) => identity(certificate, key),
             None => Err(unusable(certificate, &"a client certificate requires a CA certificate")),
         });
-        let tls = TlsConfig::builder().root_certs(RootCerts::new_with_certs(&authorities));
+        let tls = TlsConfig::builder().root_certs(RootCerts::new_with_certs(&ca_certs));
         let tls = tls.unversioned_rustls_crypto_provider(crypto_provider());
-        Ok(tls.client_cert(own.transpose()?).build())
+        Ok(tls.client_cert(client_cert.transpose()?).build())
     }
 }
 
@@ -154,24 +154,27 @@ fn certificates(file: &Path) -> Result<Vec<Certificate<'static>>, OptionsError> 
 
 fn identity(certificate: &Path, key: &Path) -> Result<ClientCert, OptionsError> {
     let chain = certificates(certificate)?;
-    let secret = PrivateKey::from_pem(&read(key)?).map_err(|_| unusable(key, &"no PEM private key found"))?;
+    let private_key =
+        PrivateKey::from_pem(&read(key)?).map_err(|_| unusable(key, &"no PEM private key found"))?;
     // Check the key now. The HTTP client would fail only on its first request.
-    let der = PrivateKeyDer::try_from(secret.der().to_vec()).map_err(|error| unusable(key, &error))?;
+    let der = PrivateKeyDer::try_from(private_key.der().to_vec()).map_err(|error| unusable(key, &error))?;
     CertifiedKey::from_der(vec![chain[0].der().to_vec().into()], der, &crypto_provider()).map_err(
         |error| match error {
             TlsError::InconsistentKeys(_) => {
                 unusable(key, &format!("the key does not go with {}: {error}", certificate.display()))
             }
-            TlsError::InvalidCertificate(why) if format!("{why:?}").contains("UnsupportedCertVersion") => {
+            TlsError::InvalidCertificate(cause)
+                if format!("{cause:?}").contains("UnsupportedCertVersion") =>
+            {
                 unusable(certificate, &OLD_CERTIFICATE)
             }
-            TlsError::InvalidCertificate(why) => {
-                unusable(certificate, &format!("invalid certificate: {why}"))
+            TlsError::InvalidCertificate(cause) => {
+                unusable(certificate, &format!("invalid certificate: {cause}"))
             }
             _ => unusable(key, &error),
         },
     )?;
-    Ok(ClientCert::new_with_certs(&chain, secret))
+    Ok(ClientCert::new_with_certs(&chain, private_key))
 }
 
 #[cfg(test)]
@@ -179,19 +182,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_are_read_as_people_type_them() {
+    fn endpoints_are_normalized_or_rejected() {
         let plain = Options::new([""]);
         assert!(matches!(plain.urls(), Err(OptionsError::NoEndpoint)));
-        for (typed, url) in [
+        for (input, url) in [
             (" HTTP://Host:1/ ", "http://host:1"),
             ("host", "http://host:2379"),
             ("[::1]:7", "http://[::1]:7"),
             ("http://host", "http://host"),
         ] {
-            assert_eq!(plain.url(typed).expect(typed), url);
+            assert_eq!(plain.url(input).expect(input), url);
         }
-        for typed in ["https://a:1", "unix://a:1", "a:99999", "a:1/v3", ":1", "a b", "root:secret@a:1"] {
-            assert!(!plain.url(typed).expect_err(typed).to_string().contains("secret"));
+        for input in ["https://a:1", "unix://a:1", "a:99999", "a:1/v3", ":1", "a b", "root:secret@a:1"] {
+            assert!(!plain.url(input).expect_err(input).to_string().contains("secret"));
         }
         let secure = Options { authority: Some("ca.pem".into()), ..plain };
         assert_eq!(secure.url("a:1").expect("a host"), "https://a:1");

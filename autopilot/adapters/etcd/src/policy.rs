@@ -12,7 +12,7 @@ pub(crate) struct Policy {
     pub(crate) leaders: Vec<String>,
 }
 
-pub(crate) fn is_called(server: &ServerState, name: &str) -> bool {
+pub(crate) fn has_name_or_id(server: &ServerState, name: &str) -> bool {
     *server.name == *name || server.id.as_str() == name
 }
 
@@ -27,42 +27,49 @@ impl Promoter for Policy {
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
         let servers = || input.state.servers.values();
-        let has_been_so = |server: &ServerState, time| input.now.since(server.health.stable_since) >= time;
+        let unchanged_for =
+            |server: &ServerState, duration| input.now.since(server.health.stable_since) >= duration;
         // A voter that only restarts must not use up the standby.
-        let after = input.config.removal.voter_after.unwrap_or(input.stabilization());
-        let gone = |server: &ServerState| {
+        let dead_after = input.config.removal.voter_after.unwrap_or(input.stabilization());
+        let is_dead = |server: &ServerState| {
             server.node_status == NodeStatus::Failed
-                && has_been_so(server, after)
-                && server.stats.last_contact.is_none_or(|silence| silence >= after)
+                && unchanged_for(server, dead_after)
+                && server.stats.last_contact.is_none_or(|elapsed| elapsed >= dead_after)
         };
-        let voters = servers().filter(|server| server.is_voter() && !gone(server)).count();
-        let needed = self.voters.is_none_or(|wanted| voters < wanted);
-        let harmless = servers().all(|server| forbids_promotion(&server.version).is_none());
-        let mut changes = if needed && harmless { StablePromoter.changes(input) } else { Changes::default() };
+        let voters = servers().filter(|server| server.is_voter() && !is_dead(server)).count();
+        let needed = self.voters.is_none_or(|target| voters < target);
+        let versions_are_safe = servers().all(|server| forbids_promotion(&server.version).is_none());
+        let mut changes =
+            if needed && versions_are_safe { StablePromoter.changes(input) } else { Changes::default() };
         if self.voters.is_some() {
             // Of several standbys, the one from the zone with the fewest voters restores the spread.
-            let crowding = |wish: &ProposedChange| {
-                let zone = self.failure_domain(input.state.server(&wish.server)?)?;
+            let voters_in_zone = |promotion: &ProposedChange| {
+                let zone = self.failure_domain(input.state.server(&promotion.server)?)?;
                 Some(
                     servers()
-                        .filter(|it| it.is_voter() && !gone(it) && self.failure_domain(it) == Some(zone))
+                        .filter(|server| {
+                            server.is_voter() && !is_dead(server) && self.failure_domain(server) == Some(zone)
+                        })
                         .count(),
                 )
             };
-            let crowding = |wish: &ProposedChange| crowding(wish).unwrap_or(usize::MAX);
-            let least = changes.promotions.iter().map(crowding).min();
-            changes.promotions.retain(|wish| Some(crowding(wish)) == least);
+            let voters_in_zone = |promotion: &ProposedChange| voters_in_zone(promotion).unwrap_or(usize::MAX);
+            let fewest = changes.promotions.iter().map(voters_in_zone).min();
+            changes.promotions.retain(|promotion| Some(voters_in_zone(promotion)) == fewest);
         }
 
-        let preferred = || servers().filter(|server| self.leaders.iter().any(|name| is_called(server, name)));
-        let fit = |server: &&ServerState| {
+        let preferred =
+            || servers().filter(|server| self.leaders.iter().any(|name| has_name_or_id(server, name)));
+        let is_eligible = |server: &&ServerState| {
             server.is_undoubted_voter()
                 && !server.is_outlier()
                 && server.is_stable(input.now)
-                && has_been_so(server, input.stabilization())
+                && unchanged_for(server, input.stabilization())
         };
-        if let Some(heir) = preferred().find(fit).filter(|_| !preferred().any(ServerState::is_leader)) {
-            changes.transfer_to(&heir.id, "it is a preferred leader");
+        if let Some(successor) =
+            preferred().find(is_eligible).filter(|_| !preferred().any(ServerState::is_leader))
+        {
+            changes.transfer_to(&successor.id, "it is a preferred leader");
         }
         changes
     }
@@ -78,12 +85,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_keeps_the_rules_for_promoters() {
+    fn policy_passes_promoter_conformance_suite() {
         promoter_conformance(&Policy { voters: Some(3), leaders: Vec::new() });
     }
 
     #[test]
-    fn the_standby_from_the_zone_with_the_fewest_voters_is_chosen() {
+    fn standby_is_chosen_from_zone_with_fewest_voters() {
         let policy = Policy { voters: Some(3), leaders: Vec::new() };
         let inputs = Situation::new("a").voter("b").nonvoter("c").nonvoter("d").nonvoter("e").inputs;
         let (config, mut state) = (autopilot::Config::default(), Round::run(&inputs, &policy).state);
@@ -96,22 +103,23 @@ mod tests {
             state: &state,
             hand: &inputs.hand,
         };
-        let chosen: Vec<_> = policy.changes(&input).promotions.into_iter().map(|wish| wish.server).collect();
+        let chosen: Vec<_> =
+            policy.changes(&input).promotions.into_iter().map(|promotion| promotion.server).collect();
         assert_eq!(chosen, ["d".into()]);
     }
 
     #[test]
-    fn a_standby_votes_only_for_a_voter_that_is_gone_and_on_a_harmless_version() {
+    fn promotion_needs_dead_voter_and_safe_version() {
         let policy = Policy { voters: Some(3), leaders: Vec::new() };
         let inputs = Situation::new("a").voter("b").voter("c").nonvoter("d").inputs;
         let (config, mut state) = (autopilot::Config::default(), Round::run(&inputs, &policy).state);
-        for (dead_for, silent_for, version, promotions) in
+        for (dead_for, last_contact, version, promotions) in
             [(29, 30, "3.5.24", 0), (30, 29, "3.5.24", 0), (30, 30, "3.5.24", 1), (30, 30, "3.5.19", 0)]
         {
             let dead = state.servers.get_mut(&autopilot::ServerId::from("c")).expect("a member");
             (dead.node_status, dead.health.stable_since, dead.version) =
                 (NodeStatus::Failed, inputs.now, version.into());
-            dead.stats.last_contact = Some(Duration::from_secs(silent_for));
+            dead.stats.last_contact = Some(Duration::from_secs(last_contact));
             let now = inputs.now + Duration::from_secs(dead_for);
             let input = PromoterInput { now, config: &config, state: &state, hand: &inputs.hand };
             assert_eq!(policy.changes(&input).promotions.len(), promotions, "{dead_for} s, {version}");

@@ -18,7 +18,7 @@ fn parse(version: &str) -> Option<(u32, u32, u32)> {
 
 /// Why no learner may be promoted while a member has this version.
 pub(crate) fn forbids_promotion(version: &str) -> Option<String> {
-    let why = match parse(version)? {
+    let problem = match parse(version)? {
         (..=2, ..) | (3, ..=3, _) => "has no learners; upgrade to 3.4 or later",
         (3, 5, 1..20) => {
             "does not store a promotion in full, so an upgrade to 3.6 would fail; upgrade to 3.5.26 or later"
@@ -26,7 +26,7 @@ pub(crate) fn forbids_promotion(version: &str) -> Option<String> {
         (3, 6, ..4) => "may fail to start after a promotion; upgrade to 3.6.4 or later",
         _ => return None,
     };
-    Some(format!("no learner is promoted: etcd {version} {why}"))
+    Some(format!("no learner is promoted: etcd {version} {problem}"))
 }
 
 /// Returns the warnings for a version. Some bugs matter only while there is a learner.
@@ -47,7 +47,7 @@ pub(crate) fn notes(version: &str, learners: bool) -> Vec<Note> {
             "may treat a learner as a voter after `member update`; do not run that on a learner",
         ),
     ];
-    let warnings = warnings.into_iter().filter(|(holds, _)| *holds);
+    let warnings = warnings.into_iter().filter(|(applies, _)| *applies);
     let warnings =
         warnings.map(|(_, text)| Note { code: "version-warning", text: format!("etcd {version} {text}") });
     forbids_promotion(version)
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_defect_ends_with_the_version_that_mends_it() {
+    fn version_notes_end_at_fixed_release() {
         for (version, refused, warnings) in [
             ("3.3.27", true, 1),
             ("3.4.23", false, 2),

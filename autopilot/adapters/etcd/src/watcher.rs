@@ -10,11 +10,11 @@ use autopilot::{Autopilot, ClusterError, Config, Event, Finding, Reason, State, 
 use tokio::sync::{mpsc, watch};
 
 use crate::advice;
-use crate::application::{Application, LEDGER};
+use crate::application::{Application, LEDGER_KEY};
 use crate::cluster::{EtcdCluster, ZONE};
-use crate::member_metrics::Database;
 use crate::lock::{Holder, Lock};
-use crate::policy::{Policy, is_called};
+use crate::member_metrics::Database;
+use crate::policy::{Policy, has_name_or_id};
 use crate::survey::Survey;
 use crate::versions::Note;
 use crate::wire::Number;
@@ -108,7 +108,7 @@ impl Watcher {
         }
     }
 
-    /// Follows the running autopilot, which is replaced in each term and when the lock changes hands. It stores
+    /// Follows the running autopilot, which is replaced in each term and when the lock holder changes. It stores
     /// overrides only while its reconciliation is enabled.
     #[must_use]
     pub fn runs(&self) -> watch::Receiver<Option<Autopilot>> {
@@ -126,7 +126,7 @@ impl Watcher {
     /// If etcd's members cannot be listed. A retry is safe.
     pub async fn poll(&mut self) -> Result<Report, ClusterError> {
         let survey = self.cluster.survey().await?;
-        let (duty, lease) = self.contend(&survey).await;
+        let (duty, lease) = self.try_acquire_lock(&survey).await;
         let databases = self.cluster.scrape(&survey).await;
         if lease.is_none() && self.ledger_has_changed(&survey).await {
             // Only a new run reads the overrides that the active watcher has stored.
@@ -135,7 +135,9 @@ impl Watcher {
         let term = Term(survey.source.raft_term.0);
         let autopilot = match &self.run {
             // Without a leader the term keeps changing, so do not restart for it.
-            Some((run, held)) if *held == lease && (run.term() == term || survey.leader.is_err()) => {
+            Some((run, run_lease))
+                if *run_lease == lease && (run.term() == term || survey.leader.is_err()) =>
+            {
                 run.clone()
             }
             _ => self.restart(term, lease).await,
@@ -175,22 +177,24 @@ impl Watcher {
     }
 
     /// While the lock holder is unknown, the current run continues. Each change checks the lock again.
-    async fn contend(&self, survey: &Survey) -> (WatcherMode, Option<Number>) {
+    async fn try_acquire_lock(&self, survey: &Survey) -> (WatcherMode, Option<Number>) {
         let Some(lock) = &self.cluster.lock else { return (WatcherMode::Watching, None) };
-        let before = self.run.as_ref().and_then(|(_, lease)| *lease);
+        let previous_lease = self.run.as_ref().and_then(|(_, lease)| *lease);
         let Ok(leader) = &survey.leader else {
-            return (WatcherMode::Waiting("there is no leader".to_owned()), before);
+            return (WatcherMode::Waiting("there is no leader".to_owned()), previous_lease);
         };
-        match lock.contend(leader).await {
+        match lock.try_acquire(leader).await {
             Ok(Holder::This { lease }) => (WatcherMode::Acting, Some(lease)),
             Ok(Holder::Other { name }) => (WatcherMode::Waiting(format!("{name} holds the lock")), None),
-            Err(error) => (WatcherMode::Waiting(format!("failed to acquire the lock: {error}")), before),
+            Err(error) => {
+                (WatcherMode::Waiting(format!("failed to acquire the lock: {error}")), previous_lease)
+            }
         }
     }
 
     async fn ledger_has_changed(&mut self, survey: &Survey) -> bool {
         let Ok(leader) = &survey.leader else { return false };
-        let Ok(stored) = leader.get(LEDGER).await else { return false };
+        let Ok(stored) = leader.get(LEDGER_KEY).await else { return false };
         let stored = stored.map(|stored| stored.value());
         std::mem::replace(&mut self.ledger, stored) != self.ledger
     }
@@ -205,10 +209,11 @@ impl Watcher {
     async fn restart(&mut self, term: Term, lease: Option<Number>) -> Autopilot {
         self.end_run().await;
         let Settings { config, intervals, voters, leaders, .. } = self.settings.clone();
-        let (cluster, events, acts) = (Arc::clone(&self.cluster), self.events.0.clone(), lease.is_some());
-        let application = Application { cluster, config, acts, events, stored: None.into() };
+        let (cluster, events, is_active) =
+            (Arc::clone(&self.cluster), self.events.0.clone(), lease.is_some());
+        let application = Application { cluster, config, is_active, events, stored: None.into() };
         let builder = Autopilot::builder(Arc::clone(&self.cluster), application).intervals(intervals);
-        let run = builder.promoter(Policy { voters, leaders }).reconciliation(acts).start(term).await;
+        let run = builder.promoter(Policy { voters, leaders }).reconciliation(is_active).start(term).await;
         self.run = Some((run.clone(), lease));
         self.runs.send_replace(Some(run.clone()));
         run
@@ -216,19 +221,20 @@ impl Watcher {
 
     fn notes(&self, state: &State, plan: &Plan) -> Vec<Note> {
         let servers = || state.servers.values();
-        let strangers =
-            self.settings.leaders.iter().filter(|name| !servers().any(|server| is_called(server, name)));
-        let mut notes: Vec<Note> = strangers
+        let unknown_leaders =
+            self.settings.leaders.iter().filter(|name| !servers().any(|server| has_name_or_id(server, name)));
+        let mut notes: Vec<Note> = unknown_leaders
             .map(|name| Note {
                 code: "unknown-member",
                 text: format!("{name} is a preferred leader but not a member"),
             })
             .collect();
         if !self.cluster.zones.lock().is_empty() {
-            let unplaced =
+            let without_zone =
                 servers().filter(|server| !server.name.is_empty() && !server.meta.contains_key(ZONE));
             notes.extend(
-                unplaced.map(|server| Note { code: "no-zone", text: format!("{} has no zone", server.name) }),
+                without_zone
+                    .map(|server| Note { code: "no-zone", text: format!("{} has no zone", server.name) }),
             );
         }
         if let Some(voters) = self.settings.voters.filter(|voters| state.voters.len() >= *voters)
@@ -246,11 +252,12 @@ impl Watcher {
                         run `etcdctl member remove` first";
             notes.push(Note { code: "no-standby", text: text.to_owned() });
         }
-        let kept = plan.decisions.iter().filter(|decision| {
+        let blocked_removals = plan.decisions.iter().filter(|decision| {
             decision.action == Action::Remove
                 && matches!(decision.reason, Reason::Floor { .. } | Reason::MinQuorum { .. })
         });
-        let advice = advice::shrink(state.voters.len(), state.healthy_voters_count(), kept.count());
+        let advice =
+            advice::shrink(state.voters.len(), state.healthy_voters_count(), blocked_removals.count());
         notes.extend(advice.map(|text| Note { code: advice::LOW_TOLERANCE, text }));
         notes
     }

@@ -13,24 +13,24 @@ const EVIDENCE_TTL: Duration = Duration::from_secs(5);
 
 /// What is known about a member since its last response.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Silence {
+pub(crate) struct FailureDetector {
     /// The leader's count of bytes from the member, and when it last changed.
     received: Option<(String, Instant)>,
-    /// When the leader last confirmed that it does not hear the member.
+    /// When the leader last confirmed that it has no contact with the member.
     dead_at: Option<Instant>,
     /// When the member was last not known to be dead.
     pub(super) unknown_at: Option<Instant>,
 }
 
-impl Silence {
+impl FailureDetector {
     /// `link` is `None` when the leader's metrics are unavailable.
     pub(super) fn observe(&mut self, link: Option<Link<'_>>, now: Instant) -> NodeStatus {
         if let Some(link) = link {
             self.received.take_if(|(before, _)| before != link.received);
             let (_, since) = self.received.get_or_insert_with(|| (link.received.to_owned(), now));
             // etcd 3.5 and 3.6 keep reporting a hung member as connected.
-            let heard = link.connected && now - *since <= HEARTBEAT_MAX;
-            self.dead_at = (!heard).then_some(now);
+            let in_contact = link.connected && now - *since <= HEARTBEAT_MAX;
+            self.dead_at = (!in_contact).then_some(now);
         }
         if self.dead_at.is_some_and(|at| now - at <= EVIDENCE_TTL) {
             return NodeStatus::Failed;
@@ -45,8 +45,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_dead_only_on_recent_evidence_from_the_leader() {
-        let (mut silence, start) = (Silence::default(), Instant::now());
+    fn failure_needs_recent_evidence_from_leader() {
+        let (mut detector, start) = (FailureDetector::default(), Instant::now());
         let at = |second| start + Duration::from_secs(second);
         for (second, link, status, dead_since) in [
             (0, None, NodeStatus::Unknown, 0),
@@ -60,8 +60,8 @@ mod tests {
         ] {
             let link =
                 link.map(|(connected, received)| Link { connected, received, sending_snapshot: false });
-            assert_eq!(silence.observe(link, at(second)), status, "{second}");
-            assert_eq!(silence.unknown_at, Some(at(dead_since)), "{second}");
+            assert_eq!(detector.observe(link, at(second)), status, "{second}");
+            assert_eq!(detector.unknown_at, Some(at(dead_since)), "{second}");
         }
     }
 }

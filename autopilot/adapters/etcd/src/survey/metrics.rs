@@ -65,7 +65,7 @@ etcd_network_snapshot_send_inflights_total{To="b"} 1
     }
 
     #[test]
-    fn only_the_complete_page_of_the_leader_is_evidence() {
+    fn only_complete_leader_metrics_are_accepted() {
         for (text, leader, has_followers, usable) in [
             ("", "a", false, false),
             ("<html>Sign in</html>", "a", false, false),

@@ -1,8 +1,8 @@
 //! A survey is one poll of all members. This module converts it to autopilot's types.
 
+mod failure_detector;
 mod metrics;
 mod progress;
-mod failure_detector;
 mod split;
 mod surveyor;
 
@@ -28,14 +28,14 @@ pub(crate) struct Member {
     pub(crate) status: Status,
     /// The URL at which it last responded.
     pub(crate) url: Option<String>,
-    pub(crate) answered_at: Option<Instant>,
+    pub(crate) responded_at: Option<Instant>,
     /// When it last reported that it follows the leader.
     pub(crate) followed_at: Option<Instant>,
     /// Whether it follows the leader in this survey.
     pub(crate) follows: bool,
     /// Why it did not respond in this survey.
     pub(crate) error: Option<String>,
-    pub(crate) silence: failure_detector::Silence,
+    pub(crate) failure_detector: failure_detector::FailureDetector,
     pub(crate) progress: progress::Progress,
     /// Whether the leader is sending it a snapshot.
     pub(crate) installing: bool,
@@ -55,8 +55,8 @@ impl Member {
     fn stats(&self, now: Instant) -> Option<ServerStats> {
         let contact = match self.liveness {
             NodeStatus::Unknown => return None,
-            // "Dead for" counts from the last sign of life, even if the member was cut off from the leader then.
-            NodeStatus::Failed => self.answered_at.max(self.silence.unknown_at),
+            // "Dead for" counts from its last activity, even if it was partitioned from the leader then.
+            NodeStatus::Failed => self.responded_at.max(self.failure_detector.unknown_at),
             _ => self.followed_at,
         };
         Some(ServerStats {
@@ -93,11 +93,11 @@ pub(crate) struct Survey {
 
 impl Survey {
     pub(crate) fn leader(&self) -> Result<&Gateway, ClusterError> {
-        self.leader.as_ref().map_err(|why| ClusterError::Unavailable { reason: why.clone() })
+        self.leader.as_ref().map_err(|reason| ClusterError::Unavailable { reason: reason.clone() })
     }
 
     /// Whether the members follow a leader that did not respond in this survey.
-    pub(crate) fn has_silent_leader(&self) -> bool {
+    pub(crate) fn has_unresponsive_leader(&self) -> bool {
         self.members.iter().any(|member| member.listed.id == self.source.leader && member.error.is_some())
     }
 
@@ -107,15 +107,15 @@ impl Survey {
 
     /// The cluster as its leader sees it.
     pub(crate) fn view(&self) -> ClusterView {
-        let (id, led) = (self.source.header.member_id.server(), self.leader.is_ok());
+        let (id, has_leader) = (self.source.header.member_id.server(), self.leader.is_ok());
         let source = self.members.iter().find(|member| member.id() == id);
         let last = source.map_or(self.source.raft_index.0, |member| member.progress.durable.0);
         ClusterView {
-            leader: led.then(|| id.clone()),
+            leader: has_leader.then(|| id.clone()),
             id,
             term: Term(self.source.raft_term.0),
-            is_leader: led,
-            ready: led,
+            is_leader: has_leader,
+            ready: has_leader,
             configuration: self.configuration(),
             configuration_index: self.index,
             // etcd lists a change only once it is applied.
@@ -164,35 +164,36 @@ impl Survey {
 
     pub(crate) fn notes(&self) -> Vec<Note> {
         let mut notes = Vec::new();
-        if let Err(why) = &self.leader {
-            notes.push(Note { code: "no-quorum", text: format!("changes are suspended: {why}") });
+        if let Err(reason) = &self.leader {
+            notes.push(Note { code: "no-quorum", text: format!("changes are suspended: {reason}") });
         }
         for member in &self.members {
-            let (name, Some(why)) = (member.name(), &member.error) else { continue };
+            let (name, Some(reason)) = (member.name(), &member.error) else { continue };
             notes.push(match member.liveness {
                 NodeStatus::Unknown if self.leader.is_ok() => Note {
                     code: "out-of-reach",
                     text: format!(
-                        "{name} is not counted as dead, since the leader may still reach it: {why}"
+                        "{name} is not counted as dead, since the leader may still reach it: {reason}"
                     ),
                 },
-                _ => Note { code: "no-answer", text: format!("{name} does not respond: {why}") },
+                _ => Note { code: "no-answer", text: format!("{name} does not respond: {reason}") },
             });
         }
-        if let Some(why) = &self.metrics_error {
-            let text = format!("no member counts as dead while the leader's /metrics are unavailable: {why}");
+        if let Some(reason) = &self.metrics_error {
+            let text =
+                format!("no member counts as dead while the leader's /metrics are unavailable: {reason}");
             notes.push(Note { code: "no-metrics", text });
         }
-        if let Some(why) = &self.tls_error {
+        if let Some(reason) = &self.tls_error {
             notes.push(Note {
                 code: "reload-failed",
-                text: format!("the previous TLS files stay in use: {why}"),
+                text: format!("the previous TLS files stay in use: {reason}"),
             });
         }
         notes.extend(self.alarm_notes());
         let learners = self.members.iter().any(|member| member.listed.is_learner);
-        let heard = self.members.iter().filter(|member| member.answered_at.is_some());
-        let versions: BTreeSet<&str> = heard.map(|member| member.status.version.as_str()).collect();
+        let contacted = self.members.iter().filter(|member| member.responded_at.is_some());
+        let versions: BTreeSet<&str> = contacted.map(|member| member.status.version.as_str()).collect();
         notes.extend(versions.into_iter().flat_map(|version| versions::notes(version, learners)));
         notes
     }
@@ -203,20 +204,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_that_was_cut_off_is_dead_only_since_its_last_sign_of_life() {
+    fn partitioned_member_is_dead_since_last_response() {
         let start = Instant::now();
         let at = |second| start + Duration::from_secs(second);
-        for (liveness, unknown_at, silent_for) in [
+        for (liveness, unknown_at, expected_seconds) in [
             (NodeStatus::Alive, None, Some(100)),
             (NodeStatus::Failed, None, Some(10)),
             (NodeStatus::Failed, Some(at(96)), Some(4)),
             (NodeStatus::Unknown, Some(at(100)), None),
         ] {
-            let mut member =
-                Member { liveness, followed_at: Some(start), answered_at: Some(at(90)), ..Member::default() };
-            member.silence.unknown_at = unknown_at;
+            let mut member = Member {
+                liveness,
+                followed_at: Some(start),
+                responded_at: Some(at(90)),
+                ..Member::default()
+            };
+            member.failure_detector.unknown_at = unknown_at;
             let contact = member.stats(at(100)).and_then(|stats| stats.last_contact);
-            assert_eq!(contact, silent_for.map(Duration::from_secs), "{liveness:?}");
+            assert_eq!(contact, expected_seconds.map(Duration::from_secs), "{liveness:?}");
         }
     }
 }

@@ -39,7 +39,7 @@ mod tests {
     use crate::wire::Number;
 
     #[test]
-    fn a_probe_counts_once_its_second_entry_is_applied() {
+    fn probe_counts_once_second_entry_is_applied() {
         let mut progress = Progress::default();
         for (case, committed, applied, marker, durable) in [
             ("after a snapshot", 10, 3, None, 10),

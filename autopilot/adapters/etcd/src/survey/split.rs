@@ -7,7 +7,7 @@ use crate::wire::{Number, Status};
 
 /// Describes the split, if one of `others` works under another leader than `source`.
 ///
-/// A deposed leader that is cut off or hung still claims to lead, so both sides must prove a quorum. `source` goes
+/// A deposed leader that is partitioned or hung still claims to lead, so both sides must prove a quorum. `source` goes
 /// last, which rules out an election between the two proofs.
 pub(super) async fn detect(source: (&Gateway, &Status), others: &[(&Gateway, &Status)]) -> Option<String> {
     for &other in others {
@@ -31,5 +31,5 @@ pub(super) async fn detect(source: (&Gateway, &Status), others: &[(&Gateway, &St
 async fn has_quorum((gateway, before): (&Gateway, &Status)) -> bool {
     let unchanged = |after: Status| (after.leader, after.raft_term) == (before.leader, before.raft_term);
     gateway.get(crate::lock::KEY).await.is_ok()
-        && gateway.ask("maintenance/status", json!({})).await.is_ok_and(unchanged)
+        && gateway.query("maintenance/status", json!({})).await.is_ok_and(unchanged)
 }

@@ -8,16 +8,16 @@ use autopilot::{ClusterError, LogIndex, NodeStatus, ServerId};
 use serde_json::json;
 use tokio::task::JoinSet;
 
+use super::failure_detector::FailureDetector;
 use super::metrics::Metrics;
-use super::failure_detector::Silence;
 use super::{Member, Survey, split};
 use crate::error::{CallError, OptionsError};
-use crate::gateway::{Access, Gateway};
+use crate::gateway::{Gateway, Shared};
 use crate::options::Options;
 use crate::wire::{Listed, Members, Number, Status};
 
 /// A member counts as alive until it has been silent for this many timeouts, so one late response is tolerated.
-const TIMEOUTS_ALIVE: u32 = 6;
+const ALIVE_TIMEOUT_MULTIPLIER: u32 = 6;
 /// For this long after a probe starts, surveys are cached only briefly, or the cache would look like a slow disk.
 const PROBE_WINDOW: Duration = Duration::from_secs(4);
 /// The minimum time between two attempts to replace a token that may be stale.
@@ -26,10 +26,10 @@ const OTHER_CLUSTER: &str =
     "a different cluster responds at this URL (restart the watcher if etcd was restored or rebuilt)";
 
 /// Status responses by URL.
-type Answers = BTreeMap<String, Result<Status, CallError>>;
+type Responses = BTreeMap<String, Result<Status, CallError>>;
 
 /// The members as one of them lists them.
-struct List {
+struct MemberList {
     source: Status,
     leader: Result<Gateway, String>,
     split: Option<String>,
@@ -37,7 +37,7 @@ struct List {
 }
 
 pub(crate) struct Surveyor {
-    access: Arc<Access>,
+    shared: Arc<Shared>,
     endpoints: Vec<String>,
     /// The clients for the configured endpoints and for the advertised client URLs.
     gateways: BTreeMap<String, Gateway>,
@@ -57,9 +57,9 @@ pub(crate) struct Surveyor {
 impl Surveyor {
     pub(crate) fn new(options: Options) -> Result<Self, OptionsError> {
         let tls_files = options.tls_files();
-        let (endpoints, access) = (options.urls()?, Access::new(options)?);
+        let (endpoints, shared) = (options.urls()?, Shared::new(options)?);
         let mut surveyor = Self {
-            access,
+            shared,
             endpoints,
             gateways: BTreeMap::new(),
             cluster: None,
@@ -70,7 +70,7 @@ impl Surveyor {
             tls_files,
             tls_error: None,
         };
-        surveyor.learn(&[]);
+        surveyor.update_gateways(&[]);
         Ok(surveyor)
     }
 
@@ -78,7 +78,7 @@ impl Surveyor {
     /// each query.
     pub(crate) fn recent(&self) -> Option<Arc<Survey>> {
         let probing = self.marker.is_some_and(|(_, at)| at.elapsed() < PROBE_WINDOW);
-        let age_max = self.access.options.timeout / if probing { 16 } else { 1 };
+        let age_max = self.shared.options.timeout / if probing { 16 } else { 1 };
         self.last.clone().filter(|last| last.at.elapsed() < age_max)
     }
 
@@ -95,16 +95,16 @@ impl Surveyor {
 
     /// Reconnects if the TLS files have changed. Invalid or half-written ones leave the previous ones in use.
     fn reload_tls(&mut self) {
-        let files = self.access.options.tls_files();
+        let files = self.shared.options.tls_files();
         if files == self.tls_files {
             return;
         }
         self.tls_files = files;
-        let reloaded = Access::new(self.access.options.clone());
+        let reloaded = Shared::new(self.shared.options.clone());
         self.tls_error = reloaded.as_ref().err().map(ToString::to_string);
-        if let Ok(access) = reloaded {
-            self.gateways.iter_mut().for_each(|(url, gateway)| *gateway = Gateway::new(url.clone(), &access));
-            self.access = access;
+        if let Ok(shared) = reloaded {
+            self.gateways.iter_mut().for_each(|(url, gateway)| *gateway = Gateway::new(url.clone(), &shared));
+            self.shared = shared;
         }
     }
 
@@ -114,7 +114,7 @@ impl Surveyor {
         self.failed_at = survey.is_err().then(Instant::now);
         // A token names a log index. After a restore etcd does not reject it, but waits for that index.
         if !survey.as_ref().is_ok_and(|survey| survey.leader.is_ok())
-            && self.access.token().is_some()
+            && self.shared.token().is_some()
             && self.token_renewed_at.is_none_or(|at| at.elapsed() >= LOGIN_INTERVAL)
         {
             self.token_renewed_at = Some(Instant::now());
@@ -124,26 +124,26 @@ impl Surveyor {
     }
 
     async fn collect(&mut self) -> Result<Arc<Survey>, ClusterError> {
-        let (mut answers, token) = (Answers::new(), self.access.token());
-        self.fetch_statuses(&mut answers).await?;
-        let mut list = self.list(&answers).await?;
+        let (mut responses, token) = (Responses::new(), self.shared.token());
+        self.fetch_statuses(&mut responses).await?;
+        let mut list = self.list(&responses).await?;
         // One side of a split may not list the other, which must stay in view.
         if list.split.is_none() {
-            self.learn(&list.members);
+            self.update_gateways(&list.members);
         }
         // A learner issues no token, but accepts the one that a voter has issued in the meantime.
-        if self.access.token() != token {
-            answers.retain(|_, answer| !matches!(answer, Err(CallError::Login(_))));
+        if self.shared.token() != token {
+            responses.retain(|_, response| !matches!(response, Err(CallError::Login(_))));
         }
-        if self.gateways.keys().any(|url| !answers.contains_key(url)) {
-            self.fetch_statuses(&mut answers).await?;
-            list = self.list(&answers).await?;
+        if self.gateways.keys().any(|url| !responses.contains_key(url)) {
+            self.fetch_statuses(&mut responses).await?;
+            list = self.list(&responses).await?;
         }
         let mut members: Vec<Member> =
-            list.members.iter().map(|listed| self.member(listed, &list, &answers)).collect();
+            list.members.iter().map(|listed| self.member(listed, &list, &responses)).collect();
         members.sort_by_key(|member| member.listed.id);
-        let metrics_error = consult_leader(&list, &mut members).await;
-        let List { source, leader, split, .. } = list;
+        let metrics_error = apply_leader_metrics(&list, &mut members).await;
+        let MemberList { source, leader, split, .. } = list;
         let index = LogIndex(source.raft_index.0);
         let (at, tls_error) = (Instant::now(), self.tls_error.clone());
         let mut survey = Survey { at, source, leader, split, metrics_error, tls_error, members, index };
@@ -155,35 +155,35 @@ impl Surveyor {
     }
 
     /// Keeps a client for each URL of these members, and for the endpoints.
-    fn learn(&mut self, members: &[Listed]) {
+    fn update_gateways(&mut self, members: &[Listed]) {
         let advertised = members.iter().flat_map(|member| &member.client_urls);
-        let advertised = advertised.filter_map(|url| self.access.options.url(url).ok());
+        let advertised = advertised.filter_map(|url| self.shared.options.url(url).ok());
         let urls: Vec<String> = advertised.chain(self.endpoints.iter().cloned()).collect();
         self.gateways.retain(|url, _| urls.contains(url));
         for url in urls {
-            self.gateways.entry(url.clone()).or_insert_with(|| Gateway::new(url, &self.access));
+            self.gateways.entry(url.clone()).or_insert_with(|| Gateway::new(url, &self.shared));
         }
     }
 
     /// Concurrently queries all URLs that have not been queried yet.
-    async fn fetch_statuses(&mut self, answers: &mut Answers) -> Result<(), ClusterError> {
-        let unasked = self.gateways.values().filter(|gateway| !answers.contains_key(&gateway.url)).cloned();
-        let asking: JoinSet<_> = unasked
+    async fn fetch_statuses(&mut self, responses: &mut Responses) -> Result<(), ClusterError> {
+        let pending = self.gateways.values().filter(|gateway| !responses.contains_key(&gateway.url)).cloned();
+        let requests: JoinSet<_> = pending
             .map(|gateway| async move {
-                (gateway.ask::<Status>("maintenance/status", json!({})).await, gateway.url)
+                (gateway.query::<Status>("maintenance/status", json!({})).await, gateway.url)
             })
             .collect();
-        for (status, url) in asking.join_all().await {
+        for (status, url) in requests.join_all().await {
             let status = status.and_then(|status| match status.header.cluster_id {
-                Number(0) => Err(CallError::Unsent("not a valid etcd response".to_owned())),
-                id if self.cluster.is_some_and(|own| own != id) => {
-                    Err(CallError::Unsent(OTHER_CLUSTER.to_owned()))
+                Number(0) => Err(CallError::NotSent("not a valid etcd response".to_owned())),
+                id if self.cluster.is_some_and(|expected| expected != id) => {
+                    Err(CallError::NotSent(OTHER_CLUSTER.to_owned()))
                 }
                 _ => Ok(status),
             });
-            answers.insert(url, status);
+            responses.insert(url, status);
         }
-        let mut clusters = answered(answers).map(|(url, status)| (url, status.header.cluster_id));
+        let mut clusters = successful(responses).map(|(url, status)| (url, status.header.cluster_id));
         let Some((first, cluster)) = clusters.next() else { return Ok(()) };
         if let Some((other, _)) = clusters.find(|(_, id)| *id != cluster) {
             return Err(ClusterError::Refused {
@@ -194,19 +194,19 @@ impl Surveyor {
         Ok(())
     }
 
-    async fn list(&self, answers: &Answers) -> Result<List, ClusterError> {
-        let known = answered(answers).filter_map(|(url, status)| Some((self.gateways.get(url)?, status)));
+    async fn list(&self, responses: &Responses) -> Result<MemberList, ClusterError> {
+        let known = successful(responses).filter_map(|(url, status)| Some((self.gateways.get(url)?, status)));
         let known: Vec<_> = known.collect();
         let best = known
             .iter()
             .copied()
             .max_by_key(|(_, status)| (status.leads(), !status.is_learner, status.raft_term));
         let Some((gateway, source)) = best else {
-            let whys: Vec<String> = answers
+            let reasons: Vec<String> = responses
                 .iter()
-                .filter_map(|(url, answer)| Some(answer.as_ref().err()?.of_status(url)))
+                .filter_map(|(url, response)| Some(response.as_ref().err()?.describe_status_failure(url)))
                 .collect();
-            return Err(ClusterError::Unavailable { reason: whys.join("; ") });
+            return Err(ClusterError::Unavailable { reason: reasons.join("; ") });
         };
         let failed =
             |error: CallError| ClusterError::Unavailable { reason: format!("{}: {error}", gateway.url) };
@@ -220,68 +220,68 @@ impl Surveyor {
             }
             true => match gateway.get(crate::lock::KEY).await {
                 Ok(_) => Ok(gateway.clone()),
-                Err(error) if error.clone().of_change().may_have_changed() => {
+                Err(error) if error.clone().into_change_error().may_have_changed() => {
                     Err(format!("no quorum confirms the leader: {error}"))
                 }
                 Err(error) => return Err(failed(error)),
             },
         };
         let Members { header, members } =
-            gateway.ask("cluster/member/list", json!({})).await.map_err(failed)?;
+            gateway.query("cluster/member/list", json!({})).await.map_err(failed)?;
         if header.member_id != source.header.member_id {
-            let why = "several members respond at this URL; specify a member, not a load balancer";
-            return Err(failed(CallError::Unsent(why.to_owned())));
+            let reason = "several members respond at this URL; specify a member, not a load balancer";
+            return Err(failed(CallError::NotSent(reason.to_owned())));
         }
-        Ok(List { source: source.clone(), leader, split, members })
+        Ok(MemberList { source: source.clone(), leader, split, members })
     }
 
     /// A response counts for the member that sent it, whichever URL was queried.
-    fn member(&self, listed: &Listed, list: &List, answers: &Answers) -> Member {
+    fn member(&self, listed: &Listed, list: &MemberList, responses: &Responses) -> Member {
         let before =
             self.last.iter().flat_map(|last| &last.members).find(|member| member.listed.id == listed.id);
         let before = before.cloned().unwrap_or_default();
         let mut member = Member { listed: listed.clone(), follows: false, error: None, ..before };
         let now = Instant::now();
         if let Some((url, status)) =
-            answered(answers).find(|(_, status)| status.header.member_id == listed.id)
+            successful(responses).find(|(_, status)| status.header.member_id == listed.id)
         {
             member.url = Some(url.clone());
             member.follows =
                 status.leader == list.source.header.member_id && status.raft_term == list.source.raft_term;
             member.followed_at = member.follows.then_some(now).or(member.followed_at);
-            (member.status, member.answered_at) = (status.clone(), Some(now));
+            (member.status, member.responded_at) = (status.clone(), Some(now));
             member.progress.observe(status, self.marker.map(|(index, _)| index));
-            member.silence = Silence::default();
+            member.failure_detector = FailureDetector::default();
         } else {
             if let Some(at) = self.failed_at {
-                member.silence.observe(None, at);
+                member.failure_detector.observe(None, at);
             }
-            member.error = Some(self.why_silent(listed, answers));
+            member.error = Some(self.describe_failure(listed, responses));
         }
-        let patience = self.access.options.timeout.saturating_mul(TIMEOUTS_ALIVE);
-        let alive = member.answered_at.is_some_and(|at| now - at <= patience);
+        let alive_timeout = self.shared.options.timeout.saturating_mul(ALIVE_TIMEOUT_MULTIPLIER);
+        let alive = member.responded_at.is_some_and(|at| now - at <= alive_timeout);
         member.liveness = if alive { NodeStatus::Alive } else { NodeStatus::Unknown };
         member
     }
 
-    fn why_silent(&self, listed: &Listed, answers: &Answers) -> String {
+    fn describe_failure(&self, listed: &Listed, responses: &Responses) -> String {
         let Some(url) = listed.client_urls.first() else { return "it has not started yet".to_owned() };
-        match self.access.options.url(url).map(|url| answers.get(&url)) {
+        match self.shared.options.url(url).map(|url| responses.get(&url)) {
             Err(error) => error.to_string(),
-            Ok(Some(Err(why))) => why.of_status(url),
+            Ok(Some(Err(reason))) => reason.describe_status_failure(url),
             Ok(Some(Ok(_))) => format!("{url}: a different member responds at this URL"),
             Ok(None) => format!("{url} has not been queried yet"),
         }
     }
 }
 
-fn answered(answers: &Answers) -> impl Iterator<Item = (&String, &Status)> {
-    answers.iter().filter_map(|(url, answer)| Some((url, answer.as_ref().ok()?)))
+fn successful(responses: &Responses) -> impl Iterator<Item = (&String, &Status)> {
+    responses.iter().filter_map(|(url, response)| Some((url, response.as_ref().ok()?)))
 }
 
 /// Checks silent and lagging members against the leader's metrics. Returns why those are unavailable, if that
 /// leaves the status of a member unknown.
-async fn consult_leader(list: &List, members: &mut [Member]) -> Option<String> {
+async fn apply_leader_metrics(list: &MemberList, members: &mut [Member]) -> Option<String> {
     let unknown = |member: &Member| member.liveness == NodeStatus::Unknown;
     let lags = |member: &Member| !member.progress.moved && member.status.raft_index < list.source.raft_index;
     let metrics = match &list.leader {
@@ -296,7 +296,7 @@ async fn consult_leader(list: &List, members: &mut [Member]) -> Option<String> {
     for member in &mut *members {
         let link = metrics.as_ref().and_then(|metrics| Some(metrics.as_ref().ok()?.link(&member.id())));
         if unknown(member) {
-            member.liveness = member.silence.observe(link, now);
+            member.liveness = member.failure_detector.observe(link, now);
         }
         member.installing =
             member.liveness != NodeStatus::Failed && link.is_some_and(|link| link.sending_snapshot);
