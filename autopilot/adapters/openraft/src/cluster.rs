@@ -14,14 +14,14 @@ use autopilot::{
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::engine::{Change, Engine, Seen, unknown};
+use crate::engine::{Change, Engine, RaftStatus, unknown};
 use crate::progress::Progress;
 use crate::watchdog::{self, Watchdog};
 
 /// How often the metrics are polled during a wait. They change with every write.
-const PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for the metrics to reflect a request.
-const SHOW_LIMIT: Duration = Duration::from_secs(4);
+const METRICS_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a no-op on 0.9 waits for a write of the application, which proves as much and disturbs nothing.
 const WRITE_WAIT: Duration = Duration::from_millis(200);
 /// A member that needs a snapshot counts as receiving it if it has responded within this time.
@@ -42,9 +42,9 @@ pub struct OpenRaftCluster<R: Engine> {
     /// The current members, and the index at which they were first seen.
     members: Mutex<Option<(Configuration, LogIndex)>>,
     /// Held while a membership entry is written: openraft accepts one at a time.
-    changing: tokio::sync::Mutex<()>,
+    change_lock: tokio::sync::Mutex<()>,
     /// The index of the configuration that the caller has seen last.
-    shown: Mutex<Option<LogIndex>>,
+    last_view_index: Mutex<Option<LogIndex>>,
 }
 
 impl<R: Engine> fmt::Debug for OpenRaftCluster<R> {
@@ -66,8 +66,8 @@ impl<R: Engine> OpenRaftCluster<R> {
             progress: Mutex::default(),
             watchdog: Mutex::default(),
             members: Mutex::default(),
-            changing: tokio::sync::Mutex::default(),
-            shown: Mutex::default(),
+            change_lock: tokio::sync::Mutex::default(),
+            last_view_index: Mutex::default(),
         }
     }
 
@@ -95,18 +95,19 @@ impl<R: Engine> OpenRaftCluster<R> {
     /// Returns the leadership source for [`supervise`](autopilot::supervise()). It ends when the server shuts
     /// down or its core crashes.
     pub fn leadership(&self) -> impl LeadershipSource + use<R> {
-        Following { raft: self.raft.clone(), told: None }
+        LeadershipPoller { raft: self.raft.clone(), last_reported: None }
     }
 
-    fn configuration(&self, seen: &Seen<R::Id, R::Node>) -> Configuration {
-        let server = |(id, node), votes| match votes {
+    fn configuration(&self, status: &RaftStatus<R::Id, R::Node>) -> Configuration {
+        let server = |(id, node), is_voter| match is_voter {
             true => Server::voter(server_id(id), (self.address)(id, node)),
             false => Server::nonvoter(server_id(id), (self.address)(id, node)),
         };
-        let (new, old) = (seen.voters.last(), seen.voters.iter().rev().nth(1));
-        let servers = seen.nodes.iter().map(|it| server(it, new.is_some_and(|new| new.contains(it.0))));
-        let outgoing = seen.nodes.iter().filter(|it| old.is_some_and(|old| old.contains(it.0)));
-        Configuration::joint(servers.collect(), outgoing.map(|it| server(it, true)).collect())
+        let (new, old) = (status.voters.last(), status.voters.iter().rev().nth(1));
+        let servers =
+            status.nodes.iter().map(|member| server(member, new.is_some_and(|new| new.contains(member.0))));
+        let outgoing = status.nodes.iter().filter(|member| old.is_some_and(|old| old.contains(member.0)));
+        Configuration::joint(servers.collect(), outgoing.map(|member| server(member, true)).collect())
     }
 
     fn noop_repeats_membership(&self) -> bool {
@@ -124,100 +125,110 @@ impl<R: Engine> OpenRaftCluster<R> {
         }
     }
 
-    /// Like [`Self::leading`], but first waits for an uncommitted no-op that repeats the membership.
-    async fn leading_after_noop(&self) -> Result<Seen<R::Id, R::Node>, ClusterError> {
-        let seen = self.leading()?;
-        let latest = seen.configuration.index;
-        if self.configuration_index(&self.configuration(&seen), latest) < latest {
-            self.shows(|seen| seen.applied.index >= latest).await;
+    /// Like [`Self::leader_status`], but first waits for an uncommitted no-op that repeats the membership.
+    async fn leader_status_after_noop(&self) -> Result<RaftStatus<R::Id, R::Node>, ClusterError> {
+        let status = self.leader_status()?;
+        let latest = status.configuration.index;
+        if self.configuration_index(&self.configuration(&status), latest) < latest {
+            self.wait_for_status(|status| status.applied.index >= latest).await;
         }
-        self.leading()
+        self.leader_status()
     }
 
     /// The built-in no-op of 0.9. Any entry after `last` serves as well.
     async fn repeat_membership(&self, last: LogIndex) -> Result<(), ClusterError> {
-        let busy = self.leading()?.configuration.index < last;
-        if busy && timeout(WRITE_WAIT, self.shows(|seen| seen.last > last)).await == Ok(true) {
+        let busy = self.leader_status()?.configuration.index < last;
+        if busy && timeout(WRITE_WAIT, self.wait_for_status(|status| status.last > last)).await == Ok(true) {
             return Ok(());
         }
-        let _changing = self.changing.lock().await;
-        let seen = self.leading_after_noop().await?;
+        let _guard = self.change_lock.lock().await;
+        let status = self.leader_status_after_noop().await?;
         // Between the two steps of a change, this entry would make the second step fail.
-        if seen.is_joint() || !seen.configuration_applied() {
-            return Err(ClusterError::ChangeInProgress { index: seen.configuration.index });
+        if status.is_joint() || !status.configuration_applied() {
+            return Err(ClusterError::ChangeInProgress { index: status.configuration.index });
         }
         self.raft.commit_noop(None).await
     }
 
-    fn is_stuck(&self, seen: &Seen<R::Id, R::Node>) -> bool {
-        self.watchdog.lock().is_stuck(&self.raft, seen)
+    fn is_stuck(&self, status: &RaftStatus<R::Id, R::Node>) -> bool {
+        self.watchdog.lock().is_stuck(&self.raft, status)
     }
 
-    fn leading(&self) -> Result<Seen<R::Id, R::Node>, ClusterError> {
-        match self.raft.seen()? {
-            seen if seen.leads => Ok(seen),
-            seen => Err(ClusterError::NotLeader { leader: seen.leader.as_ref().map(server_id) }),
+    fn leader_status(&self) -> Result<RaftStatus<R::Id, R::Node>, ClusterError> {
+        match self.raft.status()? {
+            status if status.is_leader => Ok(status),
+            status => Err(ClusterError::NotLeader { leader: status.leader.as_ref().map(server_id) }),
         }
     }
 
     /// Returns the single openraft change that turns one configuration into the other.
     fn difference(
         &self,
-        seen: &Seen<R::Id, R::Node>,
+        status: &RaftStatus<R::Id, R::Node>,
         before: &Configuration,
         after: &Configuration,
     ) -> Result<Change<R::Id, R::Node>, ClusterError> {
-        let cannot = |what| Err(ClusterError::Unsupported { what });
-        let members = |are: &dyn Fn(&ServerId) -> bool| -> BTreeSet<R::Id> {
-            seen.nodes.keys().filter(|id| are(&server_id(id))).cloned().collect()
+        let unsupported = |what| Err(ClusterError::Unsupported { what });
+        let members = |predicate: &dyn Fn(&ServerId) -> bool| -> BTreeSet<R::Id> {
+            status.nodes.keys().filter(|id| predicate(&server_id(id))).cloned().collect()
         };
-        let gain = members(&|id| !before.is_voter(id) && after.is_voter(id));
-        let lose = members(&|id| before.is_voter(id) && !after.is_voter(id));
-        let gone = members(&|id| after.server(id).is_none());
+        let promote = members(&|id| !before.is_voter(id) && after.is_voter(id));
+        let demote = members(&|id| before.is_voter(id) && !after.is_voter(id));
+        let removed = members(&|id| after.server(id).is_none());
         let moved = members(&|id| {
             before.server(id).zip(after.server(id)).is_some_and(|(a, b)| a.address != b.address)
         });
-        let new: Vec<&Server> = after.servers().iter().filter(|it| before.server(&it.id).is_none()).collect();
-        let same_votes = gain.is_empty() && lose.is_empty();
-        match (&new[..], gone.first()) {
+        let new: Vec<&Server> =
+            after.servers().iter().filter(|server| before.server(&server.id).is_none()).collect();
+        let same_voters = promote.is_empty() && demote.is_empty();
+        match (&new[..], removed.first()) {
             // openraft would treat any server at the new address as the old one.
-            _ if !moved.is_empty() => cannot("change the address of a member"),
-            _ if lose.contains(&seen.id) => cannot("demote or remove its leader"),
-            ([], _) if gone.is_empty() || gone == lose => {
-                Ok(Change::Votes { gain, lose, retain: gone.is_empty() })
+            _ if !moved.is_empty() => unsupported("change the address of a member"),
+            _ if demote.contains(&status.id) => unsupported("demote or remove its leader"),
+            ([], _) if removed.is_empty() || removed == demote => {
+                Ok(Change::Voters { promote, demote, retain: removed.is_empty() })
             }
-            ([], Some(id)) if same_votes && gone.len() == 1 => Ok(Change::RemoveLearner(id.clone())),
-            ([Server { id, address, .. }], None) if same_votes && !after.is_voter(id) => {
-                let Some(node) = &self.node else { return cannot("add servers without `with_nodes`") };
-                let made = node(id, address).filter(|(made, _)| server_id(made) == *id);
+            ([], Some(id)) if same_voters && removed.len() == 1 => Ok(Change::RemoveLearner(id.clone())),
+            ([Server { id, address, .. }], None) if same_voters && !after.is_voter(id) => {
+                let Some(node) = &self.node else { return unsupported("add servers without `with_nodes`") };
+                let learner = node(id, address).filter(|(node_id, _)| server_id(node_id) == *id);
                 let reason = format!("{id} at {address} is not a valid openraft node");
-                made.map(|(id, node)| Change::AddLearner(id, node)).ok_or(ClusterError::Refused { reason })
+                learner.map(|(id, node)| Change::AddLearner(id, node)).ok_or(ClusterError::Refused { reason })
             }
-            _ => cannot("make this change in one step"),
+            _ => unsupported("make this change in one step"),
         }
     }
 
-    async fn perform(&self, change: Change<R::Id, R::Node>, on: LogIndex) -> Result<LogIndex, ClusterError> {
+    async fn perform(
+        &self,
+        change: Change<R::Id, R::Node>,
+        expected_index: LogIndex,
+    ) -> Result<LogIndex, ClusterError> {
         // Spawned, because a change cancelled between its two steps would leave the configuration joint.
         let raft = self.raft.clone();
-        let index = tokio::spawn(async move { raft.change(change, on).await }).await.map_err(unknown)??;
-        *self.shown.lock() = Some(index);
-        self.shows(|seen| seen.applied.index >= index).await;
+        let index = tokio::spawn(async move { raft.change(change, expected_index).await })
+            .await
+            .map_err(unknown)??;
+        *self.last_view_index.lock() = Some(index);
+        self.wait_for_status(|status| status.applied.index >= index).await;
         // Pins the index before a no-op repeats the new configuration.
-        if let Ok(seen) = self.raft.seen() {
-            self.configuration_index(&self.configuration(&seen), seen.configuration.index);
+        if let Ok(status) = self.raft.status() {
+            self.configuration_index(&self.configuration(&status), status.configuration.index);
         }
         Ok(index)
     }
 
-    /// Waits for the metrics to satisfy `holds`. Returns false on timeout.
-    async fn shows(&self, holds: impl Fn(&Seen<R::Id, R::Node>) -> bool + Send + Sync) -> bool {
+    /// Waits for the metrics to satisfy `condition`. Returns false on timeout.
+    async fn wait_for_status(
+        &self,
+        condition: impl Fn(&RaftStatus<R::Id, R::Node>) -> bool + Send + Sync,
+    ) -> bool {
         let waiting = async {
-            while !self.raft.seen().is_ok_and(|seen| holds(&seen)) {
-                sleep(PAUSE).await;
+            while !self.raft.status().is_ok_and(|status| condition(&status)) {
+                sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(SHOW_LIMIT, waiting).await.is_ok()
+        timeout(METRICS_TIMEOUT, waiting).await.is_ok()
     }
 }
 
@@ -232,53 +243,61 @@ impl<R: Engine> Cluster for OpenRaftCluster<R> {
     }
 
     async fn view(&self) -> Result<ClusterView, ClusterError> {
-        let seen = self.raft.seen()?;
-        let configuration = self.configuration(&seen);
-        let index = self.configuration_index(&configuration, seen.configuration.index);
-        *self.shown.lock() = Some(index);
-        let contact = |id: &R::Id| seen.contacts.as_ref()?.get(id).copied();
+        let status = self.raft.status()?;
+        let configuration = self.configuration(&status);
+        let index = self.configuration_index(&configuration, status.configuration.index);
+        *self.last_view_index.lock() = Some(index);
+        let contact = |id: &R::Id| status.contacts.as_ref()?.get(id).copied();
         let responds = |id: &&R::Id| contact(id).is_some_and(|contact| contact < INSTALLING_CONTACT);
         let stats = |id: &R::Id| {
-            let matched = seen.matched.get(id).copied().unwrap_or_default();
-            let last_contact = if *id == seen.id { Some(Duration::ZERO) } else { contact(id) };
+            let matched = status.matched.get(id).copied().unwrap_or_default();
+            let last_contact = if *id == status.id { Some(Duration::ZERO) } else { contact(id) };
             (server_id(id), ServerStats { last_contact, last_term: matched.term, last_index: matched.index })
         };
         let mut view = ClusterView {
-            id: server_id(&seen.id),
-            term: seen.term,
-            leader: seen.leader.as_ref().map(server_id),
-            is_leader: seen.leads,
-            ready: seen.leads && seen.applied.term == seen.term,
+            id: server_id(&status.id),
+            term: status.term,
+            leader: status.leader.as_ref().map(server_id),
+            is_leader: status.is_leader,
+            ready: status.is_leader && status.applied.term == status.term,
             configuration,
             configuration_index: index,
-            configuration_committed: seen.applied.index >= index,
-            last: EntryId { term: if seen.leads { seen.term } else { seen.applied.term }, index: seen.last },
-            stats: seen.nodes.keys().filter(|id| seen.leads && **id != seen.id).map(stats).collect(),
-            installing: seen.needing_snapshot().filter(responds).map(server_id).collect(),
+            configuration_committed: status.applied.index >= index,
+            last: EntryId {
+                term: if status.is_leader { status.term } else { status.applied.term },
+                index: status.last,
+            },
+            stats: status
+                .nodes
+                .keys()
+                .filter(|id| status.is_leader && **id != status.id)
+                .map(stats)
+                .collect(),
+            installing: status.needing_snapshot().filter(responds).map(server_id).collect(),
         };
-        if seen.contacts.is_none() {
+        if status.contacts.is_none() {
             self.progress.lock().measure(&mut view, Instant::now());
             // Inferred contacts mean nothing while the log cannot grow.
-            if self.is_stuck(&seen) {
+            if self.is_stuck(&status) {
                 view.stats.clear();
             }
         }
-        view.stats.extend(seen.leads.then(|| stats(&seen.id)));
+        view.stats.extend(status.is_leader.then(|| stats(&status.id)));
         Ok(view)
     }
 
     /// Also finishes a change that an earlier leader has left joint.
     async fn caught_up(&self) -> Result<(), ClusterError> {
         self.raft.linearizable_read().await?;
-        let seen = self.leading()?;
-        if seen.is_joint() && seen.configuration.term != seen.term {
+        let status = self.leader_status()?;
+        if status.is_joint() && status.configuration.term != status.term {
             self.finish_joint_change().await?;
         }
         Ok(())
     }
 
     async fn write_noop(&self) -> Result<(), ClusterError> {
-        let last = self.leading()?.last;
+        let last = self.leader_status()?.last;
         if self.noop_repeats_membership() {
             return self.repeat_membership(last).await;
         }
@@ -288,36 +307,36 @@ impl<R: Engine> Cluster for OpenRaftCluster<R> {
     /// On 0.9, every membership entry restarts all snapshot transfers.
     fn noop_is_disruptive(&self) -> bool {
         self.noop_repeats_membership()
-            && self.raft.seen().is_ok_and(|seen| seen.needing_snapshot().next().is_some())
+            && self.raft.status().is_ok_and(|status| status.needing_snapshot().next().is_some())
     }
 
     async fn alarms(&self) -> Result<Vec<Finding>, ClusterError> {
-        let seen = self.raft.seen()?;
-        if !self.is_stuck(&seen) {
+        let status = self.raft.status()?;
+        if !self.is_stuck(&status) {
             return Ok(Vec::new());
         }
         let text = format!(
             "leader {} has not completed a quorum read or applied an entry for over {:?}; check its network, its \
              storage and the other voters",
-            seen.id,
-            watchdog::LIMIT
+            status.id,
+            watchdog::STUCK_TIMEOUT
         );
-        Ok(vec![Finding::new("leader-unconfirmed", text).about(server_id(&seen.id))])
+        Ok(vec![Finding::new("leader-unconfirmed", text).about(server_id(&status.id))])
     }
 
     /// Voters that are only in the old half stay as learners: the log does not say whether they were to be
     /// removed.
     async fn finish_joint_change(&self) -> Result<(), ClusterError> {
-        let _changing = self.changing.lock().await;
-        let seen = self.leading()?;
-        if !seen.is_joint() {
+        let _guard = self.change_lock.lock().await;
+        let status = self.leader_status()?;
+        if !status.is_joint() {
             return Ok(());
         }
-        if !seen.configuration_applied() {
-            return Err(ClusterError::ChangeInProgress { index: seen.configuration.index });
+        if !status.configuration_applied() {
+            return Err(ClusterError::ChangeInProgress { index: status.configuration.index });
         }
-        let finish = Change::Votes { gain: BTreeSet::new(), lose: BTreeSet::new(), retain: true };
-        self.perform(finish, seen.configuration.index).await.map(drop)
+        let finish = Change::Voters { promote: BTreeSet::new(), demote: BTreeSet::new(), retain: true };
+        self.perform(finish, status.configuration.index).await.map(drop)
     }
 
     async fn add_nonvoter(
@@ -356,35 +375,35 @@ impl<R: Engine> Cluster for OpenRaftCluster<R> {
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ClusterError> {
         // Without compare-and-set, autopilot passes no expected index. It decided on its last view.
-        let shown = self.shown.lock().filter(|_| !R::capabilities().compare_and_set);
-        let _changing = self.changing.lock().await;
-        let seen = self.leading_after_noop().await?;
-        let before = self.configuration(&seen);
-        let index = self.configuration_index(&before, seen.configuration.index);
-        if expected.or(shown).is_some_and(|expected| expected != index) {
+        let last_view_index = self.last_view_index.lock().filter(|_| !R::capabilities().compare_and_set);
+        let _guard = self.change_lock.lock().await;
+        let status = self.leader_status_after_noop().await?;
+        let before = self.configuration(&status);
+        let index = self.configuration_index(&before, status.configuration.index);
+        if expected.or(last_view_index).is_some_and(|expected| expected != index) {
             return Err(ClusterError::ConfigurationMoved { index });
         }
-        if seen.applied.term != seen.term {
+        if status.applied.term != status.term {
             return Err(ClusterError::NotReady);
         }
-        if before.is_joint() || !seen.configuration_applied() {
+        if before.is_joint() || !status.configuration_applied() {
             return Err(ClusterError::ChangeInProgress { index });
         }
         match before.apply_all(&changes)?.leave_joint() {
             after if after == before => Ok(index),
-            after => self.perform(self.difference(&seen, &before, &after)?, index).await,
+            after => self.perform(self.difference(&status, &before, &after)?, index).await,
         }
     }
 
     async fn transfer_leadership(&self, to: ServerId) -> Result<(), ClusterError> {
-        let seen = self.leading()?;
-        let heir = seen.nodes.keys().find(|id| server_id(id) == to);
-        let heir = heir.ok_or_else(|| ConfigurationError::UnknownServer { id: to.clone() })?;
-        if *heir == seen.id || !seen.voters.iter().all(|voters| voters.contains(heir)) {
+        let status = self.leader_status()?;
+        let target = status.nodes.keys().find(|id| server_id(id) == to);
+        let target = target.ok_or_else(|| ConfigurationError::UnknownServer { id: to.clone() })?;
+        if *target == status.id || !status.voters.iter().all(|voters| voters.contains(target)) {
             return Err(ClusterError::Refused { reason: format!("{to} is not a voting follower") });
         }
-        self.raft.begin_transfer(heir.clone()).await?;
-        match self.shows(|seen| seen.leader.as_ref() == Some(heir)).await {
+        self.raft.begin_transfer(target.clone()).await?;
+        match self.wait_for_status(|status| status.leader.as_ref() == Some(target)).await {
             true => Ok(()),
             false => Err(unknown(format!(
                 "{to} is not the leader yet; does the network implement `transfer_leader`?"
@@ -393,21 +412,21 @@ impl<R: Engine> Cluster for OpenRaftCluster<R> {
     }
 }
 
-struct Following<R> {
+struct LeadershipPoller<R> {
     raft: R,
-    told: Option<Leadership>,
+    last_reported: Option<Leadership>,
 }
 
 #[async_trait]
-impl<R: Engine> LeadershipSource for Following<R> {
+impl<R: Engine> LeadershipSource for LeadershipPoller<R> {
     async fn next(&mut self) -> Option<Leadership> {
         loop {
-            let Seen { leads, term, .. } = self.raft.seen().ok()?;
-            let now = if leads { Leadership::Leader { term } } else { Leadership::Follower };
-            if self.told.replace(now) != Some(now) {
-                return Some(now);
+            let RaftStatus { is_leader, term, .. } = self.raft.status().ok()?;
+            let current = if is_leader { Leadership::Leader { term } } else { Leadership::Follower };
+            if self.last_reported.replace(current) != Some(current) {
+                return Some(current);
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

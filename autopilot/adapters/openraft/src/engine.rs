@@ -23,7 +23,7 @@ pub trait Engine: Clone + Send + Sync + 'static {
     fn capabilities() -> Capabilities;
 
     /// Fails once the server has stopped or its core has panicked.
-    fn seen(&self) -> Result<Seen<Self::Id, Self::Node>, ClusterError>;
+    fn status(&self) -> Result<RaftStatus<Self::Id, Self::Node>, ClusterError>;
 
     async fn linearizable_read(&self) -> Result<(), ClusterError>;
 
@@ -34,7 +34,7 @@ pub trait Engine: Clone + Send + Sync + 'static {
     async fn change(
         &self,
         change: Change<Self::Id, Self::Node>,
-        on: LogIndex,
+        expected_index: LogIndex,
     ) -> Result<LogIndex, ClusterError>;
 
     async fn begin_transfer(&self, to: Self::Id) -> Result<(), ClusterError>;
@@ -42,11 +42,11 @@ pub trait Engine: Clone + Send + Sync + 'static {
 
 /// A snapshot of the metrics. An entry's term may be zero unless it is the current term.
 #[derive(Debug)]
-pub struct Seen<Id, Node> {
+pub struct RaftStatus<Id, Node> {
     pub id: Id,
     pub term: Term,
     pub leader: Option<Id>,
-    pub leads: bool,
+    pub is_leader: bool,
     pub last: LogIndex,
     /// The last entry that was deleted after a snapshot.
     pub purged: Option<LogIndex>,
@@ -61,11 +61,11 @@ pub struct Seen<Id, Node> {
     pub contacts: Option<BTreeMap<Id, Duration>>,
 }
 
-impl<Id: Ord, Node> Seen<Id, Node> {
+impl<Id: Ord, Node> RaftStatus<Id, Node> {
     /// The members that the log alone cannot bring up to date, as far as the leader knows. They may be down.
     pub(crate) fn needing_snapshot(&self) -> impl Iterator<Item = &Id> {
         let behind = |id: &&Id| self.matched.get(id).map(|entry| entry.index) < self.purged;
-        self.nodes.keys().filter(|id| self.leads && **id != self.id).filter(behind)
+        self.nodes.keys().filter(|id| self.is_leader && **id != self.id).filter(behind)
     }
 
     pub(crate) fn is_joint(&self) -> bool {
@@ -83,9 +83,9 @@ pub enum Change<Id, Node> {
     RemoveLearner(Id),
     /// With `retain`, demoted voters stay as learners. With both sets empty, the change leaves a joint
     /// configuration.
-    Votes {
-        gain: BTreeSet<Id>,
-        lose: BTreeSet<Id>,
+    Voters {
+        promote: BTreeSet<Id>,
+        demote: BTreeSet<Id>,
         retain: bool,
     },
 }

@@ -22,7 +22,11 @@ impl Progress {
         let before = std::mem::replace(self, new);
         for (id, stats) in &mut view.stats {
             let contact = match before.servers.get(id).filter(|_| before.term == view.term) {
-                Some((had, _)) if stats.last_index > *had || stats.last_index >= before.last => Some(now),
+                Some((previous_index, _))
+                    if stats.last_index > *previous_index || stats.last_index >= before.last =>
+                {
+                    Some(now)
+                }
                 Some((_, contact)) => *contact,
                 None => (stats.last_index >= view.last.index).then_some(now),
             };

@@ -12,7 +12,7 @@ use openraft10::type_config::alias::LogIdOf;
 use openraft10::vote::{RaftLeaderId, RaftTerm, RaftVote};
 use openraft10::{ChangeMembers, Instant, Precondition, Raft, RaftTypeConfig, ReadPolicy};
 
-use crate::engine::{Change, Engine, Seen, crashed, unavailable, unknown};
+use crate::engine::{Change, Engine, RaftStatus, crashed, unavailable, unknown};
 
 #[async_trait]
 impl<C: RaftTypeConfig, M: RaftStateMachine<C>> Engine for Raft<C, M> {
@@ -26,7 +26,7 @@ impl<C: RaftTypeConfig, M: RaftStateMachine<C>> Engine for Raft<C, M> {
         Capabilities { atomic: true, ..Capabilities::default() }
     }
 
-    fn seen(&self) -> Result<Seen<Self::Id, Self::Node>, ClusterError> {
+    fn status(&self) -> Result<RaftStatus<Self::Id, Self::Node>, ClusterError> {
         // Read before the metrics, so that it is never ahead of the log that they show.
         let flushed = self.watch_log_progress().get().and_then(|point| point.last_log_id);
         let mut channel = self.metrics();
@@ -47,7 +47,7 @@ impl<C: RaftTypeConfig, M: RaftStateMachine<C>> Engine for Raft<C, M> {
         let matched =
             [(metrics.id.clone(), flushed)].into_iter().chain(metrics.replication.into_iter().flatten());
         let contacts = metrics.heartbeat.into_iter().flatten();
-        Ok(Seen {
+        Ok(RaftStatus {
             term: Term(term),
             last: LogIndex(metrics.last_log_index.unwrap_or_default()),
             purged: metrics.purged.as_ref().map(|id| LogIndex(id.index())),
@@ -59,7 +59,7 @@ impl<C: RaftTypeConfig, M: RaftStateMachine<C>> Engine for Raft<C, M> {
             contacts: Some(contacts.filter_map(|(id, at)| Some((id, at?.into_inner().elapsed()))).collect()),
             id: metrics.id,
             leader: metrics.current_leader,
-            leads: metrics.state.is_leader(),
+            is_leader: metrics.state.is_leader(),
         })
     }
 
@@ -78,19 +78,19 @@ impl<C: RaftTypeConfig, M: RaftStateMachine<C>> Engine for Raft<C, M> {
     async fn change(
         &self,
         change: Change<Self::Id, Self::Node>,
-        on: LogIndex,
+        expected_index: LogIndex,
     ) -> Result<LogIndex, ClusterError> {
         let stored = self.metrics().borrow_watched().membership_config.clone();
         let index = LogIndex(stored.log_id().as_ref().map_or(0, |id| id.index()));
-        if index != on {
+        if index != expected_index {
             return Err(ClusterError::ConfigurationMoved { index });
         }
         let (change, retain) = match change {
             Change::AddLearner(id, node) => (ChangeMembers::AddNodes([(id, node)].into()), true),
             Change::RemoveLearner(id) => (ChangeMembers::RemoveNodes([id].into()), true),
-            Change::Votes { gain, lose, retain } => {
+            Change::Voters { promote, demote, retain } => {
                 let voters = stored.get_joint_config().last().cloned().unwrap_or_default();
-                (ChangeMembers::ReplaceAllVoters(&(&voters | &gain) - &lose), retain)
+                (ChangeMembers::ReplaceAllVoters(&(&voters | &promote) - &demote), retain)
             }
         };
         let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: stored.log_id().clone() };

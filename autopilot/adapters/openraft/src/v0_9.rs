@@ -6,7 +6,7 @@ use autopilot::{Capabilities, ClusterError, LogIndex, Term};
 use openraft09::impls::OneshotResponder;
 use openraft09::{ChangeMembers, LogId, Raft, RaftTypeConfig};
 
-use crate::engine::{Change, Engine, Seen, crashed, unavailable, unknown};
+use crate::engine::{Change, Engine, RaftStatus, crashed, unavailable, unknown};
 
 #[async_trait]
 impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>> Engine for Raft<C> {
@@ -20,7 +20,7 @@ impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>> Engine for Raft<C> {
         Capabilities { transfer: false, compare_and_set: false, ..Capabilities::default() }
     }
 
-    fn seen(&self) -> Result<Seen<Self::Id, Self::Node>, ClusterError> {
+    fn status(&self) -> Result<RaftStatus<Self::Id, Self::Node>, ClusterError> {
         let channel = self.metrics();
         let closed = channel.has_changed().is_err();
         let metrics = channel.borrow().clone();
@@ -30,11 +30,11 @@ impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>> Engine for Raft<C> {
         }
         let entry = |id: &LogId<C::NodeId>| EntryId::new(id.leader_id.term, id.index);
         let (members, matched) = (metrics.membership_config, metrics.replication.into_iter().flatten());
-        Ok(Seen {
+        Ok(RaftStatus {
             id: metrics.id,
             term: Term(metrics.current_term),
             leader: metrics.current_leader,
-            leads: metrics.state.is_leader(),
+            is_leader: metrics.state.is_leader(),
             last: LogIndex(metrics.last_log_index.unwrap_or_default()),
             purged: metrics.purged.map(|id| LogIndex(id.index)),
             applied: metrics.last_applied.as_ref().map(entry).unwrap_or_default(),
@@ -67,14 +67,14 @@ impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>> Engine for Raft<C> {
         let (change, retain) = match change {
             Change::AddLearner(id, node) => (ChangeMembers::AddNodes([(id, node)].into()), true),
             Change::RemoveLearner(id) => (ChangeMembers::RemoveNodes([id].into()), true),
-            Change::Votes { gain, lose, retain } if lose.is_empty() => {
-                (ChangeMembers::AddVoterIds(gain), retain)
+            Change::Voters { promote, demote, retain } if demote.is_empty() => {
+                (ChangeMembers::AddVoterIds(promote), retain)
             }
-            Change::Votes { gain, lose, retain } if gain.is_empty() => {
-                (ChangeMembers::RemoveVoters(lose), retain)
+            Change::Voters { promote, demote, retain } if promote.is_empty() => {
+                (ChangeMembers::RemoveVoters(demote), retain)
             }
             // Passing the full voter set would undo a concurrent change.
-            Change::Votes { .. } => {
+            Change::Voters { .. } => {
                 return Err(ClusterError::Unsupported { what: "swap voters in one step" });
             }
         };

@@ -7,12 +7,13 @@ use autopilot::testing::{FaultScenario, fault_conformance};
 use autopilot::{Capabilities, Cluster, ClusterError, ClusterView, LogIndex, ServerAddress, ServerId};
 use parking_lot::Mutex;
 
-use crate::faults::Version;
+use crate::faults::VersionedCluster;
 use crate::v0_9::Servers;
 
-type Changed = Result<LogIndex, ClusterError>;
+type ChangeResult = Result<LogIndex, ClusterError>;
 
-/// Has no no-op and no alarms, finishes no joint change, and repeats its last view when measurements are missing.
+/// An adapter that has no no-op and no alarms, finishes no joint change, and repeats its last view when measurements
+/// are missing.
 pub(crate) struct Broken(Arc<dyn Cluster>, Mutex<Option<ClusterView>>);
 
 impl Broken {
@@ -33,20 +34,30 @@ impl Cluster for Broken {
         Ok(if view.stats.len() == 1 { last.get_or_insert(view) } else { last.insert(view) }.clone())
     }
 
-    async fn add_nonvoter(&self, id: ServerId, address: ServerAddress, on: Option<LogIndex>) -> Changed {
-        self.0.add_nonvoter(id, address, on).await
+    async fn add_nonvoter(
+        &self,
+        id: ServerId,
+        address: ServerAddress,
+        expected: Option<LogIndex>,
+    ) -> ChangeResult {
+        self.0.add_nonvoter(id, address, expected).await
     }
 
-    async fn add_voter(&self, id: ServerId, address: ServerAddress, on: Option<LogIndex>) -> Changed {
-        self.0.add_voter(id, address, on).await
+    async fn add_voter(
+        &self,
+        id: ServerId,
+        address: ServerAddress,
+        expected: Option<LogIndex>,
+    ) -> ChangeResult {
+        self.0.add_voter(id, address, expected).await
     }
 
-    async fn demote_voter(&self, id: ServerId, on: Option<LogIndex>) -> Changed {
-        self.0.demote_voter(id, on).await
+    async fn demote_voter(&self, id: ServerId, expected: Option<LogIndex>) -> ChangeResult {
+        self.0.demote_voter(id, expected).await
     }
 
-    async fn remove_server(&self, id: ServerId, on: Option<LogIndex>) -> Changed {
-        self.0.remove_server(id, on).await
+    async fn remove_server(&self, id: ServerId, expected: Option<LogIndex>) -> ChangeResult {
+        self.0.remove_server(id, expected).await
     }
 
     async fn transfer_leadership(&self, to: ServerId) -> Result<(), ClusterError> {
@@ -55,8 +66,8 @@ impl Cluster for Broken {
 }
 
 #[test]
-fn every_scenario_rejects_a_broken_adapter() {
-    for (scenario, rule) in [
+fn every_scenario_rejects_broken_adapter() {
+    for (scenario, expected_message) in [
         (FaultScenario::HungNonvoter, "must not be promoted"),
         (FaultScenario::CutOffNonvoter, "must not be promoted"),
         (FaultScenario::HungFollower, "a stop that autopilot approved"),
@@ -65,15 +76,15 @@ fn every_scenario_rejects_a_broken_adapter() {
         (FaultScenario::CutOffLeader, "no autopilot reports a healthy cluster"),
         (FaultScenario::RestartWithinChange, "the voters are"),
     ] {
-        let panic = std::panic::catch_unwind(|| run(scenario)).expect_err(rule);
+        let panic = std::panic::catch_unwind(|| run(scenario)).expect_err(expected_message);
         let message = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
-        assert!(message.unwrap().contains(rule), "{scenario:?}: {message:?}");
+        assert!(message.unwrap().contains(expected_message), "{scenario:?}: {message:?}");
     }
 }
 
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 async fn run(scenario: FaultScenario) {
-    let mut servers = Servers::of_three().await;
+    let mut servers = Servers::start_three_voters().await;
     servers.broken = true;
     fault_conformance(&mut servers, scenario).await;
 }

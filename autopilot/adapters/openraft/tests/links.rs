@@ -8,27 +8,27 @@ use autopilot::Server;
 use parking_lot::Mutex;
 
 /// Longer than two default reconcile intervals.
-pub(crate) const SNAPSHOT_TRANSFER: Duration = Duration::from_secs(25);
+pub(crate) const SNAPSHOT_TRANSFER_TIME: Duration = Duration::from_secs(25);
 
 #[derive(Clone, Default)]
 pub(crate) struct Links {
-    cut_off: Arc<Mutex<BTreeSet<u64>>>,
+    isolated: Arc<Mutex<BTreeSet<u64>>>,
 }
 
 impl Links {
-    pub(crate) fn cut_off(&self, id: u64) {
-        self.cut_off.lock().insert(id);
+    pub(crate) fn isolate(&self, id: u64) {
+        self.isolated.lock().insert(id);
     }
 
     pub(crate) fn reconnect(&self) {
-        self.cut_off.lock().clear();
+        self.isolated.lock().clear();
     }
 
-    pub(crate) fn connects(&self, from: u64, to: u64) -> bool {
-        self.cut_off.lock().iter().all(|id| ![from, to].contains(id))
+    pub(crate) fn is_connected(&self, from: u64, to: u64) -> bool {
+        self.isolated.lock().iter().all(|id| ![from, to].contains(id))
     }
 }
 
-pub(crate) fn node(server: &Server) -> u64 {
+pub(crate) fn node_id(server: &Server) -> u64 {
     server.id.as_str().parse().unwrap()
 }

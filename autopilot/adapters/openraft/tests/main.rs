@@ -1,4 +1,4 @@
-//! The adapter on real servers of both versions, whose stores and network are in memory.
+//! Tests the adapter on real servers of both openraft versions, with in-memory stores and network.
 #![allow(clippy::disallowed_methods, reason = "tests start tasks")]
 
 mod broken;
@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use autopilot::{Cluster, ClusterView};
 
-/// Waits until the server leads and shows this.
-async fn until(adapter: &dyn Cluster, holds: impl Fn(&ClusterView) -> bool) -> ClusterView {
+/// Waits until the server is a ready leader with a committed configuration, and its view satisfies `condition`.
+async fn wait_until(adapter: &dyn Cluster, condition: impl Fn(&ClusterView) -> bool) -> ClusterView {
     for _ in 0..3000 {
         match adapter.view().await {
-            Ok(view) if view.ready && view.configuration_committed && holds(&view) => return view,
+            Ok(view) if view.ready && view.configuration_committed && condition(&view) => return view,
             _ => tokio::time::sleep(Duration::from_millis(20)).await,
         }
     }
-    panic!("waited in vain: {:?}", adapter.view().await)
+    panic!("timed out; last view: {:?}", adapter.view().await)
 }

@@ -19,11 +19,11 @@ use openraft09::{Config, Raft, raft as rpc};
 use parking_lot::Mutex;
 
 use crate::broken::Broken;
-use crate::faults::{Version, server, start_healthy};
-use crate::links::{Links, SNAPSHOT_TRANSFER, node};
-use crate::until;
+use crate::faults::{VersionedCluster, server, start_healthy};
+use crate::links::{Links, SNAPSHOT_TRANSFER_TIME, node_id};
+use crate::wait_until;
 
-type Answer<T, E = Infallible> = Result<T, RPCError<u64, (), RaftError<u64, E>>>;
+type RpcResult<T, E = Infallible> = Result<T, RPCError<u64, (), RaftError<u64, E>>>;
 type Store = Adaptor<Types, Arc<MemStore>>;
 type Running = (Raft<Types>, Arc<dyn Cluster>);
 
@@ -35,7 +35,7 @@ pub(crate) struct Servers {
     pub(crate) broken: bool,
     links: Links,
     from: u64,
-    /// To whom this clone speaks: the first leader, unless it is a client.
+    /// The server that this clone sends to: the first leader, unless the clone is a network client.
     to: u64,
 }
 
@@ -63,7 +63,7 @@ impl Servers {
 
     fn peer(&self) -> Result<Raft<Types>, Unreachable> {
         let raft = self.running.lock().get(&self.to).map(|(raft, _)| raft.clone());
-        raft.filter(|_| self.links.connects(self.from, self.to))
+        raft.filter(|_| self.links.is_connected(self.from, self.to))
             .ok_or_else(|| Unreachable::new(&io::Error::other("no route")))
     }
 }
@@ -79,23 +79,27 @@ impl RaftNetworkFactory<Types> for Servers {
 impl RaftNetwork<Types> for Servers {
     async fn append_entries(
         &mut self,
-        ask: rpc::AppendEntriesRequest<Types>,
+        request: rpc::AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Answer<rpc::AppendEntriesResponse<u64>> {
-        Ok(self.peer()?.append_entries(ask).await.map_err(|error| Unreachable::new(&error))?)
+    ) -> RpcResult<rpc::AppendEntriesResponse<u64>> {
+        Ok(self.peer()?.append_entries(request).await.map_err(|error| Unreachable::new(&error))?)
     }
 
-    async fn vote(&mut self, ask: rpc::VoteRequest<u64>, _: RPCOption) -> Answer<rpc::VoteResponse<u64>> {
-        Ok(self.peer()?.vote(ask).await.map_err(|error| Unreachable::new(&error))?)
+    async fn vote(
+        &mut self,
+        request: rpc::VoteRequest<u64>,
+        _: RPCOption,
+    ) -> RpcResult<rpc::VoteResponse<u64>> {
+        Ok(self.peer()?.vote(request).await.map_err(|error| Unreachable::new(&error))?)
     }
 
     async fn install_snapshot(
         &mut self,
-        ask: rpc::InstallSnapshotRequest<Types>,
+        request: rpc::InstallSnapshotRequest<Types>,
         _: RPCOption,
-    ) -> Answer<rpc::InstallSnapshotResponse<u64>, InstallSnapshotError> {
-        tokio::time::sleep(SNAPSHOT_TRANSFER).await;
-        Ok(self.peer()?.install_snapshot(ask).await.map_err(|error| Unreachable::new(&error))?)
+    ) -> RpcResult<rpc::InstallSnapshotResponse<u64>, InstallSnapshotError> {
+        tokio::time::sleep(SNAPSHOT_TRANSFER_TIME).await;
+        Ok(self.peer()?.install_snapshot(request).await.map_err(|error| Unreachable::new(&error))?)
     }
 }
 
@@ -106,7 +110,7 @@ impl TestCluster for Servers {
             .lock()
             .values()
             .map(|(_, adapter)| Arc::clone(adapter))
-            .map(|it| if self.broken { Broken::wrap(it) } else { it })
+            .map(|adapter| if self.broken { Broken::wrap(adapter) } else { adapter })
             .collect()
     }
 
@@ -121,7 +125,7 @@ impl TestCluster for Servers {
     async fn kill(&mut self, server: &Server) {
         let (raft, _) = self.running.lock().remove(&server.id.as_str().parse().unwrap()).unwrap();
         raft.shutdown().await.unwrap();
-        // This version shows a silence only by an entry that is not taken.
+        // On 0.9, a dead server is only detected when it fails to replicate an entry.
         self.peer().unwrap().client_write_ff(ClientRequest::make_request("test", 1)).await.unwrap();
     }
 }
@@ -129,28 +133,28 @@ impl TestCluster for Servers {
 #[async_trait]
 impl FaultyCluster for Servers {
     async fn write(&self, server: &Server) -> bool {
-        self.raft(node(server)).client_write(ClientRequest::make_request("test", 1)).await.is_ok()
+        self.raft(node_id(server)).client_write(ClientRequest::make_request("test", 1)).await.is_ok()
     }
 
     async fn voters(&self, server: &Server) -> Option<BTreeSet<ServerAddress>> {
-        let members = self.raft(node(server)).metrics().borrow().membership_config.clone();
+        let members = self.raft(node_id(server)).metrics().borrow().membership_config.clone();
         let [voters] = &members.membership().get_joint_config()[..] else { return None };
         Some(voters.iter().map(|id| id.to_string().into()).collect())
     }
 
     async fn hang_disk(&mut self, server: &Server) {
-        let store = self.stores.lock()[&node(server)].clone();
-        let (locked, is_locked) = tokio::sync::oneshot::channel();
+        let store = self.stores.lock()[&node_id(server)].clone();
+        let (locked_tx, locked_rx) = tokio::sync::oneshot::channel();
         tokio::spawn(async move {
             let _guard = store.storage().await;
-            locked.send(()).unwrap();
+            locked_tx.send(()).unwrap();
             std::future::pending::<()>().await;
         });
-        is_locked.await.unwrap();
+        locked_rx.await.unwrap();
     }
 
     async fn cut_off(&mut self, server: &Server) {
-        self.links.cut_off(node(server));
+        self.links.isolate(node_id(server));
     }
 
     async fn reconnect(&mut self) {
@@ -158,19 +162,19 @@ impl FaultyCluster for Servers {
     }
 
     async fn restart(&mut self, server: &Server) {
-        self.raft(node(server)).shutdown().await.unwrap();
-        self.start(node(server)).await;
+        self.raft(node_id(server)).shutdown().await.unwrap();
+        self.start(node_id(server)).await;
     }
 }
 
-impl Version for Servers {
-    async fn of_three() -> Self {
+impl VersionedCluster for Servers {
+    async fn start_three_voters() -> Self {
         let servers = Self::default();
         for id in 0..3 {
             servers.start(id).await;
         }
         servers.raft(0).initialize(BTreeSet::from([0, 1, 2])).await.unwrap();
-        until(&*servers.adapters()[0], |_| true).await;
+        wait_until(&*servers.adapters()[0], |_| true).await;
         servers
     }
 
@@ -190,31 +194,37 @@ impl Version for Servers {
     async fn purge_log(&self) {
         let raft = self.raft(0);
         raft.trigger().snapshot().await.unwrap();
-        let metrics =
-            raft.wait(Some(SNAPSHOT_TRANSFER)).metrics(|it| it.snapshot.is_some(), "snapshot").await.unwrap();
+        let metrics = raft
+            .wait(Some(SNAPSHOT_TRANSFER_TIME))
+            .metrics(|metrics| metrics.snapshot.is_some(), "snapshot")
+            .await
+            .unwrap();
         raft.trigger().purge_log(metrics.snapshot.unwrap().index).await.unwrap();
-        raft.wait(Some(SNAPSHOT_TRANSFER)).metrics(|it| it.purged.is_some(), "purge").await.unwrap();
+        raft.wait(Some(SNAPSHOT_TRANSFER_TIME))
+            .metrics(|metrics| metrics.purged.is_some(), "purge")
+            .await
+            .unwrap();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_passes_the_suite_for_engines() {
-    cluster_conformance(&mut Servers::of_three().await).await;
+async fn passes_cluster_conformance_suite() {
+    cluster_conformance(&mut Servers::start_three_voters().await).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_is_refused_when_the_program_has_changed_the_members_since_the_view() {
-    let servers = Servers::of_three().await;
+async fn change_is_refused_if_members_changed_since_view() {
+    let servers = Servers::start_three_voters().await;
     let raft = servers.peer().unwrap();
     raft.add_learner(3, (), false).await.unwrap();
-    until(&OpenRaftCluster::new(raft), |view| view.configuration.servers().len() == 4).await;
+    wait_until(&OpenRaftCluster::new(raft), |view| view.configuration.servers().len() == 4).await;
     let outcome = servers.adapters()[0].remove_server("1".into(), None).await;
     assert!(matches!(outcome, Err(ClusterError::ConfigurationMoved { .. })), "{outcome:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn draining_the_leader_is_refused_because_it_cannot_transfer_leadership() {
-    let servers = Servers::of_three().await;
+async fn leader_drain_is_refused_without_leadership_transfer() {
+    let servers = Servers::start_three_voters().await;
     let supervisor = servers.supervise(FakeApplication::knowing(&["0", "1", "2"]));
     let autopilot = supervisor.changes().wait_for(Option::is_some).await.unwrap().clone().unwrap();
     for error in [
@@ -228,18 +238,18 @@ async fn draining_the_leader_is_refused_because_it_cannot_transfer_leadership() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn autopilot_replaces_a_dead_voter_and_ends_with_its_server() {
-    let mut servers = Servers::of_three().await;
-    let (raft, moment) = (servers.peer().unwrap(), Duration::from_millis(300));
+async fn autopilot_replaces_dead_voter_and_stops_with_server() {
+    let mut servers = Servers::start_three_voters().await;
+    let (raft, interval) = (servers.peer().unwrap(), Duration::from_millis(300));
     let application = FakeApplication::knowing(&["0", "1", "2", "3"]);
-    let mut config = autopilot::Config { server_stabilization_time: moment, ..Default::default() };
-    (config.removal.voter_after, config.health.suspension) = (Some(moment), moment);
+    let mut config = autopilot::Config { server_stabilization_time: interval, ..Default::default() };
+    (config.removal.voter_after, config.health.suspension) = (Some(interval), interval);
     application.set_config(Some(config));
     let cluster = OpenRaftCluster::new(raft.clone());
     let (leadership, builder) = (cluster.leadership(), Autopilot::builder(cluster, application.clone()));
     let supervisor = supervise(
         leadership,
-        builder.clock(runtime_clock()).update_interval(moment).reconcile_interval(moment),
+        builder.clock(runtime_clock()).update_interval(interval).reconcile_interval(interval),
     );
 
     servers.kill(&Server::voter("1", "1")).await;
@@ -247,7 +257,7 @@ async fn autopilot_replaces_a_dead_voter_and_ends_with_its_server() {
     servers.start(3).await;
     raft.add_learner(3, (), false).await.unwrap();
     let healed = ["0", "2", "3"].map(|id| Server::voter(id, id));
-    until(&*servers.adapters()[0], |view| view.configuration.servers() == healed).await;
+    wait_until(&*servers.adapters()[0], |view| view.configuration.servers() == healed).await;
 
     raft.shutdown().await.unwrap();
     let mut runs = supervisor.changes();
@@ -255,20 +265,21 @@ async fn autopilot_replaces_a_dead_voter_and_ends_with_its_server() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_membership_is_not_repeated_when_the_application_writes_or_has_a_noop() {
-    let servers = Servers::of_three().await;
+async fn application_write_or_noop_avoids_membership_entry() {
+    let servers = Servers::start_three_voters().await;
     let (raft, adapter, leader) = (servers.raft(0), &servers.adapters()[0], server("0"));
     let before = raft.metrics().borrow().clone();
     assert_eq!(tokio::join!(adapter.write_noop(), servers.write(&leader)), (Ok(()), true));
-    let own = OpenRaftCluster::new(raft.clone()).with_noop(|| ClientRequest::make_request("noop", 1));
-    own.write_noop().await.unwrap();
-    until(&own, |view| view.last.index.0 == before.last_log_index.unwrap() + 2).await;
+    let noop_adapter =
+        OpenRaftCluster::new(raft.clone()).with_noop(|| ClientRequest::make_request("noop", 1));
+    noop_adapter.write_noop().await.unwrap();
+    wait_until(&noop_adapter, |view| view.last.index.0 == before.last_log_index.unwrap() + 2).await;
     assert_eq!(raft.metrics().borrow().membership_config, before.membership_config);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_cluster_without_heartbeats_raises_no_alarm() {
-    let servers = Servers::of_three().await;
+async fn idle_cluster_without_heartbeats_raises_no_alarm() {
+    let servers = Servers::start_three_voters().await;
     servers.raft(0).runtime_config().heartbeat(false);
     (0..3).for_each(|id| servers.disable_elections(id));
     let autopilot = start_healthy(&servers).await.current().unwrap();

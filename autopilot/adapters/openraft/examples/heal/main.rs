@@ -46,17 +46,17 @@ async fn main() -> Result<(), Box<dyn Error>> {
         rafts.push(raft);
     }
     rafts[0].initialize(BTreeSet::from([0, 1, 2])).await?;
-    until(&supervisors[0], |state| state.healthy).await?;
+    wait_until(&supervisors[0], |state| state.healthy).await?;
 
     rafts[0].add_learner(3, (), false).await?;
-    until(&supervisors[0], |state| state.voters.len() == 4).await?;
+    wait_until(&supervisors[0], |state| state.voters.len() == 4).await?;
 
     rafts[1].shutdown().await?;
     application.status("1", NodeStatus::Failed);
-    let autopilot = until(&supervisors[0], |state| state.healthy && state.servers.len() == 3).await?;
+    let autopilot = wait_until(&supervisors[0], |state| state.healthy && state.servers.len() == 3).await?;
 
     autopilot.transfer_leadership(Some("3".into())).await?;
-    until(&supervisors[3], |state| state.healthy && state.voters.len() == 3).await?;
+    wait_until(&supervisors[3], |state| state.healthy && state.voters.len() == 3).await?;
 
     // The operator API, the web UI and metrics. A real program mounts them on every server.
     let operator = Arc::new(Operator::new(Arc::clone(&supervisors[3])));
@@ -65,8 +65,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let url = format!("http://{}/v1/operator/autopilot/safe-to-stop?server=2", listener.local_addr()?);
     tokio::spawn(axum::serve(listener, operator.router()).into_future());
     let client = ureq::Agent::config_builder().proxy(None).build().new_agent();
-    let ask = move || client.put(url).send_empty()?.body_mut().read_to_string();
-    println!("{}", tokio::task::spawn_blocking(ask).await??);
+    let request = move || client.put(url).send_empty()?.body_mut().read_to_string();
+    println!("{}", tokio::task::spawn_blocking(request).await??);
 
     for supervisor in &supervisors {
         supervisor.stop().await;
@@ -78,17 +78,17 @@ async fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// Waits until this server is the leader and its autopilot state matches the condition.
-async fn until(server: &Supervisor, holds: impl Fn(&State) -> bool) -> Result<Autopilot, String> {
+async fn wait_until(server: &Supervisor, condition: impl Fn(&State) -> bool) -> Result<Autopilot, String> {
     for _ in 0..1200 {
-        if let Some(autopilot) = server.current().filter(|autopilot| holds(&autopilot.state())) {
+        if let Some(autopilot) = server.current().filter(|autopilot| condition(&autopilot.state())) {
             return Ok(autopilot);
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    Err(format!("waited in vain: {:?}", server.current().map(|autopilot| autopilot.last_plan())))
+    Err(format!("timed out; last plan: {:?}", server.current().map(|autopilot| autopilot.last_plan())))
 }
 
 #[test]
-fn a_learner_is_promoted_a_dead_voter_removed_and_leadership_handed_on() {
+fn example_runs_to_completion() {
     main().unwrap();
 }

@@ -12,7 +12,7 @@ use openraft10::{Config, raft as rpc};
 use parking_lot::Mutex;
 
 pub(crate) type Raft = openraft10::Raft<Types, Arc<MemStateMachine>>;
-type Answer<T> = Result<T, RPCError<Types>>;
+type RpcResult<T> = Result<T, RPCError<Types>>;
 
 #[derive(Clone, Default)]
 pub(crate) struct Network {
@@ -53,23 +53,27 @@ impl RaftNetworkV2<Types> for Network {
 
     async fn append_entries(
         &mut self,
-        ask: rpc::AppendEntriesRequest<Types>,
+        request: rpc::AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Answer<rpc::AppendEntriesResponse<Types>> {
-        Ok(self.peer()?.append_entries(ask).await.map_err(Unreachable::from_string)?)
+    ) -> RpcResult<rpc::AppendEntriesResponse<Types>> {
+        Ok(self.peer()?.append_entries(request).await.map_err(Unreachable::from_string)?)
     }
 
-    async fn vote(&mut self, ask: rpc::VoteRequest<Types>, _: RPCOption) -> Answer<rpc::VoteResponse<Types>> {
-        Ok(self.peer()?.vote(ask).await.map_err(Unreachable::from_string)?)
+    async fn vote(
+        &mut self,
+        request: rpc::VoteRequest<Types>,
+        _: RPCOption,
+    ) -> RpcResult<rpc::VoteResponse<Types>> {
+        Ok(self.peer()?.vote(request).await.map_err(Unreachable::from_string)?)
     }
 
     /// Optional in openraft, but required for leadership transfer.
     async fn transfer_leader(
         &mut self,
-        ask: rpc::TransferLeaderRequest<Types>,
+        request: rpc::TransferLeaderRequest<Types>,
         _: RPCOption,
-    ) -> Answer<rpc::TransferLeaderResponse<Types>> {
-        Ok(self.peer()?.handle_transfer_leader(ask).await.map_err(Unreachable::from_string)?)
+    ) -> RpcResult<rpc::TransferLeaderResponse<Types>> {
+        Ok(self.peer()?.handle_transfer_leader(request).await.map_err(Unreachable::from_string)?)
     }
 
     async fn full_snapshot(

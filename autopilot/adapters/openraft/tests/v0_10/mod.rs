@@ -17,9 +17,9 @@ use openraft10::{Config, EntryPayload, Membership};
 
 use self::network::{Network, Raft};
 use self::store::Store;
-use crate::faults::{Version, add_learner, server};
-use crate::links::{SNAPSHOT_TRANSFER, node};
-use crate::until;
+use crate::faults::{VersionedCluster, add_learner, server};
+use crate::links::{SNAPSHOT_TRANSFER_TIME, node_id};
+use crate::wait_until;
 
 #[derive(Default)]
 pub(crate) struct Servers {
@@ -42,8 +42,9 @@ impl Servers {
         };
         let store = self.stores.entry(id).or_default();
         let machine = Arc::clone(&store.machine);
-        let raft =
-            Raft::new(id, Arc::new(config), self.network.of(id), store.clone(), machine).await.unwrap();
+        let raft = Raft::new(id, Arc::new(config), self.network.for_sender(id), store.clone(), machine)
+            .await
+            .unwrap();
         self.network.servers.lock().insert(id, raft.clone());
         let adapter = OpenRaftCluster::new(raft.clone())
             .with_nodes(|id, ()| format!("at {id}").into(), |id, _| Some((id.as_str().parse().ok()?, ())));
@@ -75,21 +76,21 @@ impl TestCluster for Servers {
 #[async_trait]
 impl FaultyCluster for Servers {
     async fn write(&self, server: &Server) -> bool {
-        self.raft(node(server)).client_write(ClientRequest::make_request("test", 1)).await.is_ok()
+        self.raft(node_id(server)).client_write(ClientRequest::make_request("test", 1)).await.is_ok()
     }
 
     async fn voters(&self, server: &Server) -> Option<BTreeSet<ServerAddress>> {
-        let members = self.raft(node(server)).metrics().borrow_watched().membership_config.clone();
+        let members = self.raft(node_id(server)).metrics().borrow_watched().membership_config.clone();
         let [voters] = &members.membership().get_joint_config()[..] else { return None };
         Some(voters.iter().map(|id| format!("at {id}").into()).collect())
     }
 
     async fn hang_disk(&mut self, server: &Server) {
-        self.stores[&node(server)].hang();
+        self.stores[&node_id(server)].hang();
     }
 
     async fn cut_off(&mut self, server: &Server) {
-        self.network.links.cut_off(node(server));
+        self.network.links.isolate(node_id(server));
     }
 
     async fn reconnect(&mut self) {
@@ -97,19 +98,19 @@ impl FaultyCluster for Servers {
     }
 
     async fn restart(&mut self, server: &Server) {
-        self.raft(node(server)).shutdown().await.unwrap();
-        self.start(node(server)).await;
+        self.raft(node_id(server)).shutdown().await.unwrap();
+        self.start(node_id(server)).await;
     }
 }
 
-impl Version for Servers {
-    async fn of_three() -> Self {
+impl VersionedCluster for Servers {
+    async fn start_three_voters() -> Self {
         let mut servers = Self::default();
         for id in 0..3 {
             servers.start(id).await;
         }
         servers.raft(0).initialize(BTreeSet::from([0, 1, 2])).await.unwrap();
-        until(&*servers.adapters()[0], |_| true).await;
+        wait_until(&*servers.adapters()[0], |_| true).await;
         servers
     }
 
@@ -129,21 +130,27 @@ impl Version for Servers {
     async fn purge_log(&self) {
         let raft = self.raft(0);
         raft.trigger().snapshot().await.unwrap();
-        let metrics =
-            raft.wait(Some(SNAPSHOT_TRANSFER)).metrics(|it| it.snapshot.is_some(), "snapshot").await.unwrap();
+        let metrics = raft
+            .wait(Some(SNAPSHOT_TRANSFER_TIME))
+            .metrics(|metrics| metrics.snapshot.is_some(), "snapshot")
+            .await
+            .unwrap();
         raft.trigger().purge_log(metrics.snapshot.unwrap().index).await.unwrap();
-        raft.wait(Some(SNAPSHOT_TRANSFER)).metrics(|it| it.purged.is_some(), "purge").await.unwrap();
+        raft.wait(Some(SNAPSHOT_TRANSFER_TIME))
+            .metrics(|metrics| metrics.purged.is_some(), "purge")
+            .await
+            .unwrap();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_passes_the_suite_for_engines() {
-    cluster_conformance(&mut Servers::of_three().await).await;
+async fn passes_cluster_conformance_suite() {
+    cluster_conformance(&mut Servers::start_three_voters().await).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_is_replaced_in_one_step_and_other_learners_stay() {
-    let mut servers = Servers::of_three().await;
+async fn voter_swap_is_atomic_and_keeps_other_learners() {
+    let mut servers = Servers::start_three_voters().await;
     servers.start(3).await;
     let adapter = &servers.running[&0].1;
     for id in ["3", "4"] {
@@ -152,7 +159,10 @@ async fn a_voter_is_replaced_in_one_step_and_other_learners_stay() {
     for (id, address) in [("five", "at 5"), ("05", "at 5"), ("4", "elsewhere")] {
         assert!(!adapter.add_nonvoter(id.into(), address.into(), None).await.unwrap_err().may_have_changed());
     }
-    assert!(!adapter.remove_server("0".into(), None).await.unwrap_err().may_have_changed(), "it leads");
+    assert!(
+        !adapter.remove_server("0".into(), None).await.unwrap_err().may_have_changed(),
+        "removing the leader must be refused"
+    );
     let promote = ConfigurationChange::AddVoter { id: "3".into(), address: "at 3".into() };
     adapter
         .change_members(vec![promote, ConfigurationChange::RemoveServer { id: "1".into() }], None)
@@ -164,31 +174,31 @@ async fn a_voter_is_replaced_in_one_step_and_other_learners_stay() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_next_leader_finishes_a_change_that_was_left_joint() {
-    let servers = Servers::of_three().await;
+async fn next_leader_finishes_joint_change() {
+    let servers = Servers::start_three_voters().await;
     let ((raft, first), (_, next)) = (&servers.running[&0], &servers.running[&1]);
     let joint = Membership::new_with_defaults(vec![[0, 1, 2].into(), [0, 1].into()], []);
     raft.append_membership(joint, EntryPayload::Blank, []).await.unwrap();
     first.caught_up().await.unwrap();
     first.transfer_leadership("1".into()).await.unwrap();
-    until(&**next, |view| view.configuration.is_joint()).await;
+    wait_until(&**next, |view| view.configuration.is_joint()).await;
     next.caught_up().await.unwrap();
     let after = next.view().await.unwrap().configuration;
     assert_eq!((after.is_joint(), after.voters_count(), after.servers().len()), (false, 2, 3));
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_member_that_responds_counts_as_installing_a_snapshot() {
-    let mut servers = Servers::of_three().await;
+async fn only_responding_member_counts_as_installing_snapshot() {
+    let mut servers = Servers::start_three_voters().await;
     servers.purge_log().await;
     servers.hang_disk(&server("1")).await;
     add_learner(&mut servers).await;
     let adapter = &servers.adapters()[0];
     adapter.add_nonvoter("4".into(), "at 4".into(), None).await.unwrap();
-    tokio::time::sleep(SNAPSHOT_TRANSFER / 2).await;
+    tokio::time::sleep(SNAPSHOT_TRANSFER_TIME / 2).await;
     let view = adapter.view().await.unwrap();
     assert_eq!(view.installing, ["3".into()].into());
-    let silence = view.stats[&"1".into()].last_contact.unwrap();
-    assert!(silence > SNAPSHOT_TRANSFER / 4, "a member whose disk hangs does not respond");
-    until(&**adapter, |view| view.installing.is_empty()).await;
+    let elapsed = view.stats[&"1".into()].last_contact.unwrap();
+    assert!(elapsed > SNAPSHOT_TRANSFER_TIME / 4, "a member whose disk hangs does not respond");
+    wait_until(&**adapter, |view| view.installing.is_empty()).await;
 }

@@ -11,10 +11,10 @@ use openraft10::raft as rpc;
 use openraft10::storage::RaftStateMachine;
 use parking_lot::Mutex;
 
-use crate::links::{Links, SNAPSHOT_TRANSFER};
+use crate::links::{Links, SNAPSHOT_TRANSFER_TIME};
 
 pub(crate) type Raft = openraft10::Raft<Types, Arc<MemStateMachine>>;
-type Answer<T> = Result<T, RPCError<Types>>;
+type RpcResult<T> = Result<T, RPCError<Types>>;
 
 #[derive(Clone, Default)]
 pub(crate) struct Network {
@@ -25,7 +25,7 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    pub(crate) fn of(&self, from: u64) -> Self {
+    pub(crate) fn for_sender(&self, from: u64) -> Self {
         Self { from, ..self.clone() }
     }
 
@@ -33,7 +33,7 @@ impl Network {
         self.servers
             .lock()
             .get(&self.to)
-            .filter(|_| self.links.connects(self.from, self.to))
+            .filter(|_| self.links.is_connected(self.from, self.to))
             .cloned()
             .ok_or_else(|| Unreachable::from_string("no route"))
     }
@@ -52,22 +52,26 @@ impl RaftNetworkV2<Types> for Network {
 
     async fn append_entries(
         &mut self,
-        ask: rpc::AppendEntriesRequest<Types>,
+        request: rpc::AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Answer<rpc::AppendEntriesResponse<Types>> {
-        Ok(self.peer()?.append_entries(ask).await.map_err(Unreachable::from_string)?)
+    ) -> RpcResult<rpc::AppendEntriesResponse<Types>> {
+        Ok(self.peer()?.append_entries(request).await.map_err(Unreachable::from_string)?)
     }
 
-    async fn vote(&mut self, ask: rpc::VoteRequest<Types>, _: RPCOption) -> Answer<rpc::VoteResponse<Types>> {
-        Ok(self.peer()?.vote(ask).await.map_err(Unreachable::from_string)?)
+    async fn vote(
+        &mut self,
+        request: rpc::VoteRequest<Types>,
+        _: RPCOption,
+    ) -> RpcResult<rpc::VoteResponse<Types>> {
+        Ok(self.peer()?.vote(request).await.map_err(Unreachable::from_string)?)
     }
 
     async fn transfer_leader(
         &mut self,
-        ask: rpc::TransferLeaderRequest<Types>,
+        request: rpc::TransferLeaderRequest<Types>,
         _: RPCOption,
-    ) -> Answer<rpc::TransferLeaderResponse<Types>> {
-        Ok(self.peer()?.handle_transfer_leader(ask).await.map_err(Unreachable::from_string)?)
+    ) -> RpcResult<rpc::TransferLeaderResponse<Types>> {
+        Ok(self.peer()?.handle_transfer_leader(request).await.map_err(Unreachable::from_string)?)
     }
 
     async fn full_snapshot(
@@ -77,7 +81,7 @@ impl RaftNetworkV2<Types> for Network {
         _: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<rpc::SnapshotResponse<Types>, StreamingError<Types>> {
-        tokio::time::sleep(SNAPSHOT_TRANSFER).await;
+        tokio::time::sleep(SNAPSHOT_TRANSFER_TIME).await;
         Ok(self.peer()?.install_full_snapshot(vote, snapshot).await.map_err(Unreachable::from_string)?)
     }
 }
