@@ -1,27 +1,29 @@
-//! No file imports another in a circle: each can be read and understood before those that build on it.
+//! Checks that files have no import cycles, so that each can be understood before those that build on it.
 //!
-//! A file imports another where its code, unit tests aside, names a path into it. That a module declares its children is no import.
+//! A file imports another if its code, unit tests aside, names a path into it. Declaring a child module is not an
+//! import.
 
 use std::collections::BTreeMap;
 
 use crate::source::{Source, files, words};
 
-/// Folders without circles.
-const FOLDERS: &[&str] =
+/// The directories that must be free of cycles.
+const DIRS: &[&str] =
     &["autopilot/agent/src", "autopilot/node/src", "autopilot/operator/src", "autopilot/src/core"];
 
-type Path = Vec<String>;
+type ModulePath = Vec<String>;
 
-/// The module that a file is; `None` for the file of a binary, which is a crate of its own.
-fn module(file: &str) -> Option<Path> {
-    let inside = file.split_once("/src/").map_or(file, |(_, inside)| inside).trim_end_matches(".rs");
-    let mut path: Path = inside.split('/').map(str::to_owned).collect();
+/// Returns the module path of a file; `None` for `main.rs`, which is a separate crate.
+fn module(file: &str) -> Option<ModulePath> {
+    let relative = file.split_once("/src/").map_or(file, |(_, relative)| relative).trim_end_matches(".rs");
+    let mut path: ModulePath = relative.split('/').map(str::to_owned).collect();
     path.pop_if(|last| ["mod", "lib"].contains(&last.as_str()));
-    (inside != "main").then_some(path)
+    (relative != "main").then_some(path)
 }
 
-/// Adds each path that begins at `at`, a group of them too, as seen from the module `path`. Gives the end.
-fn read_paths(code: &str, mut at: usize, mut path: Path, found: &mut Vec<Path>) -> usize {
+/// Parses the path or `{...}` group at offset `at`, resolves it against the module `path` and adds the results to
+/// `found`. Returns the end offset.
+fn read_paths(code: &str, mut at: usize, mut path: ModulePath, found: &mut Vec<ModulePath>) -> usize {
     loop {
         if code[at..].starts_with('{') {
             while let Some(next) =
@@ -50,22 +52,23 @@ fn read_paths(code: &str, mut at: usize, mut path: Path, found: &mut Vec<Path>) 
     }
 }
 
-/// Each file with those that it imports.
+/// Maps each file to the files that it imports.
 fn imports(sources: &[Source]) -> BTreeMap<&str, Vec<&str>> {
-    let modules: BTreeMap<Path, &Source> =
+    let modules: BTreeMap<ModulePath, &Source> =
         sources.iter().filter_map(|source| Some((module(&source.path)?, source))).collect();
     let mut imports = BTreeMap::new();
-    for (own, source) in &modules {
+    for (importer, source) in &modules {
         let code = source.code();
-        let children = modules.keys().filter(|path| path.split_last().is_some_and(|(_, above)| above == own));
+        let children =
+            modules.keys().filter(|path| path.split_last().is_some_and(|(_, parent)| parent == importer));
         let children = children.filter_map(|path| path.last().map(String::as_str));
         let mut paths = Vec::new();
         for at in ["crate", "super", "self"].into_iter().chain(children).flat_map(|name| words(&code, name)) {
             let name =
                 code[at..].split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
-            let inside = [":", ".", "(in "].iter().any(|before| code[..at].ends_with(before));
-            if !inside && code[at + name.len()..].starts_with("::") {
-                read_paths(&code, at, own.clone(), &mut paths);
+            let is_nested = [":", ".", "(in "].iter().any(|before| code[..at].ends_with(before));
+            if !is_nested && code[at + name.len()..].starts_with("::") {
+                read_paths(&code, at, importer.clone(), &mut paths);
             }
         }
         let mut files: Vec<&str> = paths
@@ -81,16 +84,16 @@ fn imports(sources: &[Source]) -> BTreeMap<&str, Vec<&str>> {
     imports
 }
 
-/// The files in circles, or between two of them, with what they import there.
-fn circles(sources: &[Source]) -> Vec<String> {
-    let mut left = imports(sources);
+/// Lists the files that are in a cycle or between two cycles, with their imports among those files.
+fn cycles(sources: &[Source]) -> Vec<String> {
+    let mut remaining = imports(sources);
     loop {
-        let (before, imported) = (left.len(), left.values().flatten().copied().collect::<Vec<_>>());
-        left.retain(|file, imports| !imports.is_empty() && imported.contains(file));
-        let files: Vec<&str> = left.keys().copied().collect();
-        left.values_mut().for_each(|imports| imports.retain(|file| files.contains(file)));
-        if left.len() == before {
-            return left
+        let (before, imported) = (remaining.len(), remaining.values().flatten().copied().collect::<Vec<_>>());
+        remaining.retain(|file, imports| !imports.is_empty() && imported.contains(file));
+        let files: Vec<&str> = remaining.keys().copied().collect();
+        remaining.values_mut().for_each(|imports| imports.retain(|file| files.contains(file)));
+        if remaining.len() == before {
+            return remaining
                 .iter()
                 .map(|(file, imports)| format!("{file} imports {}", imports.join(", ")))
                 .collect();
@@ -99,40 +102,48 @@ fn circles(sources: &[Source]) -> Vec<String> {
 }
 
 #[test]
-fn no_file_imports_another_in_a_circle() {
-    for folder in FOLDERS {
-        let mut sources = files(folder, ".rs");
+fn files_have_no_import_cycles() {
+    for dir in DIRS {
+        let mut sources = files(dir, ".rs");
         sources.retain(|source| !source.is_test());
-        // It only gives earlier names to the items of the modules that re-export it.
-        sources.iter_mut().filter(|it| it.path.ends_with("/deprecated.rs")).for_each(|it| it.text.clear());
-        assert!(imports(&sources).values().any(|imports| imports.len() > 1), "{folder} has moved");
-        let circles = circles(&sources);
-        assert!(circles.is_empty(), "a circle in {folder}:\n{}", circles.join("\n"));
+        // `deprecated.rs` only defines old names for the items of the modules that re-export it.
+        sources
+            .iter_mut()
+            .filter(|source| source.path.ends_with("/deprecated.rs"))
+            .for_each(|source| source.text.clear());
+        assert!(
+            imports(&sources).values().any(|imports| imports.len() > 1),
+            "no imports found in {dir}; has it moved?"
+        );
+        let cycles = cycles(&sources);
+        assert!(cycles.is_empty(), "import cycle in {dir}:\n{}", cycles.join("\n"));
     }
 }
 
 #[test]
-fn a_circle_is_found_in_groups_climbs_and_uses_of_children() {
+fn cycles_are_detected_through_groups_super_and_children() {
     let file = |path: &str, text: &str| Source { path: format!("x/src/{path}.rs"), text: text.to_owned() };
-    let line = vec![
+    let acyclic = vec![
         file("lib", "mod a; mod b; pub use a::A;"),
         file("a/mod", "mod inner; use crate::b::{self, c::{D, E as F}, G};"),
         file("a/inner", "pub(in crate::a) struct A; #[cfg(test)] mod tests { use super::super::A; }"),
         file("b/mod", "pub mod c;"),
         file("b/c", "fn f() { std::fs::read(x) }"),
     ];
-    assert_eq!(circles(&line), Vec::<String>::new());
-    for (at, text) in [
+    assert_eq!(cycles(&acyclic), Vec::<String>::new());
+    for (index, text) in [
         (2, "use super::A; use super::super::b::c;"),
         (3, "use crate::A;"),
         (4, "fn f() { super::super::a::g() }"),
         (4, "use crate::{a::{inner, A}, b};"),
     ] {
-        let mut round =
-            line.iter().map(|s| Source { path: s.path.clone(), text: s.text.clone() }).collect::<Vec<_>>();
-        round[1].text += " fn g() { inner::h() }";
-        round[at].text = text.to_owned();
-        let circles = circles(&round);
-        assert!(circles.iter().any(|line| line.starts_with(&round[at].path)), "{text}: {circles:?}");
+        let mut cyclic = acyclic
+            .iter()
+            .map(|source| Source { path: source.path.clone(), text: source.text.clone() })
+            .collect::<Vec<_>>();
+        cyclic[1].text += " fn g() { inner::h() }";
+        cyclic[index].text = text.to_owned();
+        let cycles = cycles(&cyclic);
+        assert!(cycles.iter().any(|line| line.starts_with(&cyclic[index].path)), "{text}: {cycles:?}");
     }
 }

@@ -1,11 +1,12 @@
 //! A test that cannot run is marked as ignored, with a reason. It must not return early and count as passed.
 
-use crate::product;
+use crate::rust_sources;
 
-/// What a condition mentions if it depends on the environment, the build or an installed tool.
-const ENVIRONMENT: [&str; 6] = ["env::var", "is_thorough()", "full()", "PLANTED", "cfg!(", "Command::new"];
+/// Substrings of a condition that depends on the environment, the build or an installed tool.
+const ENVIRONMENT_MARKERS: [&str; 6] =
+    ["env::var", "is_thorough()", "full()", "PLANTED", "cfg!(", "Command::new"];
 
-/// The numbers of the lines that leave a test because of its environment, or announce a skip.
+/// Returns the numbers of the lines that exit a test because of its environment, or print a skip message.
 fn guards(text: &str) -> Vec<usize> {
     let lines: Vec<&str> = text.lines().map(str::trim).collect();
     let before = |at: usize, distance: usize| at.checked_sub(distance).map_or("", |at| lines[at]);
@@ -13,14 +14,14 @@ fn guards(text: &str) -> Vec<usize> {
         let (line, condition) = (lines[*at], before(*at, 1));
         let exits = ["return;", "return Ok(());", "continue;"].contains(&line);
         let conditional = condition.starts_with("if ") || condition.ends_with("else {");
-        let environmental = |line: &str| ENVIRONMENT.iter().any(|mark| line.contains(mark));
-        let opens_a_test = before(*at, 2).contains("fn ")
+        let environmental = |line: &str| ENVIRONMENT_MARKERS.iter().any(|marker| line.contains(marker));
+        let starts_test = before(*at, 2).contains("fn ")
             && [3, 4].iter().any(|distance| {
                 before(*at, *distance).contains("::test") || before(*at, *distance) == "#[test]"
             });
-        let announces = line.contains("println!(") && line.to_lowercase().contains("(\"skip");
-        announces
-            || (exits && conditional && (environmental(condition) || opens_a_test))
+        let prints_skip = line.contains("println!(") && line.to_lowercase().contains("(\"skip");
+        prints_skip
+            || (exits && conditional && (environmental(condition) || starts_test))
             || (line.ends_with("else { return };") && environmental(line))
     };
     (0..lines.len()).filter(is_guard).map(|at| at + 1).collect()
@@ -29,7 +30,7 @@ fn guards(text: &str) -> Vec<usize> {
 #[test]
 fn no_test_skips_itself() {
     let mut found = Vec::new();
-    for source in product().iter().filter(|source| source.path != "tests/tidy/src/guards.rs") {
+    for source in rust_sources().iter().filter(|source| source.path != "tests/tidy/src/guards.rs") {
         let unit_tests = source.text.find("#[cfg(test)]").unwrap_or(source.text.len());
         let start = if source.is_test() { 0 } else { source.text[..unit_tests].lines().count() };
         let lines = guards(&source.text).into_iter().filter(|line| *line > start);
@@ -39,7 +40,7 @@ fn no_test_skips_itself() {
 }
 
 #[test]
-fn a_guard_is_noticed() {
+fn skip_guards_are_detected() {
     assert_eq!(guards("if std::env::var_os(\"SLOW\").is_none() {\nreturn;\n}"), [2]);
     assert_eq!(guards("#[test]\nfn a() {\nif !has_tool() {\nreturn;\n}\n}"), [4]);
     assert_eq!(guards("let Ok(go) = Command::new(\"go\").output() else { return };"), [1]);

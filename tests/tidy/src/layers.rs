@@ -1,8 +1,8 @@
-//! Who may import whom.
+//! Checks the dependency rules between layers.
 
 use crate::source::{files, repository, words};
 
-/// What the code below one path may name.
+/// The crates and modules that the code under `path` may use.
 struct Layer {
     path: &'static str,
     crates: &'static [&'static str],
@@ -99,11 +99,11 @@ const LAYERS: &[Layer] = &[
     },
 ];
 
-/// The crates a file could name: everything the workspace depends on, as it is spelled in code.
+/// Returns the workspace's dependencies, spelled as in code.
 fn known_crates() -> Vec<String> {
     let manifest = std::fs::read_to_string(repository().join("Cargo.toml")).expect("the root manifest");
     let section = manifest.split("[workspace.dependencies]").nth(1).expect("shared dependencies");
-    let section = section.split("\n[").next().expect("a section ends somewhere");
+    let section = section.split("\n[").next().expect("split yields at least one part");
     section
         .lines()
         .filter_map(|line| line.split_once('='))
@@ -112,12 +112,13 @@ fn known_crates() -> Vec<String> {
         .collect()
 }
 
-/// The first names after each `crate::`, or after enough `super::` to leave the crate's only module.
-fn own_modules(code: &str, depth: usize) -> Vec<String> {
+/// Returns the top-level modules of its own crate that `code` uses: the first segment after `crate::`, or after
+/// enough `super::` to reach the crate root.
+fn used_modules(code: &str, depth: usize) -> Vec<String> {
     let mut found = Vec::new();
     for at in words(code, "crate") {
         if let Some(rest) = code[at..].strip_prefix("crate::") {
-            found.extend(first_names(rest));
+            found.extend(first_segments(rest));
         }
     }
     for at in words(code, "super") {
@@ -125,19 +126,19 @@ fn own_modules(code: &str, depth: usize) -> Vec<String> {
         if code[..at].ends_with("super::") {
             continue;
         }
-        let mut climbed = 0;
+        let mut levels = 0;
         while let Some(next) = rest.strip_prefix("super::") {
-            climbed += 1;
+            levels += 1;
             rest = next;
         }
-        if climbed >= depth && climbed > 0 {
-            found.extend(first_names(rest));
+        if levels >= depth && levels > 0 {
+            found.extend(first_segments(rest));
         }
     }
     found
 }
 
-fn first_names(rest: &str) -> Vec<String> {
+fn first_segments(rest: &str) -> Vec<String> {
     let name = |text: &str| text.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect::<String>();
     let Some(group) = rest.strip_prefix('{') else { return vec![name(rest)] };
     let mut names = Vec::new();
@@ -158,63 +159,64 @@ fn first_names(rest: &str) -> Vec<String> {
     names
 }
 
-/// How many modules deep a file stands below `src`.
+/// Returns how many modules deep a file is below `src`.
 fn depth(path: &str) -> usize {
-    let inside = path.split("/src/").nth(1).unwrap_or(path);
-    inside.trim_end_matches(".rs").split('/').filter(|part| *part != "mod" && *part != "lib").count()
+    let relative = path.split("/src/").nth(1).unwrap_or(path);
+    relative.trim_end_matches(".rs").split('/').filter(|part| *part != "mod" && *part != "lib").count()
 }
 
 #[test]
-fn every_layer_names_only_the_layers_below_it() {
+fn layers_import_only_lower_layers() {
     let crates = known_crates();
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for layer in LAYERS {
         let sources = match layer.path.rsplit_once('/') {
-            Some((folder, file)) if file.ends_with(".rs") => files(folder, file),
+            Some((dir, file)) if file.ends_with(".rs") => files(dir, file),
             _ => files(layer.path, ".rs"),
         };
-        for source in sources.iter().filter(|s| !s.is_test() && s.path.starts_with(layer.path)) {
+        for source in sources.iter().filter(|source| !source.is_test() && source.path.starts_with(layer.path))
+        {
             let code = source.code();
             for name in &crates {
                 let used = words(&code, name).any(|at| {
                     code[at + name.len()..].starts_with("::") && !code[..at].trim_end().ends_with("::")
                 });
                 if used && !layer.crates.contains(&name.as_str()) {
-                    wrong.push(format!("{} names the crate {name}", source.path));
+                    violations.push(format!("{} uses the crate {name}", source.path));
                 }
             }
-            for module in own_modules(&code, depth(&source.path)) {
-                // A module re-exports the earlier names of its own items.
+            for module in used_modules(&code, depth(&source.path)) {
+                // A module re-exports the deprecated names of its own items.
                 let is_alias = module == "deprecated";
                 if !is_alias && !layer.modules.contains(&"*") && !layer.modules.contains(&module.as_str()) {
-                    wrong.push(format!("{} names crate::{module}", source.path));
+                    violations.push(format!("{} uses crate::{module}", source.path));
                 }
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 #[test]
-fn pure_cores_wait_for_nothing_and_call_no_port() {
-    let mut wrong = Vec::new();
-    for folder in ["raft/src/core", "autopilot/src/core", "autopilot/src/promoter", "promoter-plugins/src"] {
-        for source in files(folder, ".rs").iter().filter(|source| !source.is_test()) {
+fn pure_cores_use_no_async_clocks_or_ports() {
+    let mut violations = Vec::new();
+    for dir in ["raft/src/core", "autopilot/src/core", "autopilot/src/promoter", "promoter-plugins/src"] {
+        for source in files(dir, ".rs").iter().filter(|source| !source.is_test()) {
             let code = source.code();
             for word in
                 ["async", "await", "Cluster", "ApplicationIntegration", "Instant", "SystemTime", "HashMap"]
             {
                 if words(&code, word).next().is_some() {
-                    wrong.push(format!("{} says {word}", source.path));
+                    violations.push(format!("{} uses {word}", source.path));
                 }
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 #[test]
-fn policies_take_autopilot_without_features() {
+fn plugins_and_simulator_enable_no_features() {
     let root = std::fs::read_to_string(repository().join("Cargo.toml")).expect("the root manifest");
     for name in ["raft", "autopilot"] {
         let line =
@@ -234,10 +236,10 @@ fn policies_take_autopilot_without_features() {
 }
 
 #[test]
-fn paths_are_read_out_of_groups_and_climbs() {
+fn module_paths_are_parsed_from_groups_and_super() {
     let code =
         "use crate::{a::B, c, d::{e, f}};\nuse super::super::driver::X;\nuse super::log;\ncrate::ports::Y";
-    assert_eq!(own_modules(code, 2), ["a", "c", "d", "ports", "driver"]);
+    assert_eq!(used_modules(code, 2), ["a", "c", "d", "ports", "driver"]);
     assert_eq!(depth("raft/src/core/election.rs"), 2);
     assert_eq!(depth("raft/src/core/mod.rs"), 1);
 }

@@ -1,4 +1,4 @@
-//! Checks on the repository itself: layers, sizes, leftovers, what lies where.
+//! Lints for the repository itself: layering, sizes, leftover markers, layout and documentation.
 
 #![cfg(test)]
 
@@ -10,13 +10,13 @@ mod tables;
 
 use source::{Source, block_end, files, repository, words};
 
-/// The most lines of code in a function and of anything in a file, unit tests aside.
-const FUNCTION_LINES: usize = 70;
-const FILE_LINES: usize = 700;
+/// The line limits of a function (code only) and of a file, unit tests aside.
+const FUNCTION_LINES_MAX: usize = 70;
+const FILE_LINES_MAX: usize = 700;
 
-/// Functions that are longer because they match one enum, which would only be harder to read in parts. An entry that is not needed
-/// fails.
-const LONGER: &[&str] =
+/// Functions that may exceed the limit, because they match on one enum and would be harder to read if split. An
+/// unneeded entry fails the test.
+const LONG_FUNCTIONS: &[&str] =
     &["tests/simulation/src/spec/action.rs fn apply", "tests/simulation/src/spec/action.rs fn enabled"];
 
 const TOP_LEVEL: &[&str] = &[
@@ -31,11 +31,8 @@ const TOP_LEVEL: &[&str] = &[
     "target",
 ];
 
-fn product() -> Vec<Source> {
-    ["raft", "autopilot", "promoter-plugins", "tests"]
-        .iter()
-        .flat_map(|folder| files(folder, ".rs"))
-        .collect()
+fn rust_sources() -> Vec<Source> {
+    ["raft", "autopilot", "promoter-plugins", "tests"].iter().flat_map(|dir| files(dir, ".rs")).collect()
 }
 
 fn long_functions(source: &Source) -> Vec<String> {
@@ -48,7 +45,7 @@ fn long_functions(source: &Source) -> Vec<String> {
         }
         let lines =
             code[open..block_end(&code, open)].lines().skip(1).filter(|l| !l.trim().is_empty()).count();
-        if lines > FUNCTION_LINES {
+        if lines > FUNCTION_LINES_MAX {
             let name: String =
                 code[at + 3..].chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
             long.push(format!("{} fn {name}: {lines} lines", source.path));
@@ -58,50 +55,50 @@ fn long_functions(source: &Source) -> Vec<String> {
 }
 
 fn long_file(source: &Source) -> Option<String> {
-    // What the unit tests take is blank in the code but not in the text.
+    // `code` keeps the lines of unit tests as blanks, so their start is looked up in the text.
     let code = source.code();
     let tests_from = source.text.find("\n#[cfg(test)]\nmod ").map_or(source.text.len(), |p| p + 1);
     let lines = source.text[..tests_from].lines().count().min(code.lines().count());
-    (lines > FILE_LINES).then(|| format!("{}: {lines} lines", source.path))
+    (lines > FILE_LINES_MAX).then(|| format!("{}: {lines} lines", source.path))
 }
 
 #[test]
 fn files_and_functions_stay_short() {
     let mut long = Vec::new();
-    for source in product().iter().filter(|source| !source.is_test()) {
+    for source in rust_sources().iter().filter(|source| !source.is_test()) {
         long.extend(long_functions(source));
         long.extend(long_file(source));
     }
-    let allowed = |entry: &str| LONGER.iter().any(|known| entry.starts_with(known));
-    let over: Vec<&String> = long.iter().filter(|entry| !allowed(entry)).collect();
-    assert!(over.is_empty(), "too long:\n{over:#?}");
-    let idle: Vec<&&str> =
-        LONGER.iter().filter(|known| !long.iter().any(|entry| entry.starts_with(**known))).collect();
-    assert!(idle.is_empty(), "no longer needed in LONGER: {idle:?}");
+    let allowed = |entry: &str| LONG_FUNCTIONS.iter().any(|known| entry.starts_with(known));
+    let violations: Vec<&String> = long.iter().filter(|entry| !allowed(entry)).collect();
+    assert!(violations.is_empty(), "too long:\n{violations:#?}");
+    let unneeded: Vec<&&str> =
+        LONG_FUNCTIONS.iter().filter(|known| !long.iter().any(|entry| entry.starts_with(**known))).collect();
+    assert!(unneeded.is_empty(), "no longer needed in LONG_FUNCTIONS: {unneeded:?}");
 }
 
 #[test]
-fn a_long_function_is_noticed() {
-    let body = "    let x = 1;\n".repeat(FUNCTION_LINES + 1);
+fn long_functions_and_files_are_detected() {
+    let body = "    let x = 1;\n".repeat(FUNCTION_LINES_MAX + 1);
     let text = format!("fn short() {{}}\nfn long() {{\n{body}}}\n");
     let source = Source { path: "x.rs".into(), text };
     assert_eq!(long_functions(&source).len(), 1);
-    let file = Source { path: "x.rs".into(), text: "//\n".repeat(FILE_LINES + 1) };
+    let file = Source { path: "x.rs".into(), text: "//\n".repeat(FILE_LINES_MAX + 1) };
     assert!(long_file(&file).is_some());
 }
 
 #[test]
-fn nothing_is_left_over_in_the_source() {
-    // Put together here so that this file does not find itself.
-    let marks =
+fn sources_have_no_leftover_markers() {
+    // Split in two, so that this file does not match.
+    let markers =
         [["TO", "DO"], ["FIX", "ME"], ["XX", "X"], ["dbg", "!("], ["todo", "!("], ["unimplemented", "!("]];
     // An ignored test needs a reason.
     let attributes = [["#[ig", "nore]"]];
     let mut found = Vec::new();
-    for source in product() {
-        for [a, b] in marks.iter().chain(&attributes) {
-            let mark = format!("{a}{b}");
-            for (number, line) in source.text.lines().enumerate().filter(|(_, line)| line.contains(&mark)) {
+    for source in rust_sources() {
+        for [a, b] in markers.iter().chain(&attributes) {
+            let marker = format!("{a}{b}");
+            for (number, line) in source.text.lines().enumerate().filter(|(_, line)| line.contains(&marker)) {
                 found.push(format!("{}:{}: {}", source.path, number + 1, line.trim()));
             }
         }
@@ -110,17 +107,18 @@ fn nothing_is_left_over_in_the_source() {
 }
 
 #[test]
-fn no_path_of_one_machine_is_named() {
-    let places = [["/wo", "rk/"], ["/ho", "me/"], ["/ro", "ot/"], ["/Use", "rs/"], [".int", "ernal/"]];
-    let mut sources = product();
-    for ending in [".md", ".toml", ".yml", ".txt", ".html", ".js", ".css", ".json", "/run"] {
-        sources.extend(files("", ending));
+fn files_have_no_machine_specific_paths() {
+    let patterns = [["/wo", "rk/"], ["/ho", "me/"], ["/ro", "ot/"], ["/Use", "rs/"], [".int", "ernal/"]];
+    let mut sources = rust_sources();
+    for suffix in [".md", ".toml", ".yml", ".txt", ".html", ".js", ".css", ".json", "/run"] {
+        sources.extend(files("", suffix));
     }
     let mut found = Vec::new();
     for source in sources {
-        for [a, b] in places {
-            let place = format!("{a}{b}");
-            for (number, line) in source.text.lines().enumerate().filter(|(_, line)| line.contains(&place)) {
+        for [a, b] in patterns {
+            let pattern = format!("{a}{b}");
+            for (number, line) in source.text.lines().enumerate().filter(|(_, line)| line.contains(&pattern))
+            {
                 found.push(format!("{}:{}: {}", source.path, number + 1, line.trim()));
             }
         }
@@ -129,46 +127,46 @@ fn no_path_of_one_machine_is_named() {
 }
 
 #[test]
-fn the_top_level_holds_only_what_belongs_there() {
-    let mut strange = Vec::new();
+fn top_level_has_only_expected_entries() {
+    let mut unexpected = Vec::new();
     for entry in std::fs::read_dir(repository()).expect("the repository") {
         let name = entry.expect("readable").file_name().to_string_lossy().into_owned();
         let known =
             TOP_LEVEL.contains(&name.as_str()) || name.starts_with('.') || name.starts_with("LICENSE");
         if !known {
-            strange.push(name);
+            unexpected.push(name);
         }
     }
-    assert!(strange.is_empty(), "{strange:?}");
+    assert!(unexpected.is_empty(), "unexpected top-level entries: {unexpected:?}");
 }
 
-/// The anchors of a page, made of its headings as GitHub and mdBook make them.
+/// Returns the anchors that GitHub and mdBook derive from a page's headings.
 fn anchors(page: &str) -> Vec<String> {
     let headings = page.lines().filter(|line| line.starts_with('#'));
-    let kept = |c: char| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_');
+    let is_kept = |c: char| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_');
     headings
         .map(|line| line.trim_start_matches('#').trim().to_lowercase())
-        .map(|text| text.replace(|c| !kept(c), "").replace(' ', "-"))
+        .map(|text| text.replace(|c| !is_kept(c), "").replace(' ', "-"))
         .collect()
 }
 
 #[test]
-fn links_between_documents_lead_somewhere() {
+fn links_between_documents_resolve() {
     let mut broken = Vec::new();
     for source in files("", ".md") {
-        let folder = repository().join(&source.path).parent().expect("a file has a folder").to_owned();
+        let dir = repository().join(&source.path).parent().expect("a file has a parent directory").to_owned();
         for part in source.text.split("](").skip(1) {
             let Some(target) = part.split(')').next() else { continue };
             if target.contains("://") || target.contains(' ') || target.starts_with("mailto:") {
                 continue;
             }
             let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
-            let page = if file.is_empty() { repository().join(&source.path) } else { folder.join(file) };
-            let leads = page.exists()
+            let page = if file.is_empty() { repository().join(&source.path) } else { dir.join(file) };
+            let resolves = page.exists()
                 && (anchor.is_empty()
                     || std::fs::read_to_string(&page)
                         .is_ok_and(|text| anchors(&text).iter().any(|a| a == anchor)));
-            if !leads {
+            if !resolves {
                 broken.push(format!("{}: {target}", source.path));
             }
         }
@@ -188,11 +186,11 @@ fn every_invariant_checker_is_documented() {
 }
 
 #[test]
-fn every_endpoint_is_documented_with_an_example() {
+fn every_endpoint_has_documented_example() {
     let document = std::fs::read_to_string(repository().join("docs/reference/http-api.md"))
         .expect("docs/reference/http-api.md");
-    let sources = ["agent/src/http", "node/src", "operator/src"]
-        .map(|folder| files(&format!("autopilot/{folder}"), ".rs"));
+    let sources =
+        ["agent/src/http", "node/src", "operator/src"].map(|dir| files(&format!("autopilot/{dir}"), ".rs"));
     let code = sources.iter().flatten().filter_map(|source| source.text.split("#[cfg(test)]").next());
     let tables = code.filter(|code| code.contains("Routes::new("));
     let paths: Vec<&str> =
@@ -203,38 +201,39 @@ fn every_endpoint_is_documented_with_an_example() {
     let missing: Vec<&&str> = paths
         .iter()
         .filter(|path| {
-            let fixed = path.split('{').next().expect("a path begins somewhere").trim_end_matches('/');
+            let prefix =
+                path.split('{').next().expect("split yields at least one part").trim_end_matches('/');
             // `leave` stops the server, and only servers call the internal endpoints. Other tests call them.
-            let is_internal = |line: &str| line.contains(fixed) && line.contains("internal");
-            let shown = **path == "/v1/agent/leave"
+            let is_internal = |line: &str| line.contains(prefix) && line.contains("internal");
+            let has_example = **path == "/v1/agent/leave"
                 || document.lines().any(is_internal)
-                || examples.iter().any(|example| example.contains(fixed));
-            !(shown && document.contains(fixed))
+                || examples.iter().any(|example| example.contains(prefix));
+            !(has_example && document.contains(prefix))
         })
         .collect();
     assert!(missing.is_empty(), "no example in docs/reference/http-api.md for {missing:?}");
 }
 
-/// On crates.io `raft` and `autopilot` belong to others. `cargo package` leaves paths out and would ask for theirs, but it makes no
-/// package where a path stands without a version.
+/// On crates.io, `raft` and `autopilot` are unrelated crates. `cargo package` strips `path` and would depend on those,
+/// but it refuses to package a path dependency without a version.
 #[test]
-fn no_package_takes_a_strangers_crate_for_ours() {
-    let mut wrong = Vec::new();
+fn packages_are_unpublished_and_path_dependencies_unversioned() {
+    let mut violations = Vec::new();
     for manifest in files("", "Cargo.toml") {
         let text = &manifest.text;
         if text.contains("[package]")
-            && !["publish = false", "publish.workspace = true"].iter().any(|no| text.contains(no))
+            && !["publish = false", "publish.workspace = true"].iter().any(|setting| text.contains(setting))
         {
-            wrong.push(format!("{} may be published", manifest.path));
+            violations.push(format!("{} may be published", manifest.path));
         }
         let versions = text.lines().filter(|line| line.contains("path = ") && line.contains("version"));
-        wrong.extend(versions.map(|line| format!("{}: {line}", manifest.path)));
+        violations.extend(versions.map(|line| format!("{}: {line}", manifest.path)));
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 #[test]
-fn every_page_is_in_the_table_of_contents() {
+fn table_of_contents_lists_every_page() {
     let pages = files("docs", ".md");
     let contents = pages.iter().find(|page| page.path == "docs/SUMMARY.md").expect("the table of contents");
     let names = pages.iter().map(|page| page.path.strip_prefix("docs/").expect("a page of docs"));
@@ -244,14 +243,15 @@ fn every_page_is_in_the_table_of_contents() {
 }
 
 #[test]
-fn every_configuration_key_is_in_the_reference() {
+fn reference_lists_every_configuration_key() {
     let page =
         std::fs::read_to_string(repository().join("docs/reference/configuration.md")).expect("the reference");
     let mut keys = Vec::new();
     for source in files("autopilot/node/src/config", ".rs") {
         // The structs that the file is parsed into.
         for item in source.text.split("Deserialize)]").skip(1) {
-            let Some((_, fields)) = item.split("\n}").next().and_then(|it| it.split_once("struct ")) else {
+            let Some((_, fields)) = item.split("\n}").next().and_then(|body| body.split_once("struct "))
+            else {
                 continue;
             };
             let lines = fields.lines().skip(1).filter(|line| !line.trim_start().starts_with(['/', '#']));
@@ -260,6 +260,6 @@ fn every_configuration_key_is_in_the_reference() {
         }
     }
     assert!(keys.len() >= 50, "the structs have moved: {keys:?}");
-    keys.retain(|key| ![format!("`{key}`"), format!("{key}]")].iter().any(|shown| page.contains(shown)));
+    keys.retain(|key| ![format!("`{key}`"), format!("{key}]")].iter().any(|form| page.contains(form)));
     assert!(keys.is_empty(), "not in docs/reference/configuration.md: {keys:?}");
 }

@@ -1,4 +1,4 @@
-//! Just enough understanding of Rust source to count lines and read paths.
+//! A minimal Rust scanner, sufficient to count lines and read paths.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,20 +14,20 @@ pub(crate) fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the repository").to_owned()
 }
 
-/// Every file below `folder` (relative to the repository) whose name ends like this; build output is left out.
-pub(crate) fn files(folder: &str, ending: &str) -> Vec<Source> {
+/// Returns every file under `dir` (relative to the repository) whose name ends with `suffix`, except build output.
+pub(crate) fn files(dir: &str, suffix: &str) -> Vec<Source> {
     let root = repository();
     let mut found = Vec::new();
-    let mut folders = vec![root.join(folder)];
-    while let Some(next) = folders.pop() {
+    let mut dirs = vec![root.join(dir)];
+    while let Some(next) = dirs.pop() {
         let Ok(entries) = fs::read_dir(&next) else { continue };
-        for entry in entries.map(|entry| entry.expect("readable folder").path()) {
+        for entry in entries.map(|entry| entry.expect("a readable directory").path()) {
             let name = entry.file_name().unwrap_or_default().to_string_lossy().into_owned();
             if entry.is_dir() {
                 if name != "target" && name != ".git" {
-                    folders.push(entry);
+                    dirs.push(entry);
                 }
-            } else if name.ends_with(ending) {
+            } else if name.ends_with(suffix) {
                 let path =
                     entry.strip_prefix(&root).expect("below the root").to_string_lossy().replace('\\', "/");
                 if let Ok(text) = fs::read_to_string(&entry) {
@@ -45,16 +45,16 @@ impl Source {
     pub(crate) fn is_test(&self) -> bool {
         let parts: Vec<&str> = self.path.split('/').collect();
         let file = parts[parts.len() - 1];
-        let folders = &parts[..parts.len() - 1];
+        let dirs = &parts[..parts.len() - 1];
         file == "tests.rs"
             || file.ends_with("_tests.rs")
-            || folders.contains(&"benches")
-            || folders.contains(&"examples")
-            || folders.iter().skip(1).any(|part| *part == "tests")
+            || dirs.contains(&"benches")
+            || dirs.contains(&"examples")
+            || dirs.iter().skip(1).any(|part| *part == "tests")
             || (parts[0] == "tests" && !self.path.starts_with("tests/simulation/src/"))
     }
 
-    /// The code with comments, literals and unit tests blanked out; lines stay where they are.
+    /// Returns the code with comments, literals and unit tests blanked out. Line numbers are preserved.
     pub(crate) fn code(&self) -> String {
         without_test_modules(&without_comments_and_literals(&self.text))
     }
@@ -79,7 +79,7 @@ fn without_comments_and_literals(text: &str) -> String {
     out
 }
 
-/// Where the comment or literal that starts here ends; `None` if none starts here.
+/// Returns the end of the comment or literal that starts at `at`, if one does.
 fn literal_end(bytes: &[u8], at: usize) -> Option<usize> {
     let rest = &bytes[at..];
     let in_word = at > 0 && (bytes[at - 1].is_ascii_alphanumeric() || bytes[at - 1] == b'_');
@@ -100,16 +100,16 @@ fn literal_end(bytes: &[u8], at: usize) -> Option<usize> {
         }
     }
     if rest[0] == b'"' {
-        return Some(at + quoted(rest, b'"'));
+        return Some(at + quoted_len(rest, b'"'));
     }
     // A quote starts a character unless it starts a lifetime.
     if rest[0] == b'\'' && (rest.get(1) == Some(&b'\\') || rest.get(2) == Some(&b'\'')) {
-        return Some(at + quoted(rest, b'\''));
+        return Some(at + quoted_len(rest, b'\''));
     }
     None
 }
 
-fn quoted(rest: &[u8], quote: u8) -> usize {
+fn quoted_len(rest: &[u8], quote: u8) -> usize {
     let mut at = 1;
     while at < rest.len() && rest[at] != quote {
         at += if rest[at] == b'\\' { 2 } else { 1 };
@@ -149,12 +149,12 @@ pub(crate) fn block_end(code: &str, open: usize) -> usize {
     code.len()
 }
 
-/// Where a word stands on its own in the code.
+/// Returns the offsets at which `word` occurs as a whole identifier.
 pub(crate) fn words<'a>(code: &'a str, word: &'a str) -> impl Iterator<Item = usize> + 'a {
-    let part = |byte: Option<u8>| byte.is_some_and(|b| b.is_ascii_alphanumeric() || b == b'_');
+    let is_word_byte = |byte: Option<u8>| byte.is_some_and(|b| b.is_ascii_alphanumeric() || b == b'_');
     code.match_indices(word).map(|(at, _)| at).filter(move |at| {
         let before = at.checked_sub(1).map(|i| code.as_bytes()[i]);
-        !part(before) && !part(code.as_bytes().get(at + word.len()).copied())
+        !is_word_byte(before) && !is_word_byte(code.as_bytes().get(at + word.len()).copied())
     })
 }
 

@@ -39,7 +39,7 @@ fn table_rows_match_their_headers() {
 }
 
 #[test]
-fn a_damaged_table_is_noticed() {
+fn malformed_tables_are_detected() {
     assert!(errors("| a | b |\n|---|---|\n| `x\\|y` | |\n\n```\n| not a table\n```").is_empty());
     assert_eq!(errors("| a | b |\n|---|---|\n| 1 | 2 | 3 |"), ["3: 3 cells instead of 2"]);
     assert_eq!(errors("text\n\n| 1 | 2 |"), ["3: a table without a header"]);
