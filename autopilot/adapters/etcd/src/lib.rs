@@ -2,7 +2,21 @@
 //!
 //! [`EtcdCluster`] is the engine adapter for your own [`Autopilot`](autopilot::Autopilot). [`Watcher`]
 //! implements `autopilot watch etcd`, apart from its output: it follows etcd's leader, and uses a lock so that
-//! only one watcher acts. See `docs/guides/engines.md` for the rules and an example.
+//! only one watcher acts. See `docs/guides/engines.md` for the rules.
+//!
+//! ```
+//! use autopilot_etcd::{EtcdCluster, Options, OptionsError, Settings, Watcher};
+//!
+//! async fn watch(endpoint: &str) -> Result<(), OptionsError> {
+//!     let mut settings = Settings::default();
+//!     settings.act_as = Some("my operator".to_owned());
+//!     let mut watcher = Watcher::new(EtcdCluster::new(Options::new([endpoint]))?, settings);
+//!     loop {
+//!         println!("{:?}", watcher.poll().await.map(|report| report.state.severity));
+//!         tokio::time::sleep(Watcher::PAUSE_MAX).await;
+//!     }
+//! }
+//! ```
 
 #![allow(clippy::disallowed_methods, reason = "an adapter reads the clock")]
 

@@ -3,6 +3,22 @@
 //!
 //! Pass `OpenRaftCluster::new(raft)` to `Autopilot::builder`, and its `leadership()` to `supervise`. The `heal`
 //! example is a complete program, and `docs/guides/engines.md` lists what each version supports.
+//!
+//! # No-ops on 0.9
+//!
+//! 0.9 reports no contact times, so a server counts as in contact while it keeps up with the log. In an idle
+//! cluster, only autopilot's no-ops reveal a partitioned follower. Periodic no-ops stop while reconciliation is
+//! disabled. A server receiving a snapshot is unhealthy until it has installed it.
+//!
+//! 0.9 also cannot append a blank entry. Give the adapter a request that your state machine ignores, with
+//! `with_noop`.
+//!
+//! Otherwise the adapter repeats the current membership entry, unless your program is already writing. This has two
+//! costs:
+//!
+//! * Until that entry commits, your own `add_learner` fails with `InProgress`. Retry it.
+//! * The entry restarts snapshot transfers. While any member needs a snapshot, even one that is down, autopilot
+//!   therefore writes a no-op only before it takes a step or approves a stop.
 
 #![cfg(any(feature = "v0-9", feature = "v0-10"))]
 #![allow(clippy::disallowed_methods, reason = "an adapter reads the clock and starts tasks")]
