@@ -8,8 +8,14 @@ use std::collections::BTreeMap;
 use crate::source::{Source, files, words};
 
 /// The directories that must be free of cycles.
-const DIRS: &[&str] =
-    &["autopilot/agent/src", "autopilot/node/src", "autopilot/operator/src", "autopilot/src/core"];
+const DIRS: &[&str] = &[
+    "autopilot/agent/src",
+    "autopilot/node/src",
+    "autopilot/operator/src",
+    "autopilot/src/core",
+    "autopilot/src/driver",
+    "raft/src/driver",
+];
 
 type ModulePath = Vec<String>;
 
@@ -86,7 +92,24 @@ fn imports(sources: &[Source]) -> BTreeMap<&str, Vec<&str>> {
 
 /// Lists the files that are in a cycle or between two cycles, with their imports among those files.
 fn cycles(sources: &[Source]) -> Vec<String> {
-    let mut remaining = imports(sources);
+    nodes_in_cycles(imports(sources))
+}
+
+/// Like [`cycles`], but treats each top-level module of a crate as one node.
+fn module_cycles(sources: &[Source]) -> Vec<String> {
+    fn top(file: &str) -> &str {
+        let relative = file.split_once("/src/").map_or(file, |(_, relative)| relative);
+        relative.split(['/', '.']).next().unwrap_or(relative)
+    }
+    let mut graph: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (file, imports) in imports(sources) {
+        let others = imports.into_iter().map(top).filter(|module| *module != top(file));
+        graph.entry(top(file)).or_default().extend(others);
+    }
+    nodes_in_cycles(graph)
+}
+
+fn nodes_in_cycles(mut remaining: BTreeMap<&str, Vec<&str>>) -> Vec<String> {
     loop {
         let (before, imported) = (remaining.len(), remaining.values().flatten().copied().collect::<Vec<_>>());
         remaining.retain(|file, imports| !imports.is_empty() && imported.contains(file));
@@ -101,16 +124,40 @@ fn cycles(sources: &[Source]) -> Vec<String> {
     }
 }
 
+fn product_sources(dir: &str) -> Vec<Source> {
+    let mut sources = files(dir, ".rs");
+    sources.retain(|source| !source.is_test());
+    // `deprecated.rs` only defines old names for the items of the modules that re-export it.
+    sources
+        .iter_mut()
+        .filter(|source| source.path.ends_with("/deprecated.rs"))
+        .for_each(|source| source.text.clear());
+    sources
+}
+
+#[test]
+fn agent_modules_have_no_import_cycles() {
+    let cycles = module_cycles(&product_sources("autopilot/agent/src"));
+    assert!(cycles.is_empty(), "import cycle:\n{}", cycles.join("\n"));
+}
+
+#[test]
+fn cycle_between_modules_is_detected() {
+    let sources = [
+        ("a/one", "use crate::b::one::B;"),
+        ("a/two", ""),
+        ("b/one", ""),
+        ("b/two", "use crate::a::two::A;"),
+    ]
+    .map(|(path, text)| Source { path: format!("x/src/{path}.rs"), text: text.to_owned() });
+    assert!(cycles(&sources).is_empty());
+    assert_eq!(module_cycles(&sources), ["a imports b", "b imports a"]);
+}
+
 #[test]
 fn files_have_no_import_cycles() {
     for dir in DIRS {
-        let mut sources = files(dir, ".rs");
-        sources.retain(|source| !source.is_test());
-        // `deprecated.rs` only defines old names for the items of the modules that re-export it.
-        sources
-            .iter_mut()
-            .filter(|source| source.path.ends_with("/deprecated.rs"))
-            .for_each(|source| source.text.clear());
+        let sources = product_sources(dir);
         assert!(
             imports(&sources).values().any(|imports| imports.len() > 1),
             "no imports found in {dir}; has it moved?"
