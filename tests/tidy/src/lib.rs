@@ -65,8 +65,10 @@ fn long_file(source: &Source) -> Option<String> {
 #[test]
 fn files_and_functions_stay_short() {
     let mut long = Vec::new();
-    for source in rust_sources().iter().filter(|source| !source.is_test()) {
-        long.extend(long_functions(source));
+    for source in &rust_sources() {
+        if !source.is_test() {
+            long.extend(long_functions(source));
+        }
         long.extend(long_file(source));
     }
     let allowed = |entry: &str| LONG_FUNCTIONS.iter().any(|known| entry.starts_with(known));
@@ -176,13 +178,14 @@ fn links_between_documents_resolve() {
 
 #[test]
 fn every_invariant_checker_is_documented() {
-    let page = std::fs::read_to_string(repository().join("tests/README.md")).expect("tests/README.md");
+    let page = std::fs::read_to_string(repository().join("tests/simulation/README.md"))
+        .expect("tests/simulation/README.md");
     let checks = files("tests/simulation/src/check", ".rs");
     assert!(checks.len() > 5, "the checkers have moved");
     let names = checks.iter().map(|s| s.path.rsplit('/').next().expect("a name").trim_end_matches(".rs"));
     let missing: Vec<&str> =
         names.filter(|name| *name != "mod" && !page.contains(&format!("`{name}`"))).collect();
-    assert!(missing.is_empty(), "not in tests/README.md: {missing:?}");
+    assert!(missing.is_empty(), "not in tests/simulation/README.md: {missing:?}");
 }
 
 #[test]
@@ -196,17 +199,22 @@ fn every_endpoint_has_documented_example() {
     let paths: Vec<&str> =
         tables.flat_map(|code| code.split('"')).filter(|part| part.starts_with("/v1/")).collect();
     assert!(paths.len() >= 40, "the router has moved: {paths:?}");
-    let examples: Vec<&str> =
-        document.split("```sh example").skip(1).filter_map(|part| part.split("```").next()).collect();
+    let transcript = std::fs::read_to_string(repository().join("tests/live/tests/documentation/http-api.md"))
+        .expect("the transcript");
+    let blocks = [&document, &transcript].into_iter().flat_map(|page| page.split("```sh example").skip(1));
+    let examples: Vec<&str> = blocks.filter_map(|part| part.split("```").next()).collect();
+    let (_, internal) =
+        document.split_once("| internal endpoint |").expect("the table of internal endpoints");
+    let internal = internal.split("\n\n").next().unwrap_or(internal);
     let missing: Vec<&&str> = paths
         .iter()
         .filter(|path| {
             let prefix =
                 path.split('{').next().expect("split yields at least one part").trim_end_matches('/');
             // `leave` stops the server, and only servers call the internal endpoints. Other tests call them.
-            let is_internal = |line: &str| line.contains(prefix) && line.contains("internal");
+
             let has_example = **path == "/v1/agent/leave"
-                || document.lines().any(is_internal)
+                || internal.contains(prefix)
                 || examples.iter().any(|example| example.contains(prefix));
             !(has_example && document.contains(prefix))
         })
