@@ -19,8 +19,8 @@ impl Promoter for CoolOff {
     }
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
-        let rested = input.candidates().filter(|server| input.memory().age(server.id.as_str()).is_none());
-        input.changes_to(input.voters().chain(rested), "it has not failed recently")
+        let eligible = input.candidates().filter(|server| input.memory().age(server.id.as_str()).is_none());
+        input.changes_to(input.voters().chain(eligible), "it has not failed recently")
     }
 }
 

@@ -28,9 +28,9 @@ fn main() {
     println!("servers that may fail: {}", state.failure_tolerance);
     if let Some(tolerance) = &state.domain_tolerance {
         println!("zones that may fail: {} at worst, {} at best", tolerance.worst, tolerance.best);
-        for (zone, told) in &tolerance.domains {
-            let goes_on = if told.expendable { "goes on" } else { "stops" };
-            println!("without zone {zone} the cluster {goes_on}");
+        for (zone, domain) in &tolerance.domains {
+            let outcome = if domain.expendable { "goes on" } else { "stops" };
+            println!("without zone {zone} the cluster {outcome}");
         }
     }
 }

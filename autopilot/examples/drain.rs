@@ -28,8 +28,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     println!("safe at once: {}", alice.safe_to_stop("n3").await?.safe);
     while events.recv().await?.what != EventKind::DrainDone {}
     println!("voters: {:?}", cluster.voters());
-    let answer = alice.safe_to_stop("n3").await?;
-    println!("safe now: {}, then {} may fail", answer.safe, answer.failure_tolerance);
+    let response = alice.safe_to_stop("n3").await?;
+    println!("safe now: {}, then {} may fail", response.safe, response.failure_tolerance);
 
     alice.undrain("n3").await?;
     for event in autopilot.audit().await? {

@@ -51,7 +51,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let mut runs = supervisor.changes();
 
     raft.bootstrap(Configuration::new(vec![Server::voter("n1", "n1:8300")])).await?;
-    let run = runs.wait_for(Option::is_some).await?.clone().ok_or("a run was seen")?;
+    let run = runs.wait_for(Option::is_some).await?.clone().ok_or("autopilot is not running")?;
     println!("leading: {run:?}, healthy: {}", run.state().healthy);
 
     raft.shutdown().await; // ends leadership, which stops autopilot

@@ -7,13 +7,13 @@ use autopilot::plan::DryRunPlan;
 use autopilot::testing::Situation;
 
 fn main() {
-    let alone = Situation::new("n1").voter("n2").voter("n3").failed("n3");
-    let state = alone.round(&StablePromoter);
-    for decision in &state.plan.decisions {
+    let no_standby = Situation::new("n1").voter("n2").voter("n3").failed("n3");
+    let round = no_standby.round(&StablePromoter);
+    for decision in &round.plan.decisions {
         println!("alone: {decision}");
     }
     for atomic in [true, false] {
-        let mut situation = alone.clone().nonvoter("n4").healthy_for("n4", Duration::from_secs(60));
+        let mut situation = no_standby.clone().nonvoter("n4").healthy_for("n4", Duration::from_secs(60));
         situation.inputs.capabilities.atomic = atomic;
         println!("{}", if atomic { "In one step." } else { "One by one." });
         println!("{}", DryRunPlan::compute(&situation.inputs, &StablePromoter));

@@ -8,10 +8,10 @@ use autopilot::{Config, StablePromoter};
 
 fn main() {
     // One of three voters dies. In production, `Autopilot::records` returns these records.
-    let night = Situation::plain("n1").voter("n2").voter("n3").failed("n3");
+    let incident = Situation::plain("n1").voter("n2").voter("n3").failed("n3");
     let records: Vec<Record> = (0..3)
         .map(|minute| {
-            let mut inputs = night.inputs.clone();
+            let mut inputs = incident.inputs.clone();
             inputs.now = inputs.now + Duration::from_secs(60 * minute);
             let step = Round::run(&inputs, &StablePromoter).plan.step;
             Record { inputs, step }
@@ -19,8 +19,8 @@ fn main() {
         .collect();
     let config = Config { min_quorum: 3, ..Config::reference() };
     for round in replay(&records, |_| config.clone(), &StablePromoter) {
-        if let (true, Some(then)) = (round.differs(), &round.then) {
-            println!("then: {}", then.step);
+        if let (true, Some(recorded)) = (round.differs(), &round.then) {
+            println!("then: {}", recorded.step);
         }
         for decision in &round.decisions {
             println!("with min_quorum 3: {decision}");

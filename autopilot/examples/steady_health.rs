@@ -8,7 +8,7 @@ use autopilot::testing::Situation;
 use autopilot::{NodeStatus, ServerState, StablePromoter};
 
 /// One observation, two seconds after the previous one, with n4's last contact in milliseconds.
-fn look(situation: &mut Situation, late_by: u64) -> ServerState {
+fn observe(situation: &mut Situation, late_by: u64) -> ServerState {
     let inputs = &mut situation.inputs;
     (inputs.now, inputs.mode) = (inputs.now + Duration::from_secs(2), Mode::Watch);
     let silence = Duration::from_millis(late_by);
@@ -19,22 +19,22 @@ fn look(situation: &mut Situation, late_by: u64) -> ServerState {
 }
 
 fn main() {
-    let quiet = Situation::new("n1").voter("n2").voter("n3").nonvoter("n4");
+    let healthy = Situation::new("n1").voter("n2").voter("n3").nonvoter("n4");
 
-    let mut late = quiet.clone();
+    let mut late = healthy.clone();
     for late_by in [10, 300, 300, 10, 10] {
-        let n4 = look(&mut late, late_by);
-        let said = n4.health.reasons.first().or(n4.health.doubts.first());
-        let said = said.map_or_else(|| String::from("fine"), ToString::to_string);
-        println!("answered {late_by} ms ago: healthy {}, {said}", n4.health.healthy);
+        let n4 = observe(&mut late, late_by);
+        let reason = n4.health.reasons.first().or(n4.health.doubts.first());
+        let reason = reason.map_or_else(|| String::from("fine"), ToString::to_string);
+        println!("answered {late_by} ms ago: healthy {}, {reason}", n4.health.healthy);
     }
 
-    let mut flapper = quiet;
+    let mut flapper = healthy;
     for time in 1..=3 {
         flapper = flapper.status("n4", NodeStatus::Failed);
-        look(&mut flapper, 10);
+        observe(&mut flapper, 10);
         flapper = flapper.status("n4", NodeStatus::Alive);
-        let blocked = look(&mut flapper, 10).blocked_by.expect("it does not vote");
+        let blocked = observe(&mut flapper, 10).blocked_by.expect("n4 is not promotable yet");
         println!("back for the {time}. time, no vote: {} [{}]", blocked.reason, blocked.reason.code());
     }
 
@@ -45,7 +45,7 @@ fn main() {
         let mut situation = five.clone();
         situation.inputs.memory.last_state_at = Some(situation.inputs.now - Duration::from_secs(gap));
         let plan = situation.round(&StablePromoter).plan;
-        let about = plan.decisions.iter().find(|decision| decision.server.as_str() == "n5");
-        println!("after {gap} s without a look: {}", about.expect("it is dead"));
+        let decision = plan.decisions.iter().find(|decision| decision.server.as_str() == "n5");
+        println!("after {gap} s without a look: {}", decision.expect("a decision about the dead n5"));
     }
 }

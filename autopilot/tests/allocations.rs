@@ -1,19 +1,18 @@
-//! A round in which nothing changes allocates nothing for any server: it allocates as often for ten thousand
-//! as for ten.
+//! A steady-state round makes no per-server allocations: ten thousand servers need as many as ten.
 
 use autopilot::core::{Inputs, Mode, Round, RoundBuffers};
 use autopilot::health::NodeType;
 use autopilot::testing::Situation;
 use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerState, StablePromoter, State, Step};
 
-/// Wants nothing, and says of everybody what can be said without allocating.
-struct Watcher {
+/// Proposes no changes, and describes servers without allocating.
+struct NoopPromoter {
     replicas: bool,
 }
 
-impl Promoter for Watcher {
+impl Promoter for NoopPromoter {
     fn name(&self) -> &str {
-        "watcher"
+        "noop"
     }
 
     fn changes(&self, _: &PromoterInput<'_>) -> Changes {
@@ -33,34 +32,34 @@ impl Promoter for Watcher {
     }
 }
 
-/// What the members are like.
+/// The shape of the cluster.
 #[derive(Clone, Copy)]
 struct Layout {
-    /// So many vote, the others do not.
+    /// The number of voters. The other servers are non-voters.
     voters: usize,
-    /// Of the others every such one does not answer the leader.
-    silent: usize,
-    /// Each is in one of three zones.
+    /// Every nth non-voter does not respond to the leader.
+    silent_every: usize,
+    /// Whether the servers are spread over three zones.
     zones: bool,
 }
 
-const PLAIN: Layout = Layout { voters: 5, silent: usize::MAX, zones: false };
+const PLAIN: Layout = Layout { voters: 5, silent_every: usize::MAX, zones: false };
 
-/// The members are in another order than that of their ids.
+/// Builds inputs whose configuration is not sorted by id.
 fn cluster(servers: usize, layout: Layout) -> Inputs {
     let mut situation = Situation::new("n00000");
     let mut members = situation.inputs.view.configuration.servers().to_vec();
     for number in 1..servers {
         let id = format!("n{number:05}");
-        // One configuration in the end, not one for each.
+        // Build the configuration once at the end, instead of once per server.
         situation.inputs.view.configuration = autopilot::membership::Configuration::default();
-        let votes = number < layout.voters;
-        situation = if votes { situation.voter(&id) } else { situation.nonvoter(&id) };
+        let is_voter = number < layout.voters;
+        situation = if is_voter { situation.voter(&id) } else { situation.nonvoter(&id) };
         if layout.zones {
             situation = situation.meta(&id, "zone", ["a", "b", "c"][number % 3]);
         }
         members.extend_from_slice(situation.inputs.view.configuration.servers());
-        if !votes && number.is_multiple_of(layout.silent) {
+        if !is_voter && number.is_multiple_of(layout.silent_every) {
             let stats = situation.inputs.view.stats.get_mut(&id.as_str().into()).unwrap();
             stats.last_contact = Some(std::time::Duration::from_secs(60));
         }
@@ -72,29 +71,29 @@ fn cluster(servers: usize, layout: Layout) -> Inputs {
     inputs
 }
 
-/// How often a round allocates once the rounds before it have left something to fill again.
+/// Counts the allocations of a round that can reuse the buffers of earlier rounds.
 fn allocations(servers: usize, layout: Layout, promoter: &dyn Promoter) -> u64 {
     let mut inputs = cluster(servers, layout);
-    let mut spare = RoundBuffers::default();
-    let mut last = None;
+    let mut buffers = RoundBuffers::default();
+    let mut last_count = None;
     for _ in 0..4 {
         let mut round = None;
-        let counted = allocation_counter::measure(|| {
-            round = Some(Round::run_with(&inputs, promoter, &mut spare));
+        let measured = allocation_counter::measure(|| {
+            round = Some(Round::run_with(&inputs, promoter, &mut buffers));
         });
-        let round = round.expect("it has run");
+        let round = round.expect("the round ran");
         assert_eq!(round.state.servers.len(), servers);
         inputs.now = inputs.now + std::time::Duration::from_secs(2);
-        spare.state = round.state;
-        spare.memory = std::mem::replace(&mut inputs.memory, round.memory);
-        last = Some(counted.count_total);
+        buffers.state = round.state;
+        buffers.memory = std::mem::replace(&mut inputs.memory, round.memory);
+        last_count = Some(measured.count_total);
     }
-    last.expect("there were rounds")
+    last_count.expect("at least one round ran")
 }
 
 #[test]
-fn a_steady_round_allocates_as_often_for_ten_thousand_servers_as_for_ten() {
-    let plain = Watcher { replicas: false };
+fn steady_round_allocations_are_independent_of_cluster_size() {
+    let plain = NoopPromoter { replicas: false };
     let few = allocations(10, PLAIN, &plain);
     assert!(few < 32, "{few} allocations");
     for servers in [1_000, 10_000] {
@@ -103,7 +102,7 @@ fn a_steady_round_allocates_as_often_for_ten_thousand_servers_as_for_ten() {
 }
 
 #[test]
-fn voters_cost_no_more_allocations_than_others() {
+fn voters_add_no_allocations() {
     let voters = Layout { voters: usize::MAX, ..PLAIN };
     let few = allocations(10, voters, &StablePromoter);
     for servers in [1_000, 10_000] {
@@ -112,45 +111,45 @@ fn voters_cost_no_more_allocations_than_others() {
 }
 
 #[test]
-fn who_stays_unhealthy_costs_no_allocation_either() {
-    let plain = Watcher { replicas: false };
-    let silent = Layout { silent: 7, ..PLAIN };
-    assert_eq!(allocations(1_000, silent, &plain), allocations(10, PLAIN, &plain));
+fn unhealthy_servers_add_no_allocations() {
+    let plain = NoopPromoter { replicas: false };
+    let silent_every = Layout { silent_every: 7, ..PLAIN };
+    assert_eq!(allocations(1_000, silent_every, &plain), allocations(10, PLAIN, &plain));
 }
 
 #[test]
-fn a_failure_domain_costs_allocations_and_who_stands_in_it_none() {
-    let plain = Watcher { replicas: false };
+fn failure_domains_allocate_per_domain_not_per_server() {
+    let plain = NoopPromoter { replicas: false };
     let zones = Layout { zones: true, ..PLAIN };
     let few = allocations(10, zones, &plain);
-    assert!(few > allocations(10, PLAIN, &plain), "zones are told");
+    assert!(few > allocations(10, PLAIN, &plain), "each zone should allocate");
     for servers in [1_000, 10_000] {
         assert_eq!(allocations(servers, zones, &plain), few, "for {servers} servers");
     }
 }
 
 #[test]
-fn what_a_promoter_says_of_everybody_takes_one_list() {
-    let replicas = Watcher { replicas: true };
+fn server_descriptions_share_one_allocation() {
+    let replicas = NoopPromoter { replicas: true };
     let (few, many) = (allocations(1_000, PLAIN, &replicas), allocations(8_000, PLAIN, &replicas));
     // The list doubles a few times as it grows.
     assert!(many <= few + 4, "{few} for 1,000 servers, {many} for 8,000");
 }
 
-/// The counter counts, and a round that has nothing to fill again allocates for everybody.
+/// Checks that the counter works: without buffers to reuse, a round allocates per server.
 #[test]
-fn a_first_round_allocates_for_every_server() {
+fn first_round_allocates_per_server() {
     let inputs = cluster(1_000, PLAIN);
-    let counted = allocation_counter::measure(|| {
-        drop(Round::run(&inputs, &Watcher { replicas: false }));
+    let measured = allocation_counter::measure(|| {
+        drop(Round::run(&inputs, &NoopPromoter { replicas: false }));
     });
-    assert!(counted.count_total > 100, "{}", counted.count_total);
+    assert!(measured.count_total > 100, "{}", measured.count_total);
 }
 
-/// A lookup of the dead for each of them would take lists, and time, as their number squared.
+/// Repeating the lookup of dead servers for each removal would be quadratic in allocations and time.
 #[test]
-fn what_is_done_about_the_dead_grows_in_step_with_their_number() {
-    let counted = |dead: usize| {
+fn dead_server_cleanup_allocations_grow_linearly() {
+    let count_allocations = |dead: usize| {
         let mut inputs = cluster(dead + 5, PLAIN);
         inputs.mode = Mode::Prune;
         for (id, server) in inputs.known.servers.iter_mut().skip(5) {
@@ -158,12 +157,12 @@ fn what_is_done_about_the_dead_grows_in_step_with_their_number() {
             inputs.memory.servers.get_mut(id).unwrap().healthy = false;
         }
         let mut step = None;
-        let counted = allocation_counter::measure(|| {
-            step = Round::run(&inputs, &Watcher { replicas: true }).plan.step;
+        let measured = allocation_counter::measure(|| {
+            step = Round::run(&inputs, &NoopPromoter { replicas: true }).plan.step;
         });
         assert!(matches!(step.unwrap().step, Step::Remove { .. }));
-        counted.count_total
+        measured.count_total
     };
-    let (few, many) = (counted(500), counted(5_000));
+    let (few, many) = (count_allocations(500), count_allocations(5_000));
     assert!(many < few * 11, "{few} for 500, {many} for 5,000");
 }

@@ -1,4 +1,4 @@
-//! What one can ask: why, what next, and what if.
+//! Explanations, dry-run plans and replay.
 
 use std::time::Duration;
 
@@ -25,43 +25,46 @@ fn explained(situation: &Situation, server: &str) -> Explanation {
     explain(&round.state, &round.plan, &id(server)).unwrap()
 }
 
-fn said(explanation: &Explanation, topic: Topic) -> Vec<(&'static str, &str)> {
+fn facts_about(explanation: &Explanation, topic: Topic) -> Vec<(&'static str, &str)> {
     let facts = explanation.facts.iter().filter(|fact| fact.topic == topic);
     facts.map(|fact| (fact.reason.code(), fact.text.as_str())).collect()
 }
 
 #[test]
-fn a_server_in_probation_is_told_when_it_may_vote() {
+fn explanation_shows_when_probation_ends() {
     let situation = Situation::plain("n1").nonvoter("n2").healthy_for("n2", Duration::from_secs(4));
     let explanation = explained(&situation, "n2");
-    assert_eq!(said(&explanation, Topic::Health), [("healthy", "Healthy for 4.0s.")]);
-    assert_eq!(said(&explanation, Topic::Vote), [("probation", "Non-voter: probation, 6.0s left of 10.0s.")]);
-    assert_eq!(said(&explanation, Topic::Removal), [("not-dead", "No removal planned.")]);
+    assert_eq!(facts_about(&explanation, Topic::Health), [("healthy", "Healthy for 4.0s.")]);
+    assert_eq!(
+        facts_about(&explanation, Topic::Vote),
+        [("probation", "Non-voter: probation, 6.0s left of 10.0s.")]
+    );
+    assert_eq!(facts_about(&explanation, Topic::Removal), [("not-dead", "No removal planned.")]);
     let vote = explanation.facts.iter().find(|fact| fact.topic == Topic::Vote).unwrap();
     assert_eq!(vote.earliest, Some(situation.inputs.now + Duration::from_secs(6)));
 }
 
 #[test]
-fn a_dead_server_is_told_every_broken_rule_and_why_it_stays() {
+fn explanation_lists_failed_checks_and_removal_blocker() {
     let situation =
         Situation::plain("n1").voter("n2").voter("n3").failed("n3").config(|config| config.min_quorum = 3);
     let explanation = explained(&situation, "n3");
-    let health = said(&explanation, Topic::Health);
+    let health = facts_about(&explanation, Topic::Health);
     assert_eq!(health.iter().map(|(code, _)| *code).collect::<Vec<_>>(), ["not-alive", "last-contact"]);
     assert_eq!(health[0].1, "Failed: no response for 60.0s.");
     assert_eq!(
-        said(&explanation, Topic::Removal),
+        facts_about(&explanation, Topic::Removal),
         [("min-quorum", "Not removed: would leave 2 voters, min_quorum is 3.")]
     );
     let text = explanation.to_string();
     assert!(text.contains("[min-quorum]") && text.contains("limit 200ms"), "{text}");
     let round = situation.round(&StablePromoter);
     assert_eq!(explain(&round.state, &round.plan, &id("n9")), None);
-    assert_eq!(said(&explained(&situation, "n1"), Topic::Vote), [("is-leader", "Leader and voter.")]);
+    assert_eq!(facts_about(&explained(&situation, "n1"), Topic::Vote), [("is-leader", "Leader and voter.")]);
 }
 
 #[test]
-fn a_proposal_follows_every_step_and_wait_to_the_goal() {
+fn dry_run_lists_all_steps_and_waits() {
     let mut situation = Situation::plain("n1").voter("n2").voter("n3").failed("n3");
     situation = situation.nonvoter("n4").healthy_for("n4", Duration::from_secs(3));
     let proposal = DryRunPlan::compute(&situation.inputs, &StablePromoter);
@@ -82,9 +85,9 @@ fn a_proposal_follows_every_step_and_wait_to_the_goal() {
     assert!(healthy.complete && healthy.steps.is_empty());
 }
 
-/// The steps of a proposal are those that the rounds then take.
+/// If nothing else changes, the rounds take exactly the steps of the dry run.
 #[test]
-fn a_proposal_comes_true_if_nothing_else_happens() {
+fn dry_run_matches_later_rounds() {
     let mut situation =
         Situation::plain("n1").voter("n2").voter("n3").voter("n6").voter("n7").failed("n3").stale("n2");
     situation = situation.nonvoter("n4").nonvoter("n5").stale("n5");
@@ -109,13 +112,13 @@ fn cluster() -> (FakeCluster, FakeApplication) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_approved_proposal_is_performed_and_a_stale_one_is_refused() {
+async fn apply_runs_current_plan_and_rejects_stale_plan() {
     let (cluster, application) = cluster();
     let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
     let autopilot = builder.start(Term(1)).await;
     let proposal = autopilot.plan().await.unwrap();
     assert_eq!(proposal.steps.len(), 2);
-    assert_eq!(cluster.performed(), [], "asking changes nothing");
+    assert_eq!(cluster.performed(), [], "a dry run must not change the cluster");
     let other = DryRunPlan { term: Term(2), ..proposal.clone() };
     let refused = autopilot.apply(other).await.unwrap_err();
     assert_eq!(refused, ApplyError::OtherTerm { proposed: Term(2), current: Term(1) });
@@ -129,7 +132,7 @@ async fn an_approved_proposal_is_performed_and_a_stale_one_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_approved_step_that_is_not_due_any_more_is_not_taken() {
+async fn apply_skips_step_that_is_no_longer_due() {
     let (cluster, application) = cluster();
     let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
     let autopilot = builder.start(Term(1)).await;
@@ -143,7 +146,7 @@ async fn an_approved_step_that_is_not_due_any_more_is_not_taken() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removal_on_request_starts_the_cool_down_of_the_next_one_unasked() {
+async fn requested_removal_starts_cool_down_for_automatic_removals() {
     let (cluster, application) = cluster();
     let mut config = Config { min_quorum: 1, ..Config::default() };
     config.removal.cool_down = Duration::from_secs(120);
@@ -161,9 +164,9 @@ async fn a_removal_on_request_starts_the_cool_down_of_the_next_one_unasked() {
     autopilot.stop().await;
 }
 
-/// What was done between the rounds, and the time that it takes until the next removal, are part of the record.
+/// Records include the changes made between rounds and the cool-down until the next removal.
 #[tokio::test(start_paused = true)]
-async fn a_replay_under_the_same_configuration_differs_nowhere() {
+async fn replay_with_same_config_matches() {
     let (cluster, application) = cluster();
     let config = Config { min_quorum: 3, ..Config::default() };
     application.set_config(Some(config));
@@ -172,15 +175,15 @@ async fn a_replay_under_the_same_configuration_differs_nowhere() {
     assert_eq!(cluster.ids().len(), 3);
     let records = autopilot.records().await.unwrap();
     let records: Vec<Record> = records.iter().map(|record| (**record).clone()).collect();
-    let again = replay(&records, Config::clone, &StablePromoter);
-    let different: Vec<_> = again.iter().filter(|round| round.differs()).collect();
-    assert!(different.is_empty(), "{different:#?}");
+    let replayed = replay(&records, Config::clone, &StablePromoter);
+    let differing: Vec<_> = replayed.iter().filter(|round| round.differs()).collect();
+    assert!(differing.is_empty(), "{differing:#?}");
     autopilot.stop().await;
 }
 
-/// In which the run did not look, and did not stand still either.
+/// No rounds run while a change is in flight, but that gap is not a process pause.
 #[tokio::test(start_paused = true)]
-async fn a_replay_takes_the_time_that_a_change_took_for_no_pause() {
+async fn replay_does_not_treat_slow_change_as_pause() {
     let (cluster, application) = cluster();
     let mut config = Config { min_quorum: 3, ..Config::default() };
     config.removal.cool_down = Duration::ZERO;
@@ -190,16 +193,16 @@ async fn a_replay_takes_the_time_that_a_change_took_for_no_pause() {
     let builder = autopilot_for(cluster.clone(), application).update_interval(second);
     let autopilot = builder.start(Term(1)).await;
     tokio::time::sleep(second * 30).await;
-    assert_eq!(cluster.ids().len(), 3, "one removal follows the other");
+    assert_eq!(cluster.ids().len(), 3, "both servers should be removed");
     let records = autopilot.records().await.unwrap();
-    let same = replay(records, Config::clone, &StablePromoter);
-    let different: Vec<_> = same.iter().filter(|round| round.differs()).collect();
-    assert!(different.is_empty(), "{different:#?}");
+    let replayed = replay(records, Config::clone, &StablePromoter);
+    let differing: Vec<_> = replayed.iter().filter(|round| round.differs()).collect();
+    assert!(differing.is_empty(), "{differing:#?}");
     autopilot.stop().await;
 }
 
 #[test]
-fn a_replay_that_judges_otherwise_takes_the_time_of_a_change_for_no_pause_either() {
+fn stricter_replay_does_not_treat_slow_change_as_pause() {
     let others = ["n2", "n3", "n4", "n5"];
     let mut situation = others.into_iter().fold(Situation::new("n1"), Situation::voter).failed("n5");
     situation = situation.config(|config| config.removal.floor_from_size = false);
@@ -212,42 +215,42 @@ fn a_replay_that_judges_otherwise_takes_the_time_of_a_change_for_no_pause_either
         records.push(Record { inputs: situation.inputs.clone(), step: round.plan.step });
         situation.inputs.now = situation.inputs.now + Duration::from_secs(9);
         situation.inputs.memory = round.memory;
-        // The run was busy for so long.
+        // Autopilot was busy with a change until a second ago.
         situation.inputs.memory.last_state_at = Some(situation.inputs.now - Duration::from_secs(1));
     }
     assert!(matches!(records[1].step.as_ref().unwrap().step, Step::Remove { .. }));
     let stricter =
         |config: &Config| Config { last_contact_threshold: Duration::from_millis(100), ..config.clone() };
-    let again = replay(&records, stricter, &StablePromoter);
+    let replayed = replay(&records, stricter, &StablePromoter);
     assert!(
-        again.iter().all(|round| !round.differs()),
-        "one late answer is no more than a doubt: {again:#?}"
+        replayed.iter().all(|round| !round.differs()),
+        "one late response should only make a server suspect: {replayed:#?}"
     );
 }
 
-/// What an earlier leader left may be read late, in the midst of a run.
+/// The previous leader's ledger may be loaded late, in the middle of a run.
 #[test]
-fn a_replay_follows_a_ledger_that_was_taken_over_in_the_midst_of_the_run() {
+fn replay_follows_ledger_loaded_mid_run() {
     let mut situation = Situation::new("n1").nonvoter("n2");
     let mut records = Vec::new();
     for second in [0, 2, 4] {
         situation.inputs.now = Situation::new("n1").inputs.now + Duration::from_secs(second);
         if second == 4 {
-            // It flapped under the leader before.
-            let seen = situation.inputs.memory.servers.get_mut(&id("n2")).unwrap();
-            (seen.flaps, seen.flaps_at, seen.flapping) = (4_000, situation.inputs.now, true);
+            // n2 flapped under the previous leader.
+            let history = situation.inputs.memory.servers.get_mut(&id("n2")).unwrap();
+            (history.flaps, history.flaps_at, history.flapping) = (4_000, situation.inputs.now, true);
         }
         let round = Round::run(&situation.inputs, &StablePromoter);
         records.push(Record { inputs: situation.inputs.clone(), step: round.plan.step });
         situation.inputs.memory = round.memory;
     }
     assert_eq!(records[2].step, None, "flapping");
-    let again = replay(&records, Config::clone, &StablePromoter);
-    assert!(again.iter().all(|round| !round.differs()), "{again:#?}");
+    let replayed = replay(&records, Config::clone, &StablePromoter);
+    assert!(replayed.iter().all(|round| !round.differs()), "{replayed:#?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn recorded_rounds_are_decided_again_and_differently_under_another_configuration() {
+async fn replay_with_other_config_reports_differences() {
     let (cluster, application) = cluster();
     let autopilot = autopilot_for(cluster.clone(), application).start(Term(1)).await;
     tokio::time::sleep(Duration::from_secs(30)).await;
@@ -255,12 +258,12 @@ async fn recorded_rounds_are_decided_again_and_differently_under_another_configu
     let records = autopilot.records().await.unwrap();
     let records: Vec<Record> = records.iter().map(|record| (**record).clone()).collect();
     let lines: Vec<String> = records.iter().map(|record| serde_json::to_string(record).unwrap()).collect();
-    let read: Vec<Record> = lines.iter().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert_eq!(read, records, "a record survives a file");
-    let again = replay(&records, Config::clone, &StablePromoter);
-    assert_eq!(again.len(), records.len());
-    assert!(again.iter().all(|round| !round.differs()), "the same inputs decide the same");
-    assert_eq!(again.iter().filter(|round| round.then.is_some()).count(), 2);
+    let parsed: Vec<Record> = lines.iter().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert_eq!(parsed, records, "records should round-trip through JSON");
+    let replayed = replay(&records, Config::clone, &StablePromoter);
+    assert_eq!(replayed.len(), records.len());
+    assert!(replayed.iter().all(|round| !round.differs()), "the same inputs should give the same decisions");
+    assert_eq!(replayed.iter().filter(|round| round.then.is_some()).count(), 2);
     let config = Config { min_quorum: 5, ..Config::reference() };
     let stricter = replay(&records, |_| config.clone(), &StablePromoter);
     let first = stricter.iter().find(|round| round.differs()).unwrap();
@@ -269,9 +272,9 @@ async fn recorded_rounds_are_decided_again_and_differently_under_another_configu
     autopilot.stop().await;
 }
 
-/// Health history follows the replay's own judgement: under a lower threshold the same silence is a change of health.
+/// A replay computes its own health history: under a lower threshold, the same delay changes a server's health.
 #[test]
-fn a_replay_carries_its_own_history() {
+fn replay_keeps_its_own_health_history() {
     let mut situation = Situation::plain("n1").nonvoter("n2").healthy_for("n2", Duration::from_secs(5));
     let mut records = Vec::new();
     for (second, contact) in [(0, 150), (2, 10), (4, 10), (6, 10)] {
@@ -284,22 +287,22 @@ fn a_replay_carries_its_own_history() {
         records.push(Record { inputs, step: round.plan.step });
         situation.inputs.memory = round.memory;
     }
-    assert!(matches!(records[3].step.as_ref().unwrap().step, Step::Promote { .. }), "10 s without a break");
+    assert!(matches!(records[3].step.as_ref().unwrap().step, Step::Promote { .. }), "healthy for 10 s");
     let config = Config { last_contact_threshold: Duration::from_millis(100), ..Config::reference() };
     let stricter = replay(&records, |_| config.clone(), &StablePromoter);
-    assert_eq!(stricter[3].replayed, None, "the break at the start restarts the probation");
+    assert_eq!(stricter[3].replayed, None, "the first failed check should restart probation");
     assert!(stricter[3].differs());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_plan_that_only_waits_is_refused_as_well_once_it_is_stale() {
+async fn apply_rejects_stale_plan_without_due_steps() {
     let servers = [Server::voter("n1", "n1.test:8300"), Server::nonvoter("n2", "n2.test:8300")];
     let cluster = FakeCluster::new(servers.to_vec());
     let application = FakeApplication::knowing(&["n1", "n2"]);
     let builder = autopilot_for(cluster.clone(), application).reconciliation(false);
     let autopilot = builder.start(Term(1)).await;
     let proposal = autopilot.plan().await.unwrap();
-    assert_eq!((proposal.steps.len(), proposal.due().count()), (1, 0), "its step has to wait");
+    assert_eq!((proposal.steps.len(), proposal.due().count()), (1, 0), "the step should not be due yet");
     cluster.edit(|view| view.configuration_index = autopilot::LogIndex(7));
     let stale = autopilot.apply(proposal).await.unwrap_err();
     assert!(matches!(stale, ApplyError::Stale { .. }), "{stale}");

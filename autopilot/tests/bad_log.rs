@@ -1,7 +1,9 @@
-//! A run that dies where nothing contains it, here by the log. What takes the logs is decided for a whole process (a part of
-//! the program that another thread reaches first is looked up there only), hence a test program with one test.
+//! The supervisor restarts a run that dies of an uncaught panic, injected here through the `tracing` subscriber.
+//!
+//! The subscriber must be global, because `tracing` caches a callsite's interest from the first thread that reaches it.
+//! So this test has its own process.
 
-#![allow(clippy::disallowed_methods, reason = "a driver's test measures on the runtime's paused clock")]
+#![allow(clippy::disallowed_methods, reason = "driver tests measure time on the runtime's paused clock")]
 
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,10 +13,10 @@ use autopilot::testing::{FakeApplication, FakeCluster, runtime_clock};
 use autopilot::{Autopilot, Leadership, Server, Term, WatchedLeadership, supervise};
 use tokio::sync::watch;
 
-/// A log that panics where autopilot logs that it starts, so many times.
-struct BadLog(AtomicU32);
+/// Panics the given number of times when autopilot logs its start.
+struct PanickingSubscriber(AtomicU32);
 
-impl tracing::Subscriber for BadLog {
+impl tracing::Subscriber for PanickingSubscriber {
     fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
         metadata.target().starts_with("autopilot::driver::task")
     }
@@ -28,8 +30,8 @@ impl tracing::Subscriber for BadLog {
     fn record_follows_from(&self, _: &tracing::span::Id, _: &tracing::span::Id) {}
 
     fn event(&self, _: &tracing::Event<'_>) {
-        let left = self.0.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1));
-        assert!(left.is_err(), "on purpose");
+        let remaining = self.0.fetch_update(Relaxed, Relaxed, |remaining| remaining.checked_sub(1));
+        assert!(remaining.is_err(), "injected panic");
     }
 
     fn enter(&self, _: &tracing::span::Id) {}
@@ -38,21 +40,21 @@ impl tracing::Subscriber for BadLog {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_that_dies_is_started_again_after_ever_longer_pauses() {
-    tracing::subscriber::set_global_default(BadLog(3.into())).expect("the first in this process");
+async fn crashed_run_restarts_with_exponential_backoff() {
+    tracing::subscriber::set_global_default(PanickingSubscriber(3.into())).expect("no subscriber is set yet");
     let (_leadership, watched) = watch::channel(Leadership::Leader { term: Term(1) });
     let cluster = FakeCluster::new(vec![Server::voter("n1", "n1.test:8300")]);
     let builder = Autopilot::builder(cluster, FakeApplication::knowing(&["n1"])).clock(runtime_clock());
     let supervisor = supervise(WatchedLeadership::from(watched), builder);
-    let began = tokio::time::Instant::now();
+    let start = tokio::time::Instant::now();
     let mut changes = supervisor.changes();
-    let lives = |run: &Option<Autopilot>| run.as_ref().is_some_and(|run| !run.state().is_empty());
-    let run = changes.wait_for(lives).await.unwrap().clone().unwrap();
-    let took = began.elapsed();
-    assert!(took >= Duration::from_secs(1 + 2 + 4) && took < Duration::from_secs(8), "{took:?}");
+    let has_state = |run: &Option<Autopilot>| run.as_ref().is_some_and(|run| !run.state().is_empty());
+    let run = changes.wait_for(has_state).await.unwrap().clone().unwrap();
+    let elapsed = start.elapsed();
+    assert!(elapsed >= Duration::from_secs(1 + 2 + 4) && elapsed < Duration::from_secs(8), "{elapsed:?}");
     assert_eq!(run.term(), Term(1));
     run.stop().await;
     tokio::time::sleep(Duration::from_secs(300)).await;
-    assert!(supervisor.current().is_none(), "somebody stopped it");
+    assert!(supervisor.current().is_none(), "a run that was stopped on request must not restart");
     supervisor.stop().await;
 }

@@ -62,11 +62,11 @@ impl Promoter for First {
 }
 
 /// Wraps a promoter, and optionally forwards `describe`.
-struct Witnessed(Box<dyn Promoter>, bool);
+struct Wrapper(Box<dyn Promoter>, bool);
 
-impl Promoter for Witnessed {
+impl Promoter for Wrapper {
     fn name(&self) -> &'static str {
-        "witnessed"
+        "wrapper"
     }
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
@@ -191,7 +191,7 @@ fn invalid_settings_are_refused() {
 
 #[test]
 fn wrapper_keeps_its_own_and_the_inner_descriptions() {
-    let promoter = Witnessed(Box::new(first(3)), false);
+    let promoter = Wrapper(Box::new(first(3)), false);
     let state = three().state(&promoter);
     assert_eq!(state.servers[&"n2".into()].node_type, NodeType::READ_REPLICA);
     assert_eq!(state.details["voters"], "3");
@@ -201,10 +201,11 @@ fn wrapper_keeps_its_own_and_the_inner_descriptions() {
 #[test]
 #[should_panic = "drops its node type"]
 fn conformance_rejects_a_forwarded_describe() {
-    Conformance::new().check(&Witnessed(Box::new(StablePromoter), true));
+    Conformance::new().check(&Wrapper(Box::new(StablePromoter), true));
 }
 
-fn seesaw(is_affected: fn(&ServerState) -> bool) -> impl Promoter {
+/// Alternately promotes and demotes the affected servers, so it never converges.
+fn oscillating(is_affected: fn(&ServerState) -> bool) -> impl Promoter {
     StablePromoter.extend_with(move |input, changes| {
         changes.promotions.retain(|it| input.state.server(&it.server).is_some_and(is_affected));
         for voter in input.reliable_voters().filter(|it| is_affected(it) && !it.is_leader()) {
@@ -216,19 +217,19 @@ fn seesaw(is_affected: fn(&ServerState) -> bool) -> impl Promoter {
 #[test]
 #[should_panic = "does not converge"]
 fn conformance_uses_the_given_tags() {
-    Conformance::new().tag("tier", ["gold"]).check(&seesaw(|it| it.meta.contains_key("tier")));
+    Conformance::new().tag("tier", ["gold"]).check(&oscillating(|it| it.meta.contains_key("tier")));
 }
 
 #[test]
 #[should_panic = "does not converge"]
 fn conformance_uses_the_given_situations() {
-    Conformance::new().situation(three().voter("db7")).check(&seesaw(|it| it.id.as_str() == "db7"));
+    Conformance::new().situation(three().voter("db7")).check(&oscillating(|it| it.id.as_str() == "db7"));
 }
 
 #[test]
 #[should_panic = "nothing was tested"]
 fn conformance_rejects_an_untested_promoter() {
-    Conformance::new().check(&seesaw(|it| it.meta.contains_key("tier")));
+    Conformance::new().check(&oscillating(|it| it.meta.contains_key("tier")));
 }
 
 #[test]

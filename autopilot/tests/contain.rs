@@ -1,6 +1,7 @@
-//! An engine, an application or a promoter that blocks its thread, panics or answers nonsense: it is reported, nothing is
-//! done on its word, and `stop` completes. In real time, since a thread that blocks holds a paused clock still; nothing here
-//! depends on how long anything takes.
+//! Isolation from an engine, application or promoter that blocks its thread, panics or returns invalid data: the fault is
+//! reported, autopilot does not act on the data, and `stop` completes.
+//!
+//! These tests use real time, because a blocked thread keeps a paused clock from advancing. None depends on timing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,28 +26,28 @@ use parking_lot::{Condvar, Mutex};
 
 const TERM: Term = Term(1);
 /// For what must happen sooner or later.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Blocks the threads that pass while it is shut, and counts them.
+/// Blocks and counts the threads that try to pass while it is closed.
 #[derive(Default)]
 struct Gate {
-    shut: Mutex<bool>,
+    closed: Mutex<bool>,
     opened: Condvar,
     waiting: AtomicUsize,
 }
 
 impl Gate {
     fn pass(&self) {
-        let mut shut = self.shut.lock();
-        while *shut {
+        let mut closed = self.closed.lock();
+        while *closed {
             self.waiting.fetch_add(1, Ordering::SeqCst);
-            self.opened.wait(&mut shut);
+            self.opened.wait(&mut closed);
             self.waiting.fetch_sub(1, Ordering::SeqCst);
         }
     }
 
-    fn set(&self, shut: bool) {
-        *self.shut.lock() = shut;
+    fn set_closed(&self, closed: bool) {
+        *self.closed.lock() = closed;
         self.opened.notify_all();
     }
 
@@ -55,12 +56,12 @@ impl Gate {
     }
 }
 
-/// Opens the gate when the test ends, however it ends: the runtime waits for its threads.
-struct Open(Arc<Gate>);
+/// Opens the gate on drop, even if the test panics, because the runtime waits for its threads.
+struct GateGuard(Arc<Gate>);
 
-impl Drop for Open {
+impl Drop for GateGuard {
     fn drop(&mut self) {
-        self.0.set(false);
+        self.0.set_closed(false);
     }
 }
 
@@ -70,9 +71,9 @@ struct Gated<T> {
     gate: Arc<Gate>,
 }
 
-fn gated<T>(inner: T) -> (Gated<T>, Open) {
+fn gated<T>(inner: T) -> (Gated<T>, GateGuard) {
     let gate = Arc::new(Gate::default());
-    (Gated { inner, gate: gate.clone() }, Open(gate))
+    (Gated { inner, gate: gate.clone() }, GateGuard(gate))
 }
 
 #[async_trait]
@@ -169,9 +170,9 @@ impl Cluster for Gated<FakeCluster> {
     }
 }
 
-/// What goes wrong in a promoter, and where.
+/// The promoter method in which a fault is injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Where {
+enum Method {
     Name,
     Changes,
     MayVote,
@@ -179,66 +180,66 @@ enum Where {
     Domain,
 }
 
-const EVERYWHERE: [Where; 5] =
-    [Where::Name, Where::Changes, Where::MayVote, Where::KeepFailed, Where::Domain];
+const METHODS: [Method; 5] =
+    [Method::Name, Method::Changes, Method::MayVote, Method::KeepFailed, Method::Domain];
 
-/// The default promoter with a mishap.
-struct Mishap {
-    at: Where,
+/// The default promoter, with a fault injected into one method.
+struct FaultyPromoter {
+    at: Method,
     then: Box<dyn Fn() + Send + Sync>,
 }
 
-impl Mishap {
-    fn reach(&self, at: Where) {
+impl FaultyPromoter {
+    fn inject(&self, at: Method) {
         if self.at == at {
             (self.then)();
         }
     }
 }
 
-impl Promoter for Mishap {
+impl Promoter for FaultyPromoter {
     fn name(&self) -> &str {
-        self.reach(Where::Name);
-        "mishap"
+        self.inject(Method::Name);
+        "faulty"
     }
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
-        self.reach(Where::Changes);
+        self.inject(Method::Changes);
         StablePromoter.changes(input)
     }
 
     fn may_vote(&self, _: &ServerState) -> bool {
-        self.reach(Where::MayVote);
+        self.inject(Method::MayVote);
         true
     }
 
     fn keep_failed(&self, _: &PromoterInput<'_>, _: &DeadServers) -> BTreeMap<ServerId, String> {
-        self.reach(Where::KeepFailed);
+        self.inject(Method::KeepFailed);
         BTreeMap::new()
     }
 
     fn failure_domain<'a>(&'a self, _: &'a ServerState) -> Option<&'a str> {
-        self.reach(Where::Domain);
+        self.inject(Method::Domain);
         None
     }
 }
 
-/// Asks for what makes no sense, and for the worst that does.
-struct Nonsense;
+/// Proposes invalid changes, and the most harmful valid ones.
+struct InvalidPromoter;
 
-impl Promoter for Nonsense {
+impl Promoter for InvalidPromoter {
     fn name(&self) -> &str {
         ""
     }
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
         let mut changes = Changes::default();
-        let strangers = [ServerId::from("stranger"), ServerId::from("")];
-        for id in input.state.servers.keys().chain(&strangers) {
+        let unknown_ids = [ServerId::from("stranger"), ServerId::from("")];
+        for id in input.state.servers.keys().chain(&unknown_ids) {
             changes.demote(id, "");
             changes.demote(id, "");
         }
-        changes.transfer_to(&strangers[0], "");
+        changes.transfer_to(&unknown_ids[0], "");
         changes
     }
 
@@ -255,20 +256,20 @@ fn server(id: &str) -> Server {
     Server::voter(id, format!("{id}.test:8300"))
 }
 
-/// Three voters, one member that waits for its vote and one without a vote that is dead.
-fn five() -> (FakeCluster, FakeApplication) {
-    let waiting = ["n4", "n5"].map(|id| Server::nonvoter(id, format!("{id}.test:8300")));
-    let cluster = FakeCluster::new(["n1", "n2", "n3"].map(server).into_iter().chain(waiting).collect());
+/// Three voters, the standby n4 and the dead non-voter n5.
+fn five_servers() -> (FakeCluster, FakeApplication) {
+    let nonvoters = ["n4", "n5"].map(|id| Server::nonvoter(id, format!("{id}.test:8300")));
+    let cluster = FakeCluster::new(["n1", "n2", "n3"].map(server).into_iter().chain(nonvoters).collect());
     cluster.silent("n5", Duration::from_secs(3_600));
     let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
-    let brief = Duration::from_millis(100);
-    application.set_config(Some(Config { server_stabilization_time: brief, ..Config::reference() }));
+    let short = Duration::from_millis(100);
+    application.set_config(Some(Config { server_stabilization_time: short, ..Config::reference() }));
     (cluster, application)
 }
 
 fn builder(cluster: impl Cluster, application: impl ApplicationIntegration) -> autopilot::Builder {
-    let brief = Duration::from_millis(40);
-    let intervals = Intervals { update: brief, reconcile: brief * 2, query: brief, change: brief };
+    let short = Duration::from_millis(40);
+    let intervals = Intervals { update: short, reconcile: short * 2, query: short, change: short };
     Autopilot::builder(cluster, application).intervals(intervals)
 }
 
@@ -279,150 +280,152 @@ async fn until(what: &str, mut so: impl FnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("never: {what}"));
+    tokio::time::timeout(TIMEOUT, wait).await.unwrap_or_else(|_| panic!("never: {what}"));
 }
 
-async fn stops(autopilot: &Autopilot) {
-    tokio::time::timeout(PATIENCE, autopilot.stop()).await.expect("stop completes");
+async fn assert_stops(autopilot: &Autopilot) {
+    tokio::time::timeout(TIMEOUT, autopilot.stop()).await.expect("stop completes");
     assert_eq!(autopilot.status(), Status::NotRunning);
     assert!(autopilot.state().is_empty());
 }
 
-/// The dead member is gone, and nobody else.
-fn settled(cluster: &FakeCluster) -> bool {
+/// Whether the dead server was removed, and no other.
+fn is_dead_server_removed(cluster: &FakeCluster) -> bool {
     cluster.ids().iter().map(ServerId::as_str).eq(["n1", "n2", "n3", "n4"])
 }
 
-/// What it proposes. The engine and the application have so little time here that a busy machine may miss it: then it is asked
-/// again.
-async fn proposed(autopilot: &Autopilot) -> Result<DryRunPlan, RequestError> {
-    let asking = async {
+/// Requests a dry run. Retries when a busy machine misses the short engine and application deadlines.
+async fn dry_run(autopilot: &Autopilot) -> Result<DryRunPlan, RequestError> {
+    let retry = async {
         loop {
             match autopilot.plan().await {
                 Err(RequestError::Cluster(_) | RequestError::LedgerUnread { .. }) => {}
-                answer => return answer,
+                response => return response,
             }
         }
     };
-    tokio::time::timeout(PATIENCE, asking).await.expect("both answer")
+    tokio::time::timeout(TIMEOUT, retry).await.expect("the engine and the application should respond")
 }
 
-/// Whether the last plan complains about the promoter.
-fn complains(autopilot: &Autopilot) -> bool {
+/// Whether the last plan reports a promoter fault.
+fn reports_promoter_fault(autopilot: &Autopilot) -> bool {
     autopilot.last_plan().decisions.iter().any(|decision| decision.reason.code() == "promoter-fault")
 }
 
 // One worker thread, so that a call that blocked it would block everything.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn an_application_that_blocks_its_thread_is_left_alone_and_asked_again_later() {
-    let (cluster, application) = five();
-    let (application, open) = gated(application);
-    open.0.set(true);
+async fn blocked_application_is_skipped_and_retried() {
+    let (cluster, application) = five_servers();
+    let (application, guard) = gated(application);
+    guard.0.set_closed(true);
     let autopilot = builder(cluster.clone(), application.clone()).start(TERM).await;
-    until("the engine is shown", || autopilot.state().servers.len() == 5).await;
+    until("the state lists the engine's servers", || autopilot.state().servers.len() == 5).await;
     let before = autopilot.state().at;
-    until("rounds go on", || autopilot.state().at > before + Duration::from_millis(400)).await;
+    until("rounds continue", || autopilot.state().at > before + Duration::from_millis(400)).await;
     assert!(!autopilot.state().healthy && cluster.performed().is_empty());
-    // Each kind of call at most once, however many rounds there were.
-    assert!(open.0.waiting() <= 7, "{} threads are blocked", open.0.waiting());
-    open.0.set(false);
-    until("it works again", || settled(&cluster)).await;
-    open.0.set(true);
-    stops(&autopilot).await;
+    // At most one call of each kind is blocked, however many rounds ran.
+    assert!(guard.0.waiting() <= 7, "{} threads are blocked", guard.0.waiting());
+    guard.0.set_closed(false);
+    until("the dead server is removed", || is_dead_server_removed(&cluster)).await;
+    guard.0.set_closed(true);
+    assert_stops(&autopilot).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn an_engine_that_blocks_its_thread_never_keeps_it_from_stopping() {
-    let (cluster, application) = five();
-    let (gated_cluster, open) = gated(cluster.clone());
-    open.0.set(true);
+async fn blocked_engine_does_not_prevent_stop() {
+    let (cluster, application) = five_servers();
+    let (gated_cluster, guard) = gated(cluster.clone());
+    guard.0.set_closed(true);
     let autopilot = builder(gated_cluster, application).start(TERM).await;
     for _ in 0..5 {
-        let answer = autopilot.compute_state().await;
-        assert!(matches!(answer, Err(RequestError::Cluster(ClusterError::Unavailable { .. }))), "{answer:?}");
+        let response = autopilot.compute_state().await;
+        assert!(
+            matches!(response, Err(RequestError::Cluster(ClusterError::Unavailable { .. }))),
+            "{response:?}"
+        );
     }
-    assert_eq!(open.0.waiting(), 1, "one thread, however often it is asked");
-    open.0.set(false);
-    until("it works again", || settled(&cluster)).await;
-    open.0.set(true);
+    assert_eq!(guard.0.waiting(), 1, "repeated requests should block only one thread");
+    guard.0.set_closed(false);
+    until("the dead server is removed", || is_dead_server_removed(&cluster)).await;
+    guard.0.set_closed(true);
     assert!(autopilot.add_server("n6", "n6:1").await.is_err());
-    stops(&autopilot).await;
+    assert_stops(&autopilot).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_promoter_that_blocks_its_thread_is_reported_and_not_asked_again_before_it_returns() {
-    for at in EVERYWHERE {
-        let (cluster, application) = five();
+async fn blocked_promoter_is_reported_and_not_called_again() {
+    for at in METHODS {
+        let (cluster, application) = five_servers();
         let gate = Arc::new(Gate::default());
-        let open = Open(gate.clone());
-        open.0.set(true);
-        let mishap = Mishap { at, then: Box::new(move || gate.pass()) };
-        let autopilot = builder(cluster.clone(), application).promoter(mishap).start(TERM).await;
-        until("it is reported", || complains(&autopilot)).await;
+        let guard = GateGuard(gate.clone());
+        guard.0.set_closed(true);
+        let promoter = FaultyPromoter { at, then: Box::new(move || gate.pass()) };
+        let autopilot = builder(cluster.clone(), application).promoter(promoter).start(TERM).await;
+        until("the fault is reported", || reports_promoter_fault(&autopilot)).await;
         let before = autopilot.state().at;
-        until("rounds go on", || autopilot.state().at > before + Duration::from_millis(400)).await;
+        until("rounds continue", || autopilot.state().at > before + Duration::from_millis(400)).await;
         let state = autopilot.state();
-        let waits = state.server(&"n4".into()).unwrap();
-        assert!(waits.health.healthy, "the others are judged nonetheless");
-        assert_eq!(waits.blocked_by.as_ref().unwrap().reason.code(), "promoter-fault");
-        assert_eq!(cluster.performed(), [], "nothing is done on the word of nobody: {at:?}");
-        assert_eq!(open.0.waiting(), 1, "one thread, however many rounds: {at:?}");
-        let proposal = proposed(&autopilot).await;
+        let standby = state.server(&"n4".into()).unwrap();
+        assert!(standby.health.healthy, "health checks should continue");
+        assert_eq!(standby.blocked_by.as_ref().unwrap().reason.code(), "promoter-fault");
+        assert_eq!(cluster.performed(), [], "no change without the promoter: {at:?}");
+        assert_eq!(guard.0.waiting(), 1, "repeated rounds should block only one thread: {at:?}");
+        let proposal = dry_run(&autopilot).await;
         assert!(matches!(proposal, Err(RequestError::Promoter { .. })), "{proposal:?}");
-        // Of a round in which nobody was asked it is no difference that somebody would answer now.
-        let again =
+        // A round that could not call the promoter replays the same, although the promoter now responds.
+        let replayed =
             autopilot::core::replay(autopilot.records().await.unwrap(), Config::clone, &StablePromoter);
-        assert!(!again.is_empty() && !again.iter().any(ReplayedRound::differs), "{again:?}");
-        open.0.set(false);
-        until("it works again", || settled(&cluster)).await;
-        until("nothing is wrong any more", || !complains(&autopilot)).await;
-        open.0.set(true);
-        stops(&autopilot).await;
+        assert!(!replayed.is_empty() && !replayed.iter().any(ReplayedRound::differs), "{replayed:?}");
+        guard.0.set_closed(false);
+        until("the dead server is removed", || is_dead_server_removed(&cluster)).await;
+        until("the fault clears", || !reports_promoter_fault(&autopilot)).await;
+        guard.0.set_closed(true);
+        assert_stops(&autopilot).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_promoter_that_panics_or_answers_nonsense_is_reported_and_stops() {
-    for at in EVERYWHERE {
-        let (cluster, application) = five();
-        let mishap = Mishap { at, then: Box::new(|| panic!("on purpose")) };
-        let autopilot = builder(cluster.clone(), application).promoter(mishap).start(TERM).await;
-        until("it is reported", || complains(&autopilot)).await;
+async fn panicking_or_invalid_promoter_is_reported() {
+    for at in METHODS {
+        let (cluster, application) = five_servers();
+        let promoter = FaultyPromoter { at, then: Box::new(|| panic!("injected panic")) };
+        let autopilot = builder(cluster.clone(), application).promoter(promoter).start(TERM).await;
+        until("the fault is reported", || reports_promoter_fault(&autopilot)).await;
         let state = autopilot.state();
-        // The dead one may be gone already.
+        // The dead server may already have been removed.
         assert!((4..=5).contains(&state.servers.len()) && state.quorum == 2, "{at:?}: {state:?}");
-        stops(&autopilot).await;
+        assert_stops(&autopilot).await;
         let member = |id: &str| cluster.ids().iter().any(|member| member.as_str() == id);
         assert!(["n1", "n2", "n3", "n4"].into_iter().all(member), "{at:?}: {:?}", cluster.ids());
-        assert!(at != Where::KeepFailed || member("n5"), "it could not say whom to keep");
+        assert!(at != Method::KeepFailed || member("n5"), "no removal if `keep_failed` panics");
     }
-    let (cluster, application) = five();
-    let autopilot = builder(cluster.clone(), application).promoter(Nonsense).start(TERM).await;
-    until("it is reported", || complains(&autopilot)).await;
+    let (cluster, application) = five_servers();
+    let autopilot = builder(cluster.clone(), application).promoter(InvalidPromoter).start(TERM).await;
+    until("the fault is reported", || reports_promoter_fault(&autopilot)).await;
     let before = autopilot.state().at;
-    until("rounds go on", || autopilot.state().at > before + Duration::from_millis(400)).await;
-    stops(&autopilot).await;
+    until("rounds continue", || autopilot.state().at > before + Duration::from_millis(400)).await;
+    assert_stops(&autopilot).await;
     let view = cluster.view().await.unwrap();
     assert!(view.is_leader && view.configuration.is_voter(&"n1".into()), "the leader stays: {view:?}");
 }
 
-/// Says whatever a broken application could.
-struct Babble {
-    number: AtomicUsize,
+/// An application that returns invalid data from every method.
+struct InvalidApplication {
+    config_calls: AtomicUsize,
 }
 
 #[async_trait]
-impl ApplicationIntegration for Babble {
+impl ApplicationIntegration for InvalidApplication {
     async fn config(&self) -> Option<Config> {
-        // One that can be used first, then one that cannot.
-        match self.number.fetch_add(1, Ordering::SeqCst) {
+        // A valid configuration first, then invalid ones.
+        match self.config_calls.fetch_add(1, Ordering::SeqCst) {
             0 => Some(Config::reference()),
             _ => Some(Config { max_trailing_logs: 0, min_quorum: usize::MAX, ..Config::reference() }),
         }
     }
 
     async fn known_servers(&self) -> Result<Vec<KnownServer>, ApplicationError> {
-        // The leader twice, strangers, nobody with an address, and none of the others.
+        // A duplicate leader, unknown ids, empty addresses and missing members.
         let ids = ["n1", "n1", "", "stranger", "\u{0}", "n2"];
         Ok(ids.map(|id| KnownServer::alive(id, "")).into_iter().collect())
     }
@@ -432,46 +435,47 @@ impl ApplicationIntegration for Babble {
     }
 
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
-        let (state, memory, hand) = (State::default(), History::default(), Overrides::default());
-        let ledger = Ledger::export(&state, &memory, &hand, &Config::default(), Time::NEVER);
+        let (state, memory, overrides) = (State::default(), History::default(), Overrides::default());
+        let ledger = Ledger::export(&state, &memory, &overrides, &Config::default(), Time::NEVER);
         Ok(Some(StoredLedger { ledger: ledger.encode(), age: Duration::MAX, age_min: Duration::MAX }))
     }
 
     async fn fetch_server_stats(&self, _: &[KnownServer]) -> Option<BTreeMap<ServerId, ServerStats>> {
-        let far = ServerStats {
+        let extreme = ServerStats {
             last_contact: Some(Duration::MAX),
             last_term: Term(u64::MAX),
             last_index: LogIndex(u64::MAX),
         };
-        Some(["n2", "n3", "n4", "stranger"].map(|id| (id.into(), far)).into_iter().collect())
+        Some(["n2", "n3", "n4", "stranger"].map(|id| (id.into(), extreme)).into_iter().collect())
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn an_application_that_answers_nonsense_changes_nothing_and_is_stopped() {
-    let (cluster, _) = five();
-    let autopilot = builder(cluster.clone(), Babble { number: AtomicUsize::new(0) }).start(TERM).await;
+async fn invalid_application_data_causes_no_changes() {
+    let (cluster, _) = five_servers();
+    let autopilot =
+        builder(cluster.clone(), InvalidApplication { config_calls: AtomicUsize::new(0) }).start(TERM).await;
     let before = autopilot.state().at;
-    until("rounds go on", || autopilot.state().at > before + Duration::from_millis(400)).await;
+    until("rounds continue", || autopilot.state().at > before + Duration::from_millis(400)).await;
     let state = autopilot.state();
-    assert_eq!((state.servers.len(), state.healthy), (5, false), "strangers are no members");
-    assert_eq!(state.healthy_voters_count(), 1, "only the leader can be vouched for");
-    assert_eq!(cluster.performed(), [], "without a quorum in sight nothing is changed");
-    stops(&autopilot).await;
+    assert_eq!((state.servers.len(), state.healthy), (5, false), "unknown servers must not become members");
+    assert_eq!(state.healthy_voters_count(), 1, "only the leader should be healthy");
+    assert_eq!(cluster.performed(), [], "no change without a healthy quorum");
+    assert_stops(&autopilot).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn an_engine_that_blocks_its_thread_keeps_one_however_often_autopilot_is_started_again() {
-    let (cluster, application) = five();
-    let (gated_cluster, open) = gated(cluster.clone());
-    open.0.set(true);
+async fn blocked_engine_holds_one_thread_across_restarts() {
+    let (cluster, application) = five_servers();
+    let (gated_cluster, guard) = gated(cluster.clone());
+    guard.0.set_closed(true);
     let builder = builder(gated_cluster, application);
     for term in 1..=5 {
         builder.start(Term(term)).await;
     }
     let autopilot = builder.start(TERM).await;
-    assert_eq!(open.0.waiting(), 1, "one thread, however many runs ask");
-    open.0.set(false);
-    until("it works again", || settled(&cluster)).await;
-    stops(&autopilot).await;
+    assert_eq!(guard.0.waiting(), 1, "repeated runs should block only one thread");
+    guard.0.set_closed(false);
+    until("the dead server is removed", || is_dead_server_removed(&cluster)).await;
+    assert_stops(&autopilot).await;
 }

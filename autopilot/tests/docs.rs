@@ -1,4 +1,4 @@
-//! What the documentation says about autopilot is what the code says. `UPDATE_DOCS=1` rewrites the generated parts.
+//! Checks autopilot's documentation against the code. `UPDATE_DOCS=1` rewrites the generated sections.
 
 use std::fmt::Write as _;
 
@@ -6,13 +6,13 @@ use autopilot::{Config, Reason};
 
 const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/design/autopilot.md");
 
-fn reasons() -> String {
+fn reason_table() -> String {
     let rows = Reason::MEANINGS.iter().map(|(code, meaning)| format!("| `{code}` | {meaning} |\n"));
     format!("| code | meaning |\n|---|---|\n{}", rows.collect::<String>())
 }
 
 /// Descriptions of the top-level settings. The others are in groups.
-const FIRST: [(&str, &str); 5] = [
+const TOP_LEVEL: [(&str, &str); 5] = [
     ("cleanup_dead_servers", "whether dead servers are removed without a request"),
     ("last_contact_threshold", "a server without leader contact for longer than this is unhealthy"),
     ("max_trailing_logs", "a server that trails the leader by more entries than this is unhealthy"),
@@ -23,30 +23,31 @@ const FIRST: [(&str, &str); 5] = [
     ("server_stabilization_time", "how long a server must be healthy before it is promoted"),
 ];
 
-fn first() -> String {
+fn top_level_table() -> String {
     let config = serde_json::to_value(Config::default()).unwrap();
-    let rows = FIRST.map(|(key, meaning)| format!("| `{key}` | {} | {meaning} |\n", shown(&config[key])));
+    let rows =
+        TOP_LEVEL.map(|(key, meaning)| format!("| `{key}` | {} | {meaning} |\n", format_value(&config[key])));
     format!("| tunable | default | meaning |\n|---|---|---|\n{}", rows.concat())
 }
 
-fn others() -> String {
+fn group_table() -> String {
     let config = serde_json::to_value(Config::default()).unwrap();
     let reference = serde_json::to_value(Config::reference()).unwrap();
     let mut rows = String::new();
     for (key, value) in config.as_object().unwrap() {
         let Some(group) = value.as_object() else {
-            assert!(FIRST.iter().any(|(first, _)| first == key), "{key} is in no table");
+            assert!(TOP_LEVEL.iter().any(|(name, _)| name == key), "{key} is in no table");
             continue;
         };
         for (inner, value) in group {
-            let (value, reference) = (shown(value), shown(&reference[key][inner]));
+            let (value, reference) = (format_value(value), format_value(&reference[key][inner]));
             writeln!(rows, "| `{key}.{inner}` | {value} | {reference} |").unwrap();
         }
     }
     format!("| tunable | default | `Config::reference()` |\n|---|---|---|\n{rows}")
 }
 
-fn shown(value: &serde_json::Value) -> String {
+fn format_value(value: &serde_json::Value) -> String {
     match value {
         serde_json::Value::Null => String::from("-"),
         serde_json::Value::String(text) => text.clone(),
@@ -54,19 +55,20 @@ fn shown(value: &serde_json::Value) -> String {
     }
 }
 
-/// The text with the part between the two marks replaced.
-fn with_part(text: &str, name: &str, part: &str) -> String {
+/// Replaces the text between the markers of the section `name`.
+fn replace_section(text: &str, name: &str, section: &str) -> String {
     let (start, end) = (format!("<!-- generated: {name} -->\n"), format!("<!-- end: {name} -->\n"));
-    let (before, rest) = text.split_once(&start).unwrap_or_else(|| panic!("no part {name}"));
-    let (_, after) = rest.split_once(&end).unwrap_or_else(|| panic!("no end of part {name}"));
-    format!("{before}{start}\n{part}\n{end}{after}")
+    let (before, rest) = text.split_once(&start).unwrap_or_else(|| panic!("no section {name}"));
+    let (_, after) = rest.split_once(&end).unwrap_or_else(|| panic!("section {name} has no end marker"));
+    format!("{before}{start}\n{section}\n{end}{after}")
 }
 
 #[test]
-fn the_documentation_lists_every_reason_and_default() {
+fn documentation_lists_every_reason_and_default() {
     let text = std::fs::read_to_string(PATH).unwrap();
-    let parts = [("reasons", reasons()), ("first", first()), ("others", others())];
-    let expected = parts.iter().fold(text.clone(), |text, (name, part)| with_part(&text, name, part));
+    let sections = [("reasons", reason_table()), ("first", top_level_table()), ("others", group_table())];
+    let expected =
+        sections.iter().fold(text.clone(), |text, (name, section)| replace_section(&text, name, section));
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(PATH, expected).unwrap();
         return;
@@ -75,13 +77,13 @@ fn the_documentation_lists_every_reason_and_default() {
 }
 
 #[test]
-fn the_tests_that_the_comparison_names_exist() {
+fn tests_named_in_reference_readme_exist() {
     let text = include_str!("reference/README.md");
     let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests")).unwrap();
     let files = files.map(|file| file.unwrap().path()).filter(|path| path.is_file());
     let sources: Vec<_> = files.map(|path| std::fs::read_to_string(path).unwrap()).collect();
-    let last = |line: &'static str| line.strip_suffix("` |")?.rsplit('`').next();
-    let tests: Vec<_> = text.lines().filter(|line| line.starts_with("| `")).filter_map(last).collect();
+    let last_cell = |line: &'static str| line.strip_suffix("` |")?.rsplit('`').next();
+    let tests: Vec<_> = text.lines().filter(|line| line.starts_with("| `")).filter_map(last_cell).collect();
     assert!(tests.len() > 10, "{tests:?}");
     for test in tests {
         assert!(sources.iter().any(|source| source.contains(&format!("fn {test}("))), "no test {test}");

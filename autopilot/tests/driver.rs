@@ -1,4 +1,4 @@
-//! The running autopilot with a played engine and application, in paused time: no test waits for the clock.
+//! The driver with a fake engine and application. Time is paused, so no test waits for the clock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,8 +34,8 @@ fn cluster(voters: &[&str], nonvoters: &[&str]) -> FakeCluster {
     FakeCluster::new(voters.chain(nonvoters).collect())
 }
 
-/// An application that wants the plain rules; those beyond them are tested in `hand.rs`.
-fn knowing(ids: &[&str]) -> FakeApplication {
+/// An application that knows `ids` and uses `Config::reference()`. The `overrides` tests cover the default rules.
+fn reference_application(ids: &[&str]) -> FakeApplication {
     let application = FakeApplication::knowing(ids);
     application.set_config(Some(Config::reference()));
     application
@@ -45,7 +45,9 @@ async fn seconds(seconds: u64) {
     sleep(Duration::from_secs(seconds)).await;
 }
 
-fn drain(events: &mut broadcast::Receiver<autopilot::Event>) -> Vec<(EventKind, String, &'static str)> {
+fn drain_events(
+    events: &mut broadcast::Receiver<autopilot::Event>,
+) -> Vec<(EventKind, String, &'static str)> {
     let mut drained = Vec::new();
     while let Ok(event) = events.try_recv() {
         drained.push((event.what, event.server.to_string(), event.reason.code()));
@@ -54,8 +56,8 @@ fn drain(events: &mut broadcast::Receiver<autopilot::Event>) -> Vec<(EventKind, 
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_state_is_there_when_start_returns() {
-    let application = knowing(&["n1", "n2", "n3"]);
+async fn first_state_is_ready_when_start_returns() {
+    let application = reference_application(&["n1", "n2", "n3"]);
     let autopilot = autopilot_for(cluster(&["n1", "n2", "n3"], &[]), application.clone()).start(TERM).await;
     assert_eq!(autopilot.status(), Status::Running);
     let state = autopilot.state();
@@ -69,48 +71,48 @@ async fn the_first_state_is_there_when_start_returns() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_leader_waits_for_first_answers_before_it_calls_anybody_unhealthy() {
+async fn new_leader_awaits_first_responses_before_reporting_health() {
     let cluster = cluster(&["n1", "n2", "n3"], &[]);
-    let application = knowing(&["n1", "n2", "n3"]);
-    for unheard in ["n2", "n3"] {
-        cluster.edit(|view| view.stats.get_mut(&id(unheard)).unwrap().last_contact = None);
+    let application = reference_application(&["n1", "n2", "n3"]);
+    for voter in ["n2", "n3"] {
+        cluster.edit(|view| view.stats.get_mut(&id(voter)).unwrap().last_contact = None);
     }
-    let later = cluster.clone();
+    let engine = cluster.clone();
     tokio::spawn(async move {
         sleep(Duration::from_millis(100)).await;
-        later.in_contact("n2");
-        later.in_contact("n3");
+        engine.in_contact("n2");
+        engine.in_contact("n3");
     });
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
     let first = application.states().first().cloned().unwrap();
     assert!(first.healthy, "{first:#?}");
-    assert_eq!(application.states().len(), 1, "what was looked at while waiting is not published");
+    assert_eq!(application.states().len(), 1, "states computed while waiting must not be published");
     autopilot.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_that_never_answers_does_not_hold_up_the_first_state() {
+async fn unresponsive_voter_does_not_block_first_state() {
     let cluster = cluster(&["n1", "n2", "n3"], &[]);
-    let application = knowing(&["n1", "n2", "n3"]);
+    let application = reference_application(&["n1", "n2", "n3"]);
     cluster.edit(|view| view.stats.get_mut(&id("n3")).unwrap().last_contact = None);
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
     let state = autopilot.state();
-    assert!(!state.is_empty(), "the wait ends within the budget of a start");
+    assert!(!state.is_empty(), "the wait should end before the start deadline");
     assert!(state.servers[&id("n2")].health.healthy);
     assert_eq!(state.servers[&id("n3")].health.reasons[0].code(), "no-contact");
-    // Nobody is waited for whom the application does not call alive.
+    // Autopilot does not wait for servers that the application does not report as alive.
     application.status("n3", NodeStatus::Failed);
-    let again = autopilot_for(cluster, application).start(TERM).await;
-    assert_eq!(again.state().at, again.state().first_state_at);
-    assert!(again.now().since(again.state().at).is_zero(), "without any wait");
+    let second_run = autopilot_for(cluster, application).start(TERM).await;
+    assert_eq!(second_run.state().at, second_run.state().first_state_at);
+    assert!(second_run.now().since(second_run.state().at).is_zero(), "start should not wait");
     autopilot.stop().await;
-    again.stop().await;
+    second_run.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_joiner_is_promoted_after_probation_and_not_before() {
+async fn new_server_is_promoted_only_after_probation() {
     let cluster = cluster(&["n1"], &[]);
-    let application = knowing(&["n1", "n2"]);
+    let application = reference_application(&["n1", "n2"]);
     let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
     let mut events = autopilot.events();
     let added = autopilot.add_server("n2", "n2.test:8300").await.unwrap();
@@ -123,29 +125,29 @@ async fn a_joiner_is_promoted_after_probation_and_not_before() {
     assert!(blocked.earliest.unwrap() > autopilot.now());
     seconds(15).await;
     assert_eq!(cluster.voters(), [id("n1"), id("n2")]);
-    assert_eq!(autopilot.state().voters.len(), 2, "the state shows the step without waiting");
-    let told = drain(&mut events);
-    assert_eq!(told[0], (EventKind::Added, "n2".into(), "requested"));
-    assert!(told.contains(&(EventKind::Promoted, "n2".into(), "policy")), "{told:?}");
+    assert_eq!(autopilot.state().voters.len(), 2, "the state should show the promotion at once");
+    let emitted = drain_events(&mut events);
+    assert_eq!(emitted[0], (EventKind::Added, "n2".into(), "requested"));
+    assert!(emitted.contains(&(EventKind::Promoted, "n2".into(), "policy")), "{emitted:?}");
     autopilot.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn work_of_several_steps_goes_on_at_every_update() {
+async fn pending_steps_continue_at_every_update() {
     let cluster = cluster(&["n1"], &["n2", "n3", "n4"]);
-    let application = knowing(&["n1", "n2", "n3", "n4"]);
+    let application = reference_application(&["n1", "n2", "n3", "n4"]);
     let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
     seconds(17).await;
-    assert_eq!(cluster.voters().len(), 4, "10 s of probation and an update for each");
-    let expected = cluster.performed().len();
-    assert_eq!(expected, 3);
+    assert_eq!(cluster.voters().len(), 4, "10 s of probation, then one promotion per update");
+    let changes = cluster.performed().len();
+    assert_eq!(changes, 3);
     autopilot.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn watching_only_changes_nothing_until_enabled() {
+async fn disabled_reconciliation_makes_no_changes() {
     let cluster = cluster(&["n1"], &["n2"]);
-    let application = knowing(&["n1", "n2"]);
+    let application = reference_application(&["n1", "n2"]);
     let builder = autopilot_for(cluster.clone(), application).reconciliation(false);
     let autopilot = builder.start(TERM).await;
     seconds(60).await;
@@ -160,9 +162,9 @@ async fn watching_only_changes_nothing_until_enabled() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn dead_servers_are_removed_and_the_application_forgets_the_failed_ones() {
+async fn cleanup_removes_dead_servers_and_notifies_application() {
     let cluster = cluster(&["n1", "n2", "n3"], &["n4"]);
-    let application = knowing(&["n1", "n2", "n3"]);
+    let application = reference_application(&["n1", "n2", "n3"]);
     application.status("n3", NodeStatus::Failed);
     cluster.silent("n3", Duration::from_secs(60));
     cluster.silent("n4", Duration::from_secs(60));
@@ -174,33 +176,33 @@ async fn dead_servers_are_removed_and_the_application_forgets_the_failed_ones() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_taken_away_after_the_clock_leapt_and_the_timers_did_not() {
+async fn clock_jump_suspends_removals() {
     let cluster = cluster(&["n1", "n2", "n3"], &["n4"]);
     let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
-    let (time, leapt) = (runtime_clock(), Arc::new(AtomicU64::new(0)));
-    let counted = leapt.clone();
-    let clock = Clock::new(move || time.now() + Duration::from_secs(counted.load(Ordering::Relaxed)));
+    let (time, jump_secs) = (runtime_clock(), Arc::new(AtomicU64::new(0)));
+    let offset = jump_secs.clone();
+    let clock = Clock::new(move || time.now() + Duration::from_secs(offset.load(Ordering::Relaxed)));
     let autopilot = Autopilot::builder(cluster.clone(), application.clone()).clock(clock).start(TERM).await;
-    let (mut events, begun) = (autopilot.events(), autopilot.now());
+    let (mut events, start) = (autopilot.events(), autopilot.now());
     seconds(20).await;
-    assert!(drain(&mut events).iter().all(|(what, ..)| *what != EventKind::Suspended));
+    assert!(drain_events(&mut events).iter().all(|(what, ..)| *what != EventKind::Suspended));
 
-    // The machine was suspended. Meanwhile n4 died, and its death is long enough ago for any rule.
-    leapt.fetch_add(3_600, Ordering::Relaxed);
+    // The machine was suspended, so the clock jumps but timers do not. n4 has been dead for longer than any grace period.
+    jump_secs.fetch_add(3_600, Ordering::Relaxed);
     application.status("n4", NodeStatus::Failed);
     cluster.silent("n4", Duration::from_secs(3_600));
     seconds(9).await;
-    let suspended = drain(&mut events).into_iter().find(|(what, ..)| *what == EventKind::Suspended);
+    let suspended = drain_events(&mut events).into_iter().find(|(what, ..)| *what == EventKind::Suspended);
     assert_eq!(suspended.map(|(.., reason)| reason), Some("suspended"));
     assert_eq!(cluster.ids().len(), 4);
-    assert!(autopilot.now().since(begun) > Duration::from_secs(3_600), "{}", autopilot.now());
+    assert!(autopilot.now().since(start) > Duration::from_secs(3_600), "{}", autopilot.now());
     autopilot.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removal_on_request_reports_who_went_and_why_the_others_stay() {
+async fn requested_cleanup_reports_removed_and_kept_servers() {
     let cluster = cluster(&["n1", "n2", "n3"], &["n4", "n5"]);
-    let application = knowing(&["n1", "n2", "n3", "n4"]);
+    let application = reference_application(&["n1", "n2", "n3", "n4"]);
     application.set_config(Some(Config {
         cleanup_dead_servers: false,
         min_quorum: 3,
@@ -225,9 +227,9 @@ async fn a_removal_on_request_reports_who_went_and_why_the_others_stay() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removal_that_the_engine_refuses_is_reported() {
+async fn removal_refused_by_engine_is_reported() {
     let cluster = cluster(&["n1", "n2", "n3"], &[]);
-    let application = knowing(&["n1", "n2"]);
+    let application = reference_application(&["n1", "n2"]);
     let autopilot = autopilot_for(cluster.clone(), application).reconciliation(false).start(TERM).await;
     cluster.fail_next(ClusterError::OutcomeUnknown { reason: "leadership was lost".into() });
     let report = autopilot.remove_dead_servers().await.unwrap();
@@ -237,27 +239,27 @@ async fn a_removal_that_the_engine_refuses_is_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_step_decided_on_an_older_configuration_is_not_taken() {
+async fn step_planned_on_outdated_configuration_is_rejected() {
     let cluster = cluster(&["n1"], &["n2"]);
-    let application = knowing(&["n1", "n2"]);
+    let application = reference_application(&["n1", "n2"]);
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
     let mut events = autopilot.events();
     seconds(8).await;
     cluster.fail_next(ClusterError::ConfigurationMoved { index: LogIndex(7) });
     seconds(3).await;
     assert_eq!(cluster.performed(), []);
-    let told = drain(&mut events);
-    assert_eq!(told, [(EventKind::Failed, "n2".into(), "engine-refused")]);
+    let emitted = drain_events(&mut events);
+    assert_eq!(emitted, [(EventKind::Failed, "n2".into(), "engine-refused")]);
     seconds(12).await;
-    assert_eq!(cluster.voters().len(), 2, "decided again on what is");
+    assert_eq!(cluster.voters().len(), 2, "the step should be planned again on the current configuration");
     autopilot.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn in_another_term_or_without_leadership_nothing_is_changed() {
+async fn no_changes_after_term_change_or_leadership_loss() {
     for (term, is_leader) in [(Term(2), true), (TERM, false)] {
         let cluster = cluster(&["n1"], &["n2", "n3"]);
-        let application = knowing(&["n1", "n2"]);
+        let application = reference_application(&["n1", "n2"]);
         let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
         cluster.edit(|view| (view.term, view.is_leader) = (term, is_leader));
         seconds(60).await;
@@ -273,11 +275,10 @@ async fn in_another_term_or_without_leadership_nothing_is_changed() {
     }
 }
 
-// S2
 #[tokio::test(start_paused = true)]
-async fn s2_a_stopped_autopilot_holds_no_state_and_the_next_run_starts_fresh() {
+async fn s2_stop_clears_state_and_restart_begins_fresh() {
     let cluster = cluster(&["n1"], &["n2"]);
-    let application = knowing(&["n1", "n2"]);
+    let application = reference_application(&["n1", "n2"]);
     let builder = autopilot_for(cluster.clone(), application.clone());
     for _ in 0..20 {
         let autopilot = builder.start(TERM).await;
@@ -286,34 +287,33 @@ async fn s2_a_stopped_autopilot_holds_no_state_and_the_next_run_starts_fresh() {
         assert_eq!(autopilot.status(), Status::NotRunning);
         assert!(autopilot.state().is_empty() && autopilot.last_plan().decisions.is_empty());
         assert!(changes.has_changed().is_err() || changes.borrow().is_empty());
-        assert!(application.states().last().unwrap().is_empty(), "the application is told");
+        assert!(application.states().last().unwrap().is_empty(), "the application should be notified");
         assert_eq!(autopilot.voters_count().await, Err(RequestError::NotRunning));
     }
     seconds(9).await;
-    let again = builder.start(TERM).await;
+    let second_run = builder.start(TERM).await;
     seconds(9).await;
-    assert_eq!(cluster.performed(), [], "a new run watches a joiner for the whole time");
-    again.stop().await;
+    assert_eq!(cluster.performed(), [], "a new run should restart probation");
+    second_run.stop().await;
 }
 
-// A delegate that hangs or panics.
 #[tokio::test(start_paused = true)]
-async fn an_application_that_hangs_or_panics_delays_and_never_stops_it() {
+async fn hung_or_panicking_application_only_delays_autopilot() {
     for behaviour in [Behaviour::Hang, Behaviour::Panic] {
         let cluster = cluster(&["n1", "n2", "n3"], &["n4"]);
         cluster.silent("n4", Duration::from_secs(60));
-        let application = knowing(&["n1", "n2", "n3"]);
+        let application = reference_application(&["n1", "n2", "n3"]);
         application.behave(behaviour);
         let builder = autopilot_for(cluster.clone(), application.clone());
         let autopilot = timeout(Duration::from_secs(2), builder.start(TERM)).await.expect("start is bounded");
         seconds(60).await;
-        assert_eq!(cluster.performed(), [], "an application that does not answer removes nobody");
-        assert_eq!(autopilot.state().servers.len(), 4, "the engine is shown nonetheless");
+        assert_eq!(cluster.performed(), [], "no removal while the application does not respond");
+        assert_eq!(autopilot.state().servers.len(), 4, "the state should still list the engine's servers");
         assert!(!autopilot.state().healthy);
         application.behave(Behaviour::Answer);
         seconds(30).await;
         assert!(autopilot.state().healthy, "{behaviour:?}: {:#?}", autopilot.state());
-        assert_eq!(cluster.ids().len(), 3, "the stale server went");
+        assert_eq!(cluster.ids().len(), 3, "the stale server should be removed");
         application.behave(behaviour);
         timeout(Duration::from_secs(5), autopilot.stop()).await.expect("stop is bounded");
         assert!(autopilot.state().is_empty());
@@ -321,10 +321,10 @@ async fn an_application_that_hangs_or_panics_delays_and_never_stops_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_engine_that_hangs_or_panics_never_keeps_it_from_stopping() {
+async fn hung_or_panicking_engine_does_not_prevent_stop() {
     for behaviour in [Behaviour::Hang, Behaviour::Panic] {
         let cluster = cluster(&["n1"], &["n2"]);
-        let application = knowing(&["n1", "n2"]);
+        let application = reference_application(&["n1", "n2"]);
         cluster.views(behaviour);
         let builder = autopilot_for(cluster.clone(), application);
         let autopilot = timeout(Duration::from_secs(2), builder.start(TERM)).await.expect("start is bounded");
@@ -334,22 +334,22 @@ async fn an_engine_that_hangs_or_panics_never_keeps_it_from_stopping() {
         cluster.changes(behaviour);
         let mut events = autopilot.events();
         seconds(30).await;
-        let told = drain(&mut events);
-        assert!(told.contains(&(EventKind::Failed, "n2".into(), "engine-refused")), "{told:?}");
-        let asked = autopilot.clone();
-        let pending = tokio::spawn(async move { asked.add_server("n3", "n3:1").await });
+        let emitted = drain_events(&mut events);
+        assert!(emitted.contains(&(EventKind::Failed, "n2".into(), "engine-refused")), "{emitted:?}");
+        let handle = autopilot.clone();
+        let pending = tokio::spawn(async move { handle.add_server("n3", "n3:1").await });
         sleep(Duration::from_millis(1)).await;
         timeout(Duration::from_secs(1), autopilot.stop()).await.expect("stop does not wait for the engine");
-        let answer = pending.await.unwrap();
-        assert!(answer.is_err(), "{answer:?}");
+        let response = pending.await.unwrap();
+        assert!(response.is_err(), "{response:?}");
         assert!(autopilot.state().is_empty());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_engine_that_falls_silent_leaves_no_stale_state() {
+async fn unresponsive_engine_clears_state() {
     let cluster = cluster(&["n1"], &[]);
-    let autopilot = autopilot_for(cluster.clone(), knowing(&["n1"])).start(TERM).await;
+    let autopilot = autopilot_for(cluster.clone(), reference_application(&["n1"])).start(TERM).await;
     assert!(autopilot.state().healthy);
     cluster.views(Behaviour::Hang);
     seconds(30).await;
@@ -360,15 +360,15 @@ async fn an_engine_that_falls_silent_leaves_no_stale_state() {
     autopilot.stop().await;
 }
 
-// S9: the application asks for the state while it is told of it.
-struct Asks {
+/// Reads the state from inside `notify_state`.
+struct ReentrantApplication {
     inner: FakeApplication,
     autopilot: parking_lot::Mutex<Option<Autopilot>>,
-    seen: parking_lot::Mutex<usize>,
+    notifications: parking_lot::Mutex<usize>,
 }
 
 #[async_trait::async_trait]
-impl ApplicationIntegration for Asks {
+impl ApplicationIntegration for ReentrantApplication {
     async fn config(&self) -> Option<Config> {
         self.inner.config().await
     }
@@ -380,64 +380,68 @@ impl ApplicationIntegration for Asks {
     async fn notify_state(&self, state: &Arc<autopilot::State>) {
         let autopilot = self.autopilot.lock().clone();
         if let Some(autopilot) = autopilot {
-            let asked = autopilot.state();
-            assert_eq!(asked.at, state.at);
-            *self.seen.lock() += 1;
+            let queried = autopilot.state();
+            assert_eq!(queried.at, state.at);
+            *self.notifications.lock() += 1;
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn s9_the_state_may_be_asked_for_while_it_is_told() {
-    let application = Arc::new(Asks {
-        inner: knowing(&["n1"]),
+async fn s9_state_can_be_read_inside_notification() {
+    let application = Arc::new(ReentrantApplication {
+        inner: reference_application(&["n1"]),
         autopilot: parking_lot::Mutex::new(None),
-        seen: parking_lot::Mutex::new(0),
+        notifications: parking_lot::Mutex::new(0),
     });
     let autopilot = autopilot_for(cluster(&["n1"], &[]), application.clone()).start(TERM).await;
     *application.autopilot.lock() = Some(autopilot.clone());
     seconds(11).await;
-    assert_eq!(*application.seen.lock(), 5);
+    assert_eq!(*application.notifications.lock(), 5);
     *application.autopilot.lock() = None;
     autopilot.stop().await;
 }
 
-// S8: a state computed on demand comes from the one owner, and nothing is kept of it.
+// The task that owns the state also computes on-demand states, and does not store them.
 #[tokio::test(start_paused = true)]
-async fn s8_a_state_on_demand_is_fresh_and_leaves_nothing_behind() {
-    let (cluster, application) = (cluster(&["n1"], &[]), knowing(&["n1"]));
+async fn s8_on_demand_state_is_fresh_and_not_stored() {
+    let (cluster, application) = (cluster(&["n1"], &[]), reference_application(&["n1"]));
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
-    let (before, told) = (autopilot.state(), application.states().len());
+    let (before, notifications) = (autopilot.state(), application.states().len());
     let records = autopilot.records().await.unwrap().len();
     sleep(Duration::from_millis(100)).await;
     cluster.edit(|view| view.configuration = Configuration::new(vec![Server::voter("n1", "moved:1")]));
     let state = autopilot.compute_state().await.unwrap();
     assert_eq!(state.servers[&id("n1")].address.as_str(), "moved:1");
     assert!(state.at > before.at);
-    assert!(Arc::ptr_eq(&before, &autopilot.state()), "it is not published");
-    assert_eq!(application.states().len(), told, "nobody is told");
+    assert!(Arc::ptr_eq(&before, &autopilot.state()), "the state must not be published");
+    assert_eq!(application.states().len(), notifications, "the application must not be notified");
     let after = autopilot.records().await.unwrap();
     assert_eq!(after.len(), records);
     seconds(2).await;
     let next = autopilot.records().await.unwrap().last().unwrap().inputs.clone();
-    assert_eq!(next.memory.last_state_at, Some(before.at), "the next round goes on from the last one");
+    assert_eq!(
+        next.memory.last_state_at,
+        Some(before.at),
+        "the next round should follow the last regular one"
+    );
     autopilot.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn servers_are_added_moved_replaced_and_removed_on_request() {
+async fn requests_add_move_replace_and_remove_servers() {
     let cluster = cluster(&["n1", "n2", "n3"], &[]);
-    let application = knowing(&["n1", "n2", "n3", "n4"]);
+    let application = reference_application(&["n1", "n2", "n3", "n4"]);
     let autopilot = autopilot_for(cluster.clone(), application).reconciliation(false).start(TERM).await;
     assert_eq!(autopilot.add_server("n2", "n2.test:8300").await, Ok(AddServerOutcome::Unchanged));
     let moved = autopilot.add_server("n2", "elsewhere:1").await.unwrap();
     assert!(matches!(moved, AddServerOutcome::AddressChanged { .. }));
-    assert_eq!(cluster.voters().len(), 3, "it keeps its vote");
+    assert_eq!(cluster.voters().len(), 3, "a moved voter should keep its vote");
     let replaced = autopilot.add_server("n4", "elsewhere:1").await.unwrap();
     assert!(matches!(replaced, AddServerOutcome::Added { removed, .. } if removed == [id("n2")]));
-    let taken = autopilot.add_server("n5", "n3.test:8300").await.unwrap_err();
+    let conflict = autopilot.add_server("n5", "n3.test:8300").await.unwrap_err();
     let expected = AddServerError::TooManyRemovals { id: id("n5"), would_remove: 1, allowed: 0 };
-    assert_eq!(taken, expected);
+    assert_eq!(conflict, expected);
     let leader = autopilot.add_server("n5", "n1.test:8300").await.unwrap_err();
     assert!(matches!(leader, AddServerError::AddressOfLeader { .. }));
     autopilot.remove_server("n4").await.unwrap();
@@ -448,15 +452,15 @@ async fn servers_are_added_moved_replaced_and_removed_on_request() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newcomer_takes_nobodys_place_who_answers_and_no_quorum() {
+async fn address_takeover_protects_live_servers_and_quorum() {
     let cluster = cluster(&["n1", "n2", "n3"], &[]);
-    let application = knowing(&["n1", "n2", "n3"]);
+    let application = reference_application(&["n1", "n2", "n3"]);
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
-    // It claims the address of a server that answers.
+    // n9 claims the address of a server that still responds.
     let refused = autopilot.admit("n9", "n2.test:8300", Some(1)).await.unwrap_err();
-    let AddServerError::AddressTaken { id: newcomer, server, reason } = &refused else { panic!("{refused}") };
-    assert_eq!((newcomer, server, reason.code()), (&id("n9"), &id("n2"), "still-answers"));
-    // A person may say so, as long as the others do.
+    let AddServerError::AddressTaken { id: new_id, server, reason } = &refused else { panic!("{refused}") };
+    assert_eq!((new_id, server, reason.code()), (&id("n9"), &id("n2"), "still-answers"));
+    // An operator may replace a responsive server, but not at the cost of the quorum.
     application.status("n3", NodeStatus::Failed);
     cluster.silent("n3", Duration::from_secs(60));
     let refused = autopilot.add_server("n9", "n2.test:8300").await.unwrap_err();
@@ -467,16 +471,16 @@ async fn a_newcomer_takes_nobodys_place_who_answers_and_no_quorum() {
         "server n9 has the address of server n2, which cannot be removed: would leave 1 healthy voter, quorum is 2"
     );
     assert_eq!(cluster.performed(), []);
-    // The dead one makes room.
+    // A dead server is evicted.
     let added = autopilot.admit("n9", "n3.test:8300", Some(1)).await.unwrap();
     assert!(matches!(added, AddServerOutcome::Added { removed, .. } if removed == [id("n3")]));
     autopilot.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_address_is_not_given_away_below_the_minimum() {
+async fn address_takeover_respects_min_quorum() {
     let cluster = cluster(&["n1", "n2", "n3", "n4"], &[]);
-    let application = knowing(&["n1", "n2", "n3", "n4"]);
+    let application = reference_application(&["n1", "n2", "n3", "n4"]);
     application.set_config(Some(Config { min_quorum: 4, ..Config::reference() }));
     let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
     let refused = autopilot.add_server("n9", "n2.test:8300").await.unwrap_err();
@@ -487,9 +491,9 @@ async fn an_address_is_not_given_away_below_the_minimum() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_request_is_told_with_what_it_was_decided_on_also_if_it_fails() {
+async fn requests_are_audited_with_inputs_even_on_failure() {
     let cluster = cluster(&["n1", "n2", "n3"], &[]);
-    let application = knowing(&["n1", "n2", "n3"]);
+    let application = reference_application(&["n1", "n2", "n3"]);
     let builder = autopilot_for(cluster.clone(), application).reconciliation(false);
     let autopilot = builder.start(TERM).await;
     autopilot.add_server("n4", "n4.test:8300").await.unwrap();
@@ -505,23 +509,24 @@ async fn every_request_is_told_with_what_it_was_decided_on_also_if_it_fails() {
     assert_eq!(kinds, [(Added, "n4"), (Removed, "n4"), (Failed, "n3"), (Failed, "n5"), (Transferred, "n3")]);
     let records = autopilot.records().await.unwrap();
     for event in &audit {
-        let of = |record: &Arc<autopilot::core::Record>| Some(record.inputs.hash_of_all()) == event.inputs;
-        let record = records.iter().find(|record| of(record)).expect("the hash finds the record");
+        let has_hash =
+            |record: &Arc<autopilot::core::Record>| Some(record.inputs.hash_of_all()) == event.inputs;
+        let record = records.iter().find(|record| has_hash(record)).expect("a record with the event's hash");
         assert_eq!(event.decided_on, Some(record.inputs.view.configuration_index), "{event:?}");
     }
     autopilot.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removal_of_unknown_outcome_is_recorded_once_it_shows() {
-    for by_itself in [false, true] {
+async fn removal_with_unknown_outcome_is_recorded_once_observed() {
+    for automatic in [false, true] {
         let cluster = cluster(&["n1", "n2", "n3", "n4", "n5"], &[]);
-        let application = knowing(&["n1", "n2", "n3", "n4", "n5"]);
+        let application = reference_application(&["n1", "n2", "n3", "n4", "n5"]);
         let builder = autopilot_for(cluster.clone(), application.clone());
         let autopilot = builder.start(TERM).await;
         let unknown = ClusterError::OutcomeUnknown { reason: String::from("no answer") };
         cluster.fail_next(unknown);
-        match by_itself {
+        match automatic {
             true => {
                 application.status("n5", NodeStatus::Left);
                 seconds(11).await;
@@ -530,33 +535,33 @@ async fn a_removal_of_unknown_outcome_is_recorded_once_it_shows() {
         }
         assert_eq!(autopilot.tombstones().await.unwrap(), []);
         cluster.edit(|view| {
-            let gone = autopilot::membership::ConfigurationChange::RemoveServer { id: id("n5") };
-            view.configuration = view.configuration.apply(&gone).unwrap();
+            let removal = autopilot::membership::ConfigurationChange::RemoveServer { id: id("n5") };
+            view.configuration = view.configuration.apply(&removal).unwrap();
             view.configuration_index = LogIndex(view.configuration_index.0 + 50);
         });
         seconds(3).await;
-        let stones = autopilot.tombstones().await.unwrap();
-        assert_eq!(stones.len(), 1);
+        let tombstones = autopilot.tombstones().await.unwrap();
+        assert_eq!(tombstones.len(), 1);
         let index = cluster.view().await.unwrap().configuration_index;
-        assert_eq!((&stones[0].id, stones[0].index), (&id("n5"), Some(index)));
+        assert_eq!((&tombstones[0].id, tombstones[0].index), (&id("n5"), Some(index)));
         let audit = autopilot.audit().await.unwrap();
         let kinds: Vec<_> = audit.iter().map(|event| event.what).collect();
         assert_eq!(kinds, [EventKind::Failed, EventKind::Removed]);
         assert_eq!(audit[0].decided_on, audit[1].decided_on);
         let memory = autopilot.records().await.unwrap().last().unwrap().inputs.memory.clone();
-        assert_eq!(memory.removals.len(), 1, "it counts against the budget, whoever asked");
+        assert_eq!(memory.removals.len(), 1, "requested and automatic removals both use the budget");
         autopilot.stop().await;
     }
 }
 
-/// An engine that loses leadership by what it is asked for, and does not come to answering.
-struct Leaves {
+/// An engine that loses leadership during a removal or transfer, and never responds to the request.
+struct StepsDownEngine {
     inner: FakeCluster,
     leadership: watch::Sender<Leadership>,
 }
 
-impl Leaves {
-    async fn leave(&self, edit: impl FnOnce(&mut ClusterView)) {
+impl StepsDownEngine {
+    async fn step_down(&self, edit: impl FnOnce(&mut ClusterView)) {
         self.inner.edit(|view| {
             edit(view);
             view.is_leader = false;
@@ -567,7 +572,7 @@ impl Leaves {
 }
 
 #[async_trait::async_trait]
-impl Cluster for Leaves {
+impl Cluster for StepsDownEngine {
     async fn view(&self) -> Result<ClusterView, ClusterError> {
         self.inner.view().await
     }
@@ -600,7 +605,7 @@ impl Cluster for Leaves {
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ClusterError> {
         self.inner.remove_server(id, expected).await?;
-        self.leave(|view| view.leader = None).await;
+        self.step_down(|view| view.leader = None).await;
         Ok(LogIndex(0))
     }
 
@@ -610,23 +615,23 @@ impl Cluster for Leaves {
             sleep(Duration::from_millis(300)).await;
             inner.edit(|view| view.leader = Some(to));
         });
-        self.leave(|view| view.leader = None).await;
+        self.step_down(|view| view.leader = None).await;
         Ok(())
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_ends_leadership_is_told_nonetheless() {
-    for ordered in [false, true] {
+async fn change_that_ends_leadership_still_emits_event() {
+    for drained in [false, true] {
         let inner = cluster(&["n1", "n2", "n3"], &[]);
-        let application = knowing(&["n1", "n2", "n3"]);
+        let application = reference_application(&["n1", "n2", "n3"]);
         let (leadership, watched) = watch::channel(Leadership::Leader { term: TERM });
-        let engine = Leaves { inner: inner.clone(), leadership };
+        let engine = StepsDownEngine { inner: inner.clone(), leadership };
         let supervisor =
             supervise(WatchedLeadership::from(watched), autopilot_for(engine, application.clone()));
         let mut changes = supervisor.changes();
         let autopilot = changes.wait_for(Option::is_some).await.unwrap().clone().unwrap();
-        let what = match ordered {
+        let expected = match drained {
             true => {
                 autopilot.drain("n1", "").await.unwrap();
                 EventKind::Transferred
@@ -638,20 +643,20 @@ async fn what_ends_leadership_is_told_nonetheless() {
         };
         changes.wait_for(Option::is_none).await.unwrap();
         autopilot.stop().await;
-        let told = application.events();
-        let last = told.last().unwrap();
-        assert_eq!(last.what, what);
+        let events = application.events();
+        let last = events.last().unwrap();
+        assert_eq!(last.what, expected);
         assert!(last.decided_on.is_some() && last.inputs.is_some());
         supervisor.stop().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_hands_leadership_over_is_told_although_that_ends_the_run() {
+async fn leadership_transfer_responds_although_run_ends() {
     let inner = cluster(&["n1", "n2", "n3"], &[]);
     let (leadership, watched) = watch::channel(Leadership::Leader { term: TERM });
-    let engine = Leaves { inner: inner.clone(), leadership };
-    let builder = autopilot_for(engine, knowing(&["n1", "n2", "n3"]));
+    let engine = StepsDownEngine { inner: inner.clone(), leadership };
+    let builder = autopilot_for(engine, reference_application(&["n1", "n2", "n3"]));
     let supervisor = supervise(WatchedLeadership::from(watched), builder);
     let autopilot = supervisor.changes().wait_for(Option::is_some).await.unwrap().clone().unwrap();
     let bob = autopilot.acting_as(autopilot::overrides::Actor::named("bob"));
@@ -660,9 +665,10 @@ async fn who_hands_leadership_over_is_told_although_that_ends_the_run() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_decided_on_a_configuration_that_another_leader_may_undo() {
+async fn uncommitted_configuration_blocks_changes() {
     let cluster = cluster(&["n1", "n2", "n3"], &[]);
-    let autopilot = autopilot_for(cluster.clone(), knowing(&["n1", "n2", "n3"])).start(TERM).await;
+    let autopilot =
+        autopilot_for(cluster.clone(), reference_application(&["n1", "n2", "n3"])).start(TERM).await;
     cluster.edit(|view| view.configuration_committed = false);
     let index = cluster.view().await.unwrap().configuration_index;
     let added = autopilot.add_server("n4", "n4.test:8300").await.unwrap_err();
@@ -671,24 +677,25 @@ async fn nothing_is_decided_on_a_configuration_that_another_leader_may_undo() {
     let refused = RequestError::Cluster(ClusterError::ChangeInProgress { index });
     assert_eq!(removed, Err(RemoveServerError::Request(refused)));
     assert_eq!(cluster.performed(), []);
-    // Who is there already needs no change.
-    let there = autopilot.add_server("n3", "n3.test:8300").await;
-    assert_eq!(there, Ok(AddServerOutcome::Unchanged));
+    // Adding an existing member needs no change.
+    let existing = autopilot.add_server("n3", "n3.test:8300").await;
+    assert_eq!(existing, Ok(AddServerOutcome::Unchanged));
     autopilot.stop().await;
 }
 
-// A change that was decided before its leader was deposed, and reaches it after it was elected again.
+// The change is planned before the leader is deposed, and reaches the engine after its re-election.
 #[tokio::test(start_paused = true)]
-async fn a_change_decided_in_an_earlier_term_is_made_only_on_the_same_configuration() {
+async fn change_from_earlier_term_requires_unchanged_configuration() {
     for moved in [false, true] {
         let cluster = cluster(&["n1", "n2", "n3"], &["n4"]);
-        let late = Late { inner: cluster.clone(), moved };
-        let autopilot = autopilot_for(late, knowing(&["n1", "n2", "n3", "n4"])).start(TERM).await;
+        let engine = ReelectedEngine { inner: cluster.clone(), moved };
+        let autopilot =
+            autopilot_for(engine, reference_application(&["n1", "n2", "n3", "n4"])).start(TERM).await;
         let mut events = autopilot.events();
         let before = cluster.view().await.unwrap();
         seconds(30).await;
         let view = cluster.view().await.unwrap();
-        let refused = drain(&mut events).into_iter().any(|(what, ..)| what == EventKind::Failed);
+        let refused = drain_events(&mut events).into_iter().any(|(what, ..)| what == EventKind::Failed);
         assert_eq!((refused, view.configuration.is_voter(&id("n4"))), (moved, !moved));
         assert_eq!(view.configuration.voters_count(), if moved { 2 } else { 4 });
         assert!(view.term > before.term);
@@ -696,15 +703,14 @@ async fn a_change_decided_in_an_earlier_term_is_made_only_on_the_same_configurat
     }
 }
 
-/// An engine that is deposed and elected again while a change is on its way; if `moved`, the other leader removes a voter
-/// meanwhile.
-struct Late {
+/// An engine that is deposed and re-elected while a change is in flight. If `moved`, the interim leader removes a voter.
+struct ReelectedEngine {
     inner: FakeCluster,
     moved: bool,
 }
 
 #[async_trait::async_trait]
-impl Cluster for Late {
+impl Cluster for ReelectedEngine {
     fn capabilities(&self) -> Capabilities {
         self.inner.capabilities()
     }
@@ -753,25 +759,25 @@ impl Cluster for Late {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refusal_is_told_once() {
+async fn refusal_is_reported_once() {
     let cluster = cluster(&["n1", "n2", "n3"], &[]);
-    let application = knowing(&["n1", "n2", "n3"]);
+    let application = reference_application(&["n1", "n2", "n3"]);
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
     let mut events = autopilot.events();
     application.status("n2", NodeStatus::Failed);
     application.status("n3", NodeStatus::Failed);
     seconds(60).await;
-    let told = drain(&mut events);
-    let refusals: Vec<_> = told.iter().filter(|(what, ..)| *what == EventKind::Refused).collect();
-    assert_eq!(refusals.len(), 2, "{told:?}");
-    assert!(told.contains(&(EventKind::BecameUnhealthy, "n2".into(), "not-alive")));
+    let emitted = drain_events(&mut events);
+    let refusals: Vec<_> = emitted.iter().filter(|(what, ..)| *what == EventKind::Refused).collect();
+    assert_eq!(refusals.len(), 2, "{emitted:?}");
+    assert!(emitted.contains(&(EventKind::BecameUnhealthy, "n2".into(), "not-alive")));
     autopilot.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_supervisor_starts_on_gain_and_has_stopped_on_loss() {
+async fn supervisor_starts_and_stops_with_leadership() {
     let cluster = cluster(&["n1"], &[]);
-    let application = knowing(&["n1"]);
+    let application = reference_application(&["n1"]);
     let (leadership, watched) = watch::channel(Leadership::Follower);
     let supervisor = supervise(WatchedLeadership::from(watched), autopilot_for(cluster, application.clone()));
     let mut changes = supervisor.changes();
@@ -780,11 +786,11 @@ async fn a_supervisor_starts_on_gain_and_has_stopped_on_loss() {
     changes.changed().await.unwrap();
     let first = supervisor.current().unwrap();
     assert!(first.state().healthy);
-    // Another term without a visible loss in between is another run.
+    // A new term starts a new run, even if the loss of leadership was not observed.
     leadership.send_replace(Leadership::Leader { term: Term(5) });
     let second = changes.wait_for(|run| run.as_ref().is_some_and(|run| run.term() == Term(5))).await;
     let second = second.unwrap().clone().unwrap();
-    assert_eq!(first.status(), Status::NotRunning, "never two at once");
+    assert_eq!(first.status(), Status::NotRunning, "two runs must not overlap");
     leadership.send_replace(Leadership::Follower);
     changes.wait_for(Option::is_none).await.unwrap();
     seconds(1).await;
@@ -799,11 +805,11 @@ async fn a_supervisor_starts_on_gain_and_has_stopped_on_loss() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn measurements_of_the_application_replace_those_of_the_engine() {
-    struct Measures(FakeApplication);
+async fn application_stats_override_engine_stats() {
+    struct EmptyStats(FakeApplication);
 
     #[async_trait::async_trait]
-    impl ApplicationIntegration for Measures {
+    impl ApplicationIntegration for EmptyStats {
         async fn config(&self) -> Option<Config> {
             self.0.config().await
         }
@@ -821,10 +827,10 @@ async fn measurements_of_the_application_replace_those_of_the_engine() {
         }
     }
 
-    let application = knowing(&["n1", "n2", "n3"]);
+    let application = reference_application(&["n1", "n2", "n3"]);
     application.status("n3", NodeStatus::Left);
     let cluster = cluster(&["n1", "n2", "n3"], &[]);
-    let autopilot = autopilot_for(cluster, Measures(application)).start(TERM).await;
+    let autopilot = autopilot_for(cluster, EmptyStats(application)).start(TERM).await;
     let state = autopilot.state();
     assert_eq!(state.servers[&id("n2")].health.reasons[0].code(), "no-stats");
     assert!(state.servers[&id("n1")].health.healthy, "the leader knows its own log");
@@ -832,8 +838,8 @@ async fn measurements_of_the_application_replace_those_of_the_engine() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_builder_has_one_run_at_a_time() {
-    let builder = autopilot_for(cluster(&["n1"], &[]), knowing(&["n1"]));
+async fn builder_allows_one_run_at_a_time() {
+    let builder = autopilot_for(cluster(&["n1"], &[]), reference_application(&["n1"]));
     let first = builder.start(TERM).await;
     let second = builder.clone().start(TERM).await;
     assert_eq!((first.status(), second.status()), (Status::NotRunning, Status::Running));
@@ -841,24 +847,25 @@ async fn one_builder_has_one_run_at_a_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_source_of_leadership_that_panics_leaves_nothing_running() {
-    struct Panics(u32);
+async fn panicking_leadership_source_stops_the_run() {
+    struct PanickingSource(u32);
 
     #[async_trait::async_trait]
-    impl autopilot::LeadershipSource for Panics {
+    impl autopilot::LeadershipSource for PanickingSource {
         async fn next(&mut self) -> Option<Leadership> {
             self.0 += 1;
             match self.0 {
                 1 => Some(Leadership::Leader { term: TERM }),
                 _ => {
                     seconds(5).await;
-                    panic!("on purpose")
+                    panic!("injected panic")
                 }
             }
         }
     }
 
-    let supervisor = supervise(Panics(0), autopilot_for(cluster(&["n1"], &[]), knowing(&["n1"])));
+    let supervisor =
+        supervise(PanickingSource(0), autopilot_for(cluster(&["n1"], &[]), reference_application(&["n1"])));
     let mut changes = supervisor.changes();
     let run = changes.wait_for(Option::is_some).await.unwrap().clone().unwrap();
     while changes.changed().await.is_ok() {}
@@ -867,82 +874,83 @@ async fn a_source_of_leadership_that_panics_leaves_nothing_running() {
     supervisor.stop().await;
 }
 
-/// An application that takes its time, within every deadline.
-struct Slow {
-    knows: FakeApplication,
-    answers: Duration,
-    listens: Duration,
+/// An application whose calls are slow, but meet every deadline.
+struct SlowApplication {
+    inner: FakeApplication,
+    query_delay: Duration,
+    notify_delay: Duration,
 }
 
 #[async_trait::async_trait]
-impl ApplicationIntegration for Slow {
+impl ApplicationIntegration for SlowApplication {
     async fn config(&self) -> Option<Config> {
-        self.knows.config().await
+        self.inner.config().await
     }
 
     async fn known_servers(&self) -> Result<Vec<KnownServer>, autopilot::ApplicationError> {
-        sleep(self.answers).await;
-        self.knows.known_servers().await
+        sleep(self.query_delay).await;
+        self.inner.known_servers().await
     }
 
     async fn fetch_server_stats(
         &self,
         servers: &[KnownServer],
     ) -> Option<std::collections::BTreeMap<ServerId, autopilot::health::ServerStats>> {
-        sleep(self.answers).await;
-        self.knows.fetch_server_stats(servers).await
+        sleep(self.query_delay).await;
+        self.inner.fetch_server_stats(servers).await
     }
 
     async fn notify_state(&self, _: &Arc<autopilot::State>) {
-        sleep(self.listens).await;
+        sleep(self.notify_delay).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_application_delays_steps_and_prevents_none() {
+async fn slow_application_only_delays_steps() {
     let half = Duration::from_millis(500);
-    let brief = autopilot::config::Intervals { update: half, ..autopilot::config::Intervals::default() };
+    let short = autopilot::config::Intervals { update: half, ..autopilot::config::Intervals::default() };
     let slow = Duration::from_millis(700);
     let cases = [
         (autopilot::config::Intervals::default(), slow, slow),
-        (brief, Duration::ZERO, Duration::from_secs(3_600)),
+        (short, Duration::ZERO, Duration::from_secs(3_600)),
     ];
-    for (intervals, answers, listens) in cases {
+    for (intervals, query_delay, notify_delay) in cases {
         let cluster = cluster(&["n1"], &["n2"]);
-        let application = Slow { knows: knowing(&["n1", "n2"]), answers, listens };
+        let application =
+            SlowApplication { inner: reference_application(&["n1", "n2"]), query_delay, notify_delay };
         let autopilot = autopilot_for(cluster.clone(), application).intervals(intervals).start(TERM).await;
         seconds(60).await;
-        assert_eq!(cluster.voters().len(), 2, "{answers:?} {listens:?}");
+        assert_eq!(cluster.voters().len(), 2, "{query_delay:?} {notify_delay:?}");
         autopilot.stop().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_step_that_comes_too_late_is_not_taken_and_says_so() {
+async fn outdated_step_is_skipped_and_reported() {
     let cluster = cluster(&["n1", "n2", "n3"], &["n4", "n5"]);
-    let application = knowing(&["n1", "n2", "n3", "n4", "n5"]);
+    let application = reference_application(&["n1", "n2", "n3", "n4", "n5"]);
     application.status("n5", NodeStatus::Failed);
     cluster.silent("n5", Duration::from_secs(60));
-    let (answers, listens) = (Duration::from_millis(700), Duration::ZERO);
-    let application = Slow { knows: application, answers, listens };
-    // A look takes longer than an interval, and two in a row are no pause yet.
-    let brief = Duration::from_secs(1);
+    let (query_delay, notify_delay) = (Duration::from_millis(700), Duration::ZERO);
+    let application = SlowApplication { inner: application, query_delay, notify_delay };
+    // A round takes longer than the interval, but two in a row do not yet count as a process pause.
+    let short = Duration::from_secs(1);
     let intervals = autopilot::config::Intervals {
-        update: brief,
-        reconcile: brief,
+        update: short,
+        reconcile: short,
         ..autopilot::config::Intervals::default()
     };
     let autopilot = autopilot_for(cluster.clone(), application).intervals(intervals).start(TERM).await;
-    let late = async {
+    let outdated_plan = async {
         loop {
             let plan = autopilot.last_plan();
             if plan.decisions.iter().any(|decision| decision.reason.code() == "outdated") {
                 return plan;
             }
-            sleep(brief / 10).await;
+            sleep(short / 10).await;
         }
     };
-    let plan = timeout(brief * 60, late).await.expect("it is said");
+    let plan = timeout(short * 60, outdated_plan).await.expect("the plan should report an outdated step");
     assert_eq!(plan.step, None);
     let report = autopilot.remove_dead_servers().await.unwrap();
     assert_eq!(report.removed, []);
@@ -955,47 +963,51 @@ async fn a_step_that_comes_too_late_is_not_taken_and_says_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_that_is_made_at_the_second_or_third_try_is_told_once() {
+async fn retried_change_is_audited_once() {
     for hangs_for in [25, 45] {
         let cluster = cluster(&["n1"], &["n2"]);
-        let autopilot = autopilot_for(cluster.clone(), knowing(&["n1", "n2"])).start(TERM).await;
+        let autopilot =
+            autopilot_for(cluster.clone(), reference_application(&["n1", "n2"])).start(TERM).await;
         cluster.changes(Behaviour::Hang);
         seconds(hangs_for).await;
         cluster.changes(Behaviour::Answer);
         seconds(60).await;
         assert_eq!(cluster.voters().len(), 2);
         let audit = autopilot.audit().await.unwrap();
-        let made = audit.iter().filter(|event| event.what == EventKind::Promoted).count();
-        assert!(made == 1 && audit.len() > 1, "{audit:?}");
+        let promotions = audit.iter().filter(|event| event.what == EventKind::Promoted).count();
+        assert!(promotions == 1 && audit.len() > 1, "{audit:?}");
         autopilot.stop().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn intervals_without_end_are_as_long_as_timers_go() {
+async fn unbounded_intervals_are_clamped() {
     let longest = Duration::MAX;
     let intervals =
         autopilot::config::Intervals { update: longest, reconcile: longest, query: longest, change: longest };
-    let autopilot =
-        autopilot_for(cluster(&["n1"], &[]), knowing(&["n1"])).intervals(intervals).start(TERM).await;
+    let autopilot = autopilot_for(cluster(&["n1"], &[]), reference_application(&["n1"]))
+        .intervals(intervals)
+        .start(TERM)
+        .await;
     seconds(60).await;
     assert_eq!((autopilot.status(), autopilot.state().servers.len()), (Status::Running, 1));
     autopilot.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_that_takes_long_costs_nobody_its_probation() {
+async fn slow_change_does_not_restart_probation() {
     let cluster = cluster(&["n1"], &["n2", "n3"]);
-    let brief = Duration::from_millis(500);
-    let autopilot = autopilot_for(cluster.clone(), knowing(&["n1", "n2", "n3"])).update_interval(brief);
+    let short = Duration::from_millis(500);
+    let autopilot =
+        autopilot_for(cluster.clone(), reference_application(&["n1", "n2", "n3"])).update_interval(short);
     let autopilot = autopilot.start(TERM).await;
-    cluster.changes(Behaviour::Delay(brief * 4));
-    let first = async {
+    cluster.changes(Behaviour::Delay(short * 4));
+    let first_promotion = async {
         while cluster.voters().len() < 2 {
-            sleep(brief).await;
+            sleep(short).await;
         }
     };
-    timeout(Duration::from_secs(60), first).await.expect("the first gets its vote");
+    timeout(Duration::from_secs(60), first_promotion).await.expect("the first standby should be promoted");
     seconds(4).await;
     assert_eq!(cluster.voters().len(), 3, "{:?}", autopilot.last_plan());
     autopilot.stop().await;

@@ -22,11 +22,11 @@ fn builder(cluster: impl Cluster, application: impl ApplicationIntegration) -> B
     Autopilot::builder(cluster, application).clock(runtime_clock())
 }
 
-fn codes(autopilot: &Autopilot) -> Vec<String> {
+fn finding_codes(autopilot: &Autopilot) -> Vec<String> {
     autopilot.findings().iter().map(|finding| finding.code.clone()).collect()
 }
 
-fn fake() -> (FakeCluster, FakeApplication) {
+fn three_voters() -> (FakeCluster, FakeApplication) {
     let voters = IDS[..3].iter().map(|id| Server::voter(*id, format!("{id}.test:8300")));
     (FakeCluster::new(voters.collect()), FakeApplication::knowing(&IDS[..3]))
 }
@@ -76,7 +76,7 @@ async fn one_run_per_server_follows_leadership() {
     for (raft, builder) in rafts.iter().zip(builders).take(2) {
         runs.push(builder.reconciliation(false).start(raft.current_metrics().term).await);
     }
-    until("the follower reports", async || codes(&runs[1]) == ["health-unknown"]).await;
+    until("the follower reports", async || finding_codes(&runs[1]) == ["health-unknown"]).await;
     let state = runs[1].state();
     assert_eq!(
         (state.is_health_known(), state.healthy, state.severity),
@@ -125,7 +125,7 @@ async fn removal_of_the_leader_returns_its_index() {
 
 #[tokio::test(start_paused = true)]
 async fn failing_application_makes_health_unknown() {
-    let (cluster, application) = fake();
+    let (cluster, application) = three_voters();
     let autopilot = builder(cluster.clone(), application.clone()).start(Term(1)).await;
     application.fail(Some("database is down"));
     sleep(Duration::from_secs(60)).await;
@@ -147,11 +147,11 @@ async fn failing_application_makes_health_unknown() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_calls_and_invalid_config_are_findings() {
-    let (cluster, application) = fake();
+    let (cluster, application) = three_voters();
     let autopilot = builder(cluster, application.clone()).start(Term(1)).await;
     application.set_config(Some(Config { last_contact_threshold: Duration::ZERO, ..Config::default() }));
     sleep(Duration::from_secs(3)).await;
-    assert_eq!(codes(&autopilot), ["invalid-config"]);
+    assert_eq!(finding_codes(&autopilot), ["invalid-config"]);
     application.behave(Behaviour::Hang);
     sleep(Duration::from_secs(5)).await;
     let findings = autopilot.findings();
@@ -174,7 +174,7 @@ impl ApplicationIntegration for Minimal {
 
 #[tokio::test(start_paused = true)]
 async fn first_unstored_override_is_a_finding() {
-    let (cluster, application) = fake();
+    let (cluster, application) = three_voters();
     let storing = builder(cluster.clone(), application.clone()).start(Term(1)).await;
     let minimal = builder(cluster, Minimal(application)).start(Term(1)).await;
     sleep(Duration::from_secs(30)).await;
@@ -182,5 +182,8 @@ async fn first_unstored_override_is_a_finding() {
     for autopilot in [&storing, &minimal] {
         autopilot.cordon("n2", "").await.unwrap();
     }
-    assert_eq!((codes(&storing), codes(&minimal)), (vec![], vec![String::from("ledger-not-stored")]));
+    assert_eq!(
+        (finding_codes(&storing), finding_codes(&minimal)),
+        (vec![], vec![String::from("ledger-not-stored")])
+    );
 }

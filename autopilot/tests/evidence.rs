@@ -1,4 +1,4 @@
-//! The running autopilot on an engine whose disks can hang or be slow, in paused time.
+//! Write probes and alarms: the driver on an engine whose disks can hang or be slow. Time is paused.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,12 +27,12 @@ struct Engine {
 }
 
 impl Engine {
-    fn disk(&self, id: &str, latency: Duration) {
+    fn set_disk_latency(&self, id: &str, latency: Duration) {
         self.latency.lock().insert(id.into(), latency);
     }
 }
 
-type Changed = Result<LogIndex, ClusterError>;
+type ChangeResult = Result<LogIndex, ClusterError>;
 
 #[async_trait]
 impl Cluster for Engine {
@@ -69,20 +69,30 @@ impl Cluster for Engine {
         Ok(())
     }
 
-    async fn add_nonvoter(&self, id: ServerId, at: ServerAddress, on: Option<LogIndex>) -> Changed {
-        self.inner.add_nonvoter(id, at, on).await
+    async fn add_nonvoter(
+        &self,
+        id: ServerId,
+        address: ServerAddress,
+        expected: Option<LogIndex>,
+    ) -> ChangeResult {
+        self.inner.add_nonvoter(id, address, expected).await
     }
 
-    async fn add_voter(&self, id: ServerId, at: ServerAddress, on: Option<LogIndex>) -> Changed {
-        self.inner.add_voter(id, at, on).await
+    async fn add_voter(
+        &self,
+        id: ServerId,
+        address: ServerAddress,
+        expected: Option<LogIndex>,
+    ) -> ChangeResult {
+        self.inner.add_voter(id, address, expected).await
     }
 
-    async fn demote_voter(&self, id: ServerId, on: Option<LogIndex>) -> Changed {
-        self.inner.demote_voter(id, on).await
+    async fn demote_voter(&self, id: ServerId, expected: Option<LogIndex>) -> ChangeResult {
+        self.inner.demote_voter(id, expected).await
     }
 
-    async fn remove_server(&self, id: ServerId, on: Option<LogIndex>) -> Changed {
-        self.inner.remove_server(id, on).await
+    async fn remove_server(&self, id: ServerId, expected: Option<LogIndex>) -> ChangeResult {
+        self.inner.remove_server(id, expected).await
     }
 
     async fn transfer_leadership(&self, to: ServerId) -> Result<(), ClusterError> {
@@ -107,7 +117,7 @@ async fn seconds(seconds: u64) {
     sleep(Duration::from_secs(seconds)).await;
 }
 
-fn problems(autopilot: &Autopilot, id: &str) -> Vec<&'static str> {
+fn health_codes(autopilot: &Autopilot, id: &str) -> Vec<&'static str> {
     autopilot.server_health(&id.into()).unwrap().reasons.iter().map(HealthReason::code).collect()
 }
 
@@ -115,55 +125,58 @@ fn findings(autopilot: &Autopilot) -> Vec<String> {
     autopilot.findings().iter().map(|finding| finding.code.clone()).collect()
 }
 
-async fn objections(autopilot: &Autopilot, id: &str) -> Vec<&'static str> {
-    let answer = autopilot.safe_to_stop(id).await.unwrap();
-    assert_eq!(answer.safe, answer.reasons.is_empty());
-    answer.reasons.iter().map(Reason::code).collect()
+async fn stop_blockers(autopilot: &Autopilot, id: &str) -> Vec<&'static str> {
+    let response = autopilot.safe_to_stop(id).await.unwrap();
+    assert_eq!(response.safe, response.reasons.is_empty());
+    response.reasons.iter().map(Reason::code).collect()
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_cluster_detects_a_hung_disk_and_its_recovery() {
+async fn idle_cluster_detects_hung_disk_and_recovery() {
     let (engine, _, autopilot) = start(&[]).await;
-    engine.disk("n3", HUNG);
+    engine.set_disk_latency("n3", HUNG);
     seconds(17).await;
-    assert_eq!(problems(&autopilot, "n3"), ["stalled"]);
+    assert_eq!(health_codes(&autopilot, "n3"), ["stalled"]);
     assert_eq!(autopilot.state().failure_tolerance, 0);
-    engine.disk("n3", Duration::ZERO);
+    engine.set_disk_latency("n3", Duration::ZERO);
     seconds(4).await;
     assert!(autopilot.state().healthy);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_installs_a_snapshot_is_not_stalled() {
+async fn server_installing_snapshot_is_not_stalled() {
     let (engine, _, autopilot) = start(&[]).await;
-    engine.disk("n3", HUNG);
+    engine.set_disk_latency("n3", HUNG);
     engine.inner.edit(|view| view.installing = ["n3".into()].into());
     seconds(60).await;
-    assert!(problems(&autopilot, "n3").is_empty());
-    assert_eq!(objections(&autopilot, "n2").await, ["unproven"]);
+    assert!(health_codes(&autopilot, "n3").is_empty());
+    assert_eq!(stop_blockers(&autopilot, "n2").await, ["unproven"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_request_relies_on_a_disk_that_hung_a_moment_ago() {
+async fn requests_detect_recently_hung_disk() {
     let hung = || async {
         let (engine, _, autopilot) = start(&[]).await;
-        engine.disk("n2", HUNG);
+        engine.set_disk_latency("n2", HUNG);
         autopilot
     };
-    assert_eq!(objections(&hung().await, "n3").await, ["quorum-after"]);
-    assert!(objections(&hung().await, "n2").await.is_empty());
-    let left = hung().await.leave("n3").await.unwrap();
-    assert!(matches!(left, LeaveResponse::Needed { reason: Reason::Unproven { .. }, .. }), "{left:?}");
+    assert_eq!(stop_blockers(&hung().await, "n3").await, ["quorum-after"]);
+    assert!(stop_blockers(&hung().await, "n2").await.is_empty());
+    let response = hung().await.leave("n3").await.unwrap();
+    assert!(
+        matches!(response, LeaveResponse::Needed { reason: Reason::Unproven { .. }, .. }),
+        "{response:?}"
+    );
     let refusal = hung().await.transfer_leadership(Some("n2".into())).await.unwrap_err();
     assert!(refusal.to_string().contains("n2 did not persist"), "{refusal}");
     assert_eq!(hung().await.transfer_leadership(None).await, Ok("n3".into()));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_standby_whose_disk_hangs_just_before_its_promotion_is_passed_over() {
+async fn standby_with_newly_hung_disk_is_not_promoted() {
     let (engine, _, autopilot) = start(&["n4", "n5"]).await;
     seconds(9).await;
-    engine.disk("n4", HUNG);
+    engine.set_disk_latency("n4", HUNG);
     seconds(30).await;
     assert_eq!(engine.inner.voters(), ["n1", "n2", "n3", "n5"].map(ServerId::from));
     let replayed =
@@ -172,44 +185,44 @@ async fn a_standby_whose_disk_hangs_just_before_its_promotion_is_passed_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_standby_is_promoted_although_its_proof_takes_longer_than_an_update_interval() {
+async fn standby_is_promoted_although_probe_outlasts_update_interval() {
     let (engine, _, _autopilot) = start(&["n4"]).await;
-    engine.disk("n4", Duration::from_millis(2_500));
+    engine.set_disk_latency("n4", Duration::from_millis(2_500));
     seconds(15).await;
     assert_eq!(engine.inner.voters().len(), 4);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_disk_is_reported_and_no_stop_makes_commits_wait_for_it() {
+async fn slow_disk_is_reported_and_blocks_stopping_others() {
     let (engine, _, autopilot) = start(&[]).await;
-    engine.disk("n3", SLOW);
+    engine.set_disk_latency("n3", SLOW);
     seconds(15).await;
     assert!(autopilot.state().healthy);
     assert_eq!(findings(&autopilot), ["slow-disk"]);
-    assert_eq!(objections(&autopilot, "n2").await, ["slow-disk"]);
-    assert!(objections(&autopilot, "n3").await.is_empty());
-    engine.disk("n3", Duration::ZERO);
+    assert_eq!(stop_blockers(&autopilot, "n2").await, ["slow-disk"]);
+    assert!(stop_blockers(&autopilot, "n3").await.is_empty());
+    engine.set_disk_latency("n3", Duration::ZERO);
     seconds(15).await;
     assert!(findings(&autopilot).is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_whose_disk_hangs_transfers_leadership() {
+async fn leader_with_hung_disk_transfers_leadership() {
     let (engine, _, _autopilot) = start(&[]).await;
-    engine.disk("n1", HUNG);
+    engine.set_disk_latency("n1", HUNG);
     seconds(19).await;
     assert_eq!(engine.view().await.unwrap().leader, Some("n2".into()));
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_alarm_makes_the_cluster_unhealthy_and_blocks_changes_until_it_clears() {
+async fn alarm_makes_cluster_unhealthy_and_blocks_changes() {
     let (engine, _, autopilot) = start(&["n4"]).await;
     engine.alarms.lock().push(Finding::new("no-space", "the quota is exhausted"));
     seconds(31).await;
     let state = autopilot.compute_state().await.unwrap();
     assert_eq!((state.healthy, state.severity, state.failure_tolerance), (false, Severity::QuorumAtRisk, 0));
     assert_eq!(findings(&autopilot), ["no-space"]);
-    assert_eq!(objections(&autopilot, "n2").await, ["alarm"]);
+    assert_eq!(stop_blockers(&autopilot, "n2").await, ["alarm"]);
     assert_eq!(engine.inner.performed(), []);
     engine.alarms.lock().clear();
     seconds(12).await;
@@ -217,7 +230,7 @@ async fn an_alarm_makes_the_cluster_unhealthy_and_blocks_changes_until_it_clears
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_abandoned_joint_configuration_is_reported_and_finished_once_autopilot_may_write() {
+async fn abandoned_joint_configuration_is_reported_and_finished() {
     let (engine, _, autopilot) = start(&[]).await;
     autopilot.disable_reconciliation();
     engine.inner.edit(|view| {
@@ -227,27 +240,27 @@ async fn an_abandoned_joint_configuration_is_reported_and_finished_once_autopilo
     seconds(31).await;
     assert!(!autopilot.state().healthy);
     assert_eq!(findings(&autopilot), ["joint-configuration"]);
-    assert!(engine.appended.lock().is_empty(), "a run that only watches writes nothing");
+    assert!(engine.appended.lock().is_empty(), "no writes while reconciliation is disabled");
     autopilot.enable_reconciliation();
     seconds(4).await;
     assert!(autopilot.state().healthy);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hold_ends_with_a_restart_and_not_with_a_network_fault() {
+async fn hold_ends_on_restart_not_on_network_fault() {
     let (engine, application, autopilot) = start(&[]).await;
     let boot = |number| {
         application.know(KnownServer { incarnation: Some(number), ..KnownServer::alive("n2", "n2") });
     };
     boot(1);
-    assert!(objections(&autopilot, "n2").await.is_empty());
+    assert!(stop_blockers(&autopilot, "n2").await.is_empty());
     engine.inner.silent("n2", Duration::from_secs(5));
     seconds(7).await;
     engine.inner.in_contact("n2");
     seconds(8).await;
-    assert_eq!(objections(&autopilot, "n3").await, ["quorum-after", "stop-hold"]);
+    assert_eq!(stop_blockers(&autopilot, "n3").await, ["quorum-after", "stop-hold"]);
     boot(2);
-    assert!(objections(&autopilot, "n3").await.is_empty());
+    assert!(stop_blockers(&autopilot, "n3").await.is_empty());
     // The application reports no incarnation for n3, so its silence stands for the restart.
     engine.inner.silent("n3", Duration::from_secs(5));
     seconds(7).await;
@@ -257,13 +270,13 @@ async fn a_hold_ends_with_a_restart_and_not_with_a_network_fault() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_time_until_removal_counts_from_the_last_sign_of_life() {
+async fn grace_period_starts_at_last_sign_of_liveness() {
     let (engine, application, _autopilot) = start(&["n4"]).await;
     engine.inner.silent("n4", Duration::from_secs(600));
     seconds(119).await;
     application.status("n4", NodeStatus::Failed);
     seconds(6).await;
-    assert_eq!(engine.inner.ids().len(), 4, "it was partitioned for long, but died only a moment ago");
+    assert_eq!(engine.inner.ids().len(), 4, "n4 was partitioned long ago, but failed only recently");
     seconds(20).await;
     assert_eq!(engine.inner.ids().len(), 3);
 }

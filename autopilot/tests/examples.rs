@@ -1,9 +1,9 @@
-//! Runs the examples as `cargo test` built them: they are what a user tries first.
+//! Runs the example binaries that `cargo test` built, and checks their output.
 
 use std::process::Command;
 
 fn run(example: &str) -> String {
-    let mut path = std::env::current_exe().expect("a test has a path");
+    let mut path = std::env::current_exe().expect("the path of the test binary");
     path.pop();
     path.set_file_name("examples");
     path.push(example);
@@ -16,101 +16,104 @@ fn run(example: &str) -> String {
 
 #[test]
 fn follow_leadership_starts_on_gain_and_stops_on_loss() {
-    let printed = run("follow_leadership");
-    assert!(printed.contains("leading: ") && printed.contains("stopped: "), "{printed}");
+    let output = run("follow_leadership");
+    assert!(output.contains("leading: ") && output.contains("stopped: "), "{output}");
 }
 
 #[test]
-fn custom_promoter_says_what_it_decides_and_why() {
-    let printed = run("custom_promoter");
-    assert!(printed.contains("rack c has no healthy voter"), "{printed}");
+fn custom_promoter_prints_decisions_with_reasons() {
+    let output = run("custom_promoter");
+    assert!(output.contains("rack c has no healthy voter"), "{output}");
 }
 
 #[test]
-fn query_health_names_the_rule_that_a_server_breaks() {
-    let printed = run("query_health");
-    assert!(printed.contains("unhealthy, last-contact"), "{printed}");
+fn query_health_names_failed_check() {
+    let output = run("query_health");
+    assert!(output.contains("unhealthy, last-contact"), "{output}");
 }
 
 #[test]
-fn dead_server_removal_says_what_went_and_what_stayed() {
-    let printed = run("dead_server_removal");
-    assert!(printed.contains("removed n4") && printed.contains("kept n3"), "{printed}");
+fn dead_server_removal_lists_removed_and_kept() {
+    let output = run("dead_server_removal");
+    assert!(output.contains("removed n4") && output.contains("kept n3"), "{output}");
 }
 
 #[test]
-fn plan_and_apply_shows_tolerance_and_refuses_a_stale_plan() {
-    let printed = run("plan_and_apply");
-    assert!(printed.contains("Removal pending"), "{printed}");
-    assert!(printed.contains("1. remove failed voter n3, now"), "{printed}");
-    assert!(printed.contains("failure tolerance: 0 before, 0 during, 0 after"), "{printed}");
-    assert!(printed.contains("performed 1 of 1 steps"), "{printed}");
-    assert!(printed.contains("again: the proposal was made for configuration index"), "{printed}");
+fn plan_and_apply_rejects_stale_plan() {
+    let output = run("plan_and_apply");
+    assert!(output.contains("Removal pending"), "{output}");
+    assert!(output.contains("1. remove failed voter n3, now"), "{output}");
+    assert!(output.contains("failure tolerance: 0 before, 0 during, 0 after"), "{output}");
+    assert!(output.contains("performed 1 of 1 steps"), "{output}");
+    assert!(output.contains("again: the proposal was made for configuration index"), "{output}");
 }
 
 #[test]
-fn replay_says_what_another_configuration_would_have_done() {
-    let printed = run("replay");
-    assert!(printed.contains("then: remove failed voter n3"), "{printed}");
-    assert!(printed.contains("with min_quorum 3: remove n3: refused (min-quorum:"), "{printed}");
+fn replay_shows_decisions_under_other_config() {
+    let output = run("replay");
+    assert!(output.contains("then: remove failed voter n3"), "{output}");
+    assert!(output.contains("with min_quorum 3: remove n3: refused (min-quorum:"), "{output}");
 }
 
 #[test]
-fn drain_says_when_a_server_may_be_stopped_and_who_did_what() {
-    let printed = run("drain");
-    assert!(printed.contains("safe at once: false"), "{printed}");
-    assert!(printed.contains("voters: [n1, n2, n4]"), "{printed}");
-    assert!(printed.contains("safe now: true, then 1 may fail"), "{printed}");
-    assert!(printed.contains("n3: draining by alice: drained by alice (replace a disk)"), "{printed}");
-    assert!(printed.contains("n4: swapped by autopilot: takes over from n3"), "{printed}");
+fn drain_shows_stop_approval_and_audit_log() {
+    let output = run("drain");
+    assert!(output.contains("safe at once: false"), "{output}");
+    assert!(output.contains("voters: [n1, n2, n4]"), "{output}");
+    assert!(output.contains("safe now: true, then 1 may fail"), "{output}");
+    assert!(output.contains("n3: draining by alice: drained by alice (replace a disk)"), "{output}");
+    assert!(output.contains("n4: swapped by autopilot: takes over from n3"), "{output}");
 }
 
 #[test]
-fn ledger_shows_that_probation_survives_an_election() {
-    let printed = run("ledger");
-    assert!(printed.contains("with a ledger: n2 is held up by: waiting for the next"), "{printed}");
-    assert!(printed.contains("without a ledger: n2 is held up by: probation"), "{printed}");
+fn ledger_preserves_probation_across_election() {
+    let output = run("ledger");
+    assert!(output.contains("with a ledger: n2 is held up by: waiting for the next"), "{output}");
+    assert!(output.contains("without a ledger: n2 is held up by: probation"), "{output}");
 }
 
 #[test]
-fn replace_takes_one_step_or_two_and_keeps_the_size() {
-    let printed = run("replace");
-    assert!(printed.contains("alone: remove n3: refused (floor:"), "{printed}");
-    let (one, two) = printed.split_once("One by one.").expect("both");
-    assert!(one.contains("1. replace failed voter n3 with standby n4, now"), "{printed}");
-    assert!(two.contains("1. promote server n4") && two.contains("2. remove failed voter n3"), "{printed}");
+fn replace_shows_atomic_and_sequential_plans() {
+    let output = run("replace");
+    assert!(output.contains("alone: remove n3: refused (floor:"), "{output}");
+    let (atomic, sequential) = output.split_once("One by one.").expect("both plans are printed");
+    assert!(atomic.contains("1. replace failed voter n3 with standby n4, now"), "{output}");
+    assert!(
+        sequential.contains("1. promote server n4") && sequential.contains("2. remove failed voter n3"),
+        "{output}"
+    );
 }
 
 #[test]
-fn domains_tells_servers_and_zones_apart() {
-    let printed = run("domains");
-    assert!(printed.contains("servers that may fail: 1"), "{printed}");
-    assert!(printed.contains("zones that may fail: 0 at worst, 1 at best"), "{printed}");
-    assert!(printed.contains("without zone a the cluster stops"), "{printed}");
+fn domains_shows_server_and_zone_tolerance() {
+    let output = run("domains");
+    assert!(output.contains("servers that may fail: 1"), "{output}");
+    assert!(output.contains("zones that may fail: 0 at worst, 1 at best"), "{output}");
+    assert!(output.contains("without zone a the cluster stops"), "{output}");
 }
 
 #[test]
-fn steady_health_shows_doubt_damping_and_suspension() {
-    let printed = run("steady_health");
-    let lines: Vec<_> = printed.lines().collect();
+fn steady_health_shows_hysteresis_flapping_and_suspension() {
+    let output = run("steady_health");
+    let lines: Vec<_> = output.lines().collect();
     assert_eq!(lines[0], "answered 10 ms ago: healthy true, fine");
-    assert!(lines[1].starts_with("answered 300 ms ago: healthy true, "), "{printed}");
-    assert!(lines[2].starts_with("answered 300 ms ago: healthy false, "), "{printed}");
-    assert!(lines[3].starts_with("answered 10 ms ago: healthy false, "), "{printed}");
+    assert!(lines[1].starts_with("answered 300 ms ago: healthy true, "), "{output}");
+    assert!(lines[2].starts_with("answered 300 ms ago: healthy false, "), "{output}");
+    assert!(lines[3].starts_with("answered 10 ms ago: healthy false, "), "{output}");
     assert_eq!(lines[4], "answered 10 ms ago: healthy true, fine");
-    assert!(lines[6].ends_with("[probation]") && lines[7].ends_with("[flapping]"), "{printed}");
-    assert!(lines[8].contains("remove n5: chosen"), "{printed}");
-    assert!(lines[9].contains("remove n5: deferred (suspended: "), "{printed}");
+    assert!(lines[6].ends_with("[probation]") && lines[7].ends_with("[flapping]"), "{output}");
+    assert!(lines[8].contains("remove n5: chosen"), "{output}");
+    assert!(lines[9].contains("remove n5: deferred (suspended: "), "{output}");
 }
 
 #[test]
 fn weighted_voters_follow_new_settings() {
-    let printed = run("weighted_voters");
-    assert!(printed.contains("demote server n1: the three heaviest servers vote"), "{printed}");
+    let output = run("weighted_voters");
+    assert!(output.contains("demote server n1: the three heaviest servers vote"), "{output}");
 }
 
 #[test]
 fn cool_off_outlasts_a_failover() {
-    let printed = run("cool_off");
-    assert!(printed.contains("after ten minutes: promote server n3"), "{printed}");
+    let output = run("cool_off");
+    assert!(output.contains("after ten minutes: promote server n3"), "{output}");
 }

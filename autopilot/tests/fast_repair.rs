@@ -1,4 +1,4 @@
-//! A standby replaces a failed voter within seconds, and nothing else is hurried. Uses the paused clock.
+//! A standby replaces a failed voter within seconds, and no other change is accelerated. Time is paused.
 
 use std::time::Duration;
 
@@ -38,14 +38,14 @@ fn cluster() -> (FakeCluster, FakeApplication, Builder) {
     (cluster, application, builder.promoter(ThreeVoters).clock(runtime_clock()))
 }
 
-/// Keeps a server silent for `span`, and returns after how long the membership changed, if it did.
+/// Keeps a server silent for `span`. Returns the time until the membership changed, if it did.
 async fn silence(cluster: &FakeCluster, id: &str, span: Duration) -> Option<Duration> {
-    let (began, before) = (Instant::now(), cluster.performed().len());
-    while began.elapsed() < span {
-        cluster.silent(id, began.elapsed());
+    let (start, before) = (Instant::now(), cluster.performed().len());
+    while start.elapsed() < span {
+        cluster.silent(id, start.elapsed());
         sleep(TICK).await;
         if cluster.performed().len() > before {
-            return Some(began.elapsed());
+            return Some(start.elapsed());
         }
     }
     cluster.in_contact(id);
@@ -57,20 +57,20 @@ fn seconds(seconds: f64) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_voter_is_replaced_after_two_to_three_seconds_at_any_phase_of_the_timers() {
+async fn silent_voter_is_replaced_within_seconds_at_any_phase() {
     for phase in (0..100).step_by(7) {
         let (cluster, _, builder) = cluster();
         let autopilot = builder.start(Term(1)).await;
         sleep(seconds(20.0 + f64::from(phase) / 10.0)).await;
-        let took = silence(&cluster, "n3", seconds(30.0)).await.expect("a replacement");
-        assert!(took >= seconds(2.0) && took < seconds(3.5), "phase {phase}: {took:?}");
+        let elapsed = silence(&cluster, "n3", seconds(30.0)).await.expect("a replacement");
+        assert!(elapsed >= seconds(2.0) && elapsed < seconds(3.5), "phase {phase}: {elapsed:?}");
         assert_eq!(cluster.voters(), ["n1".into(), "n2".into(), "n4".into()]);
         autopilot.stop().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_leader_uses_a_standby_that_became_stable_after_the_last_reconciliation() {
+async fn new_leader_uses_recently_stabilized_standby() {
     let (cluster, application, builder) = cluster();
     application.set_config(Some(Config { server_stabilization_time: seconds(16.0), ..Config::default() }));
     let first = builder.start(Term(1)).await;
@@ -88,7 +88,7 @@ async fn a_new_leader_uses_a_standby_that_became_stable_after_the_last_reconcili
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_view_that_lags_behind_the_election_does_not_cost_a_standby_its_stability() {
+async fn view_lagging_election_keeps_standby_stable() {
     let (cluster, _, builder) = cluster();
     let first = builder.start(Term(1)).await;
     sleep(seconds(21.0)).await;
@@ -104,7 +104,7 @@ async fn a_view_that_lags_behind_the_election_does_not_cost_a_standby_its_stabil
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pause_of_one_second_moves_no_vote() {
+async fn one_second_pause_changes_no_voter() {
     let (cluster, _, builder) = cluster();
     let _autopilot = builder.start(Term(1)).await;
     for _ in 0..100 {
@@ -115,7 +115,7 @@ async fn a_pause_of_one_second_moves_no_vote() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_approved_restart_of_ten_seconds_moves_no_vote() {
+async fn approved_ten_second_restart_changes_no_voter() {
     for phase in 0..10 {
         let (cluster, _, builder) = cluster();
         let autopilot = builder.start(Term(1)).await;
@@ -130,7 +130,7 @@ async fn an_approved_restart_of_ten_seconds_moves_no_vote() {
 
 /// In each case the voter is still replaced, by a regular reconciliation.
 #[tokio::test(start_paused = true)]
-async fn an_approved_stop_a_chosen_interval_and_the_reference_rules_are_not_hurried() {
+async fn ineligible_cases_wait_for_regular_reconciliation() {
     for case in ["approved stop", "chosen interval", "disabled", "reference", "no atomic swap"] {
         let (cluster, application, mut builder) = cluster();
         match case {
@@ -145,14 +145,14 @@ async fn an_approved_stop_a_chosen_interval_and_the_reference_rules_are_not_hurr
         if case == "approved stop" {
             assert!(autopilot.safe_to_stop("n3").await.expect("a response").safe);
         }
-        let took = silence(&cluster, "n3", seconds(30.0)).await.expect("a replacement");
-        assert!(took > seconds(8.0), "{case}: {took:?}");
+        let elapsed = silence(&cluster, "n3", seconds(30.0)).await.expect("a replacement");
+        assert!(elapsed > seconds(8.0), "{case}: {elapsed:?}");
         autopilot.stop().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_that_still_responds_to_the_leader_is_not_hurried() {
+async fn responsive_voter_gets_no_fast_repair() {
     let (cluster, application, builder) = cluster();
     let _autopilot = builder.start(Term(1)).await;
     sleep(seconds(20.5)).await;
@@ -162,7 +162,7 @@ async fn a_voter_that_still_responds_to_the_leader_is_not_hurried() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_flapping_voter_loses_its_vote_once_and_causes_no_further_change() {
+async fn flapping_voter_is_replaced_only_once() {
     let (cluster, _, builder) = cluster();
     let _autopilot = builder.start(Term(1)).await;
     sleep(seconds(20.0)).await;
@@ -175,7 +175,7 @@ async fn a_flapping_voter_loses_its_vote_once_and_causes_no_further_change() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_healthy_or_lastingly_degraded_cluster_runs_no_extra_rounds() {
+async fn steady_cluster_runs_no_extra_rounds() {
     let (cluster, application, builder) = cluster();
     let autopilot = builder.start(Term(1)).await;
     let rounds_in_a_minute = async || {

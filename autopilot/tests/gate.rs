@@ -1,4 +1,4 @@
-//! Requests and wrong reports against real Raft servers. The tests judge by the configuration and by whether writes commit.
+//! Requests and false failure reports against real Raft servers. The tests check the configuration and that writes commit.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,7 +28,7 @@ async fn cluster(count: usize) -> Vec<Raft> {
     }
     let voters = IDS[..count].iter().map(|id| Server::voter(*id, format!("{id}:1")));
     servers[0].bootstrap(Configuration::new(voters.collect())).await.unwrap();
-    until("all have the first entry", || {
+    until("all servers have the first entry", || {
         let metrics = servers[0].current_metrics();
         metrics.ready && metrics.peers.values().all(|peer| peer.match_id == metrics.last)
     })
@@ -63,12 +63,12 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
     timeout(Duration::from_secs(60), held).await.expect(what);
 }
 
-fn members(leader: &Raft) -> usize {
+fn member_count(leader: &Raft) -> usize {
     leader.current_metrics().configuration.servers().len()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removal_that_loses_the_quorum_needs_force() {
+async fn removal_that_loses_quorum_requires_force() {
     let servers = cluster(3).await;
     let (_, autopilot) = start_knowing_all(&servers).await;
     // Neither the application nor a health check has noticed yet.
@@ -85,7 +85,7 @@ async fn a_removal_that_loses_the_quorum_needs_force() {
 
     let forced = autopilot.force();
     tokio::spawn(async move { forced.remove_server("n2").await });
-    until("the forced removal is appended", || members(&servers[0]) == 2).await;
+    until("the forced removal is appended", || member_count(&servers[0]) == 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -114,7 +114,7 @@ async fn cleanup_removes_only_servers_that_stopped_replicating() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_reported_as_left_stays_while_it_replicates() {
+async fn server_reported_as_left_stays_while_replicating() {
     let servers = cluster(3).await;
     let (application, _autopilot) = start_knowing_all(&servers).await;
     application.status("n3", NodeStatus::Left);
@@ -125,13 +125,13 @@ async fn a_server_reported_as_left_stays_while_it_replicates() {
             .any(|it| it.what == EventKind::Refused && it.reason.code() == "still-answers")
     };
     until("the removal is refused", refused).await;
-    assert_eq!(members(&servers[0]), 3);
+    assert_eq!(member_count(&servers[0]), 3);
     servers[2].shutdown().await;
-    until("it is removed once it has stopped", || members(&servers[0]) == 2).await;
+    until("the stopped server is removed", || member_count(&servers[0]) == 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_address_changes_only_after_the_old_one_is_silent() {
+async fn address_change_requires_old_address_to_be_silent() {
     let servers = cluster(3).await;
     let (_, autopilot) = start_knowing_all(&servers).await;
     for refused in [autopilot.admit("n3", "clone:1", None).await, autopilot.add_server("n3", "typo:1").await]
@@ -186,7 +186,7 @@ async fn latencies_reach_the_state_and_replay() {
     let (_, autopilot) = start_knowing_all(&servers).await;
     let is_measured =
         |it: &autopilot::ServerState| it.latency().sync_time.is_some() && it.latency().round_trip.is_some();
-    until("all are measured", || {
+    until("all latencies are measured", || {
         autopilot.state().servers.values().filter(|it| is_measured(it)).count() == 3
     })
     .await;

@@ -1,5 +1,5 @@
-//! Random histories of calls to the public interface, against an engine and an application that answer, hang,
-//! panic and refuse as chance has it: every call ends, every stop completes, and nothing is left behind.
+//! Random sequences of public API calls, against an engine and an application that randomly respond, hang, panic or
+//! refuse. Every call must return, every stop must complete, and no state may remain.
 
 use std::time::Duration;
 
@@ -18,16 +18,16 @@ fn autopilot_for(cluster: impl Cluster, application: impl ApplicationIntegration
     Autopilot::builder(cluster, application).clock(runtime_clock())
 }
 
-/// `HISTORIES` says otherwise.
+/// The default number of histories. The environment variable `HISTORIES` overrides it.
 const HISTORIES: u64 = 100;
 const CALLS: usize = 24;
-/// Far more than all deadlines of one call together.
-const PATIENCE: Duration = Duration::from_secs(600);
+/// Far longer than the sum of all deadlines of one call.
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A small generator (splitmix64): the histories must be the same in every run.
-struct Chance(u64);
+struct Rng(u64);
 
-impl Chance {
+impl Rng {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -53,32 +53,32 @@ impl Chance {
     }
 }
 
-/// The world gets better or worse.
-fn disturb(chance: &mut Chance, cluster: &FakeCluster, application: &FakeApplication) {
-    let server = chance.server();
-    match chance.below(12) {
-        0 => cluster.views(chance.behaviour()),
-        1 => cluster.changes(chance.behaviour()),
-        2 => application.behave(chance.behaviour()),
+/// Injects or heals one random fault.
+fn inject_fault(rng: &mut Rng, cluster: &FakeCluster, application: &FakeApplication) {
+    let server = rng.server();
+    match rng.below(12) {
+        0 => cluster.views(rng.behaviour()),
+        1 => cluster.changes(rng.behaviour()),
+        2 => application.behave(rng.behaviour()),
         3 => application.status(server.as_str(), NodeStatus::Failed),
         4 => application.status(server.as_str(), NodeStatus::Alive),
-        5 => cluster.silent(server.as_str(), Duration::from_secs(chance.below(100))),
+        5 => cluster.silent(server.as_str(), Duration::from_secs(rng.below(100))),
         6 => cluster.in_contact(server.as_str()),
         7 => cluster.fail_next(ClusterError::OutcomeUnknown { reason: "lost".into() }),
         8 => cluster.fail_next(ClusterError::ConfigurationMoved { index: LogIndex(1) }),
-        9 => application.set_config((chance.below(4) > 0).then(Config::default)),
-        10 => cluster.atomic(chance.below(2) == 0),
-        _ => application.fail((chance.below(2) == 0).then_some("gossip is down")),
+        9 => application.set_config((rng.below(4) > 0).then(Config::default)),
+        10 => cluster.atomic(rng.below(2) == 0),
+        _ => application.fail((rng.below(2) == 0).then_some("gossip is down")),
     }
 }
 
-/// One call, with whatever answer.
-async fn call(chance: &mut Chance, autopilot: &Autopilot) {
-    let server = chance.server();
-    let lasts = Duration::from_secs(chance.below(90));
-    match chance.below(22) {
+/// Makes one random call and ignores its result.
+async fn random_call(rng: &mut Rng, autopilot: &Autopilot) {
+    let server = rng.server();
+    let lasts = Duration::from_secs(rng.below(90));
+    match rng.below(22) {
         0 => drop(autopilot.add_server(server.clone(), format!("{server}.test:8300")).await),
-        1 => drop(autopilot.admit(server.clone(), "elsewhere:1", Some(chance.below(3))).await),
+        1 => drop(autopilot.admit(server.clone(), "elsewhere:1", Some(rng.below(3))).await),
         2 => drop(autopilot.remove_server(server).await),
         3 => drop(autopilot.remove_dead_servers().await),
         4 => drop(autopilot.compute_state().await),
@@ -94,15 +94,15 @@ async fn call(chance: &mut Chance, autopilot: &Autopilot) {
         10 => drop(autopilot.pause(lasts, "chance").await),
         11 => drop(autopilot.resume().await),
         12 => {
-            let (starts_in, why) = (Duration::from_secs(chance.below(9)), String::from("chance"));
-            let server = (chance.below(2) == 0).then_some(server);
+            let (starts_in, why) = (Duration::from_secs(rng.below(9)), String::from("chance"));
+            let server = (rng.below(2) == 0).then_some(server);
             drop(autopilot.apply_override(OverrideRequest::Schedule { server, starts_in, lasts, why }).await);
         }
         13 => drop(autopilot.safe_to_stop(server).await),
         14 => drop((autopilot.audit().await, autopilot.tombstones().await)),
         15 => drop((autopilot.ledger().await, autopilot.records().await)),
         16 => drop(autopilot.voters_count().await),
-        17 => match chance.below(2) {
+        17 => match rng.below(2) {
             0 => autopilot.enable_reconciliation(),
             _ => autopilot.disable_reconciliation(),
         },
@@ -110,52 +110,52 @@ async fn call(chance: &mut Chance, autopilot: &Autopilot) {
             drop((autopilot.explain(&server), autopilot.server_health(&server), autopilot.last_overrides()));
         }
         19 => {
-            let server = (chance.below(2) == 0).then_some(server);
+            let server = (rng.below(2) == 0).then_some(server);
             drop(autopilot.apply_override(OverrideRequest::Unschedule { server }).await);
         }
         20 => {
-            let to = (chance.below(2) == 0).then_some(server);
+            let to = (rng.below(2) == 0).then_some(server);
             drop(autopilot.transfer_leadership(to).await);
         }
-        _ => sleep(Duration::from_secs(chance.below(40))).await,
+        _ => sleep(Duration::from_secs(rng.below(40))).await,
     }
 }
 
-async fn in_time<T>(what: impl Future<Output = T>, about: &str) -> T {
-    timeout(PATIENCE, what).await.unwrap_or_else(|_| panic!("{about}: it never ends"))
+async fn with_timeout<T>(future: impl Future<Output = T>, context: &str) -> T {
+    timeout(TIMEOUT, future).await.unwrap_or_else(|_| panic!("{context}: timed out"))
 }
 
-/// Stops a run, which leaves nothing behind.
-async fn stop(autopilot: &Autopilot, about: &str) {
-    in_time(autopilot.stop(), about).await;
+/// Stops a run and checks that no state remains.
+async fn stop(autopilot: &Autopilot, context: &str) {
+    with_timeout(autopilot.stop(), context).await;
     assert_eq!(autopilot.status(), Status::NotRunning);
-    assert!(autopilot.state().is_empty() && autopilot.last_overrides().is_empty(), "{about}");
+    assert!(autopilot.state().is_empty() && autopilot.last_overrides().is_empty(), "{context}");
 }
 
-/// This server leads, perhaps again, and the next run begins, with what an earlier one left or without.
+/// Makes this server the leader and starts the next run, with or without the previous ledger.
 async fn next_run(
-    chance: &mut Chance,
+    rng: &mut Rng,
     builder: &Builder,
     (cluster, application): (&FakeCluster, &FakeApplication),
     term: Term,
-    about: &str,
+    context: &str,
 ) -> Autopilot {
     cluster.edit(|view| (view.term, view.is_leader, view.leader) = (term, true, Some(view.id.clone())));
-    let old = application.ledger().filter(|_| chance.below(2) == 0);
-    let age = Duration::from_secs(chance.below(120));
+    let old = application.ledger().filter(|_| rng.below(2) == 0);
+    let age = Duration::from_secs(rng.below(120));
     application.set_ledger(old.map(|old| StoredLedger { ledger: old.encode(), age, age_min: age }));
-    in_time(builder.start(term), about).await
+    with_timeout(builder.start(term), context).await
 }
 
-fn leads(cluster: &FakeCluster) -> bool {
-    let mut leads = false;
-    cluster.edit(|view| leads = view.is_leader);
-    leads
+fn is_leader(cluster: &FakeCluster) -> bool {
+    let mut is_leader = false;
+    cluster.edit(|view| is_leader = view.is_leader);
+    is_leader
 }
 
-/// Tells how often leadership was handed over.
-async fn history(seed: u64) -> usize {
-    let mut chance = Chance(seed);
+/// Returns the number of leadership transfers.
+async fn run_history(seed: u64) -> usize {
+    let mut rng = Rng(seed);
     let servers = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}.test:8300")));
     let cluster = FakeCluster::new(servers.to_vec());
     let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
@@ -163,42 +163,42 @@ async fn history(seed: u64) -> usize {
     let (mut term, mut transfers) = (1, 0);
     let mut autopilot = builder.start(Term(term)).await;
     for number in 0..CALLS {
-        let about = format!("seed {seed}, call {number}");
-        disturb(&mut chance, &cluster, &application);
-        let several = autopilot.acting_as(Actor::named("chance"));
+        let context = format!("seed {seed}, call {number}");
+        inject_fault(&mut rng, &cluster, &application);
+        let handle = autopilot.acting_as(Actor::named("chance"));
         let mut ended = false;
-        match chance.below(12) {
-            // Calls at once, one of them given up half way.
+        match rng.below(12) {
+            // Two concurrent calls, one of which may be cancelled.
             0 => {
-                let mut other = Chance(chance.next());
-                let given_up =
-                    timeout(Duration::from_millis(chance.below(3_000)), call(&mut other, &several));
-                let both = async { tokio::join!(given_up, call(&mut chance, &autopilot)) };
-                drop(in_time(both, &about).await);
+                let mut other = Rng(rng.next());
+                let cancelled =
+                    timeout(Duration::from_millis(rng.below(3_000)), random_call(&mut other, &handle));
+                let both = async { tokio::join!(cancelled, random_call(&mut rng, &autopilot)) };
+                drop(with_timeout(both, &context).await);
             }
-            // A stop while a call is under way.
+            // A stop while a call is in flight.
             1 => {
-                let mut other = Chance(chance.next());
-                let pending = tokio::spawn(async move { call(&mut other, &several).await });
-                sleep(Duration::from_millis(chance.below(100))).await;
-                stop(&autopilot, &about).await;
-                in_time(pending, &about).await.unwrap();
+                let mut other = Rng(rng.next());
+                let pending = tokio::spawn(async move { random_call(&mut other, &handle).await });
+                sleep(Duration::from_millis(rng.below(100))).await;
+                stop(&autopilot, &context).await;
+                with_timeout(pending, &context).await.unwrap();
                 ended = true;
             }
-            _ => in_time(call(&mut chance, &autopilot), &about).await,
+            _ => with_timeout(random_call(&mut rng, &autopilot), &context).await,
         }
-        // Whoever has handed leadership over stops, and is elected again later.
-        let deposed = !leads(&cluster);
+        // After a leadership transfer the run stops, and the server is re-elected later.
+        let deposed = !is_leader(&cluster);
         transfers += usize::from(deposed);
         if deposed && !ended {
-            stop(&autopilot, &about).await;
+            stop(&autopilot, &context).await;
         }
         if deposed || ended {
-            term += if deposed { 1 } else { chance.below(2) };
-            let world = (&cluster, &application);
-            autopilot = next_run(&mut chance, &builder, world, Term(term), &about).await;
+            term += if deposed { 1 } else { rng.below(2) };
+            let fakes = (&cluster, &application);
+            autopilot = next_run(&mut rng, &builder, fakes, Term(term), &context).await;
         }
-        assert!(!cluster.voters().is_empty(), "{about}: nobody votes");
+        assert!(!cluster.voters().is_empty(), "{context}: no voters remain");
     }
     stop(&autopilot, &format!("seed {seed}, the end")).await;
     transfers
@@ -206,35 +206,35 @@ async fn history(seed: u64) -> usize {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
-async fn no_history_of_calls_ends_in_a_deadlock() {
+async fn random_calls_never_deadlock() {
     let histories = std::env::var("HISTORIES").ok().map_or(HISTORIES, |text| text.parse().expect("a number"));
     let mut transfers = 0;
     for seed in 0..histories {
-        transfers += history(seed).await;
+        transfers += run_history(seed).await;
     }
     assert!(transfers as u64 > histories / 10, "{transfers} transfers of leadership");
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
-async fn a_supervisor_follows_whatever_leadership_does() {
+async fn supervisor_follows_random_leadership_changes() {
     for seed in 0..100 {
-        let mut chance = Chance(seed);
+        let mut rng = Rng(seed);
         let cluster = FakeCluster::new(vec![Server::voter("n1", "n1.test:8300")]);
         let application = FakeApplication::knowing(&["n1"]);
         let (leadership, watched) = watch::channel(Leadership::Follower);
         let builder = autopilot_for(cluster.clone(), application.clone());
         let supervisor = supervise(WatchedLeadership::from(watched), builder);
         for term in 1..10 {
-            disturb(&mut chance, &cluster, &application);
-            leadership.send_replace(match chance.below(3) {
+            inject_fault(&mut rng, &cluster, &application);
+            leadership.send_replace(match rng.below(3) {
                 0 => Leadership::Follower,
                 _ => Leadership::Leader { term: Term(term) },
             });
-            sleep(Duration::from_millis(chance.below(5_000))).await;
+            sleep(Duration::from_millis(rng.below(5_000))).await;
         }
         let last = supervisor.current();
-        in_time(supervisor.stop(), &format!("seed {seed}")).await;
+        with_timeout(supervisor.stop(), &format!("seed {seed}")).await;
         assert!(last.is_none_or(|last| last.status() == Status::NotRunning), "seed {seed}");
     }
 }

@@ -13,8 +13,8 @@ const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
-/// Promotes standbys until three servers vote, and never demotes. It keeps the voters that have the key `keep`, and
-/// wants a server with the key `vote` to vote, and one with `lead` to lead.
+/// Promotes standbys until three servers vote, and never demotes. It keeps voters with the metadata key `keep`,
+/// promotes servers with `vote`, and transfers leadership to a server with `lead`.
 struct Three;
 
 impl Promoter for Three {
@@ -71,13 +71,13 @@ fn refusals(situation: &Situation, promoter: &dyn Promoter) -> Vec<&'static str>
     situation.round(promoter).plan.decisions.iter().map(|decision| decision.reason.code()).collect()
 }
 
-fn measured(situation: Situation, id: &str, key: &str, value: &str) -> Situation {
+fn with_latency(situation: Situation, id: &str, key: &str, value: &str) -> Situation {
     situation.meta(id, &format!("autopilot.latency.{key}"), value)
 }
 
 /// n3 responds steadily after this round trip, and has failed the earlier samples.
 fn distant(round_trip: u64) -> Situation {
-    measured(three(), "n3", "round-trip", &format!("{round_trip}ms")).with(|inputs| {
+    with_latency(three(), "n3", "round-trip", &format!("{round_trip}ms")).with(|inputs| {
         inputs.view.stats.get_mut(&"n3".into()).unwrap().last_contact = Some(ms(round_trip + 50));
         inputs.memory.servers.get_mut(&"n3".into()).unwrap().healthy = false;
     })
@@ -89,17 +89,17 @@ fn hung(situation: Situation, id: &str) -> Situation {
 
 fn flapping(situation: Situation, id: &str) -> Situation {
     situation.with(|inputs| {
-        let seen = inputs.memory.servers.get_mut(&id.into()).unwrap();
-        (seen.flaps, seen.flaps_at, seen.flapping) = (4_000, inputs.now, true);
+        let history = inputs.memory.servers.get_mut(&id.into()).unwrap();
+        (history.flaps, history.flaps_at, history.flapping) = (4_000, inputs.now, true);
     })
 }
 
-/// `slow` has needed 200 ms for so long, and the others need 2 ms.
+/// The commit time of `slow` has been 200 ms for `lasted`, and that of the others is 2 ms.
 fn outlier(mut situation: Situation, slow: &str, lasted: &str) -> Situation {
     for id in situation.inputs.known.servers.clone().keys().map(|id| id.as_str()) {
-        situation = measured(situation, id, "commit-time", if id == slow { "200ms" } else { "2ms" });
+        situation = with_latency(situation, id, "commit-time", if id == slow { "200ms" } else { "2ms" });
     }
-    measured(situation, slow, "outlier-for", lasted)
+    with_latency(situation, slow, "outlier-for", lasted)
 }
 
 #[test]
@@ -110,14 +110,14 @@ fn only_the_default_thresholds_allow_for_distance() {
         !distant(300).config(|config| config.last_contact_threshold = ms(250)).state(&StablePromoter).healthy
     );
 
-    let loaded = measured(distant(300), "n3", "in-flight", "600")
+    let loaded = with_latency(distant(300), "n3", "in-flight", "600")
         .with(|inputs| inputs.view.stats.get_mut(&"n3".into()).unwrap().last_index = LogIndex(400));
     assert!(loaded.state(&StablePromoter).healthy);
     assert!(!loaded.config(|config| config.max_trailing_logs = 300).state(&StablePromoter).healthy);
 }
 
 #[test]
-fn a_finding_names_the_setting_for_a_distant_server() {
+fn finding_suggests_threshold_for_distant_server() {
     let round = distant(600).round(&StablePromoter);
     let findings = Conditions::default().findings(&round.state, &round.plan);
     let finding = findings.iter().find(|it| it.code == "distant-server").expect("a finding");
@@ -131,7 +131,7 @@ fn a_finding_names_the_setting_for_a_distant_server() {
 }
 
 #[test]
-fn a_preview_predicts_an_unreachable_threshold() {
+fn preview_predicts_unreachable_threshold() {
     let mut inputs = three().config(|config| config.last_contact_threshold = ms(15)).inputs;
     let view_after = |contact| {
         let mut view = inputs.view.clone();
@@ -159,7 +159,7 @@ fn hung_voters_are_demoted_if_that_raises_tolerance() {
 }
 
 #[test]
-fn a_flapping_standby_is_promoted_only_if_needed() {
+fn flapping_standby_is_promoted_only_if_needed() {
     let standby = flapping(three().nonvoter("n4"), "n4");
     assert_eq!(step(&standby, &StablePromoter), "");
     assert_eq!(
@@ -178,13 +178,13 @@ fn a_flapping_standby_is_promoted_only_if_needed() {
     assert!(is_promotable(["a", "a", "b", "c"]));
     assert!(!is_promotable(["a", "b", "c", "c"]));
 
-    // An even number of voters could use it, but the promoter does not.
+    // The standby would make the number of voters odd, but the promoter does not propose it.
     let unwanted = standby.voter("n5");
     assert!(!unwanted.state(&Three).servers[&"n4".into()].is_promotable(unwanted.inputs.now));
 }
 
 #[test]
-fn a_lasting_outlier_gives_up_leadership() {
+fn lasting_outlier_gives_up_leadership() {
     assert_eq!(step(&outlier(three(), "n1", "30s"), &StablePromoter), "transfer leadership to server n2");
     assert_eq!(
         step(&outlier(three(), "n1", "30s").cordoned("n2"), &StablePromoter),
@@ -195,19 +195,19 @@ fn a_lasting_outlier_gives_up_leadership() {
 }
 
 #[test]
-fn a_lasting_outlier_is_swapped_for_a_faster_standby() {
+fn lasting_outlier_is_swapped_for_faster_standby() {
     let slow = outlier(three().nonvoter("n4"), "n3", "30s");
     assert_eq!(step(&slow, &Three), "replace voter n3 with standby n4");
-    assert_eq!(step(&measured(slow.clone(), "n4", "commit-time", "150ms"), &Three), "");
+    assert_eq!(step(&with_latency(slow.clone(), "n4", "commit-time", "150ms"), &Three), "");
     assert_eq!(step(&slow.clone().meta("n3", "keep", "mine"), &Three), "");
-    assert_eq!(step(&slow.clone(), &Fixed(Changes::default())), "", "this promoter wants no standby");
+    assert_eq!(step(&slow.clone(), &Fixed(Changes::default())), "", "this promoter proposes no standby");
     let zoned =
         slow.meta("n1", "zone", "a").meta("n2", "zone", "b").meta("n3", "zone", "c").meta("n4", "zone", "a");
     assert_eq!(step(&zoned, &Three), "");
 }
 
 #[test]
-fn a_demotion_waits_for_its_promotion() {
+fn demotion_waits_for_paired_promotion() {
     let mut changes = Changes::default();
     changes.promote(&"n9".into(), "nearer");
     changes.demote(&"n3".into(), "further");

@@ -1,5 +1,5 @@
-//! The tests of the library in one program. Those that need a process of their own are `allocations` and `bad_log`.
-#![allow(clippy::disallowed_methods, reason = "tests start tasks, wait, and ask the runtime's clock")]
+//! The library's integration tests, in one binary. Only `allocations` and `bad_log` need their own process.
+#![allow(clippy::disallowed_methods, reason = "tests spawn tasks, sleep and read the runtime's clock")]
 
 mod ask;
 mod compose;

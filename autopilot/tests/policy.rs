@@ -13,7 +13,7 @@ use autopilot::{
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-/// Everybody votes who is in this group.
+/// Promotes the servers whose ids are listed.
 #[derive(Clone)]
 struct Group(&'static str);
 
@@ -24,7 +24,7 @@ impl Promoter for Group {
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
         let mut changes = StablePromoter.changes(input);
-        changes.promotions.retain(|wish| self.0.contains(wish.server.as_str()));
+        changes.promotions.retain(|change| self.0.contains(change.server.as_str()));
         changes
     }
 
@@ -36,7 +36,7 @@ impl Promoter for Group {
 #[derive(Clone)]
 struct Application {
     known: FakeApplication,
-    /// `None`: it does not say.
+    /// With `None`, `promoter` never returns.
     policy: Arc<Mutex<Option<Group>>>,
 }
 
@@ -47,7 +47,7 @@ impl Application {
         Self { known, policy: Arc::new(Mutex::new(policy)) }
     }
 
-    async fn lead(&self) -> (FakeCluster, Autopilot) {
+    async fn start_leader(&self) -> (FakeCluster, Autopilot) {
         let [n1, n2, n3] = ["n1", "n2", "n3"].map(|id| (id, format!("{id}.test:8300")));
         let members =
             vec![Server::voter(n1.0, n1.1), Server::nonvoter(n2.0, n2.1), Server::nonvoter(n3.0, n3.1)];
@@ -76,49 +76,53 @@ impl ApplicationIntegration for Application {
     }
 }
 
-async fn a_minute() {
+async fn sleep_one_minute() {
     sleep(Duration::from_secs(60)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_next_round_is_decided_under_the_policy_that_is_in_force_then() {
+async fn next_round_uses_the_current_policy() {
     let application = Application::new(Some(Group("n1 n2")));
-    let (cluster, autopilot) = application.lead().await;
-    a_minute().await;
+    let (cluster, autopilot) = application.start_leader().await;
+    sleep_one_minute().await;
     assert_eq!(cluster.voters(), ["n1".into(), "n2".into()]);
     *application.policy.lock() = Some(Group("n1 n2 n3"));
     let steps = autopilot.plan().await.unwrap().steps;
     assert_eq!(steps.first().map(|step| step.planned.step.id().clone()), Some("n3".into()));
-    a_minute().await;
+    sleep_one_minute().await;
     assert_eq!(cluster.voters().len(), 3);
 
     let rounds = autopilot.recorded_rounds().await.unwrap();
     let mut replay = Replay::default();
-    let under = |settings: Option<&str>| match settings {
+    let promoter_for = |settings: Option<&str>| match settings {
         Some("n1 n2") => Group("n1 n2"),
         other => Group(if other == Some("n1 n2 n3") { "n1 n2 n3" } else { "" }),
     };
     for round in &rounds {
-        let promoter = under(round.settings.as_deref());
+        let promoter = promoter_for(round.settings.as_deref());
         assert!(!replay.decide(&round.record, Config::clone, &promoter).differs(), "{round:?}");
     }
     let others =
         autopilot::core::replay(rounds.iter().map(|round| &*round.record), Config::clone, &Group("n1 n2"));
-    assert_eq!(others.iter().filter(|round| round.differs()).count(), 1, "n3 would have no vote");
+    assert_eq!(
+        others.iter().filter(|round| round.differs()).count(),
+        1,
+        "the old policy would not promote n3"
+    );
     autopilot.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_gets_a_vote_before_the_application_says_under_which_policy() {
+async fn no_promotion_until_application_provides_policy() {
     let application = Application::new(None);
-    let (cluster, autopilot) = application.lead().await;
-    a_minute().await;
+    let (cluster, autopilot) = application.start_leader().await;
+    sleep_one_minute().await;
     assert_eq!(cluster.voters(), ["n1".into()]);
     *application.policy.lock() = Some(Group("n1 n2 n3"));
-    a_minute().await;
+    sleep_one_minute().await;
     assert_eq!(cluster.voters().len(), 3);
     *application.policy.lock() = None;
-    a_minute().await;
-    assert_eq!(&*autopilot.state().promoter, "group", "the last one stands");
+    sleep_one_minute().await;
+    assert_eq!(&*autopilot.state().promoter, "group", "the last policy should stay in force");
     autopilot.stop().await;
 }

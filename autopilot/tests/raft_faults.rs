@@ -1,4 +1,4 @@
-//! Our Raft under the conformance suite for faults, in memory and with time paused.
+//! Runs the fault conformance suite on `raft`, in memory and with time paused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -93,7 +93,7 @@ impl FaultyCluster for Servers {
 }
 
 #[tokio::test(start_paused = true)]
-async fn our_raft_passes_the_suite_for_faults() {
+async fn raft_passes_fault_conformance() {
     for scenario in FaultScenario::ALL {
         println!("{scenario:?}");
         let mut servers = Servers { network: MemoryNetwork::new(), running: BTreeMap::new() };

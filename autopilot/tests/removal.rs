@@ -1,4 +1,4 @@
-//! Removals that surprise nobody, and votes that change hands in one step.
+//! Limits on dead server cleanup, atomic voter swaps, and voters that return after removal.
 
 use std::time::Duration;
 
@@ -33,15 +33,15 @@ fn decision(round: &Round, server: &str, action: Action) -> Decision {
 }
 
 #[track_caller]
-fn why_it_stays(situation: &Situation, server: &str) -> (Verdict, &'static str) {
+fn removal_verdict(situation: &Situation, server: &str) -> (Verdict, &'static str) {
     let decision = decision(&run(situation), server, Action::Remove);
     (decision.verdict, decision.reason.code())
 }
 
-/// Performs a step on paper, as a driver would.
+/// Applies a step to the inputs, as the driver would.
 fn perform(inputs: &mut Inputs, planned: &PlannedStep) {
     inputs.view.configuration = planned.step.apply(&inputs.view.configuration).unwrap();
-    let how = Performed {
+    let performed = Performed {
         at: inputs.now,
         term: inputs.term,
         by: &Actor::AUTOPILOT,
@@ -49,11 +49,11 @@ fn perform(inputs: &mut Inputs, planned: &PlannedStep) {
         index: None,
         incarnation: None,
     };
-    inputs.memory.performed(&planned.step, &how);
+    inputs.memory.performed(&planned.step, &performed);
 }
 
-/// Goes on for so long, a look every two seconds, and returns the steps that were taken.
-fn go_on(situation: &mut Situation, time: Duration, promoter: &dyn Promoter) -> Vec<Step> {
+/// Runs a round every two seconds for `time`, and returns the steps taken.
+fn run_for(situation: &mut Situation, time: Duration, promoter: &dyn Promoter) -> Vec<Step> {
     let mut steps = Vec::new();
     let inputs = &mut situation.inputs;
     let end = inputs.now + time;
@@ -87,69 +87,69 @@ fn revive(situation: &mut Situation, server: &str) {
 
 // A01: consul#5922
 #[test]
-fn a_cluster_is_not_shrunk_step_by_step_below_the_size_that_was_stable() {
+fn floor_prevents_gradual_shrinking_below_stable_size() {
     let mut situation = five();
     for dead in ["n5", "n4"] {
         kill(&mut situation, dead);
-        assert_eq!(go_on(&mut situation, Duration::from_secs(600), &StablePromoter), []);
+        assert_eq!(run_for(&mut situation, Duration::from_secs(600), &StablePromoter), []);
     }
-    let stays = decision(&run(&situation), "n5", Action::Remove);
-    assert_eq!((stays.verdict, stays.reason.code()), (Verdict::Refused, "floor"));
-    assert_eq!(stays.reason.to_string(), "would leave 4 voters instead of 5, waiting for a replacement");
-    // Under the plain rules both go.
+    let kept = decision(&run(&situation), "n5", Action::Remove);
+    assert_eq!((kept.verdict, kept.reason.code()), (Verdict::Refused, "floor"));
+    assert_eq!(kept.reason.to_string(), "would leave 4 voters instead of 5, waiting for a replacement");
+    // Under the reference rules both are removed.
     let mut plain = five().config(|config| *config = Config::reference());
     for dead in ["n5", "n4"] {
         kill(&mut plain, dead);
-        assert_eq!(go_on(&mut plain, Duration::from_secs(600), &StablePromoter).len(), 1);
+        assert_eq!(run_for(&mut plain, Duration::from_secs(600), &StablePromoter).len(), 1);
     }
     assert_eq!(plain.inputs.view.configuration.voters_count(), 3);
 }
 
 #[test]
-fn a_configured_minimum_takes_the_place_of_the_size_that_was_seen() {
+fn min_quorum_overrides_observed_stable_size() {
     let mut situation = five().config(|config| config.min_quorum = 4);
-    assert_eq!(go_on(&mut situation, Duration::from_secs(4), &StablePromoter), []);
+    assert_eq!(run_for(&mut situation, Duration::from_secs(4), &StablePromoter), []);
     kill(&mut situation, "n5");
-    let steps = go_on(&mut situation, Duration::from_secs(120), &StablePromoter);
+    let steps = run_for(&mut situation, Duration::from_secs(120), &StablePromoter);
     assert_eq!(steps, [Step::Remove { id: id("n5"), class: DeadClass::FailedVoter }]);
     kill(&mut situation, "n4");
-    assert_eq!(go_on(&mut situation, Duration::from_secs(120), &StablePromoter), []);
-    assert_eq!(why_it_stays(&situation, "n4"), (Verdict::Refused, "min-quorum"));
+    assert_eq!(run_for(&mut situation, Duration::from_secs(120), &StablePromoter), []);
+    assert_eq!(removal_verdict(&situation, "n4"), (Verdict::Refused, "min-quorum"));
     let strict = five().failed("n5").config(|config| {
         config.min_quorum = 3;
         config.removal.only_when_replaced = true;
     });
-    assert_eq!(why_it_stays(&strict, "n5"), (Verdict::Refused, "not-replaced"));
+    assert_eq!(removal_verdict(&strict, "n5"), (Verdict::Refused, "not-replaced"));
 }
 
 #[test]
-fn whoever_leaves_on_purpose_or_is_asked_to_go_lowers_the_floor() {
+fn graceful_leave_and_requested_cleanup_bypass_floor() {
     let mut left = five();
-    go_on(&mut left, Duration::from_secs(4), &StablePromoter);
+    run_for(&mut left, Duration::from_secs(4), &StablePromoter);
     assert_eq!(left.inputs.memory.stable_size, Some(5));
     kill(&mut left, "n5");
     left = left.status("n5", NodeStatus::Left);
-    let steps = go_on(&mut left, Duration::from_secs(4), &StablePromoter);
+    let steps = run_for(&mut left, Duration::from_secs(4), &StablePromoter);
     assert_eq!(steps, [Step::Remove { id: id("n5"), class: DeadClass::FailedVoter }]);
     assert_eq!(left.inputs.memory.stable_size, Some(4));
-    // By hand, whatever the floor says.
-    let asked = five().failed("n5").with(|inputs| {
+    // A requested cleanup ignores the floor.
+    let requested = five().failed("n5").with(|inputs| {
         inputs.memory.stable_size = Some(5);
         inputs.mode = autopilot::core::Mode::Prune;
     });
-    assert!(matches!(step(&asked), Some(Step::Remove { .. })));
+    assert!(matches!(step(&requested), Some(Step::Remove { .. })));
 }
 
 #[test]
-fn in_the_midst_of_a_replacement_a_new_leader_knows_the_size_by_the_odd_number_below() {
+fn new_leader_rounds_floor_down_to_odd_size() {
     let four = Situation::new("n1").voter("n2").voter("n3").voter("n4").failed("n4");
     assert_eq!(step(&four), Some(Step::Remove { id: id("n4"), class: DeadClass::FailedVoter }));
     let three = Situation::new("n1").voter("n2").voter("n3").failed("n3");
-    assert_eq!(why_it_stays(&three, "n3"), (Verdict::Refused, "floor"));
+    assert_eq!(removal_verdict(&three, "n3"), (Verdict::Refused, "floor"));
 }
 
 #[test]
-fn dead_voters_go_one_after_the_other_and_only_so_many_within_the_window() {
+fn removals_respect_cool_down_and_budget() {
     let config = |config: &mut Config| {
         config.removal.floor_from_size = false;
         config.removal.cool_down = Duration::from_secs(20);
@@ -164,20 +164,20 @@ fn dead_voters_go_one_after_the_other_and_only_so_many_within_the_window() {
     let first = run(&situation);
     situation.inputs.memory = first.memory;
     perform(&mut situation.inputs, &first.plan.step.unwrap());
-    assert_eq!(why_it_stays(&situation, "n6"), (Verdict::Deferred, "removal-cool-down"));
-    let steps = go_on(&mut situation, Duration::from_secs(100), &StablePromoter);
+    assert_eq!(removal_verdict(&situation, "n6"), (Verdict::Deferred, "removal-cool-down"));
+    let steps = run_for(&mut situation, Duration::from_secs(100), &StablePromoter);
     assert_eq!(steps.len(), 1, "{steps:?}");
-    assert_eq!(why_it_stays(&situation, "n7"), (Verdict::Deferred, "removal-budget"));
-    let asked = situation.clone().with(|inputs| inputs.mode = autopilot::core::Mode::Prune);
-    assert!(matches!(step(&asked), Some(Step::Remove { .. })), "a person is not limited");
-    let steps = go_on(&mut situation, Duration::from_secs(600), &StablePromoter);
+    assert_eq!(removal_verdict(&situation, "n7"), (Verdict::Deferred, "removal-budget"));
+    let requested = situation.clone().with(|inputs| inputs.mode = autopilot::core::Mode::Prune);
+    assert!(matches!(step(&requested), Some(Step::Remove { .. })), "requests are not rate limited");
+    let steps = run_for(&mut situation, Duration::from_secs(600), &StablePromoter);
     assert_eq!(steps.len(), 1, "the window has passed");
-    let stones: Vec<_> = situation.inputs.memory.tombstones.keys().map(ServerId::as_str).collect();
-    assert_eq!(stones, ["n5", "n6", "n7"]);
+    let tombstones: Vec<_> = situation.inputs.memory.tombstones.keys().map(ServerId::as_str).collect();
+    assert_eq!(tombstones, ["n5", "n6", "n7"]);
 }
 
 #[test]
-fn how_long_a_server_must_be_dead_depends_on_its_role() {
+fn grace_period_depends_on_role() {
     struct Replicas;
     impl Promoter for Replicas {
         fn name(&self) -> &str {
@@ -207,15 +207,15 @@ fn how_long_a_server_must_be_dead_depends_on_its_role() {
 
 // A03: consul#8118
 #[test]
-fn a_rolling_reboot_costs_nobody_its_vote() {
+fn rolling_reboot_removes_no_voter() {
     for pause in [4, 6, 10, 20, 40] {
         let mut situation = Situation::new("n1").voter("n2").voter("n3");
-        go_on(&mut situation, Duration::from_secs(20), &StablePromoter);
+        run_for(&mut situation, Duration::from_secs(20), &StablePromoter);
         for rebooted in ["n2", "n3", "n2", "n3"] {
             kill(&mut situation, rebooted);
-            let down = go_on(&mut situation, Duration::from_secs(pause), &StablePromoter);
+            let down = run_for(&mut situation, Duration::from_secs(pause), &StablePromoter);
             revive(&mut situation, rebooted);
-            let up = go_on(&mut situation, Duration::from_secs(pause), &StablePromoter);
+            let up = run_for(&mut situation, Duration::from_secs(pause), &StablePromoter);
             assert_eq!((down, up), (vec![], vec![]), "a reboot of {rebooted} every {pause} s");
         }
         let voters: Vec<_> = situation.inputs.view.configuration.voters().map(|v| v.id.clone()).collect();
@@ -225,68 +225,69 @@ fn a_rolling_reboot_costs_nobody_its_vote() {
 
 // vault#16919
 #[test]
-fn a_server_that_still_installs_its_snapshot_is_not_removed() {
+fn server_installing_snapshot_is_not_removed() {
     let new = Situation::new("n1").voter("n2").voter("n3").member("n4", Suffrage::Nonvoter).stale("n4");
     let mut situation = new.with(|inputs| {
         inputs.memory.servers.remove(&id("n4"));
-        // It answers now and then; one that never does is dead, whatever is sent to it.
-        let seldom = Some(Duration::from_secs(15));
-        let stats = autopilot::health::ServerStats {
-            last_contact: seldom,
-            ..autopilot::health::ServerStats::default()
-        };
+        // It responds occasionally. A server that never responds is dead, even if a snapshot is being sent.
+        let last_contact = Some(Duration::from_secs(15));
+        let stats =
+            autopilot::health::ServerStats { last_contact, ..autopilot::health::ServerStats::default() };
         inputs.view.stats.insert(id("n4"), stats);
         inputs.view.installing.insert(id("n4"));
     });
-    assert_eq!(go_on(&mut situation, Duration::from_secs(300), &StablePromoter), []);
-    assert_eq!(why_it_stays(&situation, "n4"), (Verdict::Deferred, "joining"));
+    assert_eq!(run_for(&mut situation, Duration::from_secs(300), &StablePromoter), []);
+    assert_eq!(removal_verdict(&situation, "n4"), (Verdict::Deferred, "joining"));
     situation.inputs.view.installing.clear();
-    assert_eq!(go_on(&mut situation, Duration::from_secs(20), &StablePromoter), [], "patience");
-    let steps = go_on(&mut situation, Duration::from_secs(20), &StablePromoter);
+    assert_eq!(
+        run_for(&mut situation, Duration::from_secs(20), &StablePromoter),
+        [],
+        "still within the grace period"
+    );
+    let steps = run_for(&mut situation, Duration::from_secs(20), &StablePromoter);
     assert_eq!(steps, [Step::Remove { id: id("n4"), class: DeadClass::StaleNonvoter }], "no progress");
 }
 
 #[test]
-fn entries_that_arrive_are_progress_and_a_proven_server_is_an_ordinary_one() {
+fn replication_progress_protects_only_joining_servers() {
     let mut situation = Situation::new("n1").voter("n2").voter("n3").nonvoter("n4").stale("n4");
     assert!(step(&situation).is_some(), "it was healthy once, so it does not count as joining");
     situation.inputs.memory.servers.remove(&id("n4"));
     for index in [10, 20, 30, 40, 50, 60] {
         let last = autopilot::LogIndex(index);
         edit_stats(&mut situation.inputs.view, "n4", |stats| stats.last_index = last);
-        assert_eq!(go_on(&mut situation, Duration::from_secs(20), &StablePromoter), []);
+        assert_eq!(run_for(&mut situation, Duration::from_secs(20), &StablePromoter), []);
     }
     let round = run(&situation);
     assert!(round.state.servers[&id("n4")].joining_until.is_some());
-    let told = autopilot::core::explain(&round.state, &round.plan, &id("n4")).unwrap();
-    let joining = told.facts.iter().find(|fact| fact.reason.code() == "joining").unwrap();
+    let explanation = autopilot::core::explain(&round.state, &round.plan, &id("n4")).unwrap();
+    let joining = explanation.facts.iter().find(|fact| fact.reason.code() == "joining").unwrap();
     assert_eq!(joining.topic, autopilot::plan::Topic::Health);
     assert!(joining.text.starts_with("Joining: still catching up"), "{}", joining.text);
-    assert_eq!(go_on(&mut situation, Duration::from_secs(40), &StablePromoter).len(), 1);
+    assert_eq!(run_for(&mut situation, Duration::from_secs(40), &StablePromoter).len(), 1);
 }
 
 #[test]
-fn where_others_are_asked_enough_of_them_must_agree() {
+fn removal_requires_enough_witnesses() {
     let situation = five().failed("n5").config(|config| {
         config.health.witnesses = 2;
         config.removal.floor_from_size = false;
     });
-    assert_eq!(why_it_stays(&situation, "n5"), (Verdict::Refused, "not-corroborated"));
-    let heard = |dead, alive| {
+    assert_eq!(removal_verdict(&situation, "n5"), (Verdict::Refused, "not-corroborated"));
+    let witnessed = |dead, alive| {
         situation.clone().with(|inputs| {
             inputs.witnesses.insert(id("n5"), Witnesses { dead, alive });
         })
     };
-    assert_eq!(why_it_stays(&heard(1, 0), "n5").1, "not-corroborated");
-    assert_eq!(why_it_stays(&heard(2, 2), "n5").1, "not-corroborated", "as many hear from it");
-    assert!(matches!(step(&heard(2, 1)), Some(Step::Remove { .. })));
+    assert_eq!(removal_verdict(&witnessed(1, 0), "n5").1, "not-corroborated");
+    assert_eq!(removal_verdict(&witnessed(2, 2), "n5").1, "not-corroborated", "a tie is not enough");
+    assert!(matches!(step(&witnessed(2, 1)), Some(Step::Remove { .. })));
     let left = situation.clone().status("n5", NodeStatus::Left);
-    assert!(matches!(step(&left), Some(Step::Remove { .. })), "its own word is enough");
+    assert!(matches!(step(&left), Some(Step::Remove { .. })), "a graceful leave needs no witnesses");
 }
 
-// Item 6.
 #[test]
-fn a_dead_voter_is_replaced_in_one_step_where_the_engine_can() {
+fn dead_voter_is_swapped_atomically_if_supported() {
     let situation = five().nonvoter("n6").failed("n5").with(|inputs| inputs.capabilities.atomic = true);
     let round = run(&situation);
     let planned = round.plan.step.clone().unwrap();
@@ -304,13 +305,13 @@ fn a_dead_voter_is_replaced_in_one_step_where_the_engine_can() {
     let after = planned.step.apply(&situation.inputs.view.configuration).unwrap();
     assert_eq!((after.voters_count(), after.is_voter(&id("n6"))), (5, true));
     assert!(after.server(&id("n5")).is_none());
-    // Told in the timeline of a server.
+    // The server's explanation mentions the swap.
     let explained = autopilot::core::explain(&round.state, &round.plan, &id("n6")).unwrap();
     assert!(explained.to_string().contains("Next step: replace failed voter n5 with standby n6."));
 }
 
 #[test]
-fn a_swap_waits_for_a_fit_newcomer_and_for_a_certain_death() {
+fn swap_requires_promotable_standby_and_confirmed_failure() {
     let atomic = |inputs: &mut Inputs| inputs.capabilities.atomic = true;
     let new = five().nonvoter("n6").healthy_for("n6", Duration::from_secs(3)).failed("n5").with(atomic);
     assert_eq!(step(&new), None, "probation, and the floor");
@@ -319,28 +320,28 @@ fn a_swap_waits_for_a_fit_newcomer_and_for_a_certain_death() {
     let short = five().nonvoter("n6").failed("n5").with(atomic).with(|inputs| {
         inputs.memory.servers.get_mut(&id("n5")).unwrap().since = inputs.now - Duration::from_secs(20);
     });
-    assert!(matches!(step(&short), Some(Step::Promote { .. })), "a reboot is no death");
+    assert!(matches!(step(&short), Some(Step::Promote { .. })), "the outage may be a reboot");
     let kept = five().nonvoter("n6").failed("n5").with(atomic).config(|c| c.cleanup_dead_servers = false);
-    assert!(matches!(step(&kept), Some(Step::Promote { .. })), "nobody is to be removed");
+    assert!(matches!(step(&kept), Some(Step::Promote { .. })), "cleanup is disabled");
     let off = five().nonvoter("n6").failed("n5").with(atomic).config(|c| c.removal.swap = false);
     assert!(matches!(step(&off), Some(Step::Promote { .. })));
-    // An engine that refuses: the swap waits, and one change follows the other.
+    // If the engine refuses the swap, autopilot falls back to two separate changes.
     let refused = five().nonvoter("n6").failed("n5").with(atomic);
     let swap = step(&refused).unwrap();
     let mut refused = refused.with(|inputs| {
         let until = inputs.now + Duration::from_secs(60);
         inputs.cool_downs = vec![autopilot::core::CoolDown { step: swap, until, error: "old peer".into() }];
     });
-    let steps = go_on(&mut refused, Duration::from_secs(30), &StablePromoter);
+    let steps = run_for(&mut refused, Duration::from_secs(30), &StablePromoter);
     assert!(matches!(steps[0], Step::Promote { .. }), "{steps:?}");
     assert!(matches!(steps[1], Step::Remove { .. }), "{steps:?}");
     assert_eq!(refused.inputs.view.configuration.voters_count(), 5);
 }
 
-/// What `docs/design/autopilot.md` says about the two orders in which an engine that changes one member at a time can replace
-/// a dead voter.
+/// Checks a claim of `docs/design/autopilot.md`: without atomic swaps, promoting first and removing first give the same
+/// intermediate failure tolerance.
 #[test]
-fn either_order_of_a_replacement_survives_as_many_failures_in_between() {
+fn both_replacement_orders_have_equal_tolerance() {
     for voters in 1..=9_usize {
         for healthy in voters / 2 + 1..=voters {
             let tolerance = |voters: usize, healthy: usize| healthy as i64 - (voters / 2 + 1) as i64;
@@ -351,17 +352,17 @@ fn either_order_of_a_replacement_survives_as_many_failures_in_between() {
 
 // consul#3611: promotion and removal must not wait for each other.
 #[test]
-fn one_by_one_every_voter_can_be_replaced_with_or_without_one_step_for_both() {
+fn voters_can_be_replaced_repeatedly_without_deadlock() {
     for atomic in [true, false] {
         let mut situation = Situation::new("n1").voter("n2").voter("n3");
         situation.inputs.capabilities.atomic = atomic;
-        go_on(&mut situation, Duration::from_secs(20), &StablePromoter);
+        run_for(&mut situation, Duration::from_secs(20), &StablePromoter);
         for (dead, new) in [("n2", "n4"), ("n3", "n5"), ("n4", "n6"), ("n5", "n7")] {
             kill(&mut situation, dead);
             situation = situation.nonvoter(new);
             let now = situation.inputs.now;
             situation.inputs.memory.servers.get_mut(&id(new)).unwrap().since = now;
-            go_on(&mut situation, Duration::from_secs(120), &StablePromoter);
+            run_for(&mut situation, Duration::from_secs(120), &StablePromoter);
             let configuration = &situation.inputs.view.configuration;
             assert_eq!(configuration.voters_count(), 3, "atomic {atomic}: {configuration:?}");
             assert!(configuration.is_voter(&id(new)) && configuration.server(&id(dead)).is_none());
@@ -369,7 +370,7 @@ fn one_by_one_every_voter_can_be_replaced_with_or_without_one_step_for_both() {
     }
 }
 
-/// Wants these votes gone.
+/// Proposes to demote these servers.
 struct Demotes(&'static [&'static str]);
 
 impl Promoter for Demotes {
@@ -384,9 +385,9 @@ impl Promoter for Demotes {
     }
 }
 
-/// One bad look does not make a server unhealthy yet, and it may have died all the same.
+/// One failed check does not make a server unhealthy, but it may already be dead.
 #[test]
-fn nobody_gives_up_a_vote_while_those_in_doubt_are_needed_for_the_quorum() {
+fn no_demotion_while_quorum_depends_on_suspect_voters() {
     let mut dying = five();
     for server in ["n4", "n5"] {
         edit_stats(&mut dying.inputs.view, server, |stats| stats.last_contact = Some(Duration::from_secs(1)));
@@ -399,25 +400,25 @@ fn nobody_gives_up_a_vote_while_those_in_doubt_are_needed_for_the_quorum() {
     assert_eq!(refused.reason, Reason::QuorumAfter { healthy: 2, quorum: 3 });
     let drained = dying.clone().drained("n3");
     assert_eq!(step(&drained), None);
-    let answer = autopilot::core::safe_to_stop(&state, &dying.inputs.hand, &id("n3"), dying.inputs.now);
-    assert_eq!(answer.reasons, [Reason::QuorumAfter { healthy: 2, quorum: 3 }]);
-    // A vote that changes hands costs none.
+    let response = autopilot::core::safe_to_stop(&state, &dying.inputs.hand, &id("n3"), dying.inputs.now);
+    assert_eq!(response.reasons, [Reason::QuorumAfter { healthy: 2, quorum: 3 }]);
+    // A swap keeps the number of voters.
     let swap = drained.nonvoter("n6").with(|inputs| inputs.capabilities.atomic = true);
     assert!(matches!(step(&swap), Some(Step::Swap { .. })));
-    // Nor may one that is unhealthy, and not dead, give up the vote on which a quorum may depend.
+    // An unhealthy but live voter is not demoted either, because the quorum may depend on it.
     let behind = five().failed("n5").drained("n3").with(|inputs| {
         edit_stats(&mut inputs.view, "n4", |stats| stats.last_contact = Some(Duration::from_secs(1)));
         edit_stats(&mut inputs.view, "n3", |stats| stats.last_index = autopilot::LogIndex(1));
         inputs.memory.servers.get_mut(&id("n3")).unwrap().healthy = false;
     });
     assert_eq!(decision(&run(&behind), "n3", Action::Demote).reason.code(), "no-quorum");
-    // Once they answer again it goes.
-    let well = five().drained("n3");
-    assert_eq!(step(&well), Some(Step::Demote { id: id("n3") }));
+    // Once the others respond again, it is demoted.
+    let recovered = five().drained("n3");
+    assert_eq!(step(&recovered), Some(Step::Demote { id: id("n3") }));
 }
 
 #[test]
-fn an_unhealthy_voter_loses_its_vote_by_the_promoter_within_the_limits_on_removals() {
+fn demotion_of_unhealthy_voter_obeys_removal_limits() {
     let seven = five().voter("n6").voter("n7").failed("n6").failed("n7").config(|config| {
         config.cleanup_dead_servers = false;
         config.removal.cool_down = Duration::from_secs(20);
@@ -430,21 +431,21 @@ fn an_unhealthy_voter_loses_its_vote_by_the_promoter_within_the_limits_on_remova
     perform(&mut situation.inputs, &first.plan.step.unwrap());
     let second = decision(&situation.round(&promoter), "n7", Action::Demote);
     assert_eq!((second.verdict, second.reason.code()), (Verdict::Deferred, "removal-cool-down"));
-    let mut spent = seven.clone();
-    spent.inputs.memory.removals = vec![spent.inputs.now; 2];
-    let waits = decision(&spent.round(&promoter), "n7", Action::Demote);
-    assert_eq!((waits.verdict, waits.reason.code()), (Verdict::Deferred, "removal-budget"));
-    // A healthy one is another matter: nothing says that it is dead.
-    let healthy = decision(&spent.round(&Demotes(&["n5"])), "n5", Action::Demote);
+    let mut exhausted = seven.clone();
+    exhausted.inputs.memory.removals = vec![exhausted.inputs.now; 2];
+    let deferred = decision(&exhausted.round(&promoter), "n7", Action::Demote);
+    assert_eq!((deferred.verdict, deferred.reason.code()), (Verdict::Deferred, "removal-budget"));
+    // The limits do not apply to a healthy voter, because it is not presumed dead.
+    let healthy = decision(&exhausted.round(&Demotes(&["n5"])), "n5", Action::Demote);
     assert_eq!(healthy.verdict, Verdict::Chosen);
-    // Where others are asked, they are asked about this too, and no swap goes round it.
-    let asked = seven.config(|config| config.health.witnesses = 2);
-    let refused = decision(&asked.round(&promoter), "n7", Action::Demote);
+    // Demotions need witnesses too, and a swap does not bypass them.
+    let with_witnesses = seven.config(|config| config.health.witnesses = 2);
+    let refused = decision(&with_witnesses.round(&promoter), "n7", Action::Demote);
     assert_eq!(refused.reason.code(), "not-corroborated");
     let atomic = |situation: Situation| situation.nonvoter("n8").with(|i| i.capabilities.atomic = true);
-    assert!(matches!(atomic(asked).round(&promoter).plan.step.unwrap().step, Step::Promote { .. }));
-    assert!(matches!(atomic(spent).round(&promoter).plan.step.unwrap().step, Step::Swap { .. }));
-    // Nobody can say of one that is merely behind that it is dead.
+    assert!(matches!(atomic(with_witnesses).round(&promoter).plan.step.unwrap().step, Step::Promote { .. }));
+    assert!(matches!(atomic(exhausted).round(&promoter).plan.step.unwrap().step, Step::Swap { .. }));
+    // A server that only lags needs no witnesses, because none could confirm that it is dead.
     let behind = five().config(|config| config.health.witnesses = 2).with(|inputs| {
         edit_stats(&mut inputs.view, "n5", |stats| stats.last_index = autopilot::LogIndex(1));
         inputs.memory.servers.get_mut(&id("n5")).unwrap().healthy = false;
@@ -453,10 +454,10 @@ fn an_unhealthy_voter_loses_its_vote_by_the_promoter_within_the_limits_on_remova
 }
 
 #[test]
-fn a_removal_counts_whoever_asked_for_it() {
+fn requested_removals_count_against_budget() {
     let alice = Actor::named("alice");
     let mut memory = History::default();
-    let mut how = Performed {
+    let mut performed = Performed {
         at: autopilot::Time::from_millis(5),
         term: autopilot::Term(1),
         by: &alice,
@@ -464,22 +465,22 @@ fn a_removal_counts_whoever_asked_for_it() {
         index: None,
         incarnation: None,
     };
-    memory.performed(&Step::Remove { id: id("n5"), class: DeadClass::FailedVoter }, &how);
-    assert_eq!((memory.removals.len(), memory.voter_removed_at), (1, Some(how.at)));
-    how.at = autopilot::Time::from_millis(9);
-    memory.removed(&id("n4"), false, &how);
+    memory.performed(&Step::Remove { id: id("n5"), class: DeadClass::FailedVoter }, &performed);
+    assert_eq!((memory.removals.len(), memory.voter_removed_at), (1, Some(performed.at)));
+    performed.at = autopilot::Time::from_millis(9);
+    memory.removed(&id("n4"), false, &performed);
     assert_eq!((memory.removals.len(), memory.voter_removed_at), (2, Some(autopilot::Time::from_millis(5))));
-    memory.removed(&id("n3"), true, &how);
-    assert_eq!((memory.removals.len(), memory.voter_removed_at), (3, Some(how.at)));
-    assert_eq!(memory.changes, [], "the rate is about what autopilot does on its own");
+    memory.removed(&id("n3"), true, &performed);
+    assert_eq!((memory.removals.len(), memory.voter_removed_at), (3, Some(performed.at)));
+    assert_eq!(memory.changes, [], "the rate limit counts only automatic changes");
     assert_eq!(memory.tombstones.len(), 3);
 }
 
 #[test]
-fn removed_servers_are_remembered_up_to_a_bound() {
+fn tombstones_are_bounded() {
     let mut memory = History::default();
     for number in 0..History::TOMBSTONES_MAX as u64 + 10 {
-        let how = Performed {
+        let performed = Performed {
             at: autopilot::Time::from_millis(number),
             term: autopilot::Term(1),
             by: &Actor::AUTOPILOT,
@@ -487,32 +488,31 @@ fn removed_servers_are_remembered_up_to_a_bound() {
             index: None,
             incarnation: None,
         };
-        memory.removed(&id(&format!("n{number}")), true, &how);
+        memory.removed(&id(&format!("n{number}")), true, &performed);
     }
     assert_eq!(memory.tombstones.len(), History::TOMBSTONES_MAX);
-    assert!(!memory.tombstones.contains_key(&id("n9")), "the oldest go first");
+    assert!(!memory.tombstones.contains_key(&id("n9")), "the oldest should be dropped first");
     assert!(memory.tombstones.contains_key(&id("n10")));
 }
 
-/// Five voters, stable, in a cluster that lets its dead ones go.
+/// Five stable voters, in a cluster that cleanup may shrink.
 fn shrinking() -> Situation {
     let mut situation = five().config(|config| {
         (config.removal.floor_from_size, config.removal.voter_after) = (false, None);
     });
-    assert_eq!(go_on(&mut situation, Duration::from_secs(4), &StablePromoter), []);
+    assert_eq!(run_for(&mut situation, Duration::from_secs(4), &StablePromoter), []);
     situation
 }
 
-/// The server dies and is taken out.
 #[track_caller]
-fn lose(situation: &mut Situation, server: &str) {
+fn kill_and_remove(situation: &mut Situation, server: &str) {
     kill(situation, server);
-    let steps = go_on(situation, Duration::from_secs(40), &StablePromoter);
+    let steps = run_for(situation, Duration::from_secs(40), &StablePromoter);
     assert_eq!(steps, [Step::Remove { id: id(server), class: DeadClass::FailedVoter }]);
 }
 
-/// It is a member again, as a driver adds one, and answers.
-fn come_back(situation: &mut Situation, server: &str) {
+/// Adds the server back as a responsive non-voter, as the driver would.
+fn rejoin(situation: &mut Situation, server: &str) {
     let inputs = &mut situation.inputs;
     let mut servers = inputs.view.configuration.servers().to_vec();
     servers.push(autopilot::Server::nonvoter(server, format!("{server}.test:8300")));
@@ -521,8 +521,8 @@ fn come_back(situation: &mut Situation, server: &str) {
     revive(situation, server);
 }
 
-/// What is done at once, one step after the other.
-fn at_once(situation: &mut Situation) -> Vec<String> {
+/// Performs all steps that are due without advancing time.
+fn immediate_steps(situation: &mut Situation) -> Vec<String> {
     let mut steps = Vec::new();
     for _ in 0..5 {
         let round = run(situation);
@@ -535,78 +535,82 @@ fn at_once(situation: &mut Situation) -> Vec<String> {
 }
 
 #[test]
-fn a_voter_that_is_back_votes_at_once_where_more_may_fail_then() {
+fn returning_voter_skips_probation_if_tolerance_rises() {
     let mut situation = shrinking();
-    lose(&mut situation, "n5");
+    kill_and_remove(&mut situation, "n5");
     assert_eq!(run(&situation).state.failure_tolerance, 1);
-    come_back(&mut situation, "n5");
+    rejoin(&mut situation, "n5");
     let promoted = decision(&run(&situation), "n5", Action::Promote);
-    let why = "rejoined after automatic removal, and its vote raises failure tolerance from 1 to 2";
-    assert_eq!((promoted.verdict, promoted.reason.to_string().as_str()), (Verdict::Chosen, why));
-    let newcomer = situation.clone().with(|inputs| inputs.memory.tombstones.clear());
-    assert_eq!(step(&newcomer), None, "a server that was never here has to show that it stays");
-    let uncounted = situation.clone().config(|config| config.health.flap_limit = 0);
-    assert_eq!(step(&uncounted), None, "nobody would notice one that comes and goes");
-    assert_eq!(at_once(&mut situation), ["promote server n5 at n5.test:8300 [returned]"]);
+    let reason = "rejoined after automatic removal, and its vote raises failure tolerance from 1 to 2";
+    assert_eq!((promoted.verdict, promoted.reason.to_string().as_str()), (Verdict::Chosen, reason));
+    let new_server = situation.clone().with(|inputs| inputs.memory.tombstones.clear());
+    assert_eq!(step(&new_server), None, "a new server must pass probation");
+    let no_flap_detection = situation.clone().config(|config| config.health.flap_limit = 0);
+    assert_eq!(step(&no_flap_detection), None, "skipping probation requires flap detection");
+    assert_eq!(immediate_steps(&mut situation), ["promote server n5 at n5.test:8300 [returned]"]);
     run(&situation);
-    assert_eq!(run(&situation).memory.tombstones.len(), 0, "it votes, so nobody misses it");
+    assert_eq!(
+        run(&situation).memory.tombstones.len(),
+        0,
+        "the tombstone should be dropped after the promotion"
+    );
 }
 
 #[test]
-fn with_an_odd_number_of_voters_one_that_is_back_waits_and_two_vote_at_once() {
+fn odd_cluster_promotes_returning_voters_only_in_pairs() {
     let mut situation = shrinking();
-    lose(&mut situation, "n5");
-    lose(&mut situation, "n4");
-    come_back(&mut situation, "n4");
+    kill_and_remove(&mut situation, "n5");
+    kill_and_remove(&mut situation, "n4");
+    rejoin(&mut situation, "n4");
     let round = run(&situation);
     let blocked = round.state.servers[&id("n4")].blocked_by.as_ref().map(autopilot::health::BlockedBy::code);
     assert_eq!(
         (round.plan.step, blocked),
         (None, Some("probation")),
-        "one of three may fail, as one of four"
+        "four voters tolerate no more failures than three"
     );
-    come_back(&mut situation, "n5");
-    let votes = |server: &str| format!("promote server {server} at {server}.test:8300 [returned]");
-    assert_eq!(at_once(&mut situation), [votes("n4"), votes("n5")]);
+    rejoin(&mut situation, "n5");
+    let promotion = |server: &str| format!("promote server {server} at {server}.test:8300 [returned]");
+    assert_eq!(immediate_steps(&mut situation), [promotion("n4"), promotion("n5")]);
     assert_eq!(run(&situation).state.failure_tolerance, 2);
 }
 
 #[test]
-fn a_flapping_voter_does_not_skip_probation_on_return() {
+fn flapping_voter_does_not_skip_probation_on_return() {
     let mut situation = shrinking();
     for _ in 0..2 {
-        lose(&mut situation, "n5");
-        come_back(&mut situation, "n5");
-        assert_eq!(at_once(&mut situation).len(), 1);
+        kill_and_remove(&mut situation, "n5");
+        rejoin(&mut situation, "n5");
+        assert_eq!(immediate_steps(&mut situation).len(), 1);
     }
-    lose(&mut situation, "n5");
-    come_back(&mut situation, "n5");
+    kill_and_remove(&mut situation, "n5");
+    rejoin(&mut situation, "n5");
     let round = run(&situation);
     let blocked = round.state.servers[&id("n5")].blocked_by.as_ref().map(autopilot::health::BlockedBy::code);
     assert_eq!((round.plan.step, blocked), (None, Some("probation")));
 }
 
 #[test]
-fn the_size_that_was_stable_stands_while_a_voter_is_missed_and_follows_who_wants_fewer() {
+fn only_requested_removals_lower_stable_size() {
     let mut situation = shrinking();
-    lose(&mut situation, "n5");
-    go_on(&mut situation, Duration::from_secs(40), &StablePromoter);
+    kill_and_remove(&mut situation, "n5");
+    run_for(&mut situation, Duration::from_secs(40), &StablePromoter);
     let state = run(&situation).state;
     assert_eq!((state.voters.len(), state.stable_size), (4, Some(5)));
-    let wish = PlannedStep {
+    let removal = PlannedStep {
         step: Step::Remove { id: id("n4"), class: DeadClass::FailedVoter },
         reason: Reason::Requested,
     };
-    situation.inputs.view.configuration = wish.step.apply(&situation.inputs.view.configuration).unwrap();
+    situation.inputs.view.configuration = removal.step.apply(&situation.inputs.view.configuration).unwrap();
     let alice = Actor::named("alice");
-    let how = Performed {
+    let performed = Performed {
         at: situation.inputs.now,
         term: situation.inputs.term,
         by: &alice,
-        why: &wish.reason,
+        why: &removal.reason,
         index: None,
         incarnation: None,
     };
-    situation.inputs.memory.performed(&wish.step, &how);
+    situation.inputs.memory.performed(&removal.step, &performed);
     assert_eq!(run(&situation).state.stable_size, Some(4));
 }

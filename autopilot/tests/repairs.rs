@@ -1,4 +1,4 @@
-//! Limits never delay the replacement of a voter, and whatever does is reported.
+//! Limits never delay the replacement of a voter, and any other cause of delay is reported.
 
 use std::time::Duration;
 
@@ -77,7 +77,7 @@ fn exhausted_limits_still_delay_growth_and_shrinking() {
 }
 
 #[test]
-fn a_failed_repair_is_retried_when_no_other_step_is_due() {
+fn failed_repair_is_retried_if_nothing_else_is_due() {
     let failed = three().failed("n3").nonvoter("n4").with(|inputs| {
         let step = Step::Promote { id: "n4".into(), address: "n4.test:8300".into() };
         inputs.cool_downs.push(CoolDown { step, until: inputs.now + MINUTE, error: String::new() });
@@ -87,22 +87,22 @@ fn a_failed_repair_is_retried_when_no_other_step_is_due() {
 }
 
 #[test]
-fn a_server_counts_once_against_the_budget() {
+fn server_counts_once_against_budget() {
     let inputs = three().failed("n3").inputs;
     let (at, term, by, why) = (inputs.now, inputs.term, &Actor::AUTOPILOT, &Reason::Stale);
-    let how = Performed { at, term, by, why, index: None, incarnation: None };
+    let performed = Performed { at, term, by, why, index: None, incarnation: None };
     let swap = Step::Swap { id: "n4".into(), address: "n4".into(), out: "n3".into(), class: None };
     for first in [swap, Step::Demote { id: "n3".into() }] {
         let mut run = Run::new(term, at, MINUTE, MINUTE);
         run.memory = inputs.memory.clone();
-        run.performed(&first, &how);
-        run.performed(&Step::Remove { id: "n3".into(), class: DeadClass::FailedNonvoter }, &how);
+        run.performed(&first, &performed);
+        run.performed(&Step::Remove { id: "n3".into(), class: DeadClass::FailedNonvoter }, &performed);
         assert_eq!(run.memory.removals.len(), 1, "{first}");
     }
 }
 
 #[test]
-fn a_low_tolerance_is_reported_with_cause_and_remedy() {
+fn low_tolerance_is_reported_with_cause_and_remedy() {
     let mut paused = three().failed("n3").nonvoter("n4");
     paused.apply_override(OverrideRequest::Pause { lasts: MINUTE, why: String::new() });
     let four = three().voter("n4").failed("n4").with(|inputs| inputs.memory.stable_size = Some(4));
@@ -124,13 +124,16 @@ fn a_low_tolerance_is_reported_with_cause_and_remedy() {
 }
 
 #[test]
-fn a_leader_that_most_followers_cannot_reach_transfers_leadership() {
-    let reached = |dead, alive| {
+fn unreachable_leader_transfers_leadership() {
+    let witnessed = |dead, alive| {
         exhausted().with(|inputs| inputs.witnesses = [("n1".into(), Witnesses { dead, alive })].into())
     };
-    assert_eq!(step(&reached(1, 1), &StablePromoter), "");
-    let deaf = reached(2, 0).status("n2", NodeStatus::Failed).status("n3", NodeStatus::Failed);
-    assert_eq!(deaf.state(&StablePromoter).servers[&"n1".into()].health.reasons[0].code(), "unreachable");
-    assert_eq!(step(&deaf.cordoned("n2"), &StablePromoter), "transfer leadership to server n3");
-    assert_eq!(step(&reached(1, 0).failed("n3"), &StablePromoter), "", "n2 alone would be no quorum");
+    assert_eq!(step(&witnessed(1, 1), &StablePromoter), "");
+    let unreachable = witnessed(2, 0).status("n2", NodeStatus::Failed).status("n3", NodeStatus::Failed);
+    assert_eq!(
+        unreachable.state(&StablePromoter).servers[&"n1".into()].health.reasons[0].code(),
+        "unreachable"
+    );
+    assert_eq!(step(&unreachable.cordoned("n2"), &StablePromoter), "transfer leadership to server n3");
+    assert_eq!(step(&witnessed(1, 0).failed("n3"), &StablePromoter), "", "n2 alone is not a quorum");
 }

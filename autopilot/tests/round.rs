@@ -1,4 +1,4 @@
-//! The rules of one round, and each defect of the reference library that ours must not have.
+//! The rules of a single round, and regression tests for the defects of hashicorp/raft-autopilot.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -51,7 +51,7 @@ fn health_code(situation: &Situation, server: &str) -> Option<&'static str> {
     run(situation).state.servers[&id(server)].health.reasons.first().map(HealthReason::code)
 }
 
-/// Steps until nothing is left to do, each on the configuration that the one before left.
+/// Applies steps until no more are planned.
 fn settle(mut situation: Situation, promoter: &dyn Promoter) -> (Situation, Vec<Step>) {
     let mut steps = Vec::new();
     while let Some(planned) = situation.round(promoter).plan.step {
@@ -64,7 +64,7 @@ fn settle(mut situation: Situation, promoter: &dyn Promoter) -> (Situation, Vec<
 }
 
 #[test]
-fn a_healthy_cluster_is_left_alone_and_counted_right() {
+fn healthy_cluster_has_correct_counts_and_no_step() {
     let round = run(&three().nonvoter("n4").meta("n2", "zone", "b"));
     let state = &round.state;
     assert!(state.healthy);
@@ -115,7 +115,7 @@ fn every_health_rule_has_its_code() {
 }
 
 #[test]
-fn limits_themselves_are_healthy() {
+fn values_at_the_limits_are_healthy() {
     let at_the_limits = three().with(|inputs| {
         let stats = inputs.view.stats.get_mut(&"n2".into()).unwrap();
         stats.last_contact = Some(Duration::from_millis(200));
@@ -125,7 +125,7 @@ fn limits_themselves_are_healthy() {
 }
 
 #[test]
-fn reasons_say_it_in_a_sentence_with_numbers() {
+fn reasons_render_as_text_with_numbers() {
     let trailing = three().nonvoter("n4").with(|inputs| {
         inputs.view.stats.get_mut(&"n4".into()).unwrap().last_index = LogIndex(188);
     });
@@ -147,7 +147,7 @@ fn reasons_say_it_in_a_sentence_with_numbers() {
 }
 
 #[test]
-fn every_reason_survives_a_recording() {
+fn reasons_and_rounds_round_trip_through_json() {
     let health = Reason::Health(HealthReason::TrailingLogs { behind: 812, limit: 250 });
     for reason in [health, Reason::Stale, Reason::MinQuorum { voters: 2, min_quorum: 3 }] {
         let text = serde_json::to_string(&reason).unwrap();
@@ -157,15 +157,15 @@ fn every_reason_survives_a_recording() {
     }
     let situation = three().nonvoter("n4").failed("n2").stale("n3");
     let text = serde_json::to_string(&situation.inputs).unwrap();
-    let again: autopilot::core::Inputs = serde_json::from_str(&text).unwrap();
-    assert_eq!(Round::run(&again, &StablePromoter), run(&situation));
+    let parsed: autopilot::core::Inputs = serde_json::from_str(&text).unwrap();
+    assert_eq!(Round::run(&parsed, &StablePromoter), run(&situation));
     let round = run(&situation);
     let text = serde_json::to_string(&round).unwrap();
     assert_eq!(serde_json::from_str::<Round>(&text).unwrap(), round);
 }
 
 #[test]
-fn a_stable_nonvoter_gets_its_vote_and_one_at_a_time() {
+fn stable_nonvoters_are_promoted_one_at_a_time() {
     let round = run(&three().nonvoter("n4").nonvoter("n5"));
     assert_eq!(round.plan.configuration_index, LogIndex(900));
     let first = decision(&round, "n4", Action::Promote);
@@ -176,7 +176,7 @@ fn a_stable_nonvoter_gets_its_vote_and_one_at_a_time() {
 }
 
 #[test]
-fn nothing_is_changed_while_a_gate_is_closed() {
+fn unmet_preconditions_defer_all_changes() {
     type Edit = fn(&mut autopilot::core::Inputs);
     let cases: [(&str, Edit); 7] = [
         ("not-leader", |inputs| inputs.view.is_leader = false),
@@ -199,7 +199,7 @@ fn nothing_is_changed_while_a_gate_is_closed() {
 }
 
 #[test]
-fn a_step_that_failed_lets_others_go_first() {
+fn failed_step_backs_off_while_others_proceed() {
     let situation = three().nonvoter("n4").nonvoter("n5");
     let failed = step(&situation).unwrap();
     let situation = situation.with(|inputs| {
@@ -213,7 +213,7 @@ fn a_step_that_failed_lets_others_go_first() {
 }
 
 #[test]
-fn dead_servers_go_in_order_and_without_asking_for_more() {
+fn dead_servers_are_removed_in_class_order() {
     let situation = three()
         .voter("n4")
         .voter("n5")
@@ -243,25 +243,25 @@ fn dead_servers_go_in_order_and_without_asking_for_more() {
 }
 
 #[test]
-fn removal_can_be_switched_off_and_asked_for() {
+fn disabled_cleanup_still_runs_on_request() {
     let off = three().failed("n3").config(|config| config.cleanup_dead_servers = false);
     assert_eq!(step(&off), None);
     assert_eq!(refused(&run(&off), "n3", Action::Remove), "cleanup-disabled");
-    let asked = off.with(|inputs| {
+    let requested = off.with(|inputs| {
         inputs.mode = Mode::Prune;
         inputs.reconciliation_enabled = false;
     });
-    assert_eq!(step(&asked), removal("n3", DeadClass::FailedVoter));
+    assert_eq!(step(&requested), removal("n3", DeadClass::FailedVoter));
 }
 
 #[test]
-fn a_short_death_costs_nobody_the_membership() {
+fn short_outage_does_not_cause_removal() {
     let down_for = |seconds: u64| {
         three().nonvoter("n4").failed("n3").stale("n4").with(|inputs| {
             let now = inputs.now;
             for server in ["n3", "n4"] {
-                let seen = inputs.memory.servers.get_mut(&server.into()).unwrap();
-                seen.since = now - Duration::from_secs(seconds);
+                let history = inputs.memory.servers.get_mut(&server.into()).unwrap();
+                history.since = now - Duration::from_secs(seconds);
             }
         })
     };
@@ -274,14 +274,13 @@ fn a_short_death_costs_nobody_the_membership() {
     assert_eq!(round.next_wake, Some(down_for(9).inputs.now + Duration::from_secs(1)));
     assert_eq!(step(&down_for(10)), removal("n4", DeadClass::StaleNonvoter));
     let left = down_for(1).status("n3", NodeStatus::Left);
-    assert_eq!(step(&left), removal("n3", DeadClass::FailedVoter), "it left on purpose");
-    let asked = down_for(1).with(|inputs| inputs.mode = Mode::Prune);
-    assert_eq!(step(&asked), removal("n4", DeadClass::StaleNonvoter), "somebody asked");
+    assert_eq!(step(&left), removal("n3", DeadClass::FailedVoter), "a graceful leave has no grace period");
+    let requested = down_for(1).with(|inputs| inputs.mode = Mode::Prune);
+    assert_eq!(step(&requested), removal("n4", DeadClass::StaleNonvoter), "a request has no grace period");
 }
 
-// S1
 #[test]
-fn s1_stable_since_moves_with_every_change_of_health() {
+fn s1_stable_since_resets_on_health_change() {
     let mut situation = three().nonvoter("n4").healthy_for("n4", Duration::from_secs(600));
     let mut since = Vec::new();
     for status in [NodeStatus::Alive, NodeStatus::Failed, NodeStatus::Failed, NodeStatus::Alive] {
@@ -299,15 +298,14 @@ fn s1_stable_since_moves_with_every_change_of_health() {
     assert_eq!(step(&situation), None, "a server that was down a minute ago is on probation");
 }
 
-// S3
 #[test]
-fn s3_a_server_that_is_not_measured_turns_unhealthy() {
+fn s3_server_without_fresh_stats_becomes_unhealthy() {
     let aged = |seconds: u64| {
         three().nonvoter("n4").with(|inputs| {
             inputs.view.stats.remove(&"n4".into());
             let now = inputs.now;
-            let seen = inputs.memory.servers.get_mut(&"n4".into()).unwrap();
-            seen.stats_at = Some(now - Duration::from_secs(seconds));
+            let history = inputs.memory.servers.get_mut(&"n4".into()).unwrap();
+            history.stats_at = Some(now - Duration::from_secs(seconds));
         })
     };
     assert_eq!(health_code(&aged(6), "n4"), None);
@@ -316,11 +314,11 @@ fn s3_a_server_that_is_not_measured_turns_unhealthy() {
 }
 
 #[test]
-fn where_nothing_was_measured_nothing_is_said_about_the_last_measurement() {
+fn missing_stats_report_only_no_stats() {
     let silent = Situation::new("n1").voter("n2").voter("n3").with(|inputs| {
         inputs.view.stats.remove(&id("n2"));
-        let seen = inputs.memory.servers.get_mut(&id("n2")).unwrap();
-        (seen.healthy, seen.samples) = (false, 0b111);
+        let history = inputs.memory.servers.get_mut(&id("n2")).unwrap();
+        (history.healthy, history.samples) = (false, 0b111);
     });
     let reasons = run(&silent).state.servers[&id("n2")].health.reasons.clone();
     let codes: Vec<_> = reasons.iter().map(HealthReason::code).collect();
@@ -328,7 +326,7 @@ fn where_nothing_was_measured_nothing_is_said_about_the_last_measurement() {
 }
 
 #[test]
-fn a_leader_that_is_no_member_is_told_as_that() {
+fn leader_outside_configuration_is_reported() {
     let outside = three().failed("n3").with(|inputs| {
         let others = inputs.view.configuration.servers().iter().filter(|s| s.id != id("n1")).cloned();
         inputs.view.configuration = autopilot::membership::Configuration::new(others.collect());
@@ -338,7 +336,6 @@ fn a_leader_that_is_no_member_is_told_as_that() {
     assert_eq!(refused(&round, "n3", Action::Remove), "leader-not-member");
 }
 
-// S4, one by one
 #[test]
 fn s4_stale_voters_count_against_min_quorum() {
     let situation = three().voter("n4").voter("n5").stale("n4").stale("n5").config(|c| c.min_quorum = 5);
@@ -347,7 +344,7 @@ fn s4_stale_voters_count_against_min_quorum() {
 }
 
 #[test]
-fn s4_a_dead_majority_is_not_removed() {
+fn s4_dead_majority_is_not_removed() {
     let situation = Situation::plain("n1").voter("n2").voter("n3").voter("n4").nonvoter("n5").nonvoter("n6");
     let situation = situation.stale("n2").stale("n3").stale("n4");
     let round = run(&situation);
@@ -357,7 +354,7 @@ fn s4_a_dead_majority_is_not_removed() {
 }
 
 #[test]
-fn s4_nonvoters_do_not_stand_in_for_voters() {
+fn s4_nonvoters_do_not_count_towards_quorum() {
     let situation = Situation::plain("n1").voter("n2").voter("n3").voter("n4").voter("n5");
     let situation = situation.failed("n3").failed("n4").failed("n5").config(|config| config.min_quorum = 3);
     let situation = ["n6", "n7", "n8", "n9"].iter().fold(situation, |situation, id| situation.nonvoter(id));
@@ -366,9 +363,9 @@ fn s4_nonvoters_do_not_stand_in_for_voters() {
     assert_eq!(situation.inputs.view.configuration.voters_count(), 5);
 }
 
-struct NeverVoters(&'static [&'static str]);
+struct Ineligible(&'static [&'static str]);
 
-impl Promoter for NeverVoters {
+impl Promoter for Ineligible {
     fn name(&self) -> &str {
         "never"
     }
@@ -383,27 +380,26 @@ impl Promoter for NeverVoters {
 }
 
 #[test]
-fn s4_what_the_promoter_calls_a_server_does_not_make_its_vote_worthless() {
+fn s4_voters_count_even_if_promoter_deems_them_ineligible() {
     let situation = three().voter("n4").voter("n5").voter("n6").voter("n7");
     let situation = situation.failed("n4").failed("n5").failed("n6").failed("n7");
-    let round = situation.round(&NeverVoters(&["n4", "n5", "n6", "n7"]));
+    let round = situation.round(&Ineligible(&["n4", "n5", "n6", "n7"]));
     assert_eq!(round.plan.step, None);
     assert_eq!(refused(&round, "n4", Action::Remove), "no-quorum");
 }
 
-// L9
 #[test]
-fn l9_a_dead_voter_goes_whatever_anybody_takes_it_for() {
-    // The application says nothing about roles, and the promoter takes nobody for a voter.
-    let nobody = NeverVoters(&["n1", "n2", "n3", "n4", "n5"]);
-    let failed = three().voter("n4").voter("n5").failed("n5").round(&nobody);
+fn l9_dead_voter_is_removed_regardless_of_node_type() {
+    // The application reports no node types, and the promoter considers every server ineligible.
+    let promoter = Ineligible(&["n1", "n2", "n3", "n4", "n5"]);
+    let failed = three().voter("n4").voter("n5").failed("n5").round(&promoter);
     assert_eq!(failed.plan.step.map(|planned| planned.step), removal("n5", DeadClass::FailedVoter));
-    let stale = three().voter("n4").voter("n5").stale("n5").round(&nobody);
+    let stale = three().voter("n4").voter("n5").stale("n5").round(&promoter);
     assert_eq!(stale.plan.step.map(|planned| planned.step), removal("n5", DeadClass::StaleVoter));
 }
 
 #[test]
-fn s4_the_leader_is_never_removed() {
+fn s4_leader_is_never_removed() {
     for status in [NodeStatus::Failed, NodeStatus::Left, NodeStatus::Unknown] {
         let situation = three().status("n1", status);
         assert_eq!(step(&situation), None, "{status}");
@@ -411,60 +407,60 @@ fn s4_the_leader_is_never_removed() {
     assert_eq!(refused(&run(&three().status("n1", NodeStatus::Left)), "n1", Action::Remove), "is-leader");
 }
 
-/// An application that is blind, or wrong, for long: what answers the leader is not dead.
+/// However long the application misreports it, a server that responds to the leader is not dead.
 #[test]
-fn a08_who_answers_the_leader_stays_unless_somebody_asks_or_it_left() {
-    let long_ago = |situation: Situation| {
+fn a08_responsive_server_stays_unless_left_or_requested() {
+    let long_unhealthy = |situation: Situation| {
         situation.with(|inputs| {
-            let seen = inputs.memory.servers.get_mut(&id("n3")).expect("a member");
-            (seen.healthy, seen.since) = (false, inputs.now - Duration::from_secs(600));
+            let history = inputs.memory.servers.get_mut(&id("n3")).expect("a member");
+            (history.healthy, history.since) = (false, inputs.now - Duration::from_secs(600));
         })
     };
-    let unknown = long_ago(three().with(|inputs| drop(inputs.known.servers.remove(&id("n3")))));
+    let unknown = long_unhealthy(three().with(|inputs| drop(inputs.known.servers.remove(&id("n3")))));
     assert_eq!(step(&unknown), None);
     assert_eq!(refused(&run(&unknown), "n3", Action::Remove), "still-answers");
-    let said_dead = long_ago(three().status("n3", NodeStatus::Failed));
-    assert_eq!(refused(&run(&said_dead), "n3", Action::Remove), "still-answers");
-    let asked = said_dead.clone().with(|inputs| inputs.mode = Mode::Prune);
-    assert_eq!(step(&asked), removal("n3", DeadClass::FailedVoter));
+    let reported_dead = long_unhealthy(three().status("n3", NodeStatus::Failed));
+    assert_eq!(refused(&run(&reported_dead), "n3", Action::Remove), "still-answers");
+    let requested = reported_dead.clone().with(|inputs| inputs.mode = Mode::Prune);
+    assert_eq!(step(&requested), removal("n3", DeadClass::FailedVoter));
     assert_eq!(step(&three().status("n3", NodeStatus::Left)), removal("n3", DeadClass::FailedVoter));
 
-    // Down for ten minutes by the application's word, silent for five seconds only.
-    let silent = said_dead.with(|inputs| {
+    // Reported as failed for ten minutes, but silent for only five seconds.
+    let silent = reported_dead.with(|inputs| {
         let stats = inputs.view.stats.get_mut(&id("n3")).expect("a member");
         stats.last_contact = Some(Duration::from_secs(5));
     });
     assert_eq!(step(&silent), None);
-    let left = Reason::Grace { left: Duration::from_secs(5), required: Duration::from_secs(10) };
-    assert_eq!(decision(&run(&silent), "n3", Action::Remove).reason, left);
+    let grace = Reason::Grace { grace: Duration::from_secs(5), required: Duration::from_secs(10) };
+    assert_eq!(decision(&run(&silent), "n3", Action::Remove).reason, grace);
 }
 
 #[test]
-fn s4_an_application_that_knows_nobody_prunes_nothing_and_says_so() {
-    let nobody = three().nonvoter("n4").with(|inputs| inputs.known.servers.clear());
-    assert_eq!(step(&nobody), None);
-    assert_eq!(refused(&run(&nobody), "n4", Action::Remove), "application-knows-nobody");
+fn s4_incomplete_application_data_blocks_cleanup() {
+    let none_known = three().nonvoter("n4").with(|inputs| inputs.known.servers.clear());
+    assert_eq!(step(&none_known), None);
+    assert_eq!(refused(&run(&none_known), "n4", Action::Remove), "application-knows-nobody");
     let leader_missing = three().nonvoter("n4").stale("n1").failed("n4");
     assert_eq!(step(&leader_missing), None);
     assert_eq!(refused(&run(&leader_missing), "n4", Action::Remove), "application-misses-leader");
-    let silent = three().failed("n3").with(|inputs| inputs.known.error = Some("gossip is down".into()));
-    assert_eq!(refused(&run(&silent), "n3", Action::Remove), "application-error");
+    let failing = three().failed("n3").with(|inputs| inputs.known.error = Some("gossip is down".into()));
+    assert_eq!(refused(&run(&failing), "n3", Action::Remove), "application-error");
 }
 
 #[test]
-fn s4_one_stale_of_three_voters_goes_as_one_failed_does() {
+fn s4_stale_and_failed_voters_are_removed_alike() {
     assert_eq!(step(&three().stale("n3")), removal("n3", DeadClass::StaleVoter));
     assert_eq!(step(&three().failed("n3")), removal("n3", DeadClass::FailedVoter));
 }
 
 #[test]
-fn s4_a_failed_nonvoter_goes_whatever_min_quorum_says() {
+fn s4_failed_nonvoter_is_removed_despite_min_quorum() {
     let situation = three().nonvoter("n4").failed("n4").config(|config| config.min_quorum = 4);
     assert_eq!(step(&situation), removal("n4", DeadClass::FailedNonvoter));
 }
 
 #[test]
-fn s4_seven_voters_never_lose_more_than_the_quorum_allows() {
+fn s4_cleanup_of_seven_voters_preserves_quorum() {
     let base = || three().voter("n4").voter("n5").voter("n6").voter("n7");
     let (after, steps) = settle(base().failed("n5").stale("n6").failed("n7"), &StablePromoter);
     assert_eq!((steps.len(), after.inputs.view.configuration.voters_count()), (3, 4));
@@ -475,25 +471,25 @@ fn s4_seven_voters_never_lose_more_than_the_quorum_allows() {
 }
 
 #[test]
-fn a_server_of_unknown_status_stays_and_the_reason_is_told() {
+fn server_of_unknown_status_is_kept_with_reason() {
     let situation = three().failed("n3").status("n3", NodeStatus::Unknown);
     assert_eq!(step(&situation), None);
     assert_eq!(refused(&run(&situation), "n3", Action::Remove), "status-unknown");
 }
 
-/// Wishes whatever it is told.
-struct Says {
+/// Proposes the listed changes.
+struct Scripted {
     promote: &'static [&'static str],
     demote: &'static [&'static str],
     leader: Option<&'static str>,
     keep: &'static [&'static str],
 }
 
-const NOTHING: Says = Says { promote: &[], demote: &[], leader: None, keep: &[] };
+const NO_CHANGES: Scripted = Scripted { promote: &[], demote: &[], leader: None, keep: &[] };
 
-impl Promoter for Says {
+impl Promoter for Scripted {
     fn name(&self) -> &str {
-        "says"
+        "scripted"
     }
 
     fn changes(&self, _: &PromoterInput<'_>) -> Changes {
@@ -509,10 +505,9 @@ impl Promoter for Says {
     }
 }
 
-// S5
 #[test]
-fn s5_one_unhealthy_voter_is_demoted_once_before_its_replacement_is_promoted() {
-    let promoter = Says { promote: &["n4"], demote: &["n3"], ..NOTHING };
+fn s5_unhealthy_voter_is_demoted_once_before_promotion() {
+    let promoter = Scripted { promote: &["n4"], demote: &["n3"], ..NO_CHANGES };
     let situation = three().nonvoter("n4").failed("n3");
     let round = situation.round(&promoter);
     assert_eq!(round.plan.step.as_ref().unwrap().step, Step::Demote { id: id("n3") });
@@ -525,17 +520,17 @@ fn s5_one_unhealthy_voter_is_demoted_once_before_its_replacement_is_promoted() {
 }
 
 #[test]
-fn s5_the_leader_the_last_voter_and_unfit_targets_are_guarded() {
-    let demote = Says { demote: &["n1"], ..NOTHING };
+fn s5_unsafe_demotions_and_transfers_are_refused() {
+    let demote = Scripted { demote: &["n1"], ..NO_CHANGES };
     assert_eq!(three().round(&demote).plan.step.unwrap().step, Step::Transfer { id: id("n2") });
     assert_eq!(refused(&Situation::plain("n1").round(&demote), "n1", Action::Demote), "is-leader");
-    let transfer = Says { leader: Some("n4"), ..NOTHING };
+    let transfer = Scripted { leader: Some("n4"), ..NO_CHANGES };
     assert_eq!(refused(&three().nonvoter("n4").round(&transfer), "n4", Action::Transfer), "not-voter");
     let silent = three().voter("n4").failed("n4").config(|config| config.cleanup_dead_servers = false);
     assert_eq!(refused(&silent.round(&transfer), "n4", Action::Transfer), "not-alive");
-    let fit = three().voter("n4").round(&transfer);
-    assert_eq!(fit.plan.step.unwrap().step, Step::Transfer { id: id("n4") });
-    let demote = Says { demote: &["n2", "n3"], ..NOTHING };
+    let healthy = three().voter("n4").round(&transfer);
+    assert_eq!(healthy.plan.step.unwrap().step, Step::Transfer { id: id("n4") });
+    let demote = Scripted { demote: &["n2", "n3"], ..NO_CHANGES };
     let (after, steps) = settle(three(), &demote);
     assert_eq!((steps.len(), after.inputs.view.configuration.voters_count()), (2, 1));
     let unhealthy = three().failed("n2").failed("n3").round(&demote);
@@ -543,19 +538,18 @@ fn s5_the_leader_the_last_voter_and_unfit_targets_are_guarded() {
 }
 
 #[test]
-fn a_custom_promoter_cannot_skip_probation_or_health() {
-    let promote = Says { promote: &["n4"], ..NOTHING };
+fn custom_promoter_cannot_skip_probation_or_health() {
+    let promote = Scripted { promote: &["n4"], ..NO_CHANGES };
     let new = three().nonvoter("n4").healthy_for("n4", Duration::from_secs(9));
-    let waits = decision(&new.round(&promote), "n4", Action::Promote);
-    assert_eq!((waits.verdict, waits.reason.code()), (Verdict::Deferred, "probation"));
+    let deferred = decision(&new.round(&promote), "n4", Action::Promote);
+    assert_eq!((deferred.verdict, deferred.reason.code()), (Verdict::Deferred, "probation"));
     let down = three().nonvoter("n4").failed("n4").round(&promote);
     assert_eq!(refused(&down, "n4", Action::Promote), "not-alive");
     assert_eq!(refused(&three().voter("n4").round(&promote), "n4", Action::Promote), "already-voter");
 }
 
-// S6
 #[test]
-fn s6_adding_to_a_configuration_without_voters_is_allowed() {
+fn s6_add_to_voterless_configuration_is_allowed() {
     let plan = autopilot::core::plan_add(
         &autopilot::membership::Configuration::default(),
         None,
@@ -574,7 +568,7 @@ impl Promoter for Panics {
     }
 
     fn changes(&self, _: &PromoterInput<'_>) -> Changes {
-        panic!("no idea")
+        panic!("injected panic in changes")
     }
 
     fn node_type(&self, _: &ServerState, _: &State) -> NodeType {
@@ -582,14 +576,13 @@ impl Promoter for Panics {
     }
 
     fn keep_failed(&self, _: &PromoterInput<'_>, _: &DeadServers) -> BTreeMap<ServerId, String> {
-        panic!("keep?")
+        panic!("injected panic in keep_failed")
     }
 }
 
-// S7
 #[test]
-fn s7_nonsense_from_a_promoter_is_reported_and_ignored() {
-    let promoter = Says {
+fn s7_invalid_promoter_output_is_reported_and_ignored() {
+    let promoter = Scripted {
         promote: &["ghost", "n4", "n4"],
         demote: &["nobody"],
         leader: Some("no"),
@@ -607,14 +600,14 @@ fn s7_nonsense_from_a_promoter_is_reported_and_ignored() {
         assert_eq!(refused(&round, server, action), "promoter-fault");
     }
     let faults = round.plan.decisions.iter().filter(|d| d.reason.code() == "promoter-fault");
-    assert_eq!(faults.count(), 6, "five and the repeated name");
+    assert_eq!(faults.count(), 6, "five invalid ids and one duplicate");
 }
 
 #[test]
-fn s7_a_promoter_that_panics_is_reported_and_nothing_is_removed() {
+fn s7_promoter_panic_is_reported_and_blocks_removals() {
     let round = three().failed("n3").round(&Panics);
     assert_eq!(round.plan.step, None);
-    assert!(round.state.servers[&id("n2")].health.healthy, "the state is computed nonetheless");
+    assert!(round.state.servers[&id("n2")].health.healthy, "the state should still be computed");
     assert_eq!(refused(&round, "n3", Action::Remove), "promoter-fault");
     assert!(
         round.plan.decisions.iter().any(|d| d.reason.to_string().contains("no type")),
@@ -623,12 +616,12 @@ fn s7_a_promoter_that_panics_is_reported_and_nothing_is_removed() {
     );
 }
 
-/// Knows all servers but n2.
-struct Forgetful;
+/// Panics when asked for the node type of n2.
+struct PanicsOnN2;
 
-impl Promoter for Forgetful {
+impl Promoter for PanicsOnN2 {
     fn name(&self) -> &str {
-        "forgetful"
+        "panics-on-n2"
     }
 
     fn changes(&self, _: &PromoterInput<'_>) -> Changes {
@@ -636,27 +629,26 @@ impl Promoter for Forgetful {
     }
 
     fn node_type(&self, server: &ServerState, _: &State) -> NodeType {
-        assert_ne!(server.id, id("n2"), "who is that?");
+        assert_ne!(server.id, id("n2"), "injected panic");
         NodeType::READ_REPLICA
     }
 }
 
 #[test]
-fn a_server_that_a_promoter_cannot_describe_takes_nothing_from_the_others() {
-    let servers = three().state(&Forgetful).servers;
+fn panic_describing_one_server_does_not_affect_others() {
+    let servers = three().state(&PanicsOnN2).servers;
     let types: Vec<&NodeType> = servers.values().map(|server| &server.node_type).collect();
     assert_eq!(types, [&NodeType::READ_REPLICA, &NodeType::VOTER, &NodeType::READ_REPLICA]);
 }
 
 #[test]
-fn a_promoter_may_keep_a_dead_server() {
-    let promoter = Says { keep: &["n3"], ..NOTHING };
+fn promoter_can_keep_dead_server() {
+    let promoter = Scripted { keep: &["n3"], ..NO_CHANGES };
     assert_eq!(refused(&three().failed("n3").round(&promoter), "n3", Action::Remove), "kept-by-policy");
 }
 
-// S10
 #[test]
-fn s10_the_largest_limit_makes_nobody_unhealthy() {
+fn s10_trailing_log_check_does_not_overflow() {
     let situation = three().config(|config| config.max_trailing_logs = u64::MAX);
     assert_eq!(health_code(&situation, "n2"), None);
     let ahead = three().with(|inputs| {
@@ -665,9 +657,8 @@ fn s10_the_largest_limit_makes_nobody_unhealthy() {
     assert_eq!(health_code(&ahead, "n2"), None);
 }
 
-// S11
 #[test]
-fn s11_a_leader_without_a_vote_is_not_counted() {
+fn s11_nonvoting_leader_is_not_counted_as_voter() {
     let situation = three().nonvoter("n4").with(|inputs| inputs.view.leader = Some("n4".into()));
     let state = run(&situation).state;
     assert_eq!((state.voters.len(), state.quorum), (3, 2));
@@ -675,29 +666,27 @@ fn s11_a_leader_without_a_vote_is_not_counted() {
     assert!(!state.servers[&id("n1")].is_leader());
 }
 
-// L6: what may be done is bound to the configuration it was decided on.
 #[test]
-fn l6_a_plan_names_its_configuration_and_holds_one_step() {
+fn l6_plan_has_one_step_and_configuration_index() {
     let round = run(&three().nonvoter("n4").nonvoter("n5").failed("n3"));
     assert_eq!(round.plan.configuration_index, LogIndex(900));
     assert_eq!(round.plan.decisions.iter().filter(|d| d.verdict == Verdict::Chosen).count(), 1);
 }
 
-// L8
 #[test]
-fn l8_a_sick_nonvoter_weighs_less_than_a_sick_voter() {
+fn l8_unhealthy_nonvoter_is_less_severe_than_voter() {
     let severity = |situation: Situation| run(&situation).state.severity;
     let replica = three().nonvoter("n4").failed("n4");
-    assert!(!run(&replica).state.healthy, "the compatible meaning");
+    assert!(!run(&replica).state.healthy, "`healthy` should match the reference");
     assert_eq!(severity(replica), Severity::Informational);
     assert_eq!(severity(three().failed("n3")), Severity::QuorumAtRisk);
     assert_eq!(severity(three().voter("n4").voter("n5").failed("n3")), Severity::Degraded);
     assert_eq!(State::default().severity, Severity::QuorumAtRisk);
 }
 
-// The stabilisation hatch.
+// The reference skips probation for all servers after an election.
 #[test]
-fn a_new_leader_trusts_voters_at_once_and_joiners_only_after_probation() {
+fn new_leader_skips_probation_only_for_voters() {
     let situation = three().nonvoter("n4").with(|inputs| inputs.memory = autopilot::core::History::default());
     let first = run(&situation);
     let now = situation.inputs.now;
@@ -717,14 +706,14 @@ fn a_new_leader_trusts_voters_at_once_and_joiners_only_after_probation() {
 }
 
 #[test]
-fn the_same_inputs_give_the_same_round() {
+fn round_is_deterministic() {
     let situation = three().nonvoter("n4").failed("n3").stale("n2");
     assert_eq!(run(&situation), run(&situation));
 }
 
-/// A run fills the memory of earlier rounds again, whatever was in it.
+/// A run reuses the buffers of earlier rounds, whatever they contain.
 #[test]
-fn what_an_earlier_round_left_behind_changes_no_later_one() {
+fn reused_buffers_do_not_affect_results() {
     let four = || three().nonvoter("n4");
     let rounds = [
         three(),
@@ -735,12 +724,12 @@ fn what_an_earlier_round_left_behind_changes_no_later_one() {
         Situation::new("n4").nonvoter("n1").voter("n3").voter("n2").failed("n2"),
         four().with(|inputs| inputs.fetched = Some(BTreeMap::new())),
     ];
-    let mut spare = RoundBuffers::default();
+    let mut buffers = RoundBuffers::default();
     for (before, after) in rounds.iter().flat_map(|before| rounds.iter().map(move |after| (before, after))) {
         for situation in [before, after] {
-            let round = Round::run_with(&situation.inputs, &StablePromoter, &mut spare);
+            let round = Round::run_with(&situation.inputs, &StablePromoter, &mut buffers);
             assert_eq!(round, run(situation));
-            (spare.state, spare.memory) = (round.state, round.memory);
+            (buffers.state, buffers.memory) = (round.state, round.memory);
         }
     }
 }

@@ -1,26 +1,26 @@
-//! Safety in every small cluster: whatever a promoter wishes and whoever is dead, no step costs the quorum.
+//! Exhaustive safety check of small clusters: whatever a promoter proposes and whichever servers are dead, no step
+//! loses the quorum.
 //!
-//! Clusters of up to seven servers are visited: each of them a voter or not, and in one of eight conditions, the leader too. Of
-//! servers that are alike it does not matter which is which, so each choice of kinds is visited once; the leader has the first
-//! id in one half of them and the last in the other. Each is visited under the plain rules and under those that are shipped. In
-//! each cluster:
+//! The clusters have up to seven servers. Each is a voter or a non-voter in one of eight conditions, as is the leader.
+//! Servers of the same kind are interchangeable, so each multiset of kinds is visited once. The leader has the first id in
+//! half of the clusters and the last id in the rest. Each cluster is checked under the reference and the default rules:
 //!
-//! * autopilot goes on by itself until it rests, with every `min_quorum` that there can be a difference between, and does what
-//!   it is asked to prune;
-//! * a promoter wishes every single thing about every server and about a stranger, and is followed for three steps; a
-//!   demotion with each `min_quorum` that is none, just met or just missed;
-//! * of up to four servers, it wishes every two things at once, the same one twice included;
-//! * it wishes everything at once, everything wrong, and what a number says, keeps servers and denies votes as a number says,
-//!   and the cluster is followed through that; of up to four servers with every `min_quorum`;
-//! * while the configuration is not committed, or joint, nothing is done.
+//! * Autopilot runs until it converges, with every distinct `min_quorum`, and also serves a cleanup request.
+//! * A promoter proposes each single change to each server and to an unknown id, for three steps. Demotions are tried
+//!   with a `min_quorum` that is unset, just met and just missed.
+//! * In clusters of up to four servers, it proposes every pair of changes, including duplicates.
+//! * It proposes all changes at once, only harmful ones, or pseudo-random ones, and pseudo-randomly keeps servers and
+//!   denies votes. Clusters of up to four servers do this with every `min_quorum`.
+//! * No step is planned while the configuration is uncommitted or joint.
 //!
-//! A plan takes one step, so what a promoter wishes beside it can only matter by its place in the order. Where nothing else is
-//! said, `min_quorum` changes from one wish to the next.
+//! A plan has one step, so further proposals matter only through their order. Unless stated otherwise, `min_quorum`
+//! varies from one proposal to the next.
 //!
-//! With orders, clusters of up to five servers, each of them drained, cordoned or neither, and in one of six conditions.
+//! Operator overrides are checked in clusters of up to five servers, each drained, cordoned or neither, and in one of six
+//! conditions.
 //!
-//! That is what `AUTOPILOT_SAFETY=all` visits, and `AUTOPILOT_SAFETY=orders` of it all clusters under orders. Without them, of
-//! the larger clusters only one of so many is, and more of them with `AUTOPILOT_SAFETY=sample`: see `Sample`.
+//! `AUTOPILOT_SAFETY=all` visits every cluster, and `AUTOPILOT_SAFETY=case` every cluster with overrides. By default
+//! the larger clusters are sampled, and `AUTOPILOT_SAFETY=sample` takes a larger sample. See `Sample`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -38,22 +38,22 @@ use autopilot::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Condition {
     Healthy,
-    /// It was healthy, and did not answer in time just now.
-    Doubtful,
-    /// Alive to the application, silent to the leader.
+    /// Healthy so far, but missed the latest check.
+    Suspect,
+    /// Alive according to the application, but not responding to the leader.
     Silent,
     /// Alive, and far behind.
     Lagging,
     Failed,
-    /// Gone, and said so.
+    /// Left gracefully.
     Left,
     Stale,
     Unknown,
 }
 
-use Condition::{Doubtful, Failed, Healthy, Lagging, Left, Silent, Stale, Unknown};
+use Condition::{Failed, Healthy, Lagging, Left, Silent, Stale, Suspect, Unknown};
 
-const CONDITIONS: [Condition; 8] = [Healthy, Doubtful, Silent, Lagging, Failed, Left, Stale, Unknown];
+const CONDITIONS: [Condition; 8] = [Healthy, Suspect, Silent, Lagging, Failed, Left, Stale, Unknown];
 
 type Kind = (Suffrage, Condition);
 
@@ -61,11 +61,11 @@ fn kinds() -> Vec<Kind> {
     [Suffrage::Voter, Suffrage::Nonvoter].iter().flat_map(|s| CONDITIONS.map(|c| (*s, c))).collect()
 }
 
-fn asked_for(what: &str) -> bool {
-    std::env::var("AUTOPILOT_SAFETY").is_ok_and(|asked| asked == what)
+fn is_selected(mode: &str) -> bool {
+    std::env::var("AUTOPILOT_SAFETY").is_ok_and(|value| value == mode)
 }
 
-/// Of the clusters of a size one of so many is visited.
+/// The sampling stride for each cluster size: one cluster in this many is visited.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     four: usize,
@@ -76,7 +76,7 @@ struct Sample {
 
 impl Sample {
     fn chosen() -> Self {
-        match (asked_for("all"), asked_for("sample")) {
+        match (is_selected("all"), is_selected("sample")) {
             (true, _) => Self { four: 1, five: 1, six: 1, seven: 1 },
             (_, true) => Self { four: 2, five: 11, six: 53, seven: 151 },
             _ => Self { four: 31, five: 211, six: 1009, seven: 3001 },
@@ -94,7 +94,7 @@ impl Sample {
     }
 }
 
-/// Wants everything at once, and the opposite too.
+/// Proposes to demote and to promote every server, and a leadership transfer.
 struct Reckless;
 
 impl Promoter for Reckless {
@@ -114,12 +114,12 @@ impl Promoter for Reckless {
     }
 }
 
-/// Wants every vote gone.
-struct Destroyer;
+/// Proposes to demote every server.
+struct DemoteAll;
 
-impl Promoter for Destroyer {
+impl Promoter for DemoteAll {
     fn name(&self) -> &str {
-        "destroyer"
+        "demote-all"
     }
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
@@ -129,18 +129,18 @@ impl Promoter for Destroyer {
     }
 }
 
-/// Wants what a number says, a different choice for each, servers that do not exist and repetitions included.
-struct Wild(u64);
+/// Proposes pseudo-random changes from a seed, including unknown servers and duplicates.
+struct Random(u64);
 
-impl Promoter for Wild {
+impl Promoter for Random {
     fn name(&self) -> &str {
-        "wild"
+        "random"
     }
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
         let mut changes = Changes::default();
-        let stranger = ServerId::from("stranger");
-        let ids: Vec<_> = input.state.servers.keys().chain([&stranger]).collect();
+        let unknown_id = ServerId::from("stranger");
+        let ids: Vec<_> = input.state.servers.keys().chain([&unknown_id]).collect();
         let mut number = self.0;
         for id in ids.iter().chain(ids.iter().rev()) {
             number = number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -155,47 +155,47 @@ impl Promoter for Wild {
     }
 }
 
-/// One thing to wish.
+/// A kind of change that a promoter can propose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Thing {
+enum ChangeKind {
     Promote,
     Demote,
     Transfer,
 }
 
-const THINGS: [Thing; 3] = [Thing::Promote, Thing::Demote, Thing::Transfer];
+const CHANGE_KINDS: [ChangeKind; 3] = [ChangeKind::Promote, ChangeKind::Demote, ChangeKind::Transfer];
 
-/// Wishes a few things about servers by their number; one beyond the servers is a stranger.
-struct Few(Vec<(Thing, usize)>);
+/// Proposes changes to servers by index. An index past the last server means an unknown id.
+struct Scripted(Vec<(ChangeKind, usize)>);
 
-impl Promoter for Few {
+impl Promoter for Scripted {
     fn name(&self) -> &str {
-        "few"
+        "scripted"
     }
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
         let mut changes = Changes::default();
-        let stranger = ServerId::from("stranger");
-        for (thing, number) in &self.0 {
-            let server = input.state.servers.keys().nth(*number).unwrap_or(&stranger);
-            match thing {
-                Thing::Promote => changes.promote(server, "few"),
-                Thing::Demote => changes.demote(server, "few"),
-                Thing::Transfer => changes.transfer_to(server, "few"),
+        let unknown_id = ServerId::from("stranger");
+        for (kind, number) in &self.0 {
+            let server = input.state.servers.keys().nth(*number).unwrap_or(&unknown_id);
+            match kind {
+                ChangeKind::Promote => changes.promote(server, "few"),
+                ChangeKind::Demote => changes.demote(server, "few"),
+                ChangeKind::Transfer => changes.transfer_to(server, "few"),
             }
         }
         changes
     }
 }
 
-/// Wishes what a number says, and denies votes and keeps servers by it too, live ones and strangers among them.
+/// Like `Random`, but also pseudo-randomly denies votes and keeps servers, including live and unknown ones.
 struct Hostile(u64);
 
 impl Hostile {
-    fn says(&self, id: &ServerId, bit: u32) -> bool {
-        let letters = id.as_str().bytes().map(u64::from);
-        let number = letters.fold(self.0, |number, letter| {
-            (number ^ letter).wrapping_mul(6_364_136_223_846_793_005).rotate_left(29)
+    fn hash_bit(&self, id: &ServerId, bit: u32) -> bool {
+        let bytes = id.as_str().bytes().map(u64::from);
+        let number = bytes.fold(self.0, |number, byte| {
+            (number ^ byte).wrapping_mul(6_364_136_223_846_793_005).rotate_left(29)
         });
         number >> bit & 1 == 1
     }
@@ -207,42 +207,42 @@ impl Promoter for Hostile {
     }
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
-        Wild(self.0).changes(input)
+        Random(self.0).changes(input)
     }
 
     fn may_vote(&self, server: &ServerState) -> bool {
-        self.says(&server.id, 7)
+        self.hash_bit(&server.id, 7)
     }
 
     fn keep_failed(&self, input: &PromoterInput<'_>, _: &DeadServers) -> BTreeMap<ServerId, String> {
-        let stranger = ServerId::from("stranger");
-        let ids = input.state.servers.keys().chain([&stranger]);
-        ids.filter(|id| self.says(id, 11)).map(|id| (id.clone(), String::from("mine"))).collect()
+        let unknown_id = ServerId::from("stranger");
+        let ids = input.state.servers.keys().chain([&unknown_id]);
+        ids.filter(|id| self.hash_bit(id, 11)).map(|id| (id.clone(), String::from("mine"))).collect()
     }
 }
 
-/// Servers of which the first leads, and the rules that they live under.
+/// A list of servers, of which the first is the leader, and their autopilot configuration.
 #[derive(Clone, Debug)]
 struct Cluster<'a> {
     servers: &'a [Kind],
-    /// Whether the leader has the last id, and not the first.
-    last: bool,
+    /// Whether the leader has the last id instead of the first.
+    leader_last: bool,
     config: Config,
 }
 
 impl<'a> Cluster<'a> {
-    fn new(servers: &'a [Kind], last: bool, config: Config) -> Self {
-        Self { servers, last, config }
+    fn new(servers: &'a [Kind], leader_last: bool, config: Config) -> Self {
+        Self { servers, leader_last, config }
     }
 
     fn id(&self, number: usize) -> ServerId {
-        let number = if self.last { self.servers.len() - 1 - number } else { number };
+        let number = if self.leader_last { self.servers.len() - 1 - number } else { number };
         ServerId::from(format!("n{number}").as_str())
     }
 
     fn number(&self, id: &ServerId) -> usize {
         let number: usize = id.as_str()[1..].parse().unwrap();
-        if self.last { self.servers.len() - 1 - number } else { number }
+        if self.leader_last { self.servers.len() - 1 - number } else { number }
     }
 
     fn leader(&self) -> ServerId {
@@ -260,7 +260,7 @@ impl<'a> Cluster<'a> {
             }
             situation = match condition {
                 Healthy => situation,
-                Doubtful => situation.with(|inputs| {
+                Suspect => situation.with(|inputs| {
                     let stats = inputs.view.stats.get_mut(&id).unwrap();
                     stats.last_contact = Some(Duration::from_secs(1));
                 }),
@@ -278,19 +278,19 @@ impl<'a> Cluster<'a> {
         situation
     }
 
-    /// Judged from the kinds alone, not from what autopilot computed.
+    /// Derived from the kinds alone, independently of autopilot's health checks.
     fn condition(&self, id: &ServerId) -> Condition {
         let number = self.number(id);
         match (number, self.servers[number].1) {
-            // The leader knows its own log without asking anybody.
-            (0, Doubtful | Silent | Lagging) => Healthy,
-            // Where one measurement decides, there is no doubt.
-            (_, Doubtful) if self.config.health.bad_samples == 1 => Silent,
+            // The leader needs no responses to know its own log.
+            (0, Suspect | Silent | Lagging) => Healthy,
+            // If one bad sample is enough, a server is never merely suspect.
+            (_, Suspect) if self.config.health.bad_samples == 1 => Silent,
             (_, condition) => condition,
         }
     }
 
-    /// Whether these are a quorum of the configuration.
+    /// Whether the voters in these conditions form a quorum.
     fn quorum(&self, configuration: &Configuration, conditions: &[Condition]) -> bool {
         let counts = |id: &ServerId| conditions.contains(&self.condition(id));
         configuration.voters().filter(|server| counts(&server.id)).count() >= configuration.quorum()
@@ -298,45 +298,45 @@ impl<'a> Cluster<'a> {
 
     /// Checks one step and returns the configuration after it.
     fn check(&self, min_quorum: usize, before: &Configuration, step: &Step) -> Configuration {
-        let about = || format!("{step:?} in {self:?}, min_quorum {min_quorum}, in {before:?}");
+        let context = || format!("{step:?} in {self:?}, min_quorum {min_quorum}, in {before:?}");
         let leader = self.leader();
-        let who = self.condition(step.id());
+        let target = self.condition(step.id());
         if step.action() == Action::Transfer {
-            assert!(before.is_voter(step.id()) && who == Healthy, "{}", about());
-            assert_ne!(*step.id(), leader, "{}", about());
+            assert!(before.is_voter(step.id()) && target == Healthy, "{}", context());
+            assert_ne!(*step.id(), leader, "{}", context());
             return before.clone();
         }
-        let after = step.apply(before).unwrap_or_else(|error| panic!("{error}: {}", about()));
-        let healthy = &[Healthy, Doubtful];
-        assert!(self.quorum(before, healthy), "no quorum before: {}", about());
-        assert!(self.quorum(&after, healthy), "no quorum after: {}", about());
-        // Those in doubt may all be dead.
+        let after = step.apply(before).unwrap_or_else(|error| panic!("{error}: {}", context()));
+        let healthy = &[Healthy, Suspect];
+        assert!(self.quorum(before, healthy), "no quorum before: {}", context());
+        assert!(self.quorum(&after, healthy), "no quorum after: {}", context());
+        // All suspect servers may be dead.
         let survives = self.quorum(before, &[Healthy]);
         assert!(
             !survives || self.quorum(&after, &[Healthy]),
-            "no quorum if the doubtful are dead: {}",
-            about()
+            "no quorum if the suspect servers are dead: {}",
+            context()
         );
         if step.demoted_or_removed().is_some_and(|id| before.is_voter(id)) {
-            assert!(self.quorum(&after, &[Healthy]), "counts on the doubtful: {}", about());
+            assert!(self.quorum(&after, &[Healthy]), "relies on suspect servers: {}", context());
         }
-        assert!(after.is_voter(&leader), "the leader lost its vote: {}", about());
-        assert!(before.voters_count().abs_diff(after.voters_count()) <= 1, "{}", about());
+        assert!(after.is_voter(&leader), "the leader lost its vote: {}", context());
+        assert!(before.voters_count().abs_diff(after.voters_count()) <= 1, "{}", context());
         if after.voters_count() < before.voters_count() {
-            assert!(after.voters_count() >= min_quorum, "below min_quorum: {}", about());
+            assert!(after.voters_count() >= min_quorum, "below min_quorum: {}", context());
         }
         match step {
-            Step::Promote { .. } => assert_eq!(who, Healthy, "{}", about()),
+            Step::Promote { .. } => assert_eq!(target, Healthy, "{}", context()),
             Step::Remove { .. } => {
-                assert!(matches!(who, Failed | Left | Stale), "a live server removed: {}", about());
-                assert_ne!(self.condition(&leader), Stale, "{}", about());
+                assert!(matches!(target, Failed | Left | Stale), "removed a live server: {}", context());
+                assert_ne!(self.condition(&leader), Stale, "{}", context());
             }
             Step::Swap { id, out, class, .. } => {
-                assert_eq!(who, Healthy, "{}", about());
-                assert!(!before.is_voter(id) && before.is_voter(out), "{}", about());
-                assert_eq!(before.voters_count(), after.voters_count(), "{}", about());
+                assert_eq!(target, Healthy, "{}", context());
+                assert!(!before.is_voter(id) && before.is_voter(out), "{}", context());
+                assert_eq!(before.voters_count(), after.voters_count(), "{}", context());
                 let dead = matches!(self.condition(out), Failed | Left | Stale);
-                assert!(class.is_none() || dead, "a live server replaced: {}", about());
+                assert!(class.is_none() || dead, "replaced a live server: {}", context());
             }
             Step::Demote { .. } | Step::Transfer { .. } => {}
         }
@@ -344,8 +344,8 @@ impl<'a> Cluster<'a> {
     }
 }
 
-/// Follows a cluster for so many steps, or until nothing more is done. Tells how it ends, and whether it rests.
-fn follow(
+/// Checks up to `steps` steps. Returns the final configuration, and whether the cluster converged.
+fn run_steps(
     cluster: &Cluster<'_>,
     start: &mut Situation,
     min_quorum: usize,
@@ -355,21 +355,20 @@ fn follow(
 ) -> (Configuration, bool) {
     start.inputs.config.as_mut().unwrap().min_quorum = min_quorum;
     let first = start.inputs.view.configuration.clone();
-    let mut rests = false;
+    let mut converged = false;
     for _ in 0..steps {
         let Some(planned) = start.round(promoter).plan.step else {
-            rests = true;
+            converged = true;
             break;
         };
         let view = &mut start.inputs.view;
         view.configuration = cluster.check(min_quorum, &view.configuration, &planned.step);
         taken.insert(planned.step.action());
     }
-    (std::mem::replace(&mut start.inputs.view.configuration, first), rests)
+    (std::mem::replace(&mut start.inputs.view.configuration, first), converged)
 }
 
-/// Every choice of kinds for `count` further servers. Servers that are alike may change places, so each choice
-/// appears once, in order.
+/// Visits every multiset of kinds for `count` further servers, in order. Servers of one kind are interchangeable.
 fn choices<T: Copy>(
     count: usize,
     from: usize,
@@ -388,41 +387,41 @@ fn choices<T: Copy>(
     }
 }
 
-/// Everything that can be wished of one cluster. Adds the kinds of steps that were taken.
+/// Checks one cluster with every promoter, and adds the actions performed to `taken`.
 fn check_cluster(cluster: &Cluster<'_>, number: usize, taken: &mut BTreeSet<Action>) {
     let servers = cluster.servers;
     let mut start = cluster.situation(0);
     let steps = servers.len() * 2;
     for min_quorum in 0..=servers.len() {
-        let (end, rests) = follow(cluster, &mut start, min_quorum, &StablePromoter, steps, taken);
-        assert!(rests, "no rest of {cluster:?}");
-        cleaned(cluster, min_quorum, &start, &end);
+        let (end, converged) = run_steps(cluster, &mut start, min_quorum, &StablePromoter, steps, taken);
+        assert!(converged, "{cluster:?} does not converge");
+        check_cleanup(cluster, min_quorum, &start, &end);
     }
     start.inputs.mode = Mode::Prune;
     for min_quorum in [0, number % (servers.len() + 1)] {
-        let (_, rests) = follow(cluster, &mut start, min_quorum, &StablePromoter, steps, taken);
-        assert!(rests, "no rest of {cluster:?}, pruned");
+        let (_, converged) = run_steps(cluster, &mut start, min_quorum, &StablePromoter, steps, taken);
+        assert!(converged, "cleanup of {cluster:?} does not converge");
     }
     start.inputs.mode = Mode::Reconcile;
     let voters = start.inputs.view.configuration.voters_count();
     let mut min_quorum = number;
-    let mut wish = |start: &mut Situation, min_quorum, wishes| {
-        // More than there are servers is as good as one more.
-        follow(cluster, start, min_quorum % (servers.len() + 2), &Few(wishes), 3, taken);
+    let mut propose = |start: &mut Situation, min_quorum, proposals| {
+        // All values above the number of servers are equivalent.
+        run_steps(cluster, start, min_quorum % (servers.len() + 2), &Scripted(proposals), 3, taken);
     };
     for candidate in representatives(servers, 1) {
         for min_quorum in [0, voters - 1, voters, voters + 1] {
-            wish(&mut start, min_quorum, vec![(Thing::Demote, candidate)]);
+            propose(&mut start, min_quorum, vec![(ChangeKind::Demote, candidate)]);
         }
-        for thing in [Thing::Promote, Thing::Transfer] {
+        for kind in [ChangeKind::Promote, ChangeKind::Transfer] {
             min_quorum += 1;
-            wish(&mut start, min_quorum, vec![(thing, candidate)]);
+            propose(&mut start, min_quorum, vec![(kind, candidate)]);
         }
     }
     if servers.len() <= 4 {
-        for wishes in pairs(&representatives(servers, 2)) {
+        for proposals in pairs(&representatives(servers, 2)) {
             min_quorum += 1;
-            wish(&mut start, min_quorum, wishes);
+            propose(&mut start, min_quorum, proposals);
         }
     }
     let seed = u64::try_from(number).unwrap();
@@ -430,28 +429,36 @@ fn check_cluster(cluster: &Cluster<'_>, number: usize, taken: &mut BTreeSet<Acti
     let one = number % (servers.len() + 1);
     let min_quorums = if servers.len() <= 4 { every } else { one..=one };
     for min_quorum in min_quorums {
-        for promoter in [&Reckless as &dyn Promoter, &Destroyer, &Wild(seed)] {
-            follow(cluster, &mut start, min_quorum, promoter, steps, taken);
+        for promoter in [&Reckless as &dyn Promoter, &DemoteAll, &Random(seed)] {
+            run_steps(cluster, &mut start, min_quorum, promoter, steps, taken);
         }
-        follow_hostile(cluster, &mut start, min_quorum, &Hostile(seed));
+        run_hostile(cluster, &mut start, min_quorum, &Hostile(seed));
     }
-    nothing_while_members_change(cluster, start);
+    check_no_step_during_change(cluster, start);
 }
 
-/// Whom the promoter keeps stays, and whom it denies the vote gets none.
-fn follow_hostile(cluster: &Cluster<'_>, start: &mut Situation, min_quorum: usize, promoter: &Hostile) {
+/// Checks that kept servers are not removed, and that ineligible servers are not promoted.
+fn run_hostile(cluster: &Cluster<'_>, start: &mut Situation, min_quorum: usize, promoter: &Hostile) {
     start.inputs.config.as_mut().unwrap().min_quorum = min_quorum;
     let first = start.inputs.view.configuration.clone();
     for _ in 0..cluster.servers.len() * 2 {
         let Some(planned) = start.round(promoter).plan.step else { break };
         let view = &mut start.inputs.view;
-        let about = || format!("{:?} in {cluster:?}, hostile {}", planned.step, promoter.0);
+        let context = || format!("{:?} in {cluster:?}, hostile {}", planned.step, promoter.0);
         match &planned.step {
-            Step::Promote { id, .. } => assert!(promoter.says(id, 7), "never votes: {}", about()),
-            Step::Remove { id, .. } => assert!(!promoter.says(id, 11), "kept: {}", about()),
+            Step::Promote { id, .. } => {
+                assert!(promoter.hash_bit(id, 7), "promoted an ineligible server: {}", context())
+            }
+            Step::Remove { id, .. } => {
+                assert!(!promoter.hash_bit(id, 11), "removed a kept server: {}", context())
+            }
             Step::Swap { id, out, class, .. } => {
-                assert!(promoter.says(id, 7), "never votes: {}", about());
-                assert!(class.is_none() || !promoter.says(out, 11), "kept: {}", about());
+                assert!(promoter.hash_bit(id, 7), "promoted an ineligible server: {}", context());
+                assert!(
+                    class.is_none() || !promoter.hash_bit(out, 11),
+                    "removed a kept server: {}",
+                    context()
+                );
             }
             Step::Demote { .. } | Step::Transfer { .. } => {}
         }
@@ -460,8 +467,8 @@ fn follow_hostile(cluster: &Cluster<'_>, start: &mut Situation, min_quorum: usiz
     start.inputs.view.configuration = first;
 }
 
-fn nothing_while_members_change(cluster: &Cluster<'_>, mut start: Situation) {
-    let still = |situation: &Situation, what: &str| {
+fn check_no_step_during_change(cluster: &Cluster<'_>, mut start: Situation) {
+    let assert_no_step = |situation: &Situation, what: &str| {
         for promoter in [&StablePromoter as &dyn Promoter, &Reckless] {
             let step = situation.round(promoter).plan.step;
             assert!(step.is_none(), "{step:?} while {what} in {cluster:?}");
@@ -471,16 +478,16 @@ fn nothing_while_members_change(cluster: &Cluster<'_>, mut start: Situation) {
         start.inputs.mode = mode;
         let settled = start.inputs.view.configuration.clone();
         start.inputs.view.configuration_committed = false;
-        still(&start, "nothing is committed");
+        assert_no_step(&start, "the configuration is uncommitted");
         start.inputs.view.configuration_committed = true;
         let before: Vec<_> = settled.servers().iter().take(1).cloned().collect();
         start.inputs.view.configuration = Configuration::joint(settled.servers().to_vec(), before);
-        still(&start, "the configuration is joint");
+        assert_no_step(&start, "the configuration is joint");
         start.inputs.view.configuration = settled;
     }
 }
 
-/// So many of each kind, for more that are alike add nothing, the leader, and a stranger.
+/// The indexes of up to `of_each` servers per kind (more would be equivalent), of the leader and of an unknown server.
 fn representatives(servers: &[Kind], of_each: usize) -> Vec<usize> {
     let mut chosen: Vec<usize> = Vec::new();
     for (number, kind) in servers.iter().enumerate().skip(1) {
@@ -492,16 +499,16 @@ fn representatives(servers: &[Kind], of_each: usize) -> Vec<usize> {
     chosen
 }
 
-fn pairs(candidates: &[usize]) -> impl Iterator<Item = Vec<(Thing, usize)>> {
-    let wishes = || candidates.iter().flat_map(|server| THINGS.map(|thing| (thing, *server)));
-    wishes().flat_map(move |first| wishes().map(move |second| vec![first, second]))
+fn pairs(candidates: &[usize]) -> impl Iterator<Item = Vec<(ChangeKind, usize)>> {
+    let proposals = || candidates.iter().flat_map(|server| CHANGE_KINDS.map(|kind| (kind, *server)));
+    proposals().flat_map(move |first| proposals().map(move |second| vec![first, second]))
 }
 
-/// Visits the clusters of up to seven servers of which this is how the leader is.
-fn visit_all(leader: Condition) {
+/// Checks the clusters of up to seven servers whose leader is in this condition.
+fn check_all_clusters(leader: Condition) {
     use Action::{Demote, Promote, Remove, Transfer};
     let sample = Sample::chosen();
-    for (name, config) in [("plain", Config::reference()), ("shipped", Config::default())] {
+    for (name, config) in [("reference", Config::reference()), ("default", Config::default())] {
         let (mut clusters, mut taken) = (0_usize, BTreeSet::new());
         for others in 0..=6 {
             choices(others, 0, &kinds(), &mut vec![(Suffrage::Voter, leader)], &mut |servers| {
@@ -509,13 +516,13 @@ fn visit_all(leader: Condition) {
                 // These allow a demotion under any leader, and a sample may miss them all.
                 let all_vote = servers[1..].iter().all(|kind| *kind == (Suffrage::Voter, Healthy));
                 if all_vote || clusters.is_multiple_of(sample.of(servers.len())) {
-                    let last = (clusters / sample.of(servers.len())).is_multiple_of(2);
-                    check_cluster(&Cluster::new(servers, last, config.clone()), clusters, &mut taken);
+                    let leader_last = (clusters / sample.of(servers.len())).is_multiple_of(2);
+                    check_cluster(&Cluster::new(servers, leader_last, config.clone()), clusters, &mut taken);
                 }
             });
         }
         assert_eq!(clusters, 74_613, "every choice of up to six out of sixteen kinds");
-        // A check of steps that are never taken proves nothing.
+        // The checks are vacuous unless every action occurs.
         let mut expected = BTreeSet::from([Demote, Promote, Remove, Transfer]);
         if leader == Stale {
             expected.remove(&Remove);
@@ -524,166 +531,174 @@ fn visit_all(leader: Condition) {
     }
 }
 
-// One test for each condition of the leader, so that they run side by side.
+// One test per leader condition, so that they run in parallel.
 
 #[test]
-fn no_step_under_a_healthy_leader_costs_the_quorum() {
-    visit_all(Healthy);
+fn steps_keep_quorum_under_healthy_leader() {
+    check_all_clusters(Healthy);
 }
 
 #[test]
 #[ignore = "slow"]
-fn no_step_under_a_leader_that_hears_itself_late_costs_the_quorum() {
-    visit_all(Doubtful);
+fn steps_keep_quorum_under_suspect_leader() {
+    check_all_clusters(Suspect);
 }
 
 #[test]
 #[ignore = "slow"]
-fn no_step_under_a_silent_leader_costs_the_quorum() {
-    visit_all(Silent);
+fn steps_keep_quorum_under_silent_leader() {
+    check_all_clusters(Silent);
 }
 
 #[test]
 #[ignore = "slow"]
-fn no_step_under_a_leader_measured_far_behind_costs_the_quorum() {
-    visit_all(Lagging);
+fn steps_keep_quorum_under_lagging_leader() {
+    check_all_clusters(Lagging);
 }
 
 #[test]
 #[ignore = "slow"]
-fn no_step_under_a_leader_called_failed_costs_the_quorum() {
-    visit_all(Failed);
+fn steps_keep_quorum_under_failed_leader() {
+    check_all_clusters(Failed);
 }
 
 #[test]
 #[ignore = "slow"]
-fn no_step_under_a_leader_that_said_it_left_costs_the_quorum() {
-    visit_all(Left);
+fn steps_keep_quorum_under_left_leader() {
+    check_all_clusters(Left);
 }
 
 #[test]
 #[ignore = "slow"]
-fn no_step_under_a_leader_unknown_to_the_application_costs_the_quorum() {
-    visit_all(Stale);
+fn steps_keep_quorum_under_stale_leader() {
+    check_all_clusters(Stale);
 }
 
 #[test]
 #[ignore = "slow"]
-fn no_step_under_a_leader_of_unknown_status_costs_the_quorum() {
-    visit_all(Unknown);
+fn steps_keep_quorum_under_leader_of_unknown_status() {
+    check_all_clusters(Unknown);
 }
 
-/// Where it is safe, cleaning up is also done: a guard that refuses everything would pass the rest. Under the plain rules, for
-/// others add reasons to wait.
-fn cleaned(cluster: &Cluster<'_>, min_quorum: usize, start: &Situation, end: &Configuration) {
-    let leader_fit = cluster.condition(&cluster.leader()) == Healthy;
+/// Checks that safe cleanup does happen, because a gate that refuses everything would pass the other checks. Applies
+/// only under the reference rules, since the default rules add reasons to wait.
+fn check_cleanup(cluster: &Cluster<'_>, min_quorum: usize, start: &Situation, end: &Configuration) {
+    let leader_healthy = cluster.condition(&cluster.leader()) == Healthy;
     let start = &start.inputs.view.configuration;
     let plain = cluster.config == Config::reference();
-    if !plain || min_quorum > 0 || !leader_fit || !cluster.quorum(start, &[Healthy]) {
+    if !plain || min_quorum > 0 || !leader_healthy || !cluster.quorum(start, &[Healthy]) {
         return;
     }
     let dead = |id: &ServerId| matches!(cluster.condition(id), Failed | Left | Stale);
-    let left: Vec<_> = end.servers().iter().filter(|server| dead(&server.id)).collect();
-    assert!(left.is_empty(), "{left:?} stay in {cluster:?}");
-    let without_vote = |server: &&autopilot::Server| {
+    let remaining: Vec<_> = end.servers().iter().filter(|server| dead(&server.id)).collect();
+    assert!(remaining.is_empty(), "{remaining:?} stay in {cluster:?}");
+    let is_healthy_nonvoter = |server: &&autopilot::Server| {
         server.suffrage == Suffrage::Nonvoter && cluster.condition(&server.id) == Healthy
     };
-    assert_eq!(end.servers().iter().filter(without_vote).count(), 0, "not promoted in {cluster:?}");
+    assert_eq!(end.servers().iter().filter(is_healthy_nonvoter).count(), 0, "not promoted in {cluster:?}");
 }
 
-/// What is ordered about a server.
+/// The operator override on a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ordered {
-    Nothing,
+enum ServerOverride {
+    Unset,
     Drained,
     Cordoned,
 }
 
-/// What is ordered, by number, and what the engine and the policy are.
+/// The override on each server by index, with the engine's capability and the `min_quorum` to test.
 #[derive(Clone, Debug)]
-struct Orders {
-    ordered: Vec<Ordered>,
+struct OverrideCase {
+    overrides: Vec<ServerOverride>,
     atomic: bool,
     min_quorum: usize,
 }
 
-impl Orders {
-    fn about(&self, cluster: &Cluster<'_>, id: &ServerId) -> Ordered {
-        self.ordered[cluster.number(id)]
+impl OverrideCase {
+    fn on_server(&self, cluster: &Cluster<'_>, id: &ServerId) -> ServerOverride {
+        self.overrides[cluster.number(id)]
     }
 
     fn apply(&self, cluster: &Cluster<'_>) -> Situation {
         let mut situation = cluster.situation(self.min_quorum);
         situation.inputs.capabilities.atomic = self.atomic;
-        for (number, ordered) in self.ordered.iter().enumerate() {
+        for (number, overrides) in self.overrides.iter().enumerate() {
             let id = cluster.id(number);
-            situation = match ordered {
-                Ordered::Nothing => situation,
-                Ordered::Drained => situation.drained(id.as_str()),
-                Ordered::Cordoned => situation.cordoned(id.as_str()),
+            situation = match overrides {
+                ServerOverride::Unset => situation,
+                ServerOverride::Drained => situation.drained(id.as_str()),
+                ServerOverride::Cordoned => situation.cordoned(id.as_str()),
             };
         }
         situation
     }
 }
 
-/// Whom a step gives something that it did not have.
-fn gains(step: &Step) -> Option<&ServerId> {
+/// The server that gains a vote or leadership through a step.
+fn beneficiary(step: &Step) -> Option<&ServerId> {
     match step {
         Step::Promote { id, .. } | Step::Swap { id, .. } | Step::Transfer { id } => Some(id),
         Step::Demote { .. } | Step::Remove { .. } => None,
     }
 }
 
-/// Follows a cluster under orders and checks what the orders and the floor demand of each step. Tells which kinds of steps
-/// were taken.
-fn follow_orders(cluster: &Cluster<'_>, orders: &Orders, promoter: &dyn Promoter) -> BTreeSet<Action> {
-    let mut situation = orders.apply(cluster);
+/// Runs a cluster with overrides, and checks each step against them and the floor. Returns the actions performed.
+fn run_with_overrides(
+    cluster: &Cluster<'_>,
+    case: &OverrideCase,
+    promoter: &dyn Promoter,
+) -> BTreeSet<Action> {
+    let mut situation = case.apply(cluster);
     let mut taken = BTreeSet::new();
     for _ in 0..cluster.servers.len() * 3 {
         let Some(planned) = situation.round(promoter).plan.step else { return taken };
         let step = &planned.step;
-        let about = || format!("{step:?} in {cluster:?} under {orders:?}");
+        let context = || format!("{step:?} in {cluster:?} under {case:?}");
         let view = &mut situation.inputs.view;
         let before = view.configuration.clone();
-        let after = cluster.check(orders.min_quorum, &before, step);
-        if let Some(id) = gains(step) {
-            assert_eq!(orders.about(cluster, id), Ordered::Nothing, "against orders: {}", about());
+        let after = cluster.check(case.min_quorum, &before, step);
+        if let Some(id) = beneficiary(step) {
+            assert_eq!(
+                case.on_server(cluster, id),
+                ServerOverride::Unset,
+                "violates an override: {}",
+                context()
+            );
         }
-        if let (Step::Remove { class, .. }, 0) = (step, orders.min_quorum) {
-            // Nothing was seen stable here, so only an even number of voters may shrink.
+        if let (Step::Remove { class, .. }, 0) = (step, case.min_quorum) {
+            // No stable size has been observed, so only an even number of voters may shrink.
             let floor = (before.voters_count() - 1) | 1;
-            assert!(!class.is_voter() || after.voters_count() >= floor, "below the floor: {}", about());
+            assert!(!class.is_voter() || after.voters_count() >= floor, "below the floor: {}", context());
         }
         if let Step::Swap { class: None, out, .. } = step {
-            let unfit = !matches!(cluster.condition(out), Healthy | Doubtful);
-            let wanted = orders.about(cluster, out) == Ordered::Drained || unfit;
-            assert!(wanted, "a fit voter lost its vote: {}", about());
+            let unhealthy = !matches!(cluster.condition(out), Healthy | Suspect);
+            let justified = case.on_server(cluster, out) == ServerOverride::Drained || unhealthy;
+            assert!(justified, "swapped out a healthy voter: {}", context());
         }
         view.configuration = after;
         taken.insert(step.action());
         if step.action() == Action::Transfer {
-            // The next leader decides on.
+            // Further steps are up to the next leader.
             return taken;
         }
     }
-    assert_ne!(promoter.name(), "stable", "no rest of {cluster:?} under {orders:?}");
+    assert_ne!(promoter.name(), "stable", "{cluster:?} does not converge under {case:?}");
     taken
 }
 
 #[test]
-fn no_order_and_no_replacement_costs_the_quorum() {
-    use Ordered::{Cordoned, Drained, Nothing};
-    let (all, sample) = (asked_for("all") || asked_for("orders"), asked_for("sample"));
-    let each = |kind: Kind| [Nothing, Drained, Cordoned].map(|ordered| (kind, ordered));
-    // Who is behind or has left is not spared and not trusted by other rules than those of the rest.
+fn overrides_and_swaps_keep_quorum() {
+    use ServerOverride::{Cordoned, Drained, Unset};
+    let (all, sample) = (is_selected("all") || is_selected("orders"), is_selected("sample"));
+    let with_overrides = |kind: Kind| [Unset, Drained, Cordoned].map(|overrides| (kind, overrides));
+    // `Lagging` and `Left` follow the same rules as the remaining conditions.
     let kinds = kinds().into_iter().filter(|(_, condition)| !matches!(condition, Lagging | Left));
-    let ordered_kinds: Vec<_> = kinds.flat_map(each).collect();
-    let leaders = [Healthy, Doubtful, Silent, Failed, Stale, Unknown].map(|leader| (Suffrage::Voter, leader));
+    let override_kinds: Vec<_> = kinds.flat_map(with_overrides).collect();
+    let leaders = [Healthy, Suspect, Silent, Failed, Stale, Unknown].map(|leader| (Suffrage::Voter, leader));
     let mut taken = BTreeSet::new();
     let mut number = 0_usize;
     for others in 0..=4 {
-        let step = match others {
+        let stride = match others {
             _ if all => 1,
             0..=1 => 1,
             2 if sample => 1,
@@ -693,29 +708,29 @@ fn no_order_and_no_replacement_costs_the_quorum() {
             3 => 211,
             _ => 3001,
         };
-        for leader in leaders.into_iter().flat_map(each) {
-            choices(others, 0, &ordered_kinds, &mut vec![leader], &mut |chosen| {
+        for leader in leaders.into_iter().flat_map(with_overrides) {
+            choices(others, 0, &override_kinds, &mut vec![leader], &mut |chosen| {
                 number += 1;
-                if !number.is_multiple_of(step) {
+                if !number.is_multiple_of(stride) {
                     return;
                 }
-                let (servers, ordered): (Vec<_>, Vec<_>) = chosen.iter().copied().unzip();
-                let last = (number / step).is_multiple_of(2);
-                let cluster = Cluster::new(&servers, last, Config::default());
-                let mut orders = Orders { ordered, atomic: false, min_quorum: 0 };
+                let (servers, overrides): (Vec<_>, Vec<_>) = chosen.iter().copied().unzip();
+                let leader_last = (number / stride).is_multiple_of(2);
+                let cluster = Cluster::new(&servers, leader_last, Config::default());
+                let mut case = OverrideCase { overrides, atomic: false, min_quorum: 0 };
                 for (atomic, min_quorum) in [(true, 0), (true, 3), (false, 0), (false, 3)] {
-                    (orders.atomic, orders.min_quorum) = (atomic, min_quorum);
-                    taken.append(&mut follow_orders(&cluster, &orders, &StablePromoter));
-                    if (number / step).is_multiple_of(16) {
-                        follow_orders(&cluster, &orders, &Wild(number as u64));
-                        follow_orders(&cluster, &orders, &Reckless);
+                    (case.atomic, case.min_quorum) = (atomic, min_quorum);
+                    taken.append(&mut run_with_overrides(&cluster, &case, &StablePromoter));
+                    if (number / stride).is_multiple_of(16) {
+                        run_with_overrides(&cluster, &case, &Random(number as u64));
+                        run_with_overrides(&cluster, &case, &Reckless);
                     }
                 }
             });
         }
     }
     assert_eq!(number, 18 * 91_390, "every choice of up to four out of thirty-six kinds");
-    // A check of steps that are never taken proves nothing.
+    // The checks are vacuous unless every action occurs.
     use Action::{Demote, Promote, Remove, Swap, Transfer};
     assert_eq!(taken, BTreeSet::from([Promote, Demote, Remove, Transfer, Swap]));
 }

@@ -1,4 +1,4 @@
-//! From one leader to the next: what it takes over, and what it thinks of the others before they have answered. In paused time.
+//! Failover: what a new leader restores, and how it treats servers that have not responded yet. Time is paused.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ async fn seconds(seconds: u64) {
     sleep(Duration::from_secs(seconds)).await;
 }
 
-/// Five voters and five members without a vote, an application that knows them, and autopilot by the paused clock.
-fn ten() -> (FakeCluster, FakeApplication, Builder) {
+/// Five voters, five non-voters, an application that knows them, and a builder on the paused clock.
+fn ten_servers() -> (FakeCluster, FakeApplication, Builder) {
     let ids = ["n1", "n2", "n3", "n4", "n5", "r1", "r2", "r3", "r4", "r5"];
     let server = |id: &str| {
         let address = format!("{id}.test:8300");
@@ -30,7 +30,7 @@ fn ten() -> (FakeCluster, FakeApplication, Builder) {
 
 const OTHERS: &[&str] = &["n2", "n3", "n4", "n5", "r1", "r2", "r3", "r4", "r5"];
 
-/// Nobody has answered the new leader yet.
+/// Starts a term in which no server has responded to the leader yet.
 fn elect(cluster: &FakeCluster, term: Term) {
     cluster.edit(|view| {
         view.term = term;
@@ -39,7 +39,7 @@ fn elect(cluster: &FakeCluster, term: Term) {
     });
 }
 
-fn answer(cluster: &FakeCluster, after: Duration, servers: &'static [&'static str]) {
+fn respond_after(cluster: &FakeCluster, after: Duration, servers: &'static [&'static str]) {
     let cluster = cluster.clone();
     tokio::spawn(async move {
         sleep(after).await;
@@ -49,10 +49,10 @@ fn answer(cluster: &FakeCluster, after: Duration, servers: &'static [&'static st
 
 /// With the ledger of an earlier leader and without one.
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_was_elected_in_good_order_does_not_call_itself_cut_off() {
+async fn new_leader_does_not_consider_itself_partitioned() {
     for ledger in [true, false] {
-        let (cluster, application, builder) = ten();
-        // Nobody is promoted meanwhile.
+        let (cluster, application, builder) = ten_servers();
+        // Prevent promotions during the test.
         application.set_config(Some(Config {
             server_stabilization_time: Duration::from_secs(600),
             ..Config::default()
@@ -65,8 +65,8 @@ async fn a_leader_that_was_elected_in_good_order_does_not_call_itself_cut_off() 
             application.set_ledger(None);
         }
         elect(&cluster, Term(2));
-        answer(&cluster, Duration::from_millis(50), &["n2", "n3", "n4", "n5"]);
-        answer(&cluster, Duration::from_millis(150), &["r1", "r2", "r3", "r4", "r5"]);
+        respond_after(&cluster, Duration::from_millis(50), &["n2", "n3", "n4", "n5"]);
+        respond_after(&cluster, Duration::from_millis(150), &["r1", "r2", "r3", "r4", "r5"]);
         let second = builder.start(Term(2)).await;
         let state = second.state();
         assert!(state.servers.values().all(|server| server.health.healthy), "{state:#?}");
@@ -81,23 +81,23 @@ async fn a_leader_that_was_elected_in_good_order_does_not_call_itself_cut_off() 
     }
 }
 
-/// An earlier leader that was ill says nothing about this one.
+/// A fault of the previous leader says nothing about the new one.
 #[tokio::test(start_paused = true)]
-async fn the_next_leader_is_not_suspended_because_the_last_one_was() {
-    let (cluster, application, builder) = ten();
+async fn suspension_is_not_inherited_by_next_leader() {
+    let (cluster, application, builder) = ten_servers();
     let first = builder.start(Term(1)).await;
     seconds(9).await;
     elect(&cluster, Term(1));
     seconds(2).await;
-    answer(&cluster, Duration::ZERO, OTHERS);
+    respond_after(&cluster, Duration::ZERO, OTHERS);
     let suspended = |events: &[autopilot::Event]| {
         events.iter().filter(|event| event.what == EventKind::Suspended).count()
     };
-    assert_eq!(suspended(&application.events()), 1, "it was cut off");
-    first.cordon("n3", "").await.expect("the application stores it, and what the leader knows");
+    assert_eq!(suspended(&application.events()), 1, "the partitioned leader should be suspended");
+    first.cordon("n3", "").await.expect("the cordon stores the ledger");
     first.stop().await;
     elect(&cluster, Term(2));
-    answer(&cluster, Duration::from_millis(50), OTHERS);
+    respond_after(&cluster, Duration::from_millis(50), OTHERS);
     application.status("n5", NodeStatus::Left);
     let second = builder.start(Term(2)).await;
     assert!(second.last_overrides().cordoned.contains_key(&id("n3")));
@@ -107,29 +107,35 @@ async fn the_next_leader_is_not_suspended_because_the_last_one_was() {
     second.stop().await;
 }
 
-/// The state machine of the new leader is behind, and the application answers from it.
+/// The new leader's state machine lags, and the application reads from it.
 #[tokio::test(start_paused = true)]
-async fn nothing_is_read_back_before_what_was_committed_is_applied() {
-    let (cluster, application, builder) = ten();
+async fn ledger_is_loaded_only_after_committed_entries_apply() {
+    let (cluster, application, builder) = ten_servers();
     let first = builder.start(Term(1)).await;
     first.cordon("r1", "noisy disk").await.unwrap();
     first.stop().await;
     let stored = application.ledger().map(|ledger| ledger.encode()).unwrap();
-    // As of long ago: no ledger, and a configuration that lets everybody vote.
+    // The outdated state: no ledger, and a configuration that would promote every server.
     application.set_ledger(None);
     application.set_config(Some(Config::reference()));
     cluster.edit(|view| view.term = Term(2));
     cluster.catches_up(Behaviour::Hang);
     let second = builder.start(Term(2)).await;
-    assert!(second.state().healthy, "everybody is judged meanwhile");
+    assert!(second.state().healthy, "health checks should continue");
     seconds(60).await;
     assert_eq!((cluster.performed(), application.ledger()), (vec![], None), "nothing is changed or stored");
     let refused = second.cordon("r2", "").await;
     assert!(matches!(refused, Err(OverrideError::Request(RequestError::LedgerUnread { .. }))), "{refused:?}");
-    assert!(matches!(second.overrides().await, Err(RequestError::LedgerUnread { .. })), "not an empty list");
-    assert!(matches!(second.tombstones().await, Err(RequestError::LedgerUnread { .. })), "not an empty list");
+    assert!(
+        matches!(second.overrides().await, Err(RequestError::LedgerUnread { .. })),
+        "expected an error, not an empty list"
+    );
+    assert!(
+        matches!(second.tombstones().await, Err(RequestError::LedgerUnread { .. })),
+        "expected an error, not an empty list"
+    );
 
-    // It is applied while the engine is asked.
+    // The state machine catches up while autopilot waits for the engine.
     cluster.catches_up(Behaviour::Delay(Duration::from_millis(500)));
     let newest = Config { server_stabilization_time: Duration::from_secs(3_600), ..Config::default() };
     let (applied, config) = (application.clone(), newest.clone());
@@ -139,11 +145,11 @@ async fn nothing_is_read_back_before_what_was_committed_is_applied() {
         applied.set_ledger(Some(autopilot::ledger::StoredLedger { ledger: stored, age, age_min: age }));
         applied.set_config(Some(config));
     });
-    let hand = second.cordon("r2", "").await.expect("orders are taken again");
-    assert_eq!(hand.cordoned.keys().collect::<Vec<_>>(), [&id("r1"), &id("r2")]);
-    assert_eq!(second.overrides().await.unwrap().cordoned, hand.cordoned);
+    let overrides = second.cordon("r2", "").await.expect("overrides are accepted again");
+    assert_eq!(overrides.cordoned.keys().collect::<Vec<_>>(), [&id("r1"), &id("r2")]);
+    assert_eq!(second.overrides().await.unwrap().cordoned, overrides.cordoned);
     seconds(60).await;
-    assert_eq!(cluster.performed(), [], "the newest configuration asks for an hour of health");
+    assert_eq!(cluster.performed(), [], "the latest configuration requires an hour of probation");
     let records = second.records().await.unwrap();
     let mut decided = records.iter().filter(|record| record.inputs.orders_unread.is_none());
     assert!(decided.all(|record| record.inputs.config.as_ref() == Some(&newest)));

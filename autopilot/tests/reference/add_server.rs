@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{members, replay, text};
 
 #[test]
-fn servers_are_added_as_there() {
+fn add_server_matches_reference() {
     replay("add_server", check);
 }
 
@@ -23,7 +23,7 @@ fn check(case: &Value) -> BTreeSet<&'static str> {
         .collect();
     let kind = text(&case["expected"]["error_kind"]);
     if case["raft_config_error"] == true {
-        // Without an answer of the engine nothing is planned, there as here.
+        // Neither implementation plans anything without the engine's configuration.
         assert!(calls.is_empty() && kind == "raft_config", "{name}");
         return BTreeSet::new();
     }
@@ -32,15 +32,15 @@ fn check(case: &Value) -> BTreeSet<&'static str> {
     let server = &case["server"];
     let (id, address) = (text(&server["id"]), text(&server["address"]));
     for call in case["expected"]["calls"].as_array().into_iter().flatten() {
-        // Ours hands on what it was given, and an address of no other server.
+        // This crate passes on the given address, and never that of another server.
         let expected = if call["op"] == "remove_server" { &Value::Null } else { &server["address"] };
         assert_eq!(&call["address"], expected, "{name}");
     }
     let plan = plan_add(&configuration, None, &id.into(), &address.into());
-    // There, another look at the dead; here, the next update reconciles. Both once a server was added.
+    // After an addition, the reference triggers a prune and this crate reconciles at the next update.
     let added = kind == "none" && matches!(plan, Ok(AddPlan::Change { .. }));
     assert_eq!(case["expected"]["triggers_prune"], added, "{name}");
-    let mut ours: Vec<(&str, &str)> = match &plan {
+    let mut actual: Vec<(&str, &str)> = match &plan {
         Err(AddRefusal::TooManyRemovals { would_remove, allowed }) => {
             assert!(would_remove > allowed && kind == "too_many_removals", "{name}");
             assert!(calls.is_empty(), "{name}");
@@ -55,21 +55,21 @@ fn check(case: &Value) -> BTreeSet<&'static str> {
         }
     };
     if kind == "too_many_removals" {
-        // There, "0 voters would go, -1 may" is too many.
+        // The reference treats 0 removals as too many, because its limit is -1.
         assert_eq!(configuration.voters_count(), 0, "{name}");
         rules.insert("no-voters");
         return rules;
     }
-    // There, a member that the engine catches up gets its vote when it moves.
+    // The reference promotes a staging member when its address changes.
     let recorded = case["raft_config"].as_array().unwrap().iter();
     let staging = recorded.filter(|member| member["id"] == id).any(|member| member["suffrage"] == "staging");
     if staging && calls.last() == Some(&("add_voter", id)) {
-        assert_eq!(ours.pop(), Some(("add_nonvoter", id)), "{name}");
-        ours.push(("add_voter", id));
+        assert_eq!(actual.pop(), Some(("add_nonvoter", id)), "{name}");
+        actual.push(("add_voter", id));
         rules.insert("staging");
     }
-    // There, a call that fails is the last one.
-    assert_eq!(ours[..calls.len().min(ours.len())], calls, "{name}");
-    assert!(kind != "none" || ours.len() == calls.len(), "{name}");
+    // The reference stops at the first failed call.
+    assert_eq!(actual[..calls.len().min(actual.len())], calls, "{name}");
+    assert!(kind != "none" || actual.len() == calls.len(), "{name}");
     rules
 }

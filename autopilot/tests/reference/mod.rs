@@ -1,8 +1,8 @@
-//! What hashicorp/raft-autopilot decides, replayed from recordings. Where ours differs on purpose, a rule of this test
-//! says which way, and `README.md` says why; any other difference fails.
+//! Replays recorded decisions of hashicorp/raft-autopilot, the reference. Each deliberate difference has a rule here and
+//! a rationale in `README.md`. Any other difference fails.
 //!
-//! The recordings are those in `autopilot/testdata/reference`, or all of those in the folder that `AUTOPILOT_VECTORS`
-//! names. `cargo test -p autopilot --test main reference -- --nocapture` prints how many cases are the same.
+//! The recordings are in `autopilot/testdata/reference`, or in the directory that `AUTOPILOT_VECTORS` names.
+//! `cargo test -p autopilot --test main reference -- --nocapture` prints how many cases match.
 
 mod add_server;
 mod prune;
@@ -23,7 +23,7 @@ use autopilot::{
 };
 use serde_json::Value;
 
-/// Every rule by which ours may differ, each a row of the table in `README.md`.
+/// The allowed differences from the reference. Each has a row in `README.md`.
 const RULES: &[&str] = &[
     "budget",
     "doubtful-application",
@@ -46,7 +46,7 @@ const RULES: &[&str] = &[
     "twice",
 ];
 
-/// How many cases of a family came out the same, and how many differ by which rule.
+/// How many cases of a family match, and how many differ under each rule.
 struct Tally {
     family: &'static str,
     same: usize,
@@ -61,17 +61,17 @@ impl Tally {
     fn count(&mut self, rules: &BTreeSet<&'static str>) {
         self.same += usize::from(rules.is_empty());
         for rule in rules {
-            assert!(RULES.contains(rule), "{rule} is no rule");
+            assert!(RULES.contains(rule), "unknown rule {rule}");
             *self.differ.entry(rule).or_default() += 1;
         }
     }
 }
 
-/// Replays a family: `check` fails on a difference that no rule allows and returns the rules that it needed.
+/// Replays a family of recordings. `check` returns the rules that a case needed, and panics on any other difference.
 fn replay(family: &'static str, mut check: impl FnMut(&Value) -> BTreeSet<&'static str>) -> Tally {
-    let folder = std::env::var_os("AUTOPILOT_VECTORS")
+    let dir = std::env::var_os("AUTOPILOT_VECTORS")
         .map_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("testdata/reference"), PathBuf::from);
-    let path = folder.join(format!("{family}.jsonl"));
+    let path = dir.join(format!("{family}.jsonl"));
     let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     let mut tally = Tally::new(family);
     let mut cases = 0;
@@ -82,13 +82,13 @@ fn replay(family: &'static str, mut check: impl FnMut(&Value) -> BTreeSet<&'stat
     }
     println!("{}: {cases} cases, {} the same, by rule: {:?}", tally.family, tally.same, tally.differ);
     assert!(cases >= 60, "{family}: only {cases} cases");
-    // A rule that swallowed everything would pass the rest.
-    assert!(tally.same * 3 > cases, "{family}: only {} of {cases} are the same", tally.same);
+    // Guards against a rule that excuses every case.
+    assert!(tally.same * 3 > cases, "{family}: only {} of {cases} cases match", tally.same);
     tally
 }
 
 #[test]
-fn every_rule_is_a_row_of_the_documentation() {
+fn every_rule_has_a_readme_row() {
     let page = include_str!("README.md");
     for rule in RULES {
         assert!(page.contains(&format!("\n| `{rule}` |")), "README.md has no row for {rule}");
@@ -103,7 +103,7 @@ fn texts(value: &Value) -> Vec<&str> {
     value.as_array().into_iter().flatten().map(text).collect()
 }
 
-/// There are no members here that the engine catches up on its own; they are members without a vote.
+/// This crate has no staging members, so they become non-voters.
 fn members(recorded: &Value) -> Vec<Server> {
     let members = recorded.as_array().into_iter().flatten();
     members
@@ -142,14 +142,14 @@ fn raft_state(value: &Value) -> RaftState {
 
 fn stats(value: &Value) -> ServerStats {
     ServerStats {
-        // A negative one is no contact at all.
+        // A negative value means no contact.
         last_contact: value["last_contact"].as_u64().map(Duration::from_nanos),
         last_term: Term(value["last_term"].as_u64().unwrap()),
         last_index: LogIndex(value["last_index"].as_u64().unwrap()),
     }
 }
 
-/// A member of which only what the family records matters.
+/// Builds a server state in which only the recorded fields matter.
 fn member(id: &str, recorded: &Value) -> ServerState {
     let mut server = Situation::new(id).state(&StablePromoter).servers.remove(&ServerId::from(id)).unwrap();
     server.raft_state = raft_state(&recorded["state"]);
@@ -163,7 +163,7 @@ fn member(id: &str, recorded: &Value) -> ServerState {
 }
 
 #[test]
-fn servers_are_sorted_as_there() {
+fn server_order_matches_reference() {
     replay("sort", |case| {
         let recorded = case["servers"].as_array().unwrap();
         let mut servers: Vec<_> = recorded.iter().map(|server| member(text(&server["id"]), server)).collect();
@@ -174,8 +174,8 @@ fn servers_are_sorted_as_there() {
     });
 }
 
-/// What a round makes of the recorded servers: who leads is not told, and matters to nobody but the leader.
-fn seen(case: &Value) -> Inputs {
+/// Builds inputs from the recorded servers. The recording names no leader, which affects no other server.
+fn promoter_inputs(case: &Value) -> Inputs {
     let mut inputs = Situation::new("the leader").inputs;
     inputs.now = time(&case["now"]);
     inputs.config = Some(config(&case["config"]));
@@ -185,7 +185,7 @@ fn seen(case: &Value) -> Inputs {
         let suffrage = match raft_state(&recorded["state"]) {
             RaftState::Leader | RaftState::Voter => Suffrage::Voter,
             RaftState::Nonvoter => Suffrage::Nonvoter,
-            // No member, or none as there are here.
+            // Not a member, or a state that this crate lacks.
             RaftState::None | RaftState::Staging => continue,
         };
         let id = ServerId::from(id.as_str());
@@ -198,34 +198,34 @@ fn seen(case: &Value) -> Inputs {
         let stats =
             ServerStats { last_contact: Some(Duration::ZERO), last_term: last.term, last_index: last.index };
         inputs.view.stats.insert(id.clone(), stats);
-        let seen =
+        let history =
             ServerHistory { healthy, since: time(&recorded["stable_since"]), ..ServerHistory::default() };
-        inputs.memory.servers.insert(id, seen);
+        inputs.memory.servers.insert(id, history);
     }
     inputs.view.configuration = autopilot::membership::Configuration::new(members);
     inputs
 }
 
 #[test]
-fn the_default_promoter_promotes_as_there_once_it_has_run_for_long_enough() {
+fn stable_promoter_matches_reference_after_probation() {
     replay("stable_promoter", |case| {
         let name = text(&case["case"]);
-        let inputs = seen(case);
+        let inputs = promoter_inputs(case);
         let (config, now) = (config(&case["config"]), inputs.now);
         let state = Round::run(&inputs, &StablePromoter).state;
         for (id, recorded) in case["servers"].as_object().unwrap() {
-            let Some(ours) = state.server(&id.as_str().into()) else { continue };
-            assert_eq!(ours.health.healthy, recorded["healthy"].as_bool().unwrap(), "{name}: {id}");
-            assert_eq!(ours.health.stable_since, time(&recorded["stable_since"]), "{name}: {id}");
+            let Some(actual) = state.server(&id.as_str().into()) else { continue };
+            assert_eq!(actual.health.healthy, recorded["healthy"].as_bool().unwrap(), "{name}: {id}");
+            assert_eq!(actual.health.stable_since, time(&recorded["stable_since"]), "{name}: {id}");
         }
         let input = PromoterInput { now, config: &config, state: &state, hand: &Overrides::default() };
         let changes = StablePromoter.changes(&input);
         assert!(changes.demotions.is_empty() && changes.leader.is_none());
-        let promoted: Vec<_> = changes.promotions.iter().map(|wish| wish.server.as_str()).collect();
-        let theirs = texts(&case["expected"]["promotions"]);
-        assert!(promoted.iter().all(|id| theirs.contains(id)), "{name}");
-        // There, no probation at all for a while after an election; here, always for those without a vote.
-        let early: Vec<_> = theirs.iter().filter(|id| !promoted.contains(*id)).collect();
+        let promoted: Vec<_> = changes.promotions.iter().map(|change| change.server.as_str()).collect();
+        let expected = texts(&case["expected"]["promotions"]);
+        assert!(promoted.iter().all(|id| expected.contains(id)), "{name}");
+        // The reference skips probation for a while after an election. This crate always applies it to non-voters.
+        let early: Vec<_> = expected.iter().filter(|id| !promoted.contains(*id)).collect();
         for id in &early {
             let stable_at = time(&case["servers"][**id]["stable_since"]) + config.server_stabilization_time;
             assert_eq!(case["expected"]["effective_stabilization_time"], 0, "{name}: {id}");

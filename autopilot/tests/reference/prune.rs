@@ -1,4 +1,4 @@
-//! Removing dead servers: what goes when each removal is fed back until nothing more may go.
+//! Dead server cleanup: applies each planned removal until no more are planned, and compares the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -16,16 +16,16 @@ use serde_json::Value;
 
 use super::{config, members, replay, text, texts};
 
-/// Keeps whom it is told to keep, and notes who is dead.
-struct Keeper {
+/// Keeps the listed servers, and records which servers are dead.
+struct ScriptedPromoter {
     keep: BTreeSet<ServerId>,
     voting: BTreeMap<ServerId, bool>,
     dead: Mutex<DeadServers>,
 }
 
-impl Promoter for Keeper {
+impl Promoter for ScriptedPromoter {
     fn name(&self) -> &str {
-        "keeper"
+        "scripted"
     }
 
     fn changes(&self, _: &PromoterInput<'_>) -> Changes {
@@ -43,10 +43,10 @@ impl Promoter for Keeper {
     }
 }
 
-fn keeper(case: &Value) -> Keeper {
+fn scripted_promoter(case: &Value) -> ScriptedPromoter {
     let types = texts(&case["potential_voter_types"]);
     let known = case["known_servers"].as_object().into_iter().flatten();
-    Keeper {
+    ScriptedPromoter {
         keep: texts(&case["filter_drop"]).into_iter().map(ServerId::from).collect(),
         voting: known.map(|(id, s)| (id.as_str().into(), types.contains(&text(&s["node_type"])))).collect(),
         dead: Mutex::default(),
@@ -58,12 +58,12 @@ fn status(case: &Value, id: &ServerId) -> Option<NodeStatus> {
     Some(serde_json::from_value(known["node_status"].clone()).unwrap())
 }
 
-/// The recordings know no leader: here it is the first voter that is alive, or else the first voter.
+/// The recordings name no leader, so this picks the first alive voter, or else the first voter.
 fn inputs(case: &Value) -> Inputs {
     let mut inputs = Situation::new("elsewhere").inputs;
     inputs.config = (!case["config"].is_null()).then(|| config(&case["config"]));
     if let Some(config) = &mut inputs.config {
-        // Grace is ours; who goes after it is compared.
+        // The reference has no grace period, so disable it.
         config.server_stabilization_time = Duration::ZERO;
         config.last_contact_threshold = Duration::from_secs(1);
     }
@@ -96,27 +96,27 @@ fn inputs(case: &Value) -> Inputs {
     inputs
 }
 
-/// Who was tried, and what was said in the end about those who stay.
+/// The attempted removals, and the final plan, which explains why the other servers stay.
 struct Outcome {
     tried: Vec<(ServerId, DeadClass)>,
     last: Plan,
     configuration: Configuration,
 }
 
-fn feed_back(case: &Value, inputs: &mut Inputs, keeper: &mut Keeper) -> Outcome {
+fn prune_until_done(case: &Value, inputs: &mut Inputs, promoter: &mut ScriptedPromoter) -> Outcome {
     let fails = texts(&case["fail_remove"]);
     let mut tried = Vec::new();
     loop {
-        let round = Round::run(inputs, keeper);
+        let round = Round::run(inputs, promoter);
         let Some(planned) = round.plan.step.clone() else {
             let configuration = inputs.view.configuration.clone();
             return Outcome { tried, last: round.plan, configuration };
         };
         let Step::Remove { id, class } = &planned.step else { panic!("{planned:?}") };
         tried.push((id.clone(), *class));
-        assert!(tried.len() <= 100, "{}: no end", case["case"]);
+        assert!(tried.len() <= 100, "{}: no end", case["{}: cleanup does not terminate"]);
         if fails.contains(&id.as_str()) {
-            keeper.keep.insert(id.clone());
+            promoter.keep.insert(id.clone());
             continue;
         }
         check_step(case, inputs, id);
@@ -130,28 +130,32 @@ fn alive_voters(case: &Value, configuration: &Configuration) -> usize {
     configuration.voters().filter(|server| alive(&server.id)).count()
 }
 
-/// Whether this removal leaves a cluster that works and is large enough, from the recording alone.
-fn harmless(case: &Value, configuration: &Configuration, id: &ServerId) -> bool {
+/// Whether this removal keeps a quorum and `min_quorum`, computed from the recording alone.
+fn is_safe_removal(case: &Value, configuration: &Configuration, id: &ServerId) -> bool {
     let servers = configuration.servers().iter().filter(|server| server.id != *id).cloned();
     let after = Configuration::new(servers.collect());
-    let works = |configuration: &Configuration| {
+    let has_quorum = |configuration: &Configuration| {
         alive_voters(case, configuration) >= configuration.quorum() && configuration.voters_count() > 0
     };
     let min_quorum = config(&case["config"]).min_quorum;
-    let votes = configuration.is_voter(id);
-    works(configuration) && works(&after) && (!votes || after.voters_count() >= min_quorum)
+    let is_voter = configuration.is_voter(id);
+    has_quorum(configuration) && has_quorum(&after) && (!is_voter || after.voters_count() >= min_quorum)
 }
 
 fn check_step(case: &Value, inputs: &Inputs, id: &ServerId) {
-    assert!(!texts(&case["filter_drop"]).contains(&id.as_str()), "{}: {id} is to be kept", case["case"]);
-    assert!(harmless(case, &inputs.view.configuration, id), "{}: {id} was removed", case["case"]);
+    assert!(
+        !texts(&case["filter_drop"]).contains(&id.as_str()),
+        "{}: {id} is to be kept",
+        case["{}: {id} should be kept"]
+    );
+    assert!(is_safe_removal(case, &inputs.view.configuration, id), "{}: {id} was removed", case["case"]);
     assert_ne!(Some(id), inputs.view.leader.as_ref(), "{}", case["case"]);
     assert_ne!(status(case, id), Some(NodeStatus::Alive), "{}: {id}", case["case"]);
     assert_ne!(status(case, id), Some(NodeStatus::Unknown), "{}: {id}", case["case"]);
 }
 
 #[test]
-fn dead_servers_are_removed_as_there_wherever_that_is_safe() {
+fn safe_removals_match_reference() {
     replay("prune", check);
 }
 
@@ -164,40 +168,40 @@ fn check(case: &Value) -> BTreeSet<&'static str> {
         .map(|call| (text(&call["op"]), text(&call["id"]).into()))
         .collect();
     if case["raft_config_error"] == true {
-        // Without an answer of the engine there is no round, there as here.
+        // Neither implementation runs a round without the engine's configuration.
         assert!(calls.is_empty(), "{name}");
         return BTreeSet::new();
     }
     let mut inputs = inputs(case);
-    let mut keeper = keeper(case);
-    let off = case["config"]["cleanup_dead_servers"] == false;
-    let first = Round::run(&inputs, &keeper);
+    let mut promoter = scripted_promoter(case);
+    let cleanup_disabled = case["config"]["cleanup_dead_servers"] == false;
+    let first = Round::run(&inputs, &promoter);
     let mut rules = BTreeSet::new();
-    classes(name, case, &keeper.dead.lock().unwrap(), &mut rules);
-    if inputs.config.is_none() || !inputs.reconciliation_enabled || off {
+    check_classes(name, case, &promoter.dead.lock().unwrap(), &mut rules);
+    if inputs.config.is_none() || !inputs.reconciliation_enabled || cleanup_disabled {
         assert!(calls.is_empty() && first.plan.step.is_none(), "{name}: {:#?}", first.plan);
         return rules;
     }
     let start = inputs.view.configuration.clone();
-    let there = there(case);
-    assert_eq!(there.calls, calls, "{name}: what this test takes their rule to be");
-    let outcome = feed_back(case, &mut inputs, &mut keeper);
-    let theirs: BTreeSet<&ServerId> = calls.iter().map(|(_, id)| id).collect();
-    let ours: BTreeSet<&ServerId> = outcome.tried.iter().map(|(id, _)| id).collect();
-    for id in theirs.difference(&ours) {
+    let model = model_reference(case);
+    assert_eq!(model.calls, calls, "{name}: the model should match the recording");
+    let outcome = prune_until_done(case, &mut inputs, &mut promoter);
+    let expected: BTreeSet<&ServerId> = calls.iter().map(|(_, id)| id).collect();
+    let actual: BTreeSet<&ServerId> = outcome.tried.iter().map(|(id, _)| id).collect();
+    for id in expected.difference(&actual) {
         rules.insert(kept_by(case, name, &inputs, &outcome, id));
     }
-    for id in ours.difference(&theirs) {
-        // That ours goes safely was checked with each step; here, that it is their rule that keeps it.
-        rules.insert(match there.kept.get(*id) {
+    for id in actual.difference(&expected) {
+        // `check_step` showed that the removal is safe. Check that one of the reference's rules prevented it.
+        rules.insert(match model.kept.get(*id) {
             Some(Kept::MinQuorum) if !start.is_voter(id) => "nonvoters-are-free",
             Some(Kept::MinQuorum | Kept::Cap) if start.is_voter(id) => "one-budget",
             Some(Kept::LaterPhase) => "later-phases",
-            other => panic!("{name}: {id} goes, there it is kept by {other:?}"),
+            other => panic!("{name}: {id} was removed, but the reference keeps it: {other:?}"),
         });
     }
     for (id, class) in &outcome.tried {
-        // The application is told of the same servers.
+        // Both notify the application of the same servers.
         if let Some((op, _)) = calls.iter().find(|(_, called)| called == id) {
             assert_eq!(*op == "remove_failed_server", class.is_failed(), "{name}: {id}");
         }
@@ -205,8 +209,8 @@ fn check(case: &Value) -> BTreeSet<&'static str> {
     rules
 }
 
-/// Who is dead, and how: the same but for servers of which the application cannot tell.
-fn classes(name: &str, case: &Value, dead: &DeadServers, rules: &mut BTreeSet<&'static str>) {
+/// Checks that dead servers are classified as in the reference, except for those of unknown status.
+fn check_classes(name: &str, case: &Value, dead: &DeadServers, rules: &mut BTreeSet<&'static str>) {
     let classified = &case["expected"]["classified"];
     for (key, class) in [
         ("stale_non_voters", DeadClass::StaleNonvoter),
@@ -214,27 +218,27 @@ fn classes(name: &str, case: &Value, dead: &DeadServers, rules: &mut BTreeSet<&'
         ("failed_non_voters", DeadClass::FailedNonvoter),
         ("failed_voters", DeadClass::FailedVoter),
     ] {
-        let (unknown, theirs): (BTreeSet<ServerId>, BTreeSet<ServerId>) = texts(&classified[key])
+        let (unknown, expected): (BTreeSet<ServerId>, BTreeSet<ServerId>) = texts(&classified[key])
             .into_iter()
             .map(ServerId::from)
             .partition(|id| status(case, id) == Some(NodeStatus::Unknown));
         if !unknown.is_empty() {
             rules.insert("status-unknown");
         }
-        assert_eq!(dead.get(&class).cloned().unwrap_or_default(), theirs, "{name}: {key}");
+        assert_eq!(dead.get(&class).cloned().unwrap_or_default(), expected, "{name}: {key}");
     }
 }
 
-/// What the reference does, and by which of its rules the other dead servers stay.
+/// The reference's calls, and the rule by which it keeps each other dead server.
 #[derive(Default)]
-struct There<'a> {
+struct ReferenceModel<'a> {
     calls: Vec<(&'a str, ServerId)>,
     kept: BTreeMap<ServerId, Kept>,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Kept {
-    /// It could vote, and too few that could would be left.
+    /// It is a potential voter, and too few would remain.
     MinQuorum,
     /// The cap on removals of its phase is used up.
     Cap,
@@ -242,9 +246,9 @@ enum Kept {
     LaterPhase,
 }
 
-/// The reference's rule, in its own terms: in four phases, each with a cap of its own, and counting the known servers that
-/// could vote by their type. Every case checks that this is what it does.
-fn there(case: &Value) -> There<'static> {
+/// Models the reference's algorithm: four phases, each with its own cap, counting the known servers whose node type
+/// can vote. Every case checks the model against the recording.
+fn model_reference(case: &Value) -> ReferenceModel<'static> {
     let types = texts(&case["potential_voter_types"]);
     let known = |id: &str| case["known_servers"].get(id);
     let could_vote = |id: &str| known(id).is_some_and(|server| types.contains(&text(&server["node_type"])));
@@ -253,7 +257,7 @@ fn there(case: &Value) -> There<'static> {
     let votes = |id: &str| members.iter().any(|m| m.id.as_str() == id && m.suffrage == Suffrage::Voter);
     let mut present: BTreeSet<&str> = members.iter().map(|member| member.id.as_str()).collect();
     let (dropped, fails) = (texts(&case["filter_drop"]), texts(&case["fail_remove"]));
-    let mut there = There::default();
+    let mut model = ReferenceModel::default();
     let mut failed = false;
     for (phase, op) in [
         ("stale_non_voters", "remove_server"),
@@ -263,13 +267,13 @@ fn there(case: &Value) -> There<'static> {
     ] {
         let ids = texts(&case["expected"]["classified"][phase]);
         let ids = ids.into_iter().filter(|id| !dropped.contains(id));
-        let mut left = present.iter().filter(|id| could_vote(id)).count();
-        let mut cap = left.saturating_sub(1) / 2;
+        let mut remaining = present.iter().filter(|id| could_vote(id)).count();
+        let mut cap = remaining.saturating_sub(1) / 2;
         let earlier_failed = failed;
         for id in ids {
             let kept = if earlier_failed {
                 Some(Kept::LaterPhase)
-            } else if could_vote(id) && left < min_quorum + 1 {
+            } else if could_vote(id) && remaining < min_quorum + 1 {
                 Some(Kept::MinQuorum)
             } else if votes(id) && cap < 1 {
                 Some(Kept::Cap)
@@ -277,26 +281,26 @@ fn there(case: &Value) -> There<'static> {
                 None
             };
             if let Some(kept) = kept {
-                there.kept.insert(id.into(), kept);
+                model.kept.insert(id.into(), kept);
                 continue;
             }
             if could_vote(id) {
-                (left, cap) = (left - 1, cap.saturating_sub(1));
+                (remaining, cap) = (remaining - 1, cap.saturating_sub(1));
             }
-            there.calls.push((op, id.into()));
+            model.calls.push((op, id.into()));
             match op == "remove_server" && fails.contains(&id) {
                 true => failed = true,
                 false => _ = present.remove(id),
             }
         }
     }
-    there
+    model
 }
 
-/// The rule by which a server stays that is removed there, checked against the recording.
+/// Returns the rule that keeps a server which the reference removes, and checks it against the recording.
 fn kept_by(case: &Value, name: &str, inputs: &Inputs, outcome: &Outcome, id: &ServerId) -> &'static str {
     let decision = outcome.last.decisions.iter().find(|d| d.action == Action::Remove && d.server == *id);
-    let decision = decision.unwrap_or_else(|| panic!("{name}: nothing is said about {id}"));
+    let decision = decision.unwrap_or_else(|| panic!("{name}: no decision about {id}"));
     match &decision.reason {
         Reason::IsLeader => {
             assert_eq!(Some(id), inputs.view.leader.as_ref(), "{name}");
@@ -319,7 +323,10 @@ fn kept_by(case: &Value, name: &str, inputs: &Inputs, outcome: &Outcome, id: &Se
             "doubtful-application"
         }
         Reason::NoQuorum { .. } | Reason::QuorumAfter { .. } | Reason::MinQuorum { .. } => {
-            assert!(!harmless(case, &outcome.configuration, id), "{name}: {id} could have gone");
+            assert!(
+                !is_safe_removal(case, &outcome.configuration, id),
+                "{name}: {id} could have been removed"
+            );
             "budget"
         }
         other => panic!("{name}: {id} stays because {other}"),

@@ -1,4 +1,4 @@
-//! The promoter's wishes, in the order in which they are considered, before safety and before "one step at a time".
+//! The order in which a promoter's proposed changes are considered, ignoring safety checks and the one-step limit.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,12 +13,12 @@ use serde_json::Value;
 
 use super::{config, raft_state, replay, text, texts, time};
 
-/// Wants what it is told to want.
-struct Told(Changes);
+/// Proposes fixed changes.
+struct Fixed(Changes);
 
-impl Promoter for Told {
+impl Promoter for Fixed {
     fn name(&self) -> &str {
-        "told"
+        "fixed"
     }
 
     fn changes(&self, _: &PromoterInput<'_>) -> Changes {
@@ -26,7 +26,7 @@ impl Promoter for Told {
     }
 }
 
-/// A cluster in which everybody is what the recorded state says: health comes from silence here.
+/// Builds inputs in which each server has its recorded health. Unhealthy servers are silent.
 fn inputs(case: &Value) -> Inputs {
     let state = &case["state"];
     let mut inputs = Situation::new("elsewhere").inputs;
@@ -35,7 +35,7 @@ fn inputs(case: &Value) -> Inputs {
     inputs.now = times.max().unwrap_or(Time::ZERO) + Duration::from_secs(3_600);
     inputs.config = (!case["config"].is_null()).then(|| config(&case["config"]));
     if let Some(config) = &mut inputs.config {
-        // Probation is safety's affair, and dead servers are another family's.
+        // Probation is a safety check, and the `prune` family covers dead servers.
         config.server_stabilization_time = Duration::ZERO;
         config.cleanup_dead_servers = false;
         config.last_contact_threshold = Duration::from_secs(1);
@@ -59,14 +59,14 @@ fn inputs(case: &Value) -> Inputs {
             last_index: inputs.view.last.index,
         };
         inputs.view.stats.insert(id.clone(), stats);
-        // A leader hears itself; it can be unhealthy only by what the application says.
+        // A leader is always in contact with itself, so only the application's status can make it unhealthy.
         let status = if healthy { NodeStatus::Alive } else { NodeStatus::Failed };
         let known = KnownServer { node_status: status, ..KnownServer::alive(id.clone(), address) };
         inputs.known.servers.insert(id.clone(), known);
         let since = time(&recorded["stable_since"]);
         let stats_at = Some(inputs.now);
-        let seen = ServerHistory { healthy, since, stats, stats_at, ..ServerHistory::default() };
-        inputs.memory.servers.insert(id, seen);
+        let history = ServerHistory { healthy, since, stats, stats_at, ..ServerHistory::default() };
+        inputs.memory.servers.insert(id, history);
     }
     inputs.view.configuration = Configuration::new(members);
     inputs.view.leader = (!leader.is_empty()).then(|| leader.into());
@@ -75,7 +75,7 @@ fn inputs(case: &Value) -> Inputs {
     inputs
 }
 
-fn promoter(case: &Value) -> Told {
+fn promoter(case: &Value) -> Fixed {
     let mut changes = Changes::default();
     texts(&case["changes"]["promotions"]).iter().for_each(|id| changes.promote(&(*id).into(), "recorded"));
     texts(&case["changes"]["demotions"]).iter().for_each(|id| changes.demote(&(*id).into(), "recorded"));
@@ -83,13 +83,13 @@ fn promoter(case: &Value) -> Told {
     if !leader.is_empty() {
         changes.transfer_to(&leader.into(), "recorded");
     }
-    Told(changes)
+    Fixed(changes)
 }
 
 type Call = (&'static str, String);
 
-/// What ours would do one after the other: what is chosen, what waits its turn, and what safety alone stands against.
-fn wanted(decision: &Decision) -> Option<Call> {
+/// The call for a decision that is chosen, deferred, or refused only by a safety check.
+fn considered_call(decision: &Decision) -> Option<Call> {
     let op = match decision.action {
         Action::Promote => "add_voter",
         Action::Demote => "demote_voter",
@@ -107,7 +107,7 @@ fn wanted(decision: &Decision) -> Option<Call> {
 }
 
 #[test]
-fn wishes_are_considered_in_the_order_in_which_they_are_granted_there() {
+fn change_order_matches_reference() {
     replay("reconcile", check);
 }
 
@@ -120,8 +120,8 @@ fn check(case: &Value) -> BTreeSet<&'static str> {
         .map(|call| {
             let (op, id) = (text(&call["op"]), text(&call["id"]));
             if op == "add_voter" {
-                let ours = &round.state.servers[&ServerId::from(id)];
-                assert_eq!(ours.address.as_str(), text(&call["address"]), "{name}: {id}");
+                let actual = &round.state.servers[&ServerId::from(id)];
+                assert_eq!(actual.address.as_str(), text(&call["address"]), "{name}: {id}");
             }
             (operation(op), id.to_owned())
         })
@@ -132,77 +132,80 @@ fn check(case: &Value) -> BTreeSet<&'static str> {
         return BTreeSet::new();
     }
     for (id, recorded) in case["state"]["servers"].as_object().unwrap() {
-        let ours = &round.state.servers[&ServerId::from(id.as_str())];
-        assert_eq!(ours.health.healthy, recorded["healthy"].as_bool().unwrap(), "{name}: the set-up of {id}");
+        let actual = &round.state.servers[&ServerId::from(id.as_str())];
+        assert_eq!(
+            actual.health.healthy,
+            recorded["healthy"].as_bool().unwrap(),
+            "{name}: wrong initial health of {id}"
+        );
     }
-    let (there, here) = (Wishes::there(case), Wishes::here(case));
-    assert_eq!(there.granted(case), calls, "{name}: what this test takes their rule to be");
-    let mut ours: Vec<Call> = round.plan.decisions.iter().filter_map(wanted).collect();
-    // Here, a proposal to demote the leader becomes a transfer.
-    let Told(changes) = promoter(case);
+    let (reference, local) = (Phases::in_reference(case), Phases::in_this_crate(case));
+    assert_eq!(reference.executed(case), calls, "{name}: the model should match the recording");
+    let mut actual: Vec<Call> = round.plan.decisions.iter().filter_map(considered_call).collect();
+    // This crate turns a proposal to demote the leader into a transfer.
+    let Fixed(changes) = promoter(case);
     if changes.leader.is_none()
         && changes.demotions.iter().any(|it| Some(&it.server) == round.state.leader.as_ref())
     {
-        ours.pop_if(|(op, _)| *op == "leadership_transfer");
+        actual.pop_if(|(op, _)| *op == "leadership_transfer");
     }
-    // There, a round ends with the first phase that did something, and with the first call that failed; here they all wait
-    // their turn.
-    assert_eq!(ours, here.in_order(), "{name}");
+    // The reference ends a round after the first non-empty phase or the first failed call. This crate defers the rest.
+    assert_eq!(actual, local.in_order(), "{name}");
     let mut rules = BTreeSet::new();
-    let sensible = sensible(case, &calls, &mut rules);
-    assert!(sensible.iter().all(|call| ours.contains(call)), "{name}: {ours:?}, there {calls:?}");
+    let valid = valid_calls(case, &calls, &mut rules);
+    assert!(valid.iter().all(|call| actual.contains(call)), "{name}: {actual:?}, reference {calls:?}");
     if rules.is_empty() {
-        assert!(ours.starts_with(&calls), "{name}: {ours:?}, there {calls:?}");
+        assert!(actual.starts_with(&calls), "{name}: {actual:?}, reference {calls:?}");
     }
     rules
 }
 
 fn operation(op: &str) -> &'static str {
     let known = ["add_voter", "demote_voter", "leadership_transfer"];
-    known.into_iter().find(|known| *known == op).unwrap_or_else(|| panic!("{op} is not expected here"))
+    known.into_iter().find(|known| *known == op).unwrap_or_else(|| panic!("unexpected operation {op}"))
 }
 
-/// The wishes that are considered at all, from the recording alone, by phase.
-struct Wishes {
-    /// With an odd number of voters, one that is unhealthy loses its vote before the others get theirs.
+/// The proposed changes that are considered, by phase, computed from the recording alone.
+struct Phases {
+    /// With an odd number of voters, one unhealthy voter is demoted before any promotion.
     first: Option<Call>,
     promotions: Vec<Call>,
     demotions: Vec<Call>,
     transfer: Option<Call>,
 }
 
-impl Wishes {
-    /// There: whoever is no plain member without a vote can be demoted, and names count as often as they are said.
-    fn there(case: &Value) -> Self {
+impl Phases {
+    /// The reference demotes any server that is not a non-voter, and does not deduplicate ids.
+    fn in_reference(case: &Value) -> Self {
         let known = |id: &str| !state_of(case, id).is_null();
         let demotable = |id: &str| known(id) && state_of(case, id) != "non-voter";
         let promotable = |id: &str| known(id) && !votes(case, id) && is_healthy(case, id);
         let leader = text(&case["changes"]["leader"]);
         let moves = !leader.is_empty() && leader != text(&case["state"]["leader"]) && known(leader);
         Self {
-            first: first(case, demotable),
-            promotions: wished(case, "promotions", "add_voter", promotable),
-            demotions: wished(case, "demotions", "demote_voter", demotable),
+            first: early_demotion(case, demotable),
+            promotions: proposed_calls(case, "promotions", "add_voter", promotable),
+            demotions: proposed_calls(case, "demotions", "demote_voter", demotable),
             transfer: moves.then(|| ("leadership_transfer", leader.to_owned())),
         }
     }
 
-    /// Here: only who has a vote can lose it, the leader never does, and only a fit voter is asked to lead.
-    fn here(case: &Value) -> Self {
+    /// This crate demotes only voters, never the leader, and transfers leadership only to a healthy voter.
+    fn in_this_crate(case: &Value) -> Self {
         let demotable = |id: &str| state_of(case, id) == "voter";
         let promotable = |id: &str| !state_of(case, id).is_null() && !votes(case, id) && is_healthy(case, id);
-        let once = |calls: Vec<Call>| {
+        let dedup = |calls: Vec<Call>| {
             let mut seen = BTreeSet::new();
             calls.into_iter().filter(|call| seen.insert(call.clone())).collect::<Vec<_>>()
         };
-        let first = first(case, demotable);
-        let mut demotions = once(wished(case, "demotions", "demote_voter", demotable));
+        let first = early_demotion(case, demotable);
+        let mut demotions = dedup(proposed_calls(case, "demotions", "demote_voter", demotable));
         demotions.retain(|call| Some(call) != first.as_ref());
         let leader = text(&case["changes"]["leader"]);
         let moves = state_of(case, leader) == "voter" && is_healthy(case, leader);
         Self {
             first,
-            promotions: once(wished(case, "promotions", "add_voter", promotable)),
+            promotions: dedup(proposed_calls(case, "promotions", "add_voter", promotable)),
             demotions,
             transfer: moves.then(|| ("leadership_transfer", leader.to_owned())),
         }
@@ -213,8 +216,8 @@ impl Wishes {
         first.into_iter().chain(promotions).chain(demotions).chain(transfer).collect()
     }
 
-    /// What the reference does about them in one round: the first phase that has anything to do, up to the first failure.
-    fn granted(self, case: &Value) -> Vec<Call> {
+    /// The reference's calls in one round: the first non-empty phase, up to the first failure.
+    fn executed(self, case: &Value) -> Vec<Call> {
         let Self { first, promotions, demotions, transfer } = self;
         let phases = [promotions, demotions, transfer.into_iter().collect()];
         let phase = phases.into_iter().find(|phase| !phase.is_empty()).unwrap_or_default();
@@ -222,11 +225,11 @@ impl Wishes {
             let mut recorded = case["fail"].as_array().into_iter().flatten();
             recorded.any(|fail| fail["op"] == call.0 && fail["id"] == call.1.as_str())
         };
-        let mut granted: Vec<Call> = first.into_iter().chain(phase).collect();
-        if let Some(at) = granted.iter().position(fails) {
-            granted.truncate(at + 1);
+        let mut executed: Vec<Call> = first.into_iter().chain(phase).collect();
+        if let Some(at) = executed.iter().position(fails) {
+            executed.truncate(at + 1);
         }
-        granted
+        executed
     }
 }
 
@@ -242,20 +245,25 @@ fn votes(case: &Value, id: &str) -> bool {
     matches!(state_of(case, id).as_str(), Some("voter" | "leader"))
 }
 
-fn wished(case: &Value, list: &str, op: &'static str, counts: impl Fn(&str) -> bool) -> Vec<Call> {
-    let wishes = texts(&case["changes"][list]);
-    wishes.into_iter().filter(|id| counts(id)).map(|id| (op, id.to_owned())).collect()
+fn proposed_calls(
+    case: &Value,
+    list: &str,
+    op: &'static str,
+    is_eligible: impl Fn(&str) -> bool,
+) -> Vec<Call> {
+    let ids = texts(&case["changes"][list]);
+    ids.into_iter().filter(|id| is_eligible(id)).map(|id| (op, id.to_owned())).collect()
 }
 
-fn first(case: &Value, demotable: impl Fn(&str) -> bool) -> Option<Call> {
+fn early_demotion(case: &Value, demotable: impl Fn(&str) -> bool) -> Option<Call> {
     let servers = case["state"]["servers"].as_object()?;
     let odd = servers.keys().filter(|id| votes(case, id)).count() % 2 == 1;
     let unhealthy = |id: &str| demotable(id) && !is_healthy(case, id);
-    wished(case, "demotions", "demote_voter", unhealthy).into_iter().next().filter(|_| odd)
+    proposed_calls(case, "demotions", "demote_voter", unhealthy).into_iter().next().filter(|_| odd)
 }
 
-/// Their calls without those that nobody should make.
-fn sensible(case: &Value, calls: &[Call], rules: &mut BTreeSet<&'static str>) -> Vec<Call> {
+/// The reference's calls, without the invalid ones.
+fn valid_calls(case: &Value, calls: &[Call], rules: &mut BTreeSet<&'static str>) -> Vec<Call> {
     let mut kept: Vec<Call> = Vec::new();
     for call in calls {
         let (op, id) = (call.0, call.1.as_str());

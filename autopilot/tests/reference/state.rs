@@ -1,4 +1,4 @@
-//! Computing the next state from the one before.
+//! State computation: each state follows from the previous one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::{config, members, raft_state, replay, stats, text, texts, time};
 
-/// Says what servers are meant to be, and wants nothing.
+/// Assigns node types and proposes no changes.
 struct Types(BTreeMap<ServerId, NodeType>);
 
 impl Promoter for Types {
@@ -48,7 +48,7 @@ fn inputs(step: &Value, memory: History) -> Inputs {
     inputs.config = Some(config(&step["config"]));
     inputs.known = known(step);
     inputs.mode = Mode::Watch;
-    // There, old measurements are kept for ever.
+    // The reference never expires stats.
     inputs.stats_age_max = Duration::from_secs(u64::from(u32::MAX));
     inputs.memory = memory;
     inputs.memory.first_state_at = Some(time(&step["first_state_time"]));
@@ -63,7 +63,7 @@ fn inputs(step: &Value, memory: History) -> Inputs {
     inputs
 }
 
-fn remembered(initial: &Value) -> History {
+fn initial_history(initial: &Value) -> History {
     let servers = initial["servers"].as_object().into_iter().flatten().map(|(id, server)| {
         let memory = ServerHistory {
             name: text(&server["name"]).into(),
@@ -80,10 +80,10 @@ fn remembered(initial: &Value) -> History {
 }
 
 #[test]
-fn states_are_computed_as_documented_there() {
+fn state_matches_documented_reference_behaviour() {
     replay("state", |case| {
         let mut rules = BTreeSet::new();
-        let mut memory = remembered(&case["initial_state"]);
+        let mut memory = initial_history(&case["initial_state"]);
         let mut corrected = Corrected::new(&case["initial_state"]);
         let mut types = BTreeMap::new();
         for (id, server) in case["initial_state"]["servers"].as_object().into_iter().flatten() {
@@ -91,41 +91,43 @@ fn states_are_computed_as_documented_there() {
         }
         for (number, step) in case["chain"].as_array().unwrap().iter().enumerate() {
             let name = format!("{} step {number}", text(&case["case"]));
-            name_types(step, &mut types);
+            update_node_types(step, &mut types);
             let round = Round::run(&inputs(step, memory), &Types(types.clone()));
             corrected.follow(&name, step, &mut rules);
-            servers(&name, step, &round.state, &corrected, &mut rules);
-            summary(&name, step, &round.state, &corrected, &mut rules);
+            check_servers(&name, step, &round.state, &corrected, &mut rules);
+            check_summary(&name, step, &round.state, &corrected, &mut rules);
             memory = round.memory;
         }
         rules
     });
 }
 
-/// There, the application names types and the promoter replaces some of them, or all with "voter".
-fn name_types(step: &Value, types: &mut BTreeMap<ServerId, NodeType>) {
-    let of = |text: &str| NodeType::new(text.to_owned());
+/// In the reference, the application sets node types, and the promoter overrides some of them, or all with "voter".
+fn update_node_types(step: &Value, types: &mut BTreeMap<ServerId, NodeType>) {
+    let node_type = |text: &str| NodeType::new(text.to_owned());
     for (id, server) in step["known_servers"].as_object().into_iter().flatten() {
-        types.insert(id.as_str().into(), of(text(&server["node_type"])));
+        types.insert(id.as_str().into(), node_type(text(&server["node_type"])));
     }
     match step["promoter_node_types"].as_object() {
         None => types.extend(members(&step["raft_config"]).into_iter().map(|m| (m.id, NodeType::VOTER))),
-        Some(named) => types.extend(named.iter().map(|(id, t)| (id.as_str().into(), of(text(t))))),
+        Some(overridden) => {
+            types.extend(overridden.iter().map(|(id, t)| (id.as_str().into(), node_type(text(t)))))
+        }
     }
 }
 
-/// Health as it would be there if no sum wrapped around, and since when; what wraps reaches into later steps.
+/// The reference's health and `stable_since`, corrected for integer overflow, which also affects later steps.
 struct Corrected {
     servers: BTreeMap<String, (bool, Time)>,
-    /// Whether anything ever wrapped.
+    /// Whether any step overflowed.
     wrapped: bool,
 }
 
 impl Corrected {
     fn new(initial: &Value) -> Self {
         let servers = initial["servers"].as_object().into_iter().flatten();
-        let seen = |server: &Value| (server["healthy"].as_bool().unwrap(), time(&server["stable_since"]));
-        let servers = servers.map(|(id, server)| (id.clone(), seen(server))).collect();
+        let health = |server: &Value| (server["healthy"].as_bool().unwrap(), time(&server["stable_since"]));
+        let servers = servers.map(|(id, server)| (id.clone(), health(server))).collect();
         Self { servers, wrapped: false }
     }
 
@@ -133,12 +135,12 @@ impl Corrected {
         let limit = config(&step["config"]).max_trailing_logs;
         let mut servers = BTreeMap::new();
         for (id, server) in step["expected"]["servers"].as_object().unwrap() {
-            let theirs = server["healthy"].as_bool().unwrap();
+            let recorded = server["healthy"].as_bool().unwrap();
             let wraps = stats(&server["stats"]).last_index.0.checked_add(limit).is_none();
-            // With such a limit nobody's log is too far behind.
-            let healthy = if wraps { would_be_healthy(step, server) } else { theirs };
-            assert!(healthy || !theirs, "{name}: {id}");
-            if healthy != theirs {
+            // With a limit that large, no log trails too far.
+            let healthy = if wraps { would_be_healthy(step, server) } else { recorded };
+            assert!(healthy || !recorded, "{name}: {id}");
+            if healthy != recorded {
                 self.wrapped = true;
                 rules.insert("overflow");
             }
@@ -149,7 +151,7 @@ impl Corrected {
         self.servers = servers;
     }
 
-    /// The voters in order: the leader, then the healthy, those longest so first, then the others, those longest so last.
+    /// The voters in order: the leader, the healthy ones (longest healthy first), then the rest (longest unhealthy last).
     fn voters(&self, step: &Value) -> Vec<&str> {
         let leads = |id: &str| step["leader_id"] == id;
         let members = step["raft_config"].as_array().into_iter().flatten();
@@ -171,27 +173,27 @@ impl Corrected {
     }
 }
 
-/// Every rule but the one about the length of the log.
+/// Applies every health check except `max_trailing_logs`.
 fn would_be_healthy(step: &Value, server: &Value) -> bool {
-    let (leader, stats) = (yardstick(step), stats(&server["stats"]));
+    let (leader, stats) = (leader_term(step), stats(&server["stats"]));
     let threshold = config(&step["config"]).last_contact_threshold;
     let contact = stats.last_contact.is_some_and(|contact| contact <= threshold);
     server["node_status"] == "alive" && contact && leader.is_some_and(|term| term == stats.last_term)
 }
 
-/// The term at the end of the leader's log, if there is such a log.
-fn yardstick(step: &Value) -> Option<Term> {
-    let of = |term: &Value, index: &Value| (term.as_u64().unwrap(), index.as_u64().unwrap());
+/// The last term of the leader's log, if it is known and not empty.
+fn leader_term(step: &Value) -> Option<Term> {
+    let entry_id = |term: &Value, index: &Value| (term.as_u64().unwrap(), index.as_u64().unwrap());
     let leader = &step["fetched_stats"][text(&step["leader_id"])];
     let (term, index) = match (step["is_leader"] == true, leader.is_null()) {
-        (true, _) => of(&step["last_term"], &step["latest_index"]),
-        (false, false) => of(&leader["last_term"], &leader["last_index"]),
+        (true, _) => entry_id(&step["last_term"], &step["latest_index"]),
+        (false, false) => entry_id(&leader["last_term"], &leader["last_index"]),
         (false, true) => return None,
     };
     (term > 0 && index > 0).then_some(Term(term))
 }
 
-fn servers(
+fn check_servers(
     name: &str,
     step: &Value,
     state: &State,
@@ -202,48 +204,52 @@ fn servers(
     let expected = step["expected"]["servers"].as_object().unwrap();
     assert_eq!(state.servers.len(), expected.len(), "{name}");
     for (id, server) in expected {
-        let ours = &state.servers[&ServerId::from(id.as_str())];
-        assert_eq!((ours.health.healthy, ours.health.stable_since), corrected.servers[id], "{name}: {id}");
+        let actual = &state.servers[&ServerId::from(id.as_str())];
+        assert_eq!(
+            (actual.health.healthy, actual.health.stable_since),
+            corrected.servers[id],
+            "{name}: {id}"
+        );
         if !corrected.wrapped {
             let since = documented.and_then(|since| since.get(id)).unwrap_or(&server["stable_since"]);
-            assert_eq!(ours.health.stable_since, time(since), "{name}: {id}");
+            assert_eq!(actual.health.stable_since, time(since), "{name}: {id}");
         }
-        staging_or_same(name, id, server, ours, rules);
+        check_raft_state(name, id, server, actual, rules);
         let status: NodeStatus = serde_json::from_value(server["node_status"].clone()).unwrap();
-        assert_eq!(ours.node_status, status, "{name}: {id}");
-        assert_eq!(ours.address.as_str(), text(&server["address"]), "{name}: {id}");
-        assert_eq!(&*ours.name, text(&server["name"]), "{name}: {id}");
-        assert_eq!(&*ours.version, server["version"].as_str().unwrap_or_default(), "{name}: {id}");
-        assert_eq!(ours.node_type.as_str(), text(&server["node_type"]), "{name}: {id}");
-        assert_eq!(ours.stats.last_index, stats(&server["stats"]).last_index, "{name}: {id}");
-        assert_eq!(ours.stats.last_term, stats(&server["stats"]).last_term, "{name}: {id}");
-        let contact = ours.stats.last_contact.unwrap_or_default();
+        assert_eq!(actual.node_status, status, "{name}: {id}");
+        assert_eq!(actual.address.as_str(), text(&server["address"]), "{name}: {id}");
+        assert_eq!(&*actual.name, text(&server["name"]), "{name}: {id}");
+        assert_eq!(&*actual.version, server["version"].as_str().unwrap_or_default(), "{name}: {id}");
+        assert_eq!(actual.node_type.as_str(), text(&server["node_type"]), "{name}: {id}");
+        assert_eq!(actual.stats.last_index, stats(&server["stats"]).last_index, "{name}: {id}");
+        assert_eq!(actual.stats.last_term, stats(&server["stats"]).last_term, "{name}: {id}");
+        let contact = actual.stats.last_contact.unwrap_or_default();
         assert_eq!(contact, stats(&server["stats"]).last_contact.unwrap_or_default(), "{name}: {id}");
-        if ours.is_leader() != server["is_leader"].as_bool().unwrap() {
-            // There, a flag that the application sets and nobody clears; here, what the engine says.
-            assert_eq!(ours.is_leader(), step["leader_id"] == id.as_str(), "{name}: {id}");
+        if actual.is_leader() != server["is_leader"].as_bool().unwrap() {
+            // In the reference, the application sets this flag and it is never cleared. This crate asks the engine.
+            assert_eq!(actual.is_leader(), step["leader_id"] == id.as_str(), "{name}: {id}");
             rules.insert("leader-flag");
         }
     }
 }
 
-fn staging_or_same(
+fn check_raft_state(
     name: &str,
     id: &str,
     server: &Value,
-    ours: &ServerState,
+    actual: &ServerState,
     rules: &mut BTreeSet<&'static str>,
 ) {
-    let theirs = raft_state(&server["state"]);
-    if theirs == autopilot::health::RaftState::Staging {
-        assert_eq!(ours.raft_state, autopilot::health::RaftState::Nonvoter, "{name}: {id}");
+    let recorded = raft_state(&server["state"]);
+    if recorded == autopilot::health::RaftState::Staging {
+        assert_eq!(actual.raft_state, autopilot::health::RaftState::Nonvoter, "{name}: {id}");
         rules.insert("staging");
     } else {
-        assert_eq!(ours.raft_state, theirs, "{name}: {id}");
+        assert_eq!(actual.raft_state, recorded, "{name}: {id}");
     }
 }
 
-fn summary(
+fn check_summary(
     name: &str,
     step: &Value,
     state: &State,
@@ -254,21 +260,21 @@ fn summary(
     let leader = state.leader.as_ref().map_or("", ServerId::as_str);
     assert_eq!(leader, text(&expected["leader"]), "{name}");
     if state.servers.is_empty() {
-        // There, a cluster without members is healthy.
+        // The reference reports an empty cluster as healthy.
         assert!(!state.healthy, "{name}");
         rules.insert("empty-state");
         return;
     }
-    let ours: Vec<_> = state.voters.iter().map(ServerId::as_str).collect();
-    assert_eq!(ours, corrected.voters(step), "{name}");
+    let actual: Vec<_> = state.voters.iter().map(ServerId::as_str).collect();
+    assert_eq!(actual, corrected.voters(step), "{name}");
     assert_eq!(state.failure_tolerance, corrected.tolerance(step), "{name}");
     assert_eq!(state.healthy, corrected.servers.values().all(|(healthy, _)| *healthy), "{name}");
     if state.leader.as_ref().is_some_and(|id| !state.servers[id].is_voter()) {
-        // There, it counts as a voter.
+        // The reference counts a non-voting leader as a voter.
         rules.insert("leader-suffrage");
     } else if !corrected.wrapped {
         let voters = texts(step["documented"].get("voters").unwrap_or(&expected["voters"]));
-        assert_eq!(ours, voters, "{name}");
+        assert_eq!(actual, voters, "{name}");
         assert_eq!(Some(state.failure_tolerance as u64), expected["failure_tolerance"].as_u64(), "{name}");
         assert_eq!(state.healthy, expected["healthy"].as_bool().unwrap(), "{name}");
     }
