@@ -1,10 +1,10 @@
-//! What a round costs with all ready-made policies together. `cargo bench -p promoter-plugins`.
+//! The cost of a round with all ready-made policies enabled. Run with `cargo bench -p promoter-plugins`.
 //!
-//! `plain` is the same round with a promoter that wants nothing. In `upgrade` two versions run, and the newer one
+//! `plain` is the same round with a promoter that proposes nothing. In `upgrade`, two versions run and the newer one
 //! waits for more servers.
 
 #![allow(missing_docs, reason = "a benchmark")]
-#![allow(clippy::disallowed_methods, reason = "says how long a round takes")]
+#![allow(clippy::disallowed_methods, reason = "the benchmark measures real time")]
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,14 +16,14 @@ use autopilot::{Changes, KnownServer, Promoter, PromoterInput, Server};
 use promoter_plugins::{LeaderPreference, Policies, Selector, Spread, Upgrade, Zones};
 
 /// How long each round is measured.
-const TIME: Duration = Duration::from_secs(1);
+const MEASUREMENT_TIME: Duration = Duration::from_secs(1);
 
-/// So many servers in three zones, every fourth a read replica. Five vote.
+/// Builds `servers` servers in three zones. Five vote, every fourth is a read replica, and `newer` run a new version.
 fn cluster(servers: usize, newer: usize) -> Inputs {
     let mut inputs = Situation::new("n00000").inputs;
-    // Everybody has been healthy for long, so all could vote.
-    let own = inputs.view.stats[&inputs.view.id];
-    let seen = inputs.memory.servers[&inputs.view.id].clone();
+    // Every server has long been healthy, so all are promotable.
+    let leader_stats = inputs.view.stats[&inputs.view.id];
+    let history = inputs.memory.servers[&inputs.view.id].clone();
     let mut members = Vec::new();
     for number in 0..servers {
         let (id, address) = (format!("n{number:05}"), format!("n{number:05}:8300"));
@@ -40,15 +40,15 @@ fn cluster(servers: usize, newer: usize) -> Inputs {
         }
         known.meta = Arc::new(meta.into_iter().collect());
         inputs.known.servers.insert(known.id.clone(), known);
-        inputs.view.stats.insert(id.as_str().into(), own);
-        inputs.memory.servers.insert(id.as_str().into(), seen.clone());
+        inputs.view.stats.insert(id.as_str().into(), leader_stats);
+        inputs.memory.servers.insert(id.as_str().into(), history.clone());
     }
     inputs.view.configuration = Configuration::new(members);
     inputs.mode = Mode::Reconcile;
     inputs
 }
 
-fn all() -> Policies {
+fn all_policies() -> Policies {
     let mut policies = Policies::from(Zones::default());
     policies.read_replicas = true;
     policies.upgrade = Some(Upgrade::default());
@@ -60,11 +60,11 @@ fn all() -> Policies {
     policies
 }
 
-struct Watcher;
+struct NoopPromoter;
 
-impl Promoter for Watcher {
+impl Promoter for NoopPromoter {
     fn name(&self) -> &str {
-        "watcher"
+        "noop"
     }
 
     fn changes(&self, _: &PromoterInput<'_>) -> Changes {
@@ -72,15 +72,15 @@ impl Promoter for Watcher {
     }
 }
 
-/// The time of the fastest round, in the memory of the one before: whatever else runs here only adds to it.
+/// The time of the fastest round with reused buffers. Other load on the machine can only add to it.
 fn time(inputs: &Inputs, promoter: &dyn Promoter) -> Duration {
     let inputs = Inputs { memory: Round::run(inputs, promoter).memory, ..inputs.clone() };
-    let (mut spare, mut fastest, began) = (RoundBuffers::default(), Duration::MAX, Instant::now());
-    while began.elapsed() < TIME {
+    let (mut buffers, mut fastest, bench_start) = (RoundBuffers::default(), Duration::MAX, Instant::now());
+    while bench_start.elapsed() < MEASUREMENT_TIME {
         let start = Instant::now();
-        let round = Round::run_with(&inputs, promoter, &mut spare);
+        let round = Round::run_with(&inputs, promoter, &mut buffers);
         fastest = fastest.min(start.elapsed());
-        (spare.state, spare.memory) = (round.state, round.memory);
+        (buffers.state, buffers.memory) = (round.state, round.memory);
     }
     fastest
 }
@@ -91,13 +91,13 @@ fn main() {
         "servers", "plain", "policies", "ratio", "upgrade", "ratio"
     );
     for servers in [10, 100, 1_000, 10_000] {
-        let (calm, upgrade) = (cluster(servers, 0), cluster(servers, 2));
-        let plain = time(&calm, &Watcher);
-        let [calm, upgrade] = [calm, upgrade].map(|inputs| time(&inputs, &all()));
+        let (steady, upgrade) = (cluster(servers, 0), cluster(servers, 2));
+        let plain = time(&steady, &NoopPromoter);
+        let [steady, upgrade] = [steady, upgrade].map(|inputs| time(&inputs, &all_policies()));
         let ratio = |time: Duration| time.as_secs_f64() / plain.as_secs_f64();
         println!(
-            "{servers:>8}{plain:>14.1?}{calm:>14.1?}{:>8.1}{upgrade:>14.1?}{:>8.1}",
-            ratio(calm),
+            "{servers:>8}{plain:>14.1?}{steady:>14.1?}{:>8.1}{upgrade:>14.1?}{:>8.1}",
+            ratio(steady),
             ratio(upgrade)
         );
     }

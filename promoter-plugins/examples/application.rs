@@ -97,12 +97,13 @@ async fn start(network: &MemoryNetwork, id: &str) -> Result<(Raft, Inventory, Su
 }
 
 /// Waits until autopilot's state matches the condition. This server must be the leader.
-async fn wait(
+async fn wait_for_state(
     supervisor: &Supervisor,
-    holds: impl FnMut(&Arc<State>) -> bool,
+    condition: impl FnMut(&Arc<State>) -> bool,
 ) -> Result<Autopilot, Box<dyn Error>> {
-    let running = supervisor.changes().wait_for(Option::is_some).await?.clone().ok_or("it runs")?;
-    running.state_changes().wait_for(holds).await?;
+    let running =
+        supervisor.changes().wait_for(Option::is_some).await?.clone().ok_or("autopilot is not running")?;
+    running.state_changes().wait_for(condition).await?;
     Ok(running)
 }
 
@@ -110,24 +111,24 @@ async fn wait(
 async fn main() -> Result<(), Box<dyn Error>> {
     let network = MemoryNetwork::new();
     let (first, _, supervisor) = start(&network, "n1").await?;
-    let (second, copy, next_supervisor) = start(&network, "n2").await?;
+    let (second, replica, next_supervisor) = start(&network, "n2").await?;
     let _others = (start(&network, "n3").await?, start(&network, "n4").await?);
 
     first.bootstrap(Configuration::new(vec![Server::voter("n1", "n1:8300")])).await?;
-    let autopilot = wait(&supervisor, |_| true).await?;
+    let autopilot = wait_for_state(&supervisor, |_| true).await?;
     for (id, zone) in [("n1", "a"), ("n2", "b"), ("n3", "c"), ("n4", "c")] {
         first.propose(format!("{id} {zone}")).await?;
         if id != "n1" {
             autopilot.add_server(id, format!("{id}:8300")).await?;
         }
     }
-    wait(&supervisor, |state| state.healthy && state.voters.len() == 3).await?;
+    wait_for_state(&supervisor, |state| state.healthy && state.voters.len() == 3).await?;
 
     first.transfer_leadership(Some("n2".into())).await?;
-    let autopilot = wait(&next_supervisor, |state| state.healthy).await?;
+    let autopilot = wait_for_state(&next_supervisor, |state| state.healthy).await?;
     println!("n2 leads, voters: {:?}", autopilot.state().voters);
 
     second.linearizable_read().await?; // after this, the local copy is up to date
-    println!("zone of n4: {}", copy.0.lock().unwrap()["n4"]);
+    println!("zone of n4: {}", replica.0.lock().unwrap()["n4"]);
     Ok(())
 }

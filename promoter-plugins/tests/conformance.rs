@@ -1,4 +1,4 @@
-//! Every policy, several together, and the default one, in every small cluster.
+//! Runs the promoter conformance suite on each policy, on combinations of them, and on the default promoter.
 
 use std::time::Duration;
 
@@ -21,14 +21,14 @@ fn upgrade(mode: UpgradeMode) -> Upgrade {
 }
 
 fn leader() -> LeaderPreference {
-    let place = |value: &str| Selector::Tagged { key: String::from("zone"), value: value.to_owned() };
+    let zone = |value: &str| Selector::Tagged { key: String::from("zone"), value: value.to_owned() };
     let mut leader = LeaderPreference::default();
-    (leader.preferred, leader.avoided) = (vec![place("b")], vec![place("a")]);
+    (leader.preferred, leader.avoided) = (vec![zone("b")], vec![zone("a")]);
     leader
 }
 
 #[test]
-fn the_default_promoter_conforms() {
+fn default_promoter_conforms() {
     promoter_conformance(&StablePromoter);
 }
 
@@ -44,7 +44,7 @@ fn zones_conform() {
 
 #[test]
 #[ignore = "slow"]
-fn a_target_size_conforms() {
+fn voter_target_conforms() {
     for voters in [0, 3] {
         promoter_conformance(&target(voters));
     }
@@ -74,7 +74,7 @@ fn leader_preference_conforms() {
 
 #[test]
 #[ignore = "slow"]
-fn all_together_conform() {
+fn combined_policies_conform() {
     for (mode, target) in [(UpgradeMode::BlueGreen, None), (UpgradeMode::Rolling, Some(3))] {
         let mut policies = Policies::from(upgrade(mode));
         policies.read_replicas = true;
@@ -86,12 +86,12 @@ fn all_together_conform() {
     }
 }
 
-/// Takes the vote of whoever has one, and gives one to whoever has none.
-struct Restless;
+/// Demotes every voter and promotes every non-voter, so it never converges.
+struct Oscillating;
 
-impl Promoter for Restless {
+impl Promoter for Oscillating {
     fn name(&self) -> &str {
-        "restless"
+        "oscillating"
     }
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
@@ -109,6 +109,6 @@ impl Promoter for Restless {
 
 #[test]
 #[should_panic(expected = "does not converge")]
-fn a_policy_that_undoes_its_own_work_is_noticed() {
-    promoter_conformance(&Restless);
+fn oscillating_policy_fails_conformance() {
+    promoter_conformance(&Oscillating);
 }

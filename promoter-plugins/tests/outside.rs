@@ -1,4 +1,4 @@
-//! The promoters of the manual work in a crate of its own, outside this workspace.
+//! The promoters in the guides compile and run in a crate outside this workspace.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ const POLICIES: &str = include_str!("../../docs/guides/promoters.md");
 const GUIDE: &str = include_str!("../../docs/guides/library.md");
 
 fn manifest(repository: &Path) -> String {
-    let path = |folder: &str| repository.join(folder).display().to_string();
+    let path = |dir: &str| repository.join(dir).display().to_string();
     format!(
         r#"[package]
 name = "outside"
@@ -26,16 +26,18 @@ promoter-plugins = {{ path = {:?} }}
     )
 }
 
-/// The blocks of the page, the ready-made policies first, and both together.
+/// Builds a program from the guides' code blocks: the ready-made policies, then the custom promoter.
 fn program() -> String {
-    let block = |page: &'static str, with: &str| {
-        let mut blocks =
-            page.split("```rust\n").skip(1).map(|rest| rest.split("```").next().expect("an end"));
-        blocks.find(|block| block.contains(with)).expect(with)
+    let block = |page: &'static str, keyword: &str| {
+        let mut blocks = page
+            .split("```rust\n")
+            .skip(1)
+            .map(|rest| rest.split("```").next().expect("the end of the code block"));
+        blocks.find(|block| block.contains(keyword)).expect(keyword)
     };
-    let (ready_made, own) = (block(POLICIES, "Policies"), block(GUIDE, "OnePerRack"));
+    let (ready_made, custom) = (block(POLICIES, "Policies"), block(GUIDE, "OnePerRack"));
     format!(
-        "fn ready_made() -> promoter_plugins::Policies {{\n{ready_made}\npolicies\n}}\n\nfn main() {{\n{own}
+        "fn ready_made() -> promoter_plugins::Policies {{\n{ready_made}\npolicies\n}}\n\nfn main() {{\n{custom}
 autopilot::testing::promoter_conformance(&ready_made());
 autopilot::testing::promoter_conformance(&promoter_plugins::ReadReplicas::with_inner(OnePerRack));
 }}\n"
@@ -44,17 +46,17 @@ autopilot::testing::promoter_conformance(&promoter_plugins::ReadReplicas::with_i
 
 #[test]
 #[ignore = "slow"]
-fn the_policies_of_the_documentation_work_in_another_workspace() {
+fn documented_promoters_work_in_another_workspace() {
     let repository = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the repository");
-    let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("outside");
-    fs::create_dir_all(folder.join("src")).unwrap();
-    fs::write(folder.join("Cargo.toml"), manifest(repository)).unwrap();
-    fs::write(folder.join("src/main.rs"), program()).unwrap();
-    // The same versions as here, which are on this machine already.
-    fs::copy(repository.join("Cargo.lock"), folder.join("Cargo.lock")).unwrap();
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("the folder of all builds");
+    let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("outside");
+    fs::create_dir_all(dir.join("src")).unwrap();
+    fs::write(dir.join("Cargo.toml"), manifest(repository)).unwrap();
+    fs::write(dir.join("src/main.rs"), program()).unwrap();
+    // Pin the workspace's versions, which are available offline.
+    fs::copy(repository.join("Cargo.lock"), dir.join("Cargo.lock")).unwrap();
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("the target directory");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut run = Command::new(cargo);
-    run.args(["run", "--offline", "--quiet"]).current_dir(&folder).env("CARGO_TARGET_DIR", target);
+    run.args(["run", "--offline", "--quiet"]).current_dir(&dir).env("CARGO_TARGET_DIR", target);
     assert!(run.status().unwrap().success());
 }

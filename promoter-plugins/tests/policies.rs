@@ -1,4 +1,4 @@
-//! What the policies tell, and how they heed orders.
+//! What the policies report, and how they respect operator overrides.
 
 use std::time::Duration;
 
@@ -27,32 +27,34 @@ fn types(round: &Round) -> Vec<&str> {
     round.state.servers.values().map(|server| server.node_type.as_str()).collect()
 }
 
-/// Whether nothing happens, and nothing is wished in vain.
-fn is_content(round: &Round) -> bool {
-    let wishes = round.plan.decisions.iter().filter(|decision| decision.action != Action::Remove);
-    round.plan.step.is_none() && wishes.filter(|decision| decision.verdict == Verdict::Refused).count() == 0
+/// Whether no step is planned and no proposed change is refused.
+fn is_converged(round: &Round) -> bool {
+    let proposals = round.plan.decisions.iter().filter(|decision| decision.action != Action::Remove);
+    round.plan.step.is_none()
+        && proposals.filter(|decision| decision.verdict == Verdict::Refused).count() == 0
 }
 
 #[test]
-fn without_a_policy_it_is_the_default_promoter() {
+fn empty_policies_match_default_promoter() {
     for situation in [six(), six().failed("n3"), six().failed("n5")] {
-        let wanted = situation.ask(&StablePromoter, |input| StablePromoter.changes(input));
-        let same = situation.ask(&Policies::default(), |input| Policies::default().changes(input));
-        let ids =
-            |changes: &Changes| changes.promotions.iter().map(|wish| wish.server.clone()).collect::<Vec<_>>();
-        assert_eq!((ids(&wanted), wanted.demotions), (ids(&same), same.demotions));
+        let expected = situation.ask(&StablePromoter, |input| StablePromoter.changes(input));
+        let actual = situation.ask(&Policies::default(), |input| Policies::default().changes(input));
+        let ids = |changes: &Changes| {
+            changes.promotions.iter().map(|change| change.server.clone()).collect::<Vec<_>>()
+        };
+        assert_eq!((ids(&expected), expected.demotions), (ids(&actual), actual.demotions));
     }
 }
 
 #[test]
-fn servers_have_the_types_of_the_reference() {
+fn node_types_match_reference() {
     let round = six().round(&zones());
-    assert!(is_content(&round));
+    assert!(is_converged(&round));
     let (voter, standby) = ("zone-voter", "zone-standby");
     assert_eq!(types(&round), [voter, voter, voter, standby, standby, standby]);
     let extra = six().voter("n7").meta("n7", "zone", "b").voter("n8").nonvoter("n9").meta("n9", "zone", "d");
     let round = extra.meta("n9", "read_replica", "true").round(&zones());
-    assert_eq!(types(&round)[6..], ["zone-extra-voter", "voter", voter], "nobody votes for zone d");
+    assert_eq!(types(&round)[6..], ["zone-extra-voter", "voter", voter], "zone d has no voter");
     let replica = Situation::new("n1").meta("n1", "read_replica", "true");
     let state = replica.state(&Policies::from(ReadReplicas::default()));
     assert_eq!(state.servers[&ServerId::from("n1")].node_type, NodeType::READ_REPLICA);
@@ -63,7 +65,7 @@ fn servers_have_the_types_of_the_reference() {
 }
 
 #[test]
-fn what_was_said_of_a_server_before_leaves_no_trace() {
+fn reused_buffers_keep_no_stale_descriptions() {
     let mut policies = zones();
     (policies.read_replicas, policies.target) = (true, Some(3));
     let replica = six().meta("n4", "read_replica", "true");
@@ -72,23 +74,23 @@ fn what_was_said_of_a_server_before_leaves_no_trace() {
     for (before, after) in
         situations.iter().flat_map(|before| situations.iter().map(move |after| (before, after)))
     {
-        let mut spare = RoundBuffers { state: before.state(&policies), ..RoundBuffers::default() };
-        let state = Round::run_with(&after.inputs, &policies, &mut spare).state;
+        let mut buffers = RoundBuffers { state: before.state(&policies), ..RoundBuffers::default() };
+        let state = Round::run_with(&after.inputs, &policies, &mut buffers).state;
         for server in state.servers.values() {
-            let alone = (policies.node_type(server, &state), policies.server_details(server, &state));
-            assert_eq!((&server.node_type, &server.details), (&alone.0, &alone.1), "{}", server.id);
+            let expected = (policies.node_type(server, &state), policies.server_details(server, &state));
+            assert_eq!((&server.node_type, &server.details), (&expected.0, &expected.1), "{}", server.id);
         }
     }
 }
 
 #[test]
-fn zones_are_told_in_figures_and_in_words() {
+fn zones_are_reported_as_data_and_text() {
     let state = six().failed("n6").state(&zones());
-    let told = zones().zones(&state);
-    assert_eq!(told.keys().collect::<Vec<_>>(), ["a", "b", "c"]);
-    assert_eq!(told["a"].servers, ["n1".into(), "n4".into()]);
-    assert_eq!(told["a"].voters, ["n1".into()]);
-    assert_eq!([told["a"].failure_tolerance, told["c"].failure_tolerance], [1, 0]);
+    let report = zones().zones(&state);
+    assert_eq!(report.keys().collect::<Vec<_>>(), ["a", "b", "c"]);
+    assert_eq!(report["a"].servers, ["n1".into(), "n4".into()]);
+    assert_eq!(report["a"].voters, ["n1".into()]);
+    assert_eq!([report["a"].failure_tolerance, report["c"].failure_tolerance], [1, 0]);
     assert_eq!(state.details["zone.c"], "1 of 2 servers vote, failure tolerance 0");
     assert_eq!(state.servers[&ServerId::from("n4")].details["zone"], "a");
     assert_eq!(state.optimistic_failure_tolerance, 1 + 2);
@@ -96,7 +98,7 @@ fn zones_are_told_in_figures_and_in_words() {
 }
 
 #[test]
-fn orders_are_heeded() {
+fn overrides_are_respected() {
     let next = |situation: Situation| {
         let planned = situation.with(|inputs| inputs.capabilities.atomic = true).round(&zones()).plan.step;
         planned.map(|planned| planned.step.to_string()).unwrap_or_default()
@@ -105,43 +107,43 @@ fn orders_are_heeded() {
     let other_zone = "replace voter n3 with standby n4";
     assert_eq!(next(six().failed("n3").cordoned("n6")), other_zone);
     assert_eq!(next(six().drained("n3")), "replace voter n3 with standby n6");
-    let mut maintained = six().failed("n3");
-    maintained.apply_override(OverrideRequest::Schedule {
+    let mut in_maintenance = six().failed("n3");
+    in_maintenance.apply_override(OverrideRequest::Schedule {
         server: Some("n3".into()),
         starts_in: Duration::ZERO,
         lasts: Duration::from_secs(600),
         why: String::from("disk"),
     });
-    assert!(is_content(&maintained.round(&zones())), "people know that it is down");
+    assert!(is_converged(&in_maintenance.round(&zones())), "a voter in maintenance is not replaced");
 }
 
 #[test]
-fn a_leader_that_only_the_application_misses_stays() {
+fn leader_of_unknown_status_is_kept() {
     let round = six().status("n1", NodeStatus::Unknown).round(&zones());
-    assert!(is_content(&round), "{:?}", round.plan);
+    assert!(is_converged(&round), "{:?}", round.plan);
 }
 
 #[test]
-fn a_repair_does_not_wait_for_a_standby_in_doubt() {
-    let doubtful = six().failed("n3").with(|inputs| {
+fn repair_skips_suspect_standby() {
+    let suspect = six().failed("n3").with(|inputs| {
         inputs.capabilities.atomic = true;
         inputs.view.stats.get_mut(&ServerId::from("n6")).unwrap().last_contact = Some(Duration::from_secs(1));
     });
-    let wanted = doubtful.ask(&zones(), |input| zones().changes(input));
-    assert_eq!(wanted.promotions[0].server, "n4".into());
+    let changes = suspect.ask(&zones(), |input| zones().changes(input));
+    assert_eq!(changes.promotions[0].server, "n4".into());
 }
 
 #[test]
-fn min_quorum_is_a_wish_for_more_voters() {
+fn min_quorum_raises_voter_target() {
     let mut policies = zones();
     policies.target = Some(3);
     let five = six().config(|config| config.min_quorum = 4).voter("n7").voter("n8");
     let round = five.round(&policies);
-    assert!(is_content(&round), "{:?}", round.plan);
+    assert!(is_converged(&round), "{:?}", round.plan);
 }
 
 #[test]
-fn a_server_without_a_vote_says_whose_doing_that_is() {
+fn nonvoter_details_name_the_responsible_policy() {
     let mut policies = zones();
     (policies.read_replicas, policies.target, policies.upgrade) = (true, Some(3), Some(Upgrade::default()));
     let situation = six().nonvoter("n7").meta("n5", "read_replica", "true").with(|inputs| {
@@ -150,16 +152,17 @@ fn a_server_without_a_vote_says_whose_doing_that_is() {
         }
     });
     let state = situation.state(&policies);
-    let said = |id: &str| state.servers[&ServerId::from(id)].details.get("no-vote").map(String::as_str);
-    assert_eq!(said("n3"), None);
-    assert_eq!(said("n4"), Some("standby for n1 (zone a already has a voter)"));
-    assert_eq!(said("n5"), Some("read replica (never votes)"));
-    assert_eq!(said("n6"), Some("waiting for the upgrade to promote the new version"));
-    assert_eq!(said("n7"), Some("standby (the voter target of 3 is met)"));
+    let no_vote_reason =
+        |id: &str| state.servers[&ServerId::from(id)].details.get("no-vote").map(String::as_str);
+    assert_eq!(no_vote_reason("n3"), None);
+    assert_eq!(no_vote_reason("n4"), Some("standby for n1 (zone a already has a voter)"));
+    assert_eq!(no_vote_reason("n5"), Some("read replica (never votes)"));
+    assert_eq!(no_vote_reason("n6"), Some("waiting for the upgrade to promote the new version"));
+    assert_eq!(no_vote_reason("n7"), Some("standby (the voter target of 3 is met)"));
 }
 
 #[test]
-fn an_upgrade_tells_who_runs_what() {
+fn upgrade_reports_servers_by_version() {
     let versions = |inputs: &mut autopilot::core::Inputs| {
         for (id, server) in &mut inputs.known.servers {
             server.version = if id.as_str() < "n4" { "1.3.0" } else { "1.4.0" }.into();
@@ -181,11 +184,15 @@ fn an_upgrade_tells_who_runs_what() {
     let joined = ["n4", "n5", "n6"].into_iter();
     let joined = joined.fold(six().with(versions), |six, id| six.healthy_for(id, Duration::from_secs(1)));
     let info = policies.upgrade(&joined.state(&policies)).unwrap();
-    assert_eq!(info.needs.as_deref(), Some("3 more healthy servers on version 1.4.0"), "nobody restarted");
+    assert_eq!(
+        info.needs.as_deref(),
+        Some("3 more healthy servers on version 1.4.0"),
+        "no server has restarted"
+    );
 }
 
 #[test]
-fn a_rolling_upgrade_keeps_the_wished_tolerance() {
+fn rolling_upgrade_keeps_configured_tolerance() {
     let mut upgrade = Upgrade::default();
     upgrade.mode = UpgradeMode::Rolling;
     let versions = |inputs: &mut autopilot::core::Inputs| {
@@ -193,20 +200,27 @@ fn a_rolling_upgrade_keeps_the_wished_tolerance() {
             server.version = if id.as_str() == "n2" { "1.4.0" } else { "1.3.0" }.into();
         }
     };
-    let told = |upgrade: &Upgrade, situation: Situation| {
+    let next_and_needs = |upgrade: &Upgrade, situation: Situation| {
         let policies = Policies::from(upgrade.clone());
         let info = policies.upgrade(&situation.with(versions).state(&policies)).unwrap();
         (info.next.map(|id| id.to_string()), info.needs.unwrap_or_default())
     };
     let three = Situation::new("n1").voter("n2").voter("n3");
     let with_standby = three.clone().nonvoter("n4");
-    assert_eq!(told(&upgrade, with_standby.clone()).0.as_deref(), Some("n4"), "it costs nothing");
-    assert_eq!(told(&upgrade, three.clone()).0.as_deref(), Some("n3"));
-    assert_eq!(told(&upgrade, three.clone().failed("n2")), (None, "n2 must be healthy first".to_owned()));
+    assert_eq!(
+        next_and_needs(&upgrade, with_standby.clone()).0.as_deref(),
+        Some("n4"),
+        "restarting a standby costs no tolerance"
+    );
+    assert_eq!(next_and_needs(&upgrade, three.clone()).0.as_deref(), Some("n3"));
+    assert_eq!(
+        next_and_needs(&upgrade, three.clone().failed("n2")),
+        (None, "n2 must be healthy first".to_owned())
+    );
     upgrade.tolerance = 1;
-    let waits = "the failure tolerance is 1, and must be above 1 for n3 to restart";
-    assert_eq!(told(&upgrade, three), (None, waits.to_owned()));
-    assert_eq!(told(&upgrade, with_standby).0.as_deref(), Some("n4"));
+    let needs = "the failure tolerance is 1, and must be above 1 for n3 to restart";
+    assert_eq!(next_and_needs(&upgrade, three), (None, needs.to_owned()));
+    assert_eq!(next_and_needs(&upgrade, with_standby).0.as_deref(), Some("n4"));
 }
 
 #[test]
@@ -231,16 +245,16 @@ fn leadership_settles_before_it_moves_again() {
 }
 
 #[test]
-fn a_place_may_be_a_server_by_its_id_or_name() {
+fn selector_matches_server_id_or_name() {
     let named = |inputs: &mut autopilot::core::Inputs| {
         inputs.known.servers.get_mut(&ServerId::from("n1")).unwrap().name = "alpha".into();
     };
     let state = Situation::new("n1").voter("n2").with(named).state(&Policies::default());
-    let held = |place: &str| {
-        let place = Selector::Server(place.into());
-        state.servers.values().filter(|server| place.matches(server)).count()
+    let match_count = |selector: &str| {
+        let selector = Selector::Server(selector.into());
+        state.servers.values().filter(|server| selector.matches(server)).count()
     };
-    assert_eq!(["n1", "alpha", "beta"].map(held), [1, 1, 0]);
+    assert_eq!(["n1", "alpha", "beta"].map(match_count), [1, 1, 0]);
 }
 
 /// Adds an eligibility rule to the policies.
@@ -261,7 +275,7 @@ impl Promoter for NoSpot {
 }
 
 #[test]
-fn the_eligibility_rule_of_a_wrapper_is_respected() {
+fn wrapper_eligibility_rule_is_respected() {
     let next = |situation: Situation| {
         let round = situation.with(|inputs| inputs.capabilities.atomic = true).round(&NoSpot(zones()));
         round.plan.step.unwrap().step.id().to_string()
@@ -300,14 +314,14 @@ fn drained_servers_are_not_reported_as_being_promoted() {
 fn surprising_settings_are_reported() {
     let mut leader = LeaderPreference::default();
     leader.preferred = vec![Selector::Server("n4".into())];
-    let mut led = zones();
-    led.leader = Some(leader);
+    let mut with_leader = zones();
+    with_leader.leader = Some(leader);
     for (policies, situation, code, text) in [
         (zones(), six().meta("n4", "zone", "A"), "zone-similar", "A and a"),
         (zones(), six().meta("n4", "zone", "eu-1").meta("n5", "zone", "eu_1"), "zone-similar", "eu_1"),
         (zones(), six().meta("n4", "read_replica", "true"), "read-replica-ignored", "n4 is"),
         (zones(), six(), "policy-limits-tolerance", "set the voter target to 5"),
-        (led, six(), "leader-ignored", "only voters can lead"),
+        (with_leader, six(), "leader-ignored", "only voters can lead"),
     ] {
         let warnings = policies.warnings(&situation.state(&policies));
         assert!(warnings.iter().any(|it| it.code == code && it.text.contains(text)), "{warnings:?}");
@@ -316,7 +330,7 @@ fn surprising_settings_are_reported() {
 }
 
 #[test]
-fn a_takeover_waits_for_min_quorum_new_servers_and_says_so() {
+fn takeover_waits_for_min_quorum_new_servers() {
     let policies = Policies::from(Upgrade::default());
     let situation = six().config(|config| config.min_quorum = 4).with(|inputs| {
         for (id, server) in &mut inputs.known.servers {
@@ -329,7 +343,7 @@ fn a_takeover_waits_for_min_quorum_new_servers_and_says_so() {
 }
 
 #[test]
-fn a_demotion_that_min_quorum_forbids_does_not_block_the_leader_preference() {
+fn refused_demotion_does_not_block_leader_preference() {
     let mut leader = LeaderPreference::default();
     (leader.preferred, leader.settle) = (vec![Selector::Server("n2".into())], Duration::ZERO);
     let mut policies = Policies::from(leader);
@@ -354,7 +368,7 @@ fn explanations_name_the_zone_and_the_replacement() {
 }
 
 #[test]
-fn a_drained_voter_does_not_keep_the_upgrade_in_promoting() {
+fn drained_voter_does_not_stall_upgrade_in_promoting() {
     let mut policies = zones();
     policies.upgrade = Some(Upgrade::default());
     let situation = six().voter("n4").drained("n2").drained("n5").nonvoter("n7").drained("n7");
@@ -370,7 +384,7 @@ fn a_drained_voter_does_not_keep_the_upgrade_in_promoting() {
 }
 
 #[test]
-fn an_old_voter_covers_for_an_unhealthy_leader_during_an_upgrade() {
+fn old_voter_covers_for_unhealthy_leader_during_upgrade() {
     let mut policies = zones();
     policies.upgrade = Some(Upgrade::default());
     let takeover = Situation::new("n1").voter("n2").voter("n4").voter("n5").voter("n6");
@@ -388,7 +402,7 @@ fn an_old_voter_covers_for_an_unhealthy_leader_during_an_upgrade() {
 }
 
 #[test]
-fn a_takeover_finds_successors_in_as_many_racks() {
+fn takeover_finds_successors_in_as_many_racks() {
     let mut policies = zones();
     policies.spread = Some(promoter_plugins::Spread::over(["region", "rack"]));
     policies.upgrade = Some(Upgrade::default());
@@ -415,18 +429,18 @@ fn surplus_voters_cover_for_one_in_maintenance() {
     let mut policies = Policies::default();
     policies.target = Some(3);
     let five = ["n2", "n3", "n4", "n5"].into_iter().fold(Situation::new("n1"), Situation::voter);
-    let mut maintained = five.failed("n3");
-    maintained.apply_override(OverrideRequest::Schedule {
+    let mut in_maintenance = five.failed("n3");
+    in_maintenance.apply_override(OverrideRequest::Schedule {
         server: Some("n3".into()),
         starts_in: Duration::ZERO,
         lasts: Duration::from_secs(600),
         why: String::from("disk"),
     });
-    assert_eq!(maintained.round(&policies).plan.step, None);
+    assert_eq!(in_maintenance.round(&policies).plan.step, None);
 }
 
 #[test]
-fn a_read_replica_loses_its_vote_although_a_voter_is_dead_for_good() {
+fn read_replica_is_demoted_despite_permanently_failed_voter() {
     let mut policies = Policies::default();
     policies.read_replicas = true;
     let five = ["n2", "n3", "n4", "n5"].into_iter().fold(Situation::new("n1"), Situation::voter);

@@ -22,12 +22,12 @@ fn changes(situation: &Situation) -> Changes {
     situation.ask(&policy, |input| policy.changes(input))
 }
 
-fn ids(wishes: &[autopilot::promoter::ProposedChange]) -> Vec<&str> {
-    wishes.iter().map(|wish| wish.server.as_str()).collect()
+fn ids(proposals: &[autopilot::promoter::ProposedChange]) -> Vec<&str> {
+    proposals.iter().map(|change| change.server.as_str()).collect()
 }
 
 #[test]
-fn a_read_replica_is_never_promoted_and_others_are() {
+fn read_replica_is_never_promoted() {
     let situation = three().nonvoter("n4").nonvoter("n5").meta("n4", "read_replica", "true");
     assert_eq!(ids(&changes(&situation).promotions), ["n5"]);
     let state = situation.state(&policy());
@@ -41,7 +41,7 @@ fn a_read_replica_is_never_promoted_and_others_are() {
 }
 
 #[test]
-fn a_read_replica_that_votes_is_demoted_with_a_reason() {
+fn voting_read_replica_is_demoted_with_reason() {
     let situation = three().meta("n3", "read_replica", "true");
     let changes = changes(&situation);
     assert_eq!(ids(&changes.demotions), ["n3"]);
@@ -60,17 +60,17 @@ fn only_the_value_true_declares_a_read_replica() {
 }
 
 #[test]
-fn a_leader_that_is_a_read_replica_hands_over_first() {
+fn read_replica_leader_transfers_leadership_first() {
     let situation = three().meta("n1", "read_replica", "true").meta("n2", "read_replica", "true");
-    let wanted = changes(&situation);
-    assert_eq!(wanted.leader.as_ref().unwrap().server.as_str(), "n3");
-    assert_eq!(ids(&wanted.demotions), ["n2"], "the leader itself cannot be demoted");
+    let proposed = changes(&situation);
+    assert_eq!(proposed.leader.as_ref().unwrap().server.as_str(), "n3");
+    assert_eq!(ids(&proposed.demotions), ["n2"], "the leader itself cannot be demoted");
     let alone = Situation::new("n1").meta("n1", "read_replica", "true");
     assert!(changes(&alone).is_empty(), "the only voter stays");
 }
 
 #[test]
-fn a_leader_that_is_a_read_replica_hands_over_to_one_that_may_lead() {
+fn read_replica_leader_picks_eligible_successor() {
     let leader = |situation: Situation| {
         let planned = situation.round(&policy()).plan.step;
         planned.map(|planned| planned.step)
@@ -79,24 +79,27 @@ fn a_leader_that_is_a_read_replica_hands_over_to_one_that_may_lead() {
     let replica = three().meta("n1", "read_replica", "true");
     assert_eq!(leader(replica.clone()), to("n2"));
     assert_eq!(leader(replica.clone().cordoned("n2")), to("n3"));
-    let mut maintained = replica.clone();
-    maintained.apply_override(OverrideRequest::Schedule {
+    let mut in_maintenance = replica.clone();
+    in_maintenance.apply_override(OverrideRequest::Schedule {
         server: Some("n2".into()),
         starts_in: Duration::ZERO,
         lasts: Duration::from_secs(60),
         why: String::from("disk"),
     });
-    assert_eq!(leader(maintained), to("n3"));
-    let doubtful = replica.clone().with(|inputs| {
+    assert_eq!(leader(in_maintenance), to("n3"));
+    let suspect = replica.clone().with(|inputs| {
         inputs.view.stats.get_mut(&ServerId::from("n2")).unwrap().last_contact = Some(Duration::from_secs(1));
     });
-    assert_eq!(leader(doubtful), to("n3"));
-    let nobody = replica.cordoned("n2").cordoned("n3");
-    assert!(nobody.ask(&policy(), |input| policy().changes(input)).is_empty(), "nobody may lead");
+    assert_eq!(leader(suspect), to("n3"));
+    let no_successor = replica.cordoned("n2").cordoned("n3");
+    assert!(
+        no_successor.ask(&policy(), |input| policy().changes(input)).is_empty(),
+        "no server is eligible to lead"
+    );
 }
 
 #[test]
-fn a_read_replica_that_the_application_forgets_is_one_still() {
+fn read_replica_keeps_type_when_application_forgets_it() {
     let mut situation = three().nonvoter("n4").meta("n4", "read_replica", "true").config(|config| {
         config.removal.replica_after = Some(Duration::from_secs(600));
     });
@@ -109,7 +112,7 @@ fn a_read_replica_that_the_application_forgets_is_one_still() {
     assert_eq!(round.state.servers[&ServerId::from("n4")].node_type, NodeType::READ_REPLICA);
 }
 
-/// Wants to promote, demote and put in charge whatever there is.
+/// Proposes to promote or demote every server, and to make each one the leader.
 #[derive(Default)]
 struct Everything;
 
@@ -133,18 +136,18 @@ impl Promoter for Everything {
 }
 
 #[test]
-fn the_inner_policy_decides_about_the_others_only() {
+fn inner_policy_applies_only_to_other_servers() {
     let policy = ReadReplicas::with_inner(Everything);
     let situation = three().nonvoter("n4").nonvoter("n5").meta("n5", "read_replica", "true");
-    let wanted = situation.meta("n2", "read_replica", "true").ask(&policy, |input| policy.changes(input));
-    assert_eq!(ids(&wanted.promotions), ["n4"]);
-    assert_eq!(ids(&wanted.demotions), ["n1", "n3", "n2"]);
-    assert_eq!(wanted.demotions[2].reason, "read replicas never vote");
-    assert_eq!(wanted.leader, None, "the inner choice, n5, is a read replica");
+    let proposed = situation.meta("n2", "read_replica", "true").ask(&policy, |input| policy.changes(input));
+    assert_eq!(ids(&proposed.promotions), ["n4"]);
+    assert_eq!(ids(&proposed.demotions), ["n1", "n3", "n2"]);
+    assert_eq!(proposed.demotions[2].reason, "read replicas never vote");
+    assert_eq!(proposed.leader, None, "the inner choice, n5, is a read replica");
 }
 
 #[test]
-fn without_read_replicas_it_is_the_inner_policy() {
+fn without_read_replicas_inner_policy_is_unchanged() {
     let situation = three().nonvoter("n4");
     assert_eq!(changes(&situation), situation.ask(&StablePromoter, |input| StablePromoter.changes(input)));
 }

@@ -1,4 +1,4 @@
-//! Whatever happened to a cluster: once all servers are there again, it is as the policies want it.
+//! Random failure histories: once all servers are back, the cluster converges to what the policies require.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::world::World;
 const HISTORIES: usize = 8;
 const EVENTS: usize = 20;
 /// Long enough for the limits on removals.
-const LAST_ROUNDS: usize = 600;
+const RECOVERY_ROUNDS: usize = 600;
 const SERVERS: [&str; 9] = [
     "n1 leader zone=a version=1.3.0",
     "n2 voter zone=b version=1.3.0",
@@ -23,30 +23,31 @@ const SERVERS: [&str; 9] = [
     "n9 standby zone=c version=1.3.0",
 ];
 
-struct Dice(u64);
+/// A linear congruential generator, so that each seed gives the same history.
+struct Rng(u64);
 
-impl Dice {
-    fn roll(&mut self, sides: usize) -> usize {
+impl Rng {
+    fn below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        usize::try_from((self.0 >> 33) % sides as u64).expect("a small number")
+        usize::try_from((self.0 >> 33) % bound as u64).expect("the value fits in usize")
     }
 }
 
 impl World {
-    /// Lets servers fail and return. At some time the last three are replaced by newer ones.
-    fn suffer(&mut self, dice: &mut Dice, joins: usize, newer: &str) {
+    /// Randomly fails and restores servers. At event `upgrade_at`, the last three restart with `new_version`.
+    fn inject_failures(&mut self, rng: &mut Rng, upgrade_at: usize, new_version: &str) {
         for event in 0..EVENTS {
-            self.said.clear();
-            if event == joins {
-                ["n7", "n8", "n9"].iter().for_each(|id| self.appear(&ServerId::from(*id), newer));
+            self.messages.clear();
+            if event == upgrade_at {
+                ["n7", "n8", "n9"].iter().for_each(|id| self.start_server(&ServerId::from(*id), new_version));
             }
-            let id = ServerId::from(format!("n{}", 1 + dice.roll(SERVERS.len())));
+            let id = ServerId::from(format!("n{}", 1 + rng.below(SERVERS.len())));
             if !self.is_up(&id) {
-                self.appear(&id, "");
+                self.start_server(&id, "");
             } else if self.tolerance() > 0 || !self.voters().contains(&id.as_str()) {
                 self.fail(&id);
             }
-            for _ in 0..dice.roll(40) {
+            for _ in 0..rng.below(40) {
                 self.round();
             }
         }
@@ -54,9 +55,9 @@ impl World {
 
     fn recover(&mut self) {
         for number in 1..=SERVERS.len() {
-            self.appear(&ServerId::from(format!("n{number}")), "");
+            self.start_server(&ServerId::from(format!("n{number}")), "");
         }
-        for _ in 0..LAST_ROUNDS {
+        for _ in 0..RECOVERY_ROUNDS {
             self.round();
         }
     }
@@ -67,27 +68,32 @@ impl World {
     }
 }
 
-fn check(policies: &Policies, newer: &str, holds: impl Fn(&World) -> bool) {
+fn check(policies: &Policies, new_version: &str, is_expected: impl Fn(&World) -> bool) {
     for seed in 0..HISTORIES {
         let mut world = World::new(policies.clone(), &SERVERS);
-        let joins = seed % EVENTS;
+        let upgrade_at = seed % EVENTS;
         world.capabilities.atomic = seed % 2 == 0;
-        world.suffer(&mut Dice(seed as u64), joins, newer);
+        world.inject_failures(&mut Rng(seed as u64), upgrade_at, new_version);
         world.recover();
-        world.said.clear();
-        assert!(!world.round(), "seed {seed}: it is not at rest: {:#?}", world.said);
-        assert!(holds(&world), "seed {seed}: {:?} vote: {:#?}", world.voters(), world.said);
+        world.messages.clear();
+        assert!(!world.round(), "seed {seed}: did not converge: {:#?}", world.messages);
+        assert!(
+            is_expected(&world),
+            "seed {seed}: unexpected voters {:?}: {:#?}",
+            world.voters(),
+            world.messages
+        );
     }
 }
 
 #[test]
-fn each_zone_has_one_voter_in_the_end() {
+fn zones_converge_to_one_voter_each() {
     let policies = Policies::from(Zones::default());
     check(&policies, "", |world| world.voters().len() == 3 && world.zones().len() == 3);
 }
 
 #[test]
-fn as_many_vote_as_wished_in_the_end() {
+fn voter_count_converges_to_target() {
     let mut policies = Policies::from(Spread::over(["zone"]));
     policies.target = Some(5);
     check(&policies, "", |world| world.voters().len() == 5 && world.zones().len() == 3);
@@ -95,7 +101,7 @@ fn as_many_vote_as_wished_in_the_end() {
 
 #[test]
 #[ignore = "slow"]
-fn an_upgrade_that_was_disturbed_ends() {
+fn upgrade_completes_despite_failures() {
     let mut policies = Policies::from(Zones::default());
     for target in [None, Some(3)] {
         policies.upgrade = Some(Upgrade::default());
@@ -105,7 +111,7 @@ fn an_upgrade_that_was_disturbed_ends() {
 }
 
 #[test]
-fn servers_that_restart_on_a_new_version_keep_their_votes() {
+fn restart_on_new_version_keeps_voters() {
     let all_vote = SERVERS.map(|line| line.replace("standby", "voter"));
     let all_vote: Vec<&str> = all_vote.iter().map(String::as_str).collect();
     for (seed, (servers, target)) in
@@ -114,13 +120,13 @@ fn servers_that_restart_on_a_new_version_keep_their_votes() {
         let mut policies = Policies::from(Upgrade::default());
         policies.target = target;
         let mut world = World::new(policies, &all_vote[..servers]);
-        let mut dice = Dice(seed as u64);
+        let mut rng = Rng(seed as u64);
         for number in (1..=servers).rev() {
             let id = ServerId::from(format!("n{number}"));
             world.fail(&id);
-            (0..=dice.roll(10)).for_each(|_| assert!(!world.round(), "{:#?}", world.said));
-            world.appear(&id, "version=1.4.0");
-            (0..=dice.roll(10)).for_each(|_| assert!(!world.round(), "{:#?}", world.said));
+            (0..=rng.below(10)).for_each(|_| assert!(!world.round(), "{:#?}", world.messages));
+            world.start_server(&id, "version=1.4.0");
+            (0..=rng.below(10)).for_each(|_| assert!(!world.round(), "{:#?}", world.messages));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Clusters that are played with real rounds: stories as data, and histories by chance.
+//! Simulated clusters driven by real rounds: scripted scenarios and random histories.
 
 mod histories;
 mod stories;

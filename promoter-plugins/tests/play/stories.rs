@@ -1,11 +1,11 @@
-//! Stories of clusters, read from `testdata/*/*.txt` and played with real rounds.
+//! Scripted scenarios, read from `testdata/*/*.txt` and run with real rounds.
 //!
-//! `policy ...` chooses a policy and `n1 leader zone=a version=1.3.0` places a server (`leader`, `voter` or
-//! `standby`). Then servers fail, return (also with another version), join and leave. `round` is one look of
-//! autopilot, two seconds after the last one, and `wait 1` puts off the next one by a second. `step` waits for
-//! the next change of members or leader, and `settle` for five minutes, after which nothing may change any
-//! more. `votes`, `leads`, `upgrade` and `says` tell what must hold then. `target-version` and
-//! `halted-version` set or clear those settings.
+//! * `policy ...` enables a policy, and `n1 leader zone=a version=1.3.0` adds a `leader`, `voter` or `standby`.
+//! * A server `fails`, `returns` (optionally with another version), `joins` or `leaves`.
+//! * `round` runs one round, two seconds after the previous one. `wait 1` delays the next round by a second.
+//! * `step` runs until the membership or the leader changes. `settle` runs for five minutes and expects convergence.
+//! * `votes`, `leads`, `upgrade` and `says` assert the voters, the leader, the upgrade status and a message.
+//! * `target-version` and `halted-version` set or clear those settings.
 
 use std::fs;
 use std::path::Path;
@@ -18,20 +18,20 @@ use promoter_plugins::{LeaderPreference, Policies, Selector, Spread, Upgrade, Up
 use crate::world::{SETTLE_ROUNDS, World};
 
 impl World {
-    /// Plays one line.
-    fn play(&mut self, line: &str, place: &str) {
+    /// Executes one line of a scenario.
+    fn execute(&mut self, line: &str, location: &str) {
         let (first, rest) = line.split_once(' ').unwrap_or((line, ""));
         let words: Vec<&str> = rest.split_whitespace().collect();
         match first {
-            "settle" => self.settle(place),
+            "settle" => self.settle(location),
             "round" => {
                 self.round();
             }
             "wait" => self.now = self.now + Duration::from_secs(rest.parse().expect("seconds")),
-            "step" => assert!((0..SETTLE_ROUNDS).any(|_| self.round()), "{place}: nothing changes"),
-            "votes" => assert_eq!(self.voters(), words, "{place}: {:#?}", self.said),
-            "leads" => assert_eq!(self.view.id.as_str(), rest, "{place}: {:#?}", self.said),
-            "upgrade" => assert_eq!(self.status.as_deref(), Some(rest), "{place}: {:#?}", self.said),
+            "step" => assert!((0..SETTLE_ROUNDS).any(|_| self.round()), "{location}: no step was taken"),
+            "votes" => assert_eq!(self.voters(), words, "{location}: {:#?}", self.messages),
+            "leads" => assert_eq!(self.view.id.as_str(), rest, "{location}: {:#?}", self.messages),
+            "upgrade" => assert_eq!(self.status.as_deref(), Some(rest), "{location}: {:#?}", self.messages),
             "target-version" | "halted-version" => {
                 let upgrade = self.policies.upgrade.as_mut().expect("an upgrade policy");
                 let setting = if first == "target-version" {
@@ -42,30 +42,34 @@ impl World {
                 *setting = words.first().map(ToString::to_string);
             }
             "says" => {
-                assert!(self.said.iter().any(|said| said.contains(rest)), "{place}: only {:#?}", self.said);
+                assert!(
+                    self.messages.iter().any(|message| message.contains(rest)),
+                    "{location}: not in {:#?}",
+                    self.messages
+                );
             }
             _ => {
-                self.said.clear();
+                self.messages.clear();
                 let id = ServerId::from(first);
                 match words.first() {
                     Some(&"fails") => self.fail(&id),
-                    Some(&"returns" | &"joins") => self.appear(&id, rest),
+                    Some(&"returns" | &"joins") => self.start_server(&id, rest),
                     Some(&"leaves") => {
                         let others =
                             self.view.configuration.servers().iter().filter(|server| server.id != id);
                         self.view.configuration = Configuration::new(others.cloned().collect());
                         self.known.remove(&id);
                     }
-                    _ => panic!("{place}: what is that?"),
+                    _ => panic!("{location}: unknown command"),
                 }
             }
         }
     }
 }
 
-fn choose(policies: &mut Policies, line: &str) {
+fn parse_policy(policies: &mut Policies, line: &str) {
     let words: Vec<&str> = line.split_whitespace().collect();
-    let place = |word: &str| match word.split_once('=') {
+    let selector = |word: &str| match word.split_once('=') {
         Some((key, value)) => Selector::Tagged { key: key.to_owned(), value: value.to_owned() },
         None => Selector::Server(word.into()),
     };
@@ -74,86 +78,85 @@ fn choose(policies: &mut Policies, line: &str) {
         ["zones"] => policies.zones = Some(Zones::default()),
         ["target", voters] => policies.target = Some(voters.parse().expect("a number")),
         ["spread", ref levels @ ..] => policies.spread = Some(Spread::over(levels.iter().copied())),
-        ["upgrade", ref how @ ..] => {
+        ["upgrade", ref options @ ..] => {
             let mut upgrade = Upgrade::default();
-            match how {
+            match options {
                 [] => {}
                 ["rolling"] => upgrade.mode = UpgradeMode::Rolling,
                 ["disabled"] => upgrade.mode = UpgradeMode::Disabled,
                 ["canary", seconds] => {
                     upgrade.canary = Some(Duration::from_secs(seconds.parse().expect("a number")));
                 }
-                _ => panic!("no way to upgrade: {line}"),
+                _ => panic!("unknown upgrade mode: {line}"),
             }
             policies.upgrade = Some(upgrade);
         }
         ["prefer", word] => {
-            policies.leader.get_or_insert_with(LeaderPreference::default).preferred.push(place(word));
+            policies.leader.get_or_insert_with(LeaderPreference::default).preferred.push(selector(word));
         }
         ["avoid", word] => {
-            policies.leader.get_or_insert_with(LeaderPreference::default).avoided.push(place(word));
+            policies.leader.get_or_insert_with(LeaderPreference::default).avoided.push(selector(word));
         }
-        _ => panic!("no policy: {line}"),
+        _ => panic!("unknown policy: {line}"),
     }
 }
 
-/// Plays a story.
-fn check(name: &str, text: &str) {
+fn run_scenario(name: &str, text: &str) {
     let lines = text.lines().enumerate().map(|(number, line)| (number + 1, line.trim()));
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     let (mut policies, mut servers, mut world) = (Policies::default(), Vec::new(), None);
     for (number, line) in lines {
         let role = line.split_whitespace().nth(1).unwrap_or_default();
         if let Some(policy) = line.strip_prefix("policy ") {
-            choose(&mut policies, policy);
+            parse_policy(&mut policies, policy);
         } else if ["leader", "voter", "standby"].contains(&role) {
             servers.push(line);
         } else {
             let world = world.get_or_insert_with(|| World::new(policies.clone(), &servers));
-            world.play(line, &format!("{name}:{number} `{line}`"));
+            world.execute(line, &format!("{name}:{number} `{line}`"));
         }
     }
-    assert!(world.is_some(), "{name}: nothing happens");
+    assert!(world.is_some(), "{name}: the scenario has no commands");
 }
 
-fn stories(policy: &str) {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(policy);
-    let mut files: Vec<_> = fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
+fn run_scenarios(policy: &str) {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(policy);
+    let mut files: Vec<_> = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()).collect();
     files.sort();
     assert!(!files.is_empty());
     for file in files {
         let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        check(&format!("{policy}/{name}"), &fs::read_to_string(&file).unwrap());
+        run_scenario(&format!("{policy}/{name}"), &fs::read_to_string(&file).unwrap());
     }
 }
 
 #[test]
-fn zones_do_what_their_stories_say() {
-    stories("zones");
+fn zone_scenarios_pass() {
+    run_scenarios("zones");
 }
 
 #[test]
 #[ignore = "slow"]
-fn upgrades_do_what_their_stories_say() {
-    stories("upgrade");
+fn upgrade_scenarios_pass() {
+    run_scenarios("upgrade");
 }
 
 #[test]
-fn a_target_size_does_what_its_stories_say() {
-    stories("target");
+fn voter_target_scenarios_pass() {
+    run_scenarios("target");
 }
 
 #[test]
-fn spread_does_what_its_stories_say() {
-    stories("spread");
+fn spread_scenarios_pass() {
+    run_scenarios("spread");
 }
 
 #[test]
-fn leaders_are_where_their_stories_say() {
-    stories("leader");
+fn leader_preference_scenarios_pass() {
+    run_scenarios("leader");
 }
 
 #[test]
-fn all_together_do_what_their_stories_say() {
-    stories("together");
+fn combined_policy_scenarios_pass() {
+    run_scenarios("together");
 }

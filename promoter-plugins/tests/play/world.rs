@@ -1,4 +1,4 @@
-//! A cluster with a clock, in which autopilot does what it decides.
+//! A simulated cluster with a clock, which applies the steps that autopilot plans.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,32 +15,32 @@ use autopilot::{
 use promoter_plugins::Policies;
 
 const ROUND: Duration = Duration::from_secs(2);
-/// Five minutes, in the last of which nobody may change anything.
+/// Five minutes. No change may happen in the last one.
 pub(crate) const SETTLE_ROUNDS: usize = 150;
-const CALM_ROUNDS: usize = 30;
+const QUIET_ROUNDS: usize = 30;
 
-/// A cluster that is played with real rounds.
+/// A simulated cluster driven by real rounds.
 pub(crate) struct World {
     pub(crate) policies: Policies,
     pub(crate) run: Run,
     pub(crate) now: Time,
     pub(crate) view: ClusterView,
     pub(crate) known: BTreeMap<ServerId, KnownServer>,
-    /// Everybody who ever took part.
-    pub(crate) everybody: BTreeMap<ServerId, KnownServer>,
+    /// Every server that was ever known, including removed ones.
+    pub(crate) all_servers: BTreeMap<ServerId, KnownServer>,
     /// What the engine can do.
     pub(crate) capabilities: Capabilities,
-    /// Who was healthy in the last round.
+    /// The servers that were healthy in the last round.
     pub(crate) healthy: BTreeSet<ServerId>,
-    /// What was said since the last event.
-    pub(crate) said: BTreeSet<String>,
+    /// The details and decision reasons reported since the last event.
+    pub(crate) messages: BTreeSet<String>,
     pub(crate) status: Option<String>,
 }
 
 impl World {
     pub(crate) fn new(policies: Policies, servers: &[&str]) -> Self {
         let role = |line: &&&str, role: &str| line.split_whitespace().nth(1) == Some(role);
-        let leader = servers.iter().find(|line| role(line, "leader")).expect("somebody leads");
+        let leader = servers.iter().find(|line| role(line, "leader")).expect("the scenario has a leader");
         let id = |line: &str| line.split_whitespace().next().expect("a name").to_owned();
         let mut situation = Situation::new(&id(leader));
         for line in servers {
@@ -53,7 +53,7 @@ impl World {
         let inputs = situation.inputs;
         let mut run = Run::new(inputs.term, inputs.now, ROUND, ROUND);
         run.memory = inputs.memory;
-        let (known, everybody) = (inputs.known.servers, BTreeMap::new());
+        let (known, all_servers) = (inputs.known.servers, BTreeMap::new());
         let (now, view) = (inputs.now, inputs.view);
         let mut world = Self {
             policies,
@@ -61,19 +61,19 @@ impl World {
             now,
             view,
             known,
-            everybody,
+            all_servers,
             capabilities: Capabilities::default(),
             healthy: BTreeSet::new(),
-            said: BTreeSet::new(),
+            messages: BTreeSet::new(),
             status: None,
         };
-        servers.iter().for_each(|line| world.describe(&id(line).as_str().into(), line));
-        world.everybody = world.known.clone();
+        servers.iter().for_each(|line| world.set_tags(&id(line).as_str().into(), line));
+        world.all_servers = world.known.clone();
         world
     }
 
-    /// Takes `key=value` from the line.
-    pub(crate) fn describe(&mut self, id: &ServerId, line: &str) {
+    /// Sets a server's version and metadata from the `key=value` words of the line.
+    pub(crate) fn set_tags(&mut self, id: &ServerId, line: &str) {
         let server = self.known.get_mut(id).expect("a known server");
         for (key, value) in line.split_whitespace().filter_map(|word| word.split_once('=')) {
             match key {
@@ -83,7 +83,7 @@ impl World {
         }
     }
 
-    /// One round, and whether it changed something.
+    /// Runs one round, and returns whether it took a step.
     pub(crate) fn round(&mut self) -> bool {
         self.now = self.now + ROUND;
         let known = self.known.values().cloned().collect();
@@ -101,23 +101,23 @@ impl World {
         self.status = round.state.details.get("upgrade.status").cloned();
         let healthy = round.state.servers.values().filter(|server| server.health.healthy);
         self.healthy = healthy.map(|server| server.id.clone()).collect();
-        self.said.extend(round.state.details.into_values());
-        self.said.extend(round.plan.decisions.iter().map(|decision| decision.reason.to_string()));
+        self.messages.extend(round.state.details.into_values());
+        self.messages.extend(round.plan.decisions.iter().map(|decision| decision.reason.to_string()));
         let Some(planned) = round.plan.step else { return false };
         let (at, term, by, why) = (self.now, self.view.term, &Actor::AUTOPILOT, &planned.reason);
         let performed = Performed { at, term, by, why, index: None, incarnation: None };
         self.run.performed(&planned.step, &performed);
         match &planned.step {
-            Step::Transfer { id } => self.lead(id.clone()),
+            Step::Transfer { id } => self.set_leader(id.clone()),
             step => {
-                // Whoever wishes for one voter wishes for no tolerance.
-                let wished = usize::from(self.policies.target != Some(1));
+                // A target of one voter implies a tolerance of zero.
+                let min_tolerance = usize::from(self.policies.target != Some(1));
                 let before = self.tolerance();
                 self.view.configuration = step.apply(&self.view.configuration).expect("a valid change");
                 assert!(
-                    self.tolerance() >= before.min(wished),
-                    "{step} costs the last tolerance: {:#?}",
-                    self.said
+                    self.tolerance() >= before.min(min_tolerance),
+                    "{step} drops the failure tolerance to zero: {:#?}",
+                    self.messages
                 );
                 self.known.retain(|id, server| {
                     server.node_status == NodeStatus::Alive || self.view.configuration.server(id).is_some()
@@ -138,7 +138,7 @@ impl World {
         up.saturating_sub(voters.len() / 2 + 1)
     }
 
-    pub(crate) fn lead(&mut self, id: ServerId) {
+    pub(crate) fn set_leader(&mut self, id: ServerId) {
         (self.view.id, self.view.leader) = (id.clone(), Some(id));
     }
 
@@ -149,7 +149,7 @@ impl World {
         voters
     }
 
-    pub(crate) fn contact(&mut self, id: &ServerId, silent: Duration) {
+    pub(crate) fn set_last_contact(&mut self, id: &ServerId, silent: Duration) {
         let mut stats = self.view.stats[&self.view.id];
         stats.last_contact = Some(silent);
         self.view.stats.insert(id.clone(), stats);
@@ -157,22 +157,23 @@ impl World {
 
     pub(crate) fn fail(&mut self, id: &ServerId) {
         self.known.get_mut(id).expect("a known server").node_status = NodeStatus::Failed;
-        self.contact(id, Duration::from_secs(3_600));
+        self.set_last_contact(id, Duration::from_secs(3_600));
         if self.view.id == *id {
             let alive = |server: &&Server| self.known[&server.id].node_status == NodeStatus::Alive;
-            let next = self.view.configuration.voters().find(alive).expect("somebody can lead").id.clone();
-            self.lead(next);
+            let next =
+                self.view.configuration.voters().find(alive).expect("a live voter can lead").id.clone();
+            self.set_leader(next);
         }
     }
 
-    pub(crate) fn appear(&mut self, id: &ServerId, line: &str) {
+    pub(crate) fn start_server(&mut self, id: &ServerId, line: &str) {
         let address = format!("{id}.test:8300");
-        let before = self.everybody.get(id).cloned();
+        let before = self.all_servers.get(id).cloned();
         let server = before.unwrap_or_else(|| KnownServer::alive(id.clone(), address.as_str()));
         self.known.insert(id.clone(), KnownServer { node_status: NodeStatus::Alive, ..server });
-        self.describe(id, line);
-        self.everybody.insert(id.clone(), self.known[id].clone());
-        self.contact(id, Duration::from_millis(10));
+        self.set_tags(id, line);
+        self.all_servers.insert(id.clone(), self.known[id].clone());
+        self.set_last_contact(id, Duration::from_millis(10));
         if self.view.configuration.server(id).is_none() {
             let mut servers = self.view.configuration.servers().to_vec();
             servers.push(Server::nonvoter(id.clone(), address.as_str()));
@@ -181,13 +182,13 @@ impl World {
         }
     }
 
-    pub(crate) fn settle(&mut self, place: &str) {
+    pub(crate) fn settle(&mut self, location: &str) {
         let mut last = 0;
         for round in 0..SETTLE_ROUNDS {
             if self.round() {
                 last = round;
             }
         }
-        assert!(last < SETTLE_ROUNDS - CALM_ROUNDS, "{place}: it does not come to rest: {:#?}", self.said);
+        assert!(last < SETTLE_ROUNDS - QUIET_ROUNDS, "{location}: did not converge: {:#?}", self.messages);
     }
 }
