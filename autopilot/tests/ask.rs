@@ -5,20 +5,11 @@ use std::time::Duration;
 use autopilot::core::{Inputs, Mode, Record, Round, explain, replay};
 use autopilot::error::ApplyError;
 use autopilot::plan::{DryRunPlan, Explanation, Topic};
-use autopilot::testing::{Behaviour, FakeApplication, FakeCluster, Situation, runtime_clock};
-use autopilot::{
-    ApplicationIntegration, Autopilot, Builder, Cluster, Config, NodeStatus, Server, ServerId,
-    StablePromoter, Step, Term,
-};
+use autopilot::testing::{Behaviour, FakeApplication, FakeCluster, Situation};
+use autopilot::{Config, NodeStatus, Server, StablePromoter, Step, Term};
 
-/// By the clock of the runtime, which is paused.
-fn autopilot_for(cluster: impl Cluster, application: impl ApplicationIntegration) -> Builder {
-    Autopilot::builder(cluster, application).clock(runtime_clock())
-}
-
-fn id(text: &str) -> ServerId {
-    text.into()
-}
+use crate::support::fakes::autopilot_for;
+use crate::support::id;
 
 fn explained(situation: &Situation, server: &str) -> Explanation {
     let round = situation.round(&StablePromoter);
@@ -102,7 +93,7 @@ fn dry_run_matches_later_rounds() {
     assert_eq!(situation.round(&StablePromoter).plan.step, None);
 }
 
-fn cluster() -> (FakeCluster, FakeApplication) {
+fn five_with_two_left() -> (FakeCluster, FakeApplication) {
     let voters = ["n1", "n2", "n3", "n4", "n5"].map(|id| Server::voter(id, format!("{id}.test:8300")));
     let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4", "n5"]);
     application.set_config(Some(Config::reference()));
@@ -113,7 +104,7 @@ fn cluster() -> (FakeCluster, FakeApplication) {
 
 #[tokio::test(start_paused = true)]
 async fn apply_runs_current_plan_and_rejects_stale_plan() {
-    let (cluster, application) = cluster();
+    let (cluster, application) = five_with_two_left();
     let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
     let autopilot = builder.start(Term(1)).await;
     let proposal = autopilot.plan().await.unwrap();
@@ -133,7 +124,7 @@ async fn apply_runs_current_plan_and_rejects_stale_plan() {
 
 #[tokio::test(start_paused = true)]
 async fn apply_skips_step_that_is_no_longer_due() {
-    let (cluster, application) = cluster();
+    let (cluster, application) = five_with_two_left();
     let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
     let autopilot = builder.start(Term(1)).await;
     let proposal = autopilot.plan().await.unwrap();
@@ -147,7 +138,7 @@ async fn apply_skips_step_that_is_no_longer_due() {
 
 #[tokio::test(start_paused = true)]
 async fn requested_removal_starts_cool_down_for_automatic_removals() {
-    let (cluster, application) = cluster();
+    let (cluster, application) = five_with_two_left();
     let mut config = Config { min_quorum: 1, ..Config::default() };
     config.removal.cool_down = Duration::from_secs(120);
     application.set_config(Some(config));
@@ -167,7 +158,7 @@ async fn requested_removal_starts_cool_down_for_automatic_removals() {
 /// Records include the changes made between rounds and the cool-down until the next removal.
 #[tokio::test(start_paused = true)]
 async fn replay_with_same_config_matches() {
-    let (cluster, application) = cluster();
+    let (cluster, application) = five_with_two_left();
     let config = Config { min_quorum: 3, ..Config::default() };
     application.set_config(Some(config));
     let autopilot = autopilot_for(cluster.clone(), application).start(Term(1)).await;
@@ -184,7 +175,7 @@ async fn replay_with_same_config_matches() {
 /// No rounds run while a change is in flight, but that gap is not a process pause.
 #[tokio::test(start_paused = true)]
 async fn replay_does_not_treat_slow_change_as_pause() {
-    let (cluster, application) = cluster();
+    let (cluster, application) = five_with_two_left();
     let mut config = Config { min_quorum: 3, ..Config::default() };
     config.removal.cool_down = Duration::ZERO;
     application.set_config(Some(config));
@@ -251,7 +242,7 @@ fn replay_follows_ledger_loaded_mid_run() {
 
 #[tokio::test(start_paused = true)]
 async fn replay_with_other_config_reports_differences() {
-    let (cluster, application) = cluster();
+    let (cluster, application) = five_with_two_left();
     let autopilot = autopilot_for(cluster.clone(), application).start(Term(1)).await;
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert_eq!(cluster.ids().len(), 3);

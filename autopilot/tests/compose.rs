@@ -12,9 +12,7 @@ use autopilot::testing::{Conformance, Situation};
 use autopilot::{Changes, Config, Promoter, PromoterExt, PromoterInput, ServerState, StablePromoter, State};
 use serde::{Deserialize, Serialize};
 
-fn three() -> Situation {
-    Situation::new("n1").voter("n2").voter("n3")
-}
+use crate::support::rounds::three_voters;
 
 fn steps(situation: &mut Situation, promoter: &dyn Promoter) -> Vec<String> {
     situation.settle(promoter).iter().map(|planned| planned.step.to_string()).collect()
@@ -117,7 +115,8 @@ const COUNTING: Remembering = Remembering(|_, memory| {
 
 #[test]
 fn restricted_leader_is_replaced_before_its_demotion() {
-    let cluster = three().nonvoter("n4").healthy_for("n4", Duration::ZERO).nonvoter("n5").cordoned("n5");
+    let cluster =
+        three_voters().nonvoter("n4").healthy_for("n4", Duration::ZERO).nonvoter("n5").cordoned("n5");
     let mut cluster = cluster.meta("n1", "spot", "true");
     let expected =
         ["promote server n4 at n4.test:8300", "transfer leadership to server n2", "demote server n1"];
@@ -127,7 +126,7 @@ fn restricted_leader_is_replaced_before_its_demotion() {
 
 #[test]
 fn leadership_never_moves_to_a_demoted_voter() {
-    let mut cluster = three().meta("n1", "spot", "true").meta("n2", "spot", "true");
+    let mut cluster = three_voters().meta("n1", "spot", "true").meta("n2", "spot", "true");
     cluster.settle(&no_spot());
     assert_eq!((cluster.voters(), cluster.leader()), (vec!["n3"], Some("n3")));
     let alone = Situation::new("n1").meta("n1", "spot", "true").round(&no_spot()).plan;
@@ -139,12 +138,12 @@ fn promoter_that_demotes_every_leader_moves_nothing() {
     let promoter = StablePromoter.extend_with(|input, changes| {
         input.state.leader.iter().for_each(|leader| changes.demote(leader, "it leads"));
     });
-    assert_eq!(steps(&mut three(), &promoter), [""; 0]);
+    assert_eq!(steps(&mut three_voters(), &promoter), [""; 0]);
 }
 
 #[test]
 fn candidates_exclude_overrides_and_restrictions() {
-    let cluster = ["n4", "n5", "n6", "n7"].iter().fold(three(), |cluster, id| cluster.nonvoter(id));
+    let cluster = ["n4", "n5", "n6", "n7"].iter().fold(three_voters(), |cluster, id| cluster.nonvoter(id));
     let cluster = cluster.cordoned("n4").drained("n5").meta("n6", "spot", "true");
     let ids =
         cluster.ask(&no_spot(), |input| input.candidates().map(|it| it.id.to_string()).collect::<Vec<_>>());
@@ -153,7 +152,7 @@ fn candidates_exclude_overrides_and_restrictions() {
 
 #[test]
 fn failed_voter_is_demoted_only_for_a_replacement() {
-    let cluster = three().with(|inputs| inputs.memory.stable_size = Some(3)).failed("n3");
+    let cluster = three_voters().with(|inputs| inputs.memory.stable_size = Some(3)).failed("n3");
     assert!(cluster.ask(&first(3), |input| first(3).changes(input).is_empty()));
     for atomic in [true, false] {
         let mut cluster = cluster.clone().nonvoter("n4").config(|config| config.cleanup_dead_servers = false);
@@ -169,8 +168,8 @@ fn settings_and_details_pass_through_wrappers() {
     let promoter = inner.restrict("never", |_| true).extend_with(|_, changes| changes.demotions.truncate(1));
     let changed = promoter.with_settings(r#"{"voters": 1}"#).unwrap();
     assert_eq!(changed.settings().unwrap(), r#"{"voters":1,"label":"7"}"#);
-    assert_eq!(three().ask(&changed, |input| changed.changes(input).demotions.len()), 1);
-    let state = three().state(&changed);
+    assert_eq!(three_voters().ask(&changed, |input| changed.changes(input).demotions.len()), 1);
+    let state = three_voters().state(&changed);
     let label = Label { label: String::from("7"), voters: 1 };
     assert_eq!(state.servers[&"n2".into()].details_as::<Label>().unwrap(), label);
     assert_eq!(state.details_as::<Label>().unwrap(), label);
@@ -192,7 +191,7 @@ fn invalid_settings_are_refused() {
 #[test]
 fn wrapper_keeps_its_own_and_the_inner_descriptions() {
     let promoter = Wrapper(Box::new(first(3)), false);
-    let state = three().state(&promoter);
+    let state = three_voters().state(&promoter);
     assert_eq!(state.servers[&"n2".into()].node_type, NodeType::READ_REPLICA);
     assert_eq!(state.details["voters"], "3");
     Conformance::new().check(&promoter);
@@ -223,7 +222,9 @@ fn conformance_uses_the_given_tags() {
 #[test]
 #[should_panic = "does not converge"]
 fn conformance_uses_the_given_situations() {
-    Conformance::new().situation(three().voter("db7")).check(&oscillating(|it| it.id.as_str() == "db7"));
+    Conformance::new()
+        .situation(three_voters().voter("db7"))
+        .check(&oscillating(|it| it.id.as_str() == "db7"));
 }
 
 #[test]
@@ -240,7 +241,7 @@ fn conformance_rejects_a_remembered_time() {
 
 #[test]
 fn memory_and_its_age_survive_a_failover() {
-    let mut cluster = three();
+    let mut cluster = three_voters();
     cluster.settle(&COUNTING);
     cluster.wait(Duration::from_secs(90));
     cluster.fail_over(&COUNTING, "n2");
@@ -251,12 +252,12 @@ fn memory_and_its_age_survive_a_failover() {
 
 #[test]
 fn memory_survives_an_outdated_ledger() {
-    let cluster = three();
+    let cluster = three_voters();
     let round = cluster.round(&COUNTING);
     let inputs = &cluster.inputs;
     let ledger =
         Ledger::export(&round.state, round.history(), inputs.overrides(), &Config::default(), inputs.now);
-    let mut next = three().with(|inputs| inputs.memory = History::default());
+    let mut next = three_voters().with(|inputs| inputs.memory = History::default());
     let takeover = ledger.import(&next.inputs, Ledger::AGE_MAX * 2).unwrap();
     assert!(takeover.refused.is_some());
     next.inputs.memory = takeover.memory;
@@ -266,7 +267,7 @@ fn memory_survives_an_outdated_ledger() {
 
 #[test]
 fn replay_reproduces_decisions_from_memory() {
-    let (mut cluster, mut records) = (three().nonvoter("n4"), Vec::new());
+    let (mut cluster, mut records) = (three_voters().nonvoter("n4"), Vec::new());
     for _ in 0..3 {
         let round = cluster.round(&COUNTING);
         let record = Record { inputs: cluster.inputs.clone(), step: round.plan.step };
@@ -282,7 +283,7 @@ fn replay_reproduces_decisions_from_memory() {
 
 #[test]
 fn oversized_memory_is_a_fault() {
-    let mut cluster = three();
+    let mut cluster = three_voters();
     cluster.settle(&COUNTING);
     let round =
         cluster.round(&Remembering(|_, memory| memory.set("rounds", "x".repeat(PromoterMemory::BYTES_MAX))));

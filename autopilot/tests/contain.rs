@@ -24,9 +24,8 @@ use autopilot::{
 };
 use parking_lot::{Condvar, Mutex};
 
-const TERM: Term = Term(1);
-/// For what must happen sooner or later.
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::support::fakes::TERM;
+use crate::support::{TIMEOUT, wait_until};
 
 /// Blocks and counts the threads that try to pass while it is closed.
 #[derive(Default)]
@@ -273,16 +272,6 @@ fn builder(cluster: impl Cluster, application: impl ApplicationIntegration) -> a
     Autopilot::builder(cluster, application).intervals(intervals)
 }
 
-/// Waits until it is so.
-async fn until(what: &str, mut so: impl FnMut() -> bool) {
-    let wait = async {
-        while !so() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, wait).await.unwrap_or_else(|_| panic!("never: {what}"));
-}
-
 async fn assert_stops(autopilot: &Autopilot) {
     tokio::time::timeout(TIMEOUT, autopilot.stop()).await.expect("stop completes");
     assert_eq!(autopilot.status(), Status::NotRunning);
@@ -319,14 +308,14 @@ async fn blocked_application_is_skipped_and_retried() {
     let (application, guard) = gated(application);
     guard.0.set_closed(true);
     let autopilot = builder(cluster.clone(), application.clone()).start(TERM).await;
-    until("the state lists the engine's servers", || autopilot.state().servers.len() == 5).await;
+    wait_until("the state lists the engine's servers", async || autopilot.state().servers.len() == 5).await;
     let before = autopilot.state().at;
-    until("rounds continue", || autopilot.state().at > before + Duration::from_millis(400)).await;
+    wait_until("rounds continue", async || autopilot.state().at > before + Duration::from_millis(400)).await;
     assert!(!autopilot.state().healthy && cluster.performed().is_empty());
     // At most one call of each kind is blocked, however many rounds ran.
     assert!(guard.0.waiting() <= 7, "{} threads are blocked", guard.0.waiting());
     guard.0.set_closed(false);
-    until("the dead server is removed", || is_dead_server_removed(&cluster)).await;
+    wait_until("the dead server is removed", async || is_dead_server_removed(&cluster)).await;
     guard.0.set_closed(true);
     assert_stops(&autopilot).await;
 }
@@ -346,7 +335,7 @@ async fn blocked_engine_does_not_prevent_stop() {
     }
     assert_eq!(guard.0.waiting(), 1, "repeated requests should block only one thread");
     guard.0.set_closed(false);
-    until("the dead server is removed", || is_dead_server_removed(&cluster)).await;
+    wait_until("the dead server is removed", async || is_dead_server_removed(&cluster)).await;
     guard.0.set_closed(true);
     assert!(autopilot.add_server("n6", "n6:1").await.is_err());
     assert_stops(&autopilot).await;
@@ -361,9 +350,10 @@ async fn blocked_promoter_is_reported_and_not_called_again() {
         guard.0.set_closed(true);
         let promoter = FaultyPromoter { at, then: Box::new(move || gate.pass()) };
         let autopilot = builder(cluster.clone(), application).promoter(promoter).start(TERM).await;
-        until("the fault is reported", || reports_promoter_fault(&autopilot)).await;
+        wait_until("the fault is reported", async || reports_promoter_fault(&autopilot)).await;
         let before = autopilot.state().at;
-        until("rounds continue", || autopilot.state().at > before + Duration::from_millis(400)).await;
+        wait_until("rounds continue", async || autopilot.state().at > before + Duration::from_millis(400))
+            .await;
         let state = autopilot.state();
         let standby = state.server(&"n4".into()).unwrap();
         assert!(standby.health.healthy, "health checks should continue");
@@ -377,8 +367,8 @@ async fn blocked_promoter_is_reported_and_not_called_again() {
             autopilot::core::replay(autopilot.records().await.unwrap(), Config::clone, &StablePromoter);
         assert!(!replayed.is_empty() && !replayed.iter().any(ReplayedRound::differs), "{replayed:?}");
         guard.0.set_closed(false);
-        until("the dead server is removed", || is_dead_server_removed(&cluster)).await;
-        until("the fault clears", || !reports_promoter_fault(&autopilot)).await;
+        wait_until("the dead server is removed", async || is_dead_server_removed(&cluster)).await;
+        wait_until("the fault clears", async || !reports_promoter_fault(&autopilot)).await;
         guard.0.set_closed(true);
         assert_stops(&autopilot).await;
     }
@@ -390,7 +380,7 @@ async fn panicking_or_invalid_promoter_is_reported() {
         let (cluster, application) = five_servers();
         let promoter = FaultyPromoter { at, then: Box::new(|| panic!("injected panic")) };
         let autopilot = builder(cluster.clone(), application).promoter(promoter).start(TERM).await;
-        until("the fault is reported", || reports_promoter_fault(&autopilot)).await;
+        wait_until("the fault is reported", async || reports_promoter_fault(&autopilot)).await;
         let state = autopilot.state();
         // The dead server may already have been removed.
         assert!((4..=5).contains(&state.servers.len()) && state.quorum == 2, "{at:?}: {state:?}");
@@ -401,9 +391,9 @@ async fn panicking_or_invalid_promoter_is_reported() {
     }
     let (cluster, application) = five_servers();
     let autopilot = builder(cluster.clone(), application).promoter(InvalidPromoter).start(TERM).await;
-    until("the fault is reported", || reports_promoter_fault(&autopilot)).await;
+    wait_until("the fault is reported", async || reports_promoter_fault(&autopilot)).await;
     let before = autopilot.state().at;
-    until("rounds continue", || autopilot.state().at > before + Duration::from_millis(400)).await;
+    wait_until("rounds continue", async || autopilot.state().at > before + Duration::from_millis(400)).await;
     assert_stops(&autopilot).await;
     let view = cluster.view().await.unwrap();
     assert!(view.is_leader && view.configuration.is_voter(&"n1".into()), "the leader stays: {view:?}");
@@ -456,7 +446,7 @@ async fn invalid_application_data_causes_no_changes() {
     let autopilot =
         builder(cluster.clone(), InvalidApplication { config_calls: AtomicUsize::new(0) }).start(TERM).await;
     let before = autopilot.state().at;
-    until("rounds continue", || autopilot.state().at > before + Duration::from_millis(400)).await;
+    wait_until("rounds continue", async || autopilot.state().at > before + Duration::from_millis(400)).await;
     let state = autopilot.state();
     assert_eq!((state.servers.len(), state.healthy), (5, false), "unknown servers must not become members");
     assert_eq!(state.healthy_voters_count(), 1, "only the leader should be healthy");
@@ -476,6 +466,6 @@ async fn blocked_engine_holds_one_thread_across_restarts() {
     let autopilot = builder.start(TERM).await;
     assert_eq!(guard.0.waiting(), 1, "repeated runs should block only one thread");
     guard.0.set_closed(false);
-    until("the dead server is removed", || is_dead_server_removed(&cluster)).await;
+    wait_until("the dead server is removed", async || is_dead_server_removed(&cluster)).await;
     assert_stops(&autopilot).await;
 }

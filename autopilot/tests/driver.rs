@@ -9,40 +9,21 @@ use autopilot::error::{AddServerError, RemoveServerError};
 use autopilot::membership::{AddServerOutcome, Configuration, DeadClass};
 use autopilot::testing::{Behaviour, FakeApplication, FakeCluster, runtime_clock};
 use autopilot::{
-    ApplicationIntegration, Autopilot, Builder, Capabilities, Cluster, ClusterError, ClusterView, Config,
-    EventKind, KnownServer, Leadership, LogIndex, NodeStatus, RequestError, Server, ServerAddress, ServerId,
-    Status, Term, WatchedLeadership, supervise,
+    ApplicationIntegration, Autopilot, Capabilities, Cluster, ClusterError, ClusterView, Config, EventKind,
+    KnownServer, Leadership, LogIndex, NodeStatus, RequestError, Server, ServerAddress, ServerId, Status,
+    Term, WatchedLeadership, supervise,
 };
 use tokio::sync::{broadcast, watch};
 use tokio::time::{sleep, timeout};
 
-/// By the clock of the runtime, which is paused.
-fn autopilot_for(cluster: impl Cluster, application: impl ApplicationIntegration) -> Builder {
-    Autopilot::builder(cluster, application).clock(runtime_clock())
-}
-
-const TERM: Term = Term(1);
-
-fn id(text: &str) -> ServerId {
-    text.into()
-}
-
-fn cluster(voters: &[&str], nonvoters: &[&str]) -> FakeCluster {
-    let address = |id: &str| format!("{id}.test:8300");
-    let voters = voters.iter().map(|id| Server::voter(*id, address(id)));
-    let nonvoters = nonvoters.iter().map(|id| Server::nonvoter(*id, address(id)));
-    FakeCluster::new(voters.chain(nonvoters).collect())
-}
+use crate::support::fakes::{TERM, autopilot_for, fake_cluster};
+use crate::support::{id, poll, sleep_secs, wait_until};
 
 /// An application that knows `ids` and uses `Config::reference()`. The `overrides` tests cover the default rules.
 fn reference_application(ids: &[&str]) -> FakeApplication {
     let application = FakeApplication::knowing(ids);
     application.set_config(Some(Config::reference()));
     application
-}
-
-async fn seconds(seconds: u64) {
-    sleep(Duration::from_secs(seconds)).await;
 }
 
 fn drain_events(
@@ -58,7 +39,8 @@ fn drain_events(
 #[tokio::test(start_paused = true)]
 async fn first_state_is_ready_when_start_returns() {
     let application = reference_application(&["n1", "n2", "n3"]);
-    let autopilot = autopilot_for(cluster(&["n1", "n2", "n3"], &[]), application.clone()).start(TERM).await;
+    let autopilot =
+        autopilot_for(fake_cluster(&["n1", "n2", "n3"], &[]), application.clone()).start(TERM).await;
     assert_eq!(autopilot.status(), Status::Running);
     let state = autopilot.state();
     assert!(state.healthy);
@@ -72,7 +54,7 @@ async fn first_state_is_ready_when_start_returns() {
 
 #[tokio::test(start_paused = true)]
 async fn new_leader_awaits_first_responses_before_reporting_health() {
-    let cluster = cluster(&["n1", "n2", "n3"], &[]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
     let application = reference_application(&["n1", "n2", "n3"]);
     for voter in ["n2", "n3"] {
         cluster.edit(|view| view.stats.get_mut(&id(voter)).unwrap().last_contact = None);
@@ -92,7 +74,7 @@ async fn new_leader_awaits_first_responses_before_reporting_health() {
 
 #[tokio::test(start_paused = true)]
 async fn unresponsive_voter_does_not_block_first_state() {
-    let cluster = cluster(&["n1", "n2", "n3"], &[]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
     let application = reference_application(&["n1", "n2", "n3"]);
     cluster.edit(|view| view.stats.get_mut(&id("n3")).unwrap().last_contact = None);
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
@@ -111,19 +93,19 @@ async fn unresponsive_voter_does_not_block_first_state() {
 
 #[tokio::test(start_paused = true)]
 async fn new_server_is_promoted_only_after_probation() {
-    let cluster = cluster(&["n1"], &[]);
+    let cluster = fake_cluster(&["n1"], &[]);
     let application = reference_application(&["n1", "n2"]);
     let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
     let mut events = autopilot.events();
     let added = autopilot.add_server("n2", "n2.test:8300").await.unwrap();
     assert!(matches!(added, AddServerOutcome::Added { removed, .. } if removed.is_empty()));
     cluster.in_contact("n2");
-    seconds(9).await;
+    sleep_secs(9).await;
     assert_eq!(cluster.voters(), [id("n1")]);
     let blocked = autopilot.state().servers[&id("n2")].blocked_by.clone().unwrap();
     assert_eq!(blocked.code(), "probation");
     assert!(blocked.earliest.unwrap() > autopilot.now());
-    seconds(15).await;
+    sleep_secs(15).await;
     assert_eq!(cluster.voters(), [id("n1"), id("n2")]);
     assert_eq!(autopilot.state().voters.len(), 2, "the state should show the promotion at once");
     let emitted = drain_events(&mut events);
@@ -134,10 +116,10 @@ async fn new_server_is_promoted_only_after_probation() {
 
 #[tokio::test(start_paused = true)]
 async fn pending_steps_continue_at_every_update() {
-    let cluster = cluster(&["n1"], &["n2", "n3", "n4"]);
+    let cluster = fake_cluster(&["n1"], &["n2", "n3", "n4"]);
     let application = reference_application(&["n1", "n2", "n3", "n4"]);
     let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
-    seconds(17).await;
+    sleep_secs(17).await;
     assert_eq!(cluster.voters().len(), 4, "10 s of probation, then one promotion per update");
     let changes = cluster.performed().len();
     assert_eq!(changes, 3);
@@ -146,30 +128,30 @@ async fn pending_steps_continue_at_every_update() {
 
 #[tokio::test(start_paused = true)]
 async fn disabled_reconciliation_makes_no_changes() {
-    let cluster = cluster(&["n1"], &["n2"]);
+    let cluster = fake_cluster(&["n1"], &["n2"]);
     let application = reference_application(&["n1", "n2"]);
     let builder = autopilot_for(cluster.clone(), application).reconciliation(false);
     let autopilot = builder.start(TERM).await;
-    seconds(60).await;
+    sleep_secs(60).await;
     assert_eq!(cluster.performed(), []);
     let blocked = autopilot.state().servers[&id("n2")].blocked_by.clone().unwrap();
     assert_eq!(blocked.code(), "reconciliation-disabled");
     autopilot.enable_reconciliation();
     assert!(autopilot.is_reconciliation_enabled());
-    seconds(12).await;
+    sleep_secs(12).await;
     assert_eq!(cluster.voters().len(), 2);
     autopilot.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn cleanup_removes_dead_servers_and_notifies_application() {
-    let cluster = cluster(&["n1", "n2", "n3"], &["n4"]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
     let application = reference_application(&["n1", "n2", "n3"]);
     application.status("n3", NodeStatus::Failed);
     cluster.silent("n3", Duration::from_secs(60));
     cluster.silent("n4", Duration::from_secs(60));
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
-    seconds(20).await;
+    sleep_secs(20).await;
     assert_eq!(cluster.ids(), [id("n1"), id("n2")]);
     assert_eq!(application.forgotten(), [id("n3")]);
     autopilot.stop().await;
@@ -177,21 +159,21 @@ async fn cleanup_removes_dead_servers_and_notifies_application() {
 
 #[tokio::test(start_paused = true)]
 async fn clock_jump_suspends_removals() {
-    let cluster = cluster(&["n1", "n2", "n3"], &["n4"]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
     let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
     let (time, jump_secs) = (runtime_clock(), Arc::new(AtomicU64::new(0)));
     let offset = jump_secs.clone();
     let clock = Clock::new(move || time.now() + Duration::from_secs(offset.load(Ordering::Relaxed)));
     let autopilot = Autopilot::builder(cluster.clone(), application.clone()).clock(clock).start(TERM).await;
     let (mut events, start) = (autopilot.events(), autopilot.now());
-    seconds(20).await;
+    sleep_secs(20).await;
     assert!(drain_events(&mut events).iter().all(|(what, ..)| *what != EventKind::Suspended));
 
     // The machine was suspended, so the clock jumps but timers do not. n4 has been dead for longer than any grace period.
     jump_secs.fetch_add(3_600, Ordering::Relaxed);
     application.status("n4", NodeStatus::Failed);
     cluster.silent("n4", Duration::from_secs(3_600));
-    seconds(9).await;
+    sleep_secs(9).await;
     let suspended = drain_events(&mut events).into_iter().find(|(what, ..)| *what == EventKind::Suspended);
     assert_eq!(suspended.map(|(.., reason)| reason), Some("suspended"));
     assert_eq!(cluster.ids().len(), 4);
@@ -201,7 +183,7 @@ async fn clock_jump_suspends_removals() {
 
 #[tokio::test(start_paused = true)]
 async fn requested_cleanup_reports_removed_and_kept_servers() {
-    let cluster = cluster(&["n1", "n2", "n3"], &["n4", "n5"]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4", "n5"]);
     let application = reference_application(&["n1", "n2", "n3", "n4"]);
     application.set_config(Some(Config {
         cleanup_dead_servers: false,
@@ -228,7 +210,7 @@ async fn requested_cleanup_reports_removed_and_kept_servers() {
 
 #[tokio::test(start_paused = true)]
 async fn removal_refused_by_engine_is_reported() {
-    let cluster = cluster(&["n1", "n2", "n3"], &[]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
     let application = reference_application(&["n1", "n2"]);
     let autopilot = autopilot_for(cluster.clone(), application).reconciliation(false).start(TERM).await;
     cluster.fail_next(ClusterError::OutcomeUnknown { reason: "leadership was lost".into() });
@@ -240,17 +222,17 @@ async fn removal_refused_by_engine_is_reported() {
 
 #[tokio::test(start_paused = true)]
 async fn step_planned_on_outdated_configuration_is_rejected() {
-    let cluster = cluster(&["n1"], &["n2"]);
+    let cluster = fake_cluster(&["n1"], &["n2"]);
     let application = reference_application(&["n1", "n2"]);
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
     let mut events = autopilot.events();
-    seconds(8).await;
+    sleep_secs(8).await;
     cluster.fail_next(ClusterError::ConfigurationMoved { index: LogIndex(7) });
-    seconds(3).await;
+    sleep_secs(3).await;
     assert_eq!(cluster.performed(), []);
     let emitted = drain_events(&mut events);
     assert_eq!(emitted, [(EventKind::Failed, "n2".into(), "engine-refused")]);
-    seconds(12).await;
+    sleep_secs(12).await;
     assert_eq!(cluster.voters().len(), 2, "the step should be planned again on the current configuration");
     autopilot.stop().await;
 }
@@ -258,11 +240,11 @@ async fn step_planned_on_outdated_configuration_is_rejected() {
 #[tokio::test(start_paused = true)]
 async fn no_changes_after_term_change_or_leadership_loss() {
     for (term, is_leader) in [(Term(2), true), (TERM, false)] {
-        let cluster = cluster(&["n1"], &["n2", "n3"]);
+        let cluster = fake_cluster(&["n1"], &["n2", "n3"]);
         let application = reference_application(&["n1", "n2"]);
         let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
         cluster.edit(|view| (view.term, view.is_leader) = (term, is_leader));
-        seconds(60).await;
+        sleep_secs(60).await;
         assert_eq!(cluster.performed(), []);
         let error = autopilot.add_server("n9", "n9:1").await.unwrap_err();
         assert!(
@@ -277,7 +259,7 @@ async fn no_changes_after_term_change_or_leadership_loss() {
 
 #[tokio::test(start_paused = true)]
 async fn s2_stop_clears_state_and_restart_begins_fresh() {
-    let cluster = cluster(&["n1"], &["n2"]);
+    let cluster = fake_cluster(&["n1"], &["n2"]);
     let application = reference_application(&["n1", "n2"]);
     let builder = autopilot_for(cluster.clone(), application.clone());
     for _ in 0..20 {
@@ -290,9 +272,9 @@ async fn s2_stop_clears_state_and_restart_begins_fresh() {
         assert!(application.states().last().unwrap().is_empty(), "the application should be notified");
         assert_eq!(autopilot.voters_count().await, Err(RequestError::NotRunning));
     }
-    seconds(9).await;
+    sleep_secs(9).await;
     let second_run = builder.start(TERM).await;
-    seconds(9).await;
+    sleep_secs(9).await;
     assert_eq!(cluster.performed(), [], "a new run should restart probation");
     second_run.stop().await;
 }
@@ -300,18 +282,18 @@ async fn s2_stop_clears_state_and_restart_begins_fresh() {
 #[tokio::test(start_paused = true)]
 async fn hung_or_panicking_application_only_delays_autopilot() {
     for behaviour in [Behaviour::Hang, Behaviour::Panic] {
-        let cluster = cluster(&["n1", "n2", "n3"], &["n4"]);
+        let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
         cluster.silent("n4", Duration::from_secs(60));
         let application = reference_application(&["n1", "n2", "n3"]);
         application.behave(behaviour);
         let builder = autopilot_for(cluster.clone(), application.clone());
         let autopilot = timeout(Duration::from_secs(2), builder.start(TERM)).await.expect("start is bounded");
-        seconds(60).await;
+        sleep_secs(60).await;
         assert_eq!(cluster.performed(), [], "no removal while the application does not respond");
         assert_eq!(autopilot.state().servers.len(), 4, "the state should still list the engine's servers");
         assert!(!autopilot.state().healthy);
         application.behave(Behaviour::Answer);
-        seconds(30).await;
+        sleep_secs(30).await;
         assert!(autopilot.state().healthy, "{behaviour:?}: {:#?}", autopilot.state());
         assert_eq!(cluster.ids().len(), 3, "the stale server should be removed");
         application.behave(behaviour);
@@ -323,7 +305,7 @@ async fn hung_or_panicking_application_only_delays_autopilot() {
 #[tokio::test(start_paused = true)]
 async fn hung_or_panicking_engine_does_not_prevent_stop() {
     for behaviour in [Behaviour::Hang, Behaviour::Panic] {
-        let cluster = cluster(&["n1"], &["n2"]);
+        let cluster = fake_cluster(&["n1"], &["n2"]);
         let application = reference_application(&["n1", "n2"]);
         cluster.views(behaviour);
         let builder = autopilot_for(cluster.clone(), application);
@@ -333,7 +315,7 @@ async fn hung_or_panicking_engine_does_not_prevent_stop() {
         cluster.views(Behaviour::Answer);
         cluster.changes(behaviour);
         let mut events = autopilot.events();
-        seconds(30).await;
+        sleep_secs(30).await;
         let emitted = drain_events(&mut events);
         assert!(emitted.contains(&(EventKind::Failed, "n2".into(), "engine-refused")), "{emitted:?}");
         let handle = autopilot.clone();
@@ -348,14 +330,14 @@ async fn hung_or_panicking_engine_does_not_prevent_stop() {
 
 #[tokio::test(start_paused = true)]
 async fn unresponsive_engine_clears_state() {
-    let cluster = cluster(&["n1"], &[]);
+    let cluster = fake_cluster(&["n1"], &[]);
     let autopilot = autopilot_for(cluster.clone(), reference_application(&["n1"])).start(TERM).await;
     assert!(autopilot.state().healthy);
     cluster.views(Behaviour::Hang);
-    seconds(30).await;
+    sleep_secs(30).await;
     assert!(autopilot.state().is_empty() && !autopilot.state().healthy);
     cluster.views(Behaviour::Answer);
-    seconds(5).await;
+    sleep_secs(5).await;
     assert!(autopilot.state().healthy);
     autopilot.stop().await;
 }
@@ -394,9 +376,9 @@ async fn s9_state_can_be_read_inside_notification() {
         autopilot: parking_lot::Mutex::new(None),
         notifications: parking_lot::Mutex::new(0),
     });
-    let autopilot = autopilot_for(cluster(&["n1"], &[]), application.clone()).start(TERM).await;
+    let autopilot = autopilot_for(fake_cluster(&["n1"], &[]), application.clone()).start(TERM).await;
     *application.autopilot.lock() = Some(autopilot.clone());
-    seconds(11).await;
+    sleep_secs(11).await;
     assert_eq!(*application.notifications.lock(), 5);
     *application.autopilot.lock() = None;
     autopilot.stop().await;
@@ -405,7 +387,7 @@ async fn s9_state_can_be_read_inside_notification() {
 // The task that owns the state also computes on-demand states, and does not store them.
 #[tokio::test(start_paused = true)]
 async fn s8_on_demand_state_is_fresh_and_not_stored() {
-    let (cluster, application) = (cluster(&["n1"], &[]), reference_application(&["n1"]));
+    let (cluster, application) = (fake_cluster(&["n1"], &[]), reference_application(&["n1"]));
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
     let (before, notifications) = (autopilot.state(), application.states().len());
     let records = autopilot.records().await.unwrap().len();
@@ -418,7 +400,7 @@ async fn s8_on_demand_state_is_fresh_and_not_stored() {
     assert_eq!(application.states().len(), notifications, "the application must not be notified");
     let after = autopilot.records().await.unwrap();
     assert_eq!(after.len(), records);
-    seconds(2).await;
+    sleep_secs(2).await;
     let next = autopilot.records().await.unwrap().last().unwrap().inputs.clone();
     assert_eq!(
         next.memory.last_state_at,
@@ -430,7 +412,7 @@ async fn s8_on_demand_state_is_fresh_and_not_stored() {
 
 #[tokio::test(start_paused = true)]
 async fn requests_add_move_replace_and_remove_servers() {
-    let cluster = cluster(&["n1", "n2", "n3"], &[]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
     let application = reference_application(&["n1", "n2", "n3", "n4"]);
     let autopilot = autopilot_for(cluster.clone(), application).reconciliation(false).start(TERM).await;
     assert_eq!(autopilot.add_server("n2", "n2.test:8300").await, Ok(AddServerOutcome::Unchanged));
@@ -453,7 +435,7 @@ async fn requests_add_move_replace_and_remove_servers() {
 
 #[tokio::test(start_paused = true)]
 async fn address_takeover_protects_live_servers_and_quorum() {
-    let cluster = cluster(&["n1", "n2", "n3"], &[]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
     let application = reference_application(&["n1", "n2", "n3"]);
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
     // n9 claims the address of a server that still responds.
@@ -479,7 +461,7 @@ async fn address_takeover_protects_live_servers_and_quorum() {
 
 #[tokio::test(start_paused = true)]
 async fn address_takeover_respects_min_quorum() {
-    let cluster = cluster(&["n1", "n2", "n3", "n4"], &[]);
+    let cluster = fake_cluster(&["n1", "n2", "n3", "n4"], &[]);
     let application = reference_application(&["n1", "n2", "n3", "n4"]);
     application.set_config(Some(Config { min_quorum: 4, ..Config::reference() }));
     let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
@@ -492,7 +474,7 @@ async fn address_takeover_respects_min_quorum() {
 
 #[tokio::test(start_paused = true)]
 async fn requests_are_audited_with_inputs_even_on_failure() {
-    let cluster = cluster(&["n1", "n2", "n3"], &[]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
     let application = reference_application(&["n1", "n2", "n3"]);
     let builder = autopilot_for(cluster.clone(), application).reconciliation(false);
     let autopilot = builder.start(TERM).await;
@@ -520,7 +502,7 @@ async fn requests_are_audited_with_inputs_even_on_failure() {
 #[tokio::test(start_paused = true)]
 async fn removal_with_unknown_outcome_is_recorded_once_observed() {
     for automatic in [false, true] {
-        let cluster = cluster(&["n1", "n2", "n3", "n4", "n5"], &[]);
+        let cluster = fake_cluster(&["n1", "n2", "n3", "n4", "n5"], &[]);
         let application = reference_application(&["n1", "n2", "n3", "n4", "n5"]);
         let builder = autopilot_for(cluster.clone(), application.clone());
         let autopilot = builder.start(TERM).await;
@@ -529,7 +511,7 @@ async fn removal_with_unknown_outcome_is_recorded_once_observed() {
         match automatic {
             true => {
                 application.status("n5", NodeStatus::Left);
-                seconds(11).await;
+                sleep_secs(11).await;
             }
             false => drop(autopilot.remove_server("n5").await.unwrap_err()),
         }
@@ -539,7 +521,7 @@ async fn removal_with_unknown_outcome_is_recorded_once_observed() {
             view.configuration = view.configuration.apply(&removal).unwrap();
             view.configuration_index = LogIndex(view.configuration_index.0 + 50);
         });
-        seconds(3).await;
+        sleep_secs(3).await;
         let tombstones = autopilot.tombstones().await.unwrap();
         assert_eq!(tombstones.len(), 1);
         let index = cluster.view().await.unwrap().configuration_index;
@@ -623,7 +605,7 @@ impl Cluster for StepsDownEngine {
 #[tokio::test(start_paused = true)]
 async fn change_that_ends_leadership_still_emits_event() {
     for drained in [false, true] {
-        let inner = cluster(&["n1", "n2", "n3"], &[]);
+        let inner = fake_cluster(&["n1", "n2", "n3"], &[]);
         let application = reference_application(&["n1", "n2", "n3"]);
         let (leadership, watched) = watch::channel(Leadership::Leader { term: TERM });
         let engine = StepsDownEngine { inner: inner.clone(), leadership };
@@ -653,7 +635,7 @@ async fn change_that_ends_leadership_still_emits_event() {
 
 #[tokio::test(start_paused = true)]
 async fn leadership_transfer_responds_although_run_ends() {
-    let inner = cluster(&["n1", "n2", "n3"], &[]);
+    let inner = fake_cluster(&["n1", "n2", "n3"], &[]);
     let (leadership, watched) = watch::channel(Leadership::Leader { term: TERM });
     let engine = StepsDownEngine { inner: inner.clone(), leadership };
     let builder = autopilot_for(engine, reference_application(&["n1", "n2", "n3"]));
@@ -666,7 +648,7 @@ async fn leadership_transfer_responds_although_run_ends() {
 
 #[tokio::test(start_paused = true)]
 async fn uncommitted_configuration_blocks_changes() {
-    let cluster = cluster(&["n1", "n2", "n3"], &[]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
     let autopilot =
         autopilot_for(cluster.clone(), reference_application(&["n1", "n2", "n3"])).start(TERM).await;
     cluster.edit(|view| view.configuration_committed = false);
@@ -687,13 +669,13 @@ async fn uncommitted_configuration_blocks_changes() {
 #[tokio::test(start_paused = true)]
 async fn change_from_earlier_term_requires_unchanged_configuration() {
     for moved in [false, true] {
-        let cluster = cluster(&["n1", "n2", "n3"], &["n4"]);
+        let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
         let engine = ReelectedEngine { inner: cluster.clone(), moved };
         let autopilot =
             autopilot_for(engine, reference_application(&["n1", "n2", "n3", "n4"])).start(TERM).await;
         let mut events = autopilot.events();
         let before = cluster.view().await.unwrap();
-        seconds(30).await;
+        sleep_secs(30).await;
         let view = cluster.view().await.unwrap();
         let refused = drain_events(&mut events).into_iter().any(|(what, ..)| what == EventKind::Failed);
         assert_eq!((refused, view.configuration.is_voter(&id("n4"))), (moved, !moved));
@@ -760,13 +742,13 @@ impl Cluster for ReelectedEngine {
 
 #[tokio::test(start_paused = true)]
 async fn refusal_is_reported_once() {
-    let cluster = cluster(&["n1", "n2", "n3"], &[]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
     let application = reference_application(&["n1", "n2", "n3"]);
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
     let mut events = autopilot.events();
     application.status("n2", NodeStatus::Failed);
     application.status("n3", NodeStatus::Failed);
-    seconds(60).await;
+    sleep_secs(60).await;
     let emitted = drain_events(&mut events);
     let refusals: Vec<_> = emitted.iter().filter(|(what, ..)| *what == EventKind::Refused).collect();
     assert_eq!(refusals.len(), 2, "{emitted:?}");
@@ -776,7 +758,7 @@ async fn refusal_is_reported_once() {
 
 #[tokio::test(start_paused = true)]
 async fn supervisor_starts_and_stops_with_leadership() {
-    let cluster = cluster(&["n1"], &[]);
+    let cluster = fake_cluster(&["n1"], &[]);
     let application = reference_application(&["n1"]);
     let (leadership, watched) = watch::channel(Leadership::Follower);
     let supervisor = supervise(WatchedLeadership::from(watched), autopilot_for(cluster, application.clone()));
@@ -793,7 +775,7 @@ async fn supervisor_starts_and_stops_with_leadership() {
     assert_eq!(first.status(), Status::NotRunning, "two runs must not overlap");
     leadership.send_replace(Leadership::Follower);
     changes.wait_for(Option::is_none).await.unwrap();
-    seconds(1).await;
+    sleep_secs(1).await;
     assert_eq!(second.status(), Status::NotRunning);
     assert!(second.state().is_empty());
     leadership.send_replace(Leadership::Leader { term: Term(6) });
@@ -829,7 +811,7 @@ async fn application_stats_override_engine_stats() {
 
     let application = reference_application(&["n1", "n2", "n3"]);
     application.status("n3", NodeStatus::Left);
-    let cluster = cluster(&["n1", "n2", "n3"], &[]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
     let autopilot = autopilot_for(cluster, EmptyStats(application)).start(TERM).await;
     let state = autopilot.state();
     assert_eq!(state.servers[&id("n2")].health.reasons[0].code(), "no-stats");
@@ -839,7 +821,7 @@ async fn application_stats_override_engine_stats() {
 
 #[tokio::test(start_paused = true)]
 async fn builder_allows_one_run_at_a_time() {
-    let builder = autopilot_for(cluster(&["n1"], &[]), reference_application(&["n1"]));
+    let builder = autopilot_for(fake_cluster(&["n1"], &[]), reference_application(&["n1"]));
     let first = builder.start(TERM).await;
     let second = builder.clone().start(TERM).await;
     assert_eq!((first.status(), second.status()), (Status::NotRunning, Status::Running));
@@ -857,15 +839,17 @@ async fn panicking_leadership_source_stops_the_run() {
             match self.0 {
                 1 => Some(Leadership::Leader { term: TERM }),
                 _ => {
-                    seconds(5).await;
+                    sleep_secs(5).await;
                     panic!("injected panic")
                 }
             }
         }
     }
 
-    let supervisor =
-        supervise(PanickingSource(0), autopilot_for(cluster(&["n1"], &[]), reference_application(&["n1"])));
+    let supervisor = supervise(
+        PanickingSource(0),
+        autopilot_for(fake_cluster(&["n1"], &[]), reference_application(&["n1"])),
+    );
     let mut changes = supervisor.changes();
     let run = changes.wait_for(Option::is_some).await.unwrap().clone().unwrap();
     while changes.changed().await.is_ok() {}
@@ -915,11 +899,11 @@ async fn slow_application_only_delays_steps() {
         (short, Duration::ZERO, Duration::from_secs(3_600)),
     ];
     for (intervals, query_delay, notify_delay) in cases {
-        let cluster = cluster(&["n1"], &["n2"]);
+        let cluster = fake_cluster(&["n1"], &["n2"]);
         let application =
             SlowApplication { inner: reference_application(&["n1", "n2"]), query_delay, notify_delay };
         let autopilot = autopilot_for(cluster.clone(), application).intervals(intervals).start(TERM).await;
-        seconds(60).await;
+        sleep_secs(60).await;
         assert_eq!(cluster.voters().len(), 2, "{query_delay:?} {notify_delay:?}");
         autopilot.stop().await;
     }
@@ -927,7 +911,7 @@ async fn slow_application_only_delays_steps() {
 
 #[tokio::test(start_paused = true)]
 async fn outdated_step_is_skipped_and_reported() {
-    let cluster = cluster(&["n1", "n2", "n3"], &["n4", "n5"]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4", "n5"]);
     let application = reference_application(&["n1", "n2", "n3", "n4", "n5"]);
     application.status("n5", NodeStatus::Failed);
     cluster.silent("n5", Duration::from_secs(60));
@@ -941,16 +925,10 @@ async fn outdated_step_is_skipped_and_reported() {
         ..autopilot::config::Intervals::default()
     };
     let autopilot = autopilot_for(cluster.clone(), application).intervals(intervals).start(TERM).await;
-    let outdated_plan = async {
-        loop {
-            let plan = autopilot.last_plan();
-            if plan.decisions.iter().any(|decision| decision.reason.code() == "outdated") {
-                return plan;
-            }
-            sleep(short / 10).await;
-        }
-    };
-    let plan = timeout(short * 60, outdated_plan).await.expect("the plan should report an outdated step");
+    let is_outdated = |decision: &autopilot::plan::Decision| decision.reason.code() == "outdated";
+    let outdated_plan =
+        async || Some(autopilot.last_plan()).filter(|plan| plan.decisions.iter().any(is_outdated));
+    let plan = poll(outdated_plan).await.expect("the plan should report an outdated step");
     assert_eq!(plan.step, None);
     let report = autopilot.remove_dead_servers().await.unwrap();
     assert_eq!(report.removed, []);
@@ -965,13 +943,13 @@ async fn outdated_step_is_skipped_and_reported() {
 #[tokio::test(start_paused = true)]
 async fn retried_change_is_audited_once() {
     for hangs_for in [25, 45] {
-        let cluster = cluster(&["n1"], &["n2"]);
+        let cluster = fake_cluster(&["n1"], &["n2"]);
         let autopilot =
             autopilot_for(cluster.clone(), reference_application(&["n1", "n2"])).start(TERM).await;
         cluster.changes(Behaviour::Hang);
-        seconds(hangs_for).await;
+        sleep_secs(hangs_for).await;
         cluster.changes(Behaviour::Answer);
-        seconds(60).await;
+        sleep_secs(60).await;
         assert_eq!(cluster.voters().len(), 2);
         let audit = autopilot.audit().await.unwrap();
         let promotions = audit.iter().filter(|event| event.what == EventKind::Promoted).count();
@@ -985,30 +963,25 @@ async fn unbounded_intervals_are_clamped() {
     let longest = Duration::MAX;
     let intervals =
         autopilot::config::Intervals { update: longest, reconcile: longest, query: longest, change: longest };
-    let autopilot = autopilot_for(cluster(&["n1"], &[]), reference_application(&["n1"]))
+    let autopilot = autopilot_for(fake_cluster(&["n1"], &[]), reference_application(&["n1"]))
         .intervals(intervals)
         .start(TERM)
         .await;
-    seconds(60).await;
+    sleep_secs(60).await;
     assert_eq!((autopilot.status(), autopilot.state().servers.len()), (Status::Running, 1));
     autopilot.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn slow_change_does_not_restart_probation() {
-    let cluster = cluster(&["n1"], &["n2", "n3"]);
+    let cluster = fake_cluster(&["n1"], &["n2", "n3"]);
     let short = Duration::from_millis(500);
     let autopilot =
         autopilot_for(cluster.clone(), reference_application(&["n1", "n2", "n3"])).update_interval(short);
     let autopilot = autopilot.start(TERM).await;
     cluster.changes(Behaviour::Delay(short * 4));
-    let first_promotion = async {
-        while cluster.voters().len() < 2 {
-            sleep(short).await;
-        }
-    };
-    timeout(Duration::from_secs(60), first_promotion).await.expect("the first standby should be promoted");
-    seconds(4).await;
+    wait_until("the first standby is promoted", async || cluster.voters().len() >= 2).await;
+    sleep_secs(4).await;
     assert_eq!(cluster.voters().len(), 3, "{:?}", autopilot.last_plan());
     autopilot.stop().await;
 }

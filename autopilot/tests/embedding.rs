@@ -5,22 +5,20 @@ use std::time::Duration;
 use async_trait::async_trait;
 use autopilot::membership::Configuration;
 use autopilot::overrides::Actor;
-use autopilot::testing::{Behaviour, FakeApplication, FakeCluster, runtime_clock};
+use autopilot::testing::{Behaviour, FakeApplication, FakeCluster};
 use autopilot::{
-    ApplicationError, ApplicationIntegration, Autopilot, Builder, Cluster, Config, KnownServer, NodeStatus,
-    Server, Severity, Term, supervise,
+    ApplicationError, ApplicationIntegration, Autopilot, Builder, Config, KnownServer, NodeStatus, Server,
+    Severity, Term, supervise,
 };
 use raft::Raft;
 use raft::transport::MemoryNetwork;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use crate::raft::{Nothing, server};
+use crate::support::fakes::autopilot_for;
+use crate::support::server::TestServer;
+use crate::support::wait_until;
 
 const IDS: [&str; 4] = ["n1", "n2", "n3", "n4"];
-
-fn builder(cluster: impl Cluster, application: impl ApplicationIntegration) -> Builder {
-    Autopilot::builder(cluster, application).clock(runtime_clock())
-}
 
 fn finding_codes(autopilot: &Autopilot) -> Vec<String> {
     autopilot.findings().iter().map(|finding| finding.code.clone()).collect()
@@ -29,15 +27,6 @@ fn finding_codes(autopilot: &Autopilot) -> Vec<String> {
 fn three_voters() -> (FakeCluster, FakeApplication) {
     let voters = IDS[..3].iter().map(|id| Server::voter(*id, format!("{id}.test:8300")));
     (FakeCluster::new(voters.collect()), FakeApplication::knowing(&IDS[..3]))
-}
-
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let wait = async {
-        while !holds().await {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(Duration::from_secs(60), wait).await.unwrap_or_else(|_| panic!("timed out: {what}"));
 }
 
 /// Starts four servers, of which the first three vote and n1 leads. Each gets a builder with short intervals.
@@ -52,11 +41,11 @@ async fn servers() -> (Vec<Raft>, Vec<Builder>) {
     }));
     for id in IDS {
         application.know(KnownServer::alive(id, format!("{id}:1")));
-        rafts.push(server(&network, id, Nothing).await);
+        rafts.push(TestServer::start(&network, id).await.raft);
     }
     rafts[0].bootstrap(Configuration::new(vec![Server::voter("n1", "n1:1")])).await.unwrap();
     for id in &IDS[1..3] {
-        until("a voter joins", async || {
+        wait_until("a voter joins", async || {
             rafts[0].add_voter((*id).into(), format!("{id}:1").into(), None).await.is_ok()
         })
         .await;
@@ -76,7 +65,8 @@ async fn one_run_per_server_follows_leadership() {
     for (raft, builder) in rafts.iter().zip(builders).take(2) {
         runs.push(builder.reconciliation(false).start(raft.current_metrics().term).await);
     }
-    until("the follower reports", async || finding_codes(&runs[1]) == ["health-unknown"]).await;
+    wait_until("the follower reports unknown health", async || finding_codes(&runs[1]) == ["health-unknown"])
+        .await;
     let state = runs[1].state();
     assert_eq!(
         (state.is_health_known(), state.healthy, state.severity),
@@ -88,7 +78,8 @@ async fn one_run_per_server_follows_leadership() {
     for turn in 0..4 {
         let (run, next) = (runs[leader].acting_as(Actor::named("ops")), 1 - leader);
         run.enable_reconciliation();
-        until("a cordon", async || run.cordon(format!("gone{turn}"), "").await.is_ok()).await;
+        wait_until("the cordon is accepted", async || run.cordon(format!("gone{turn}"), "").await.is_ok())
+            .await;
         assert_eq!(run.overrides().await.unwrap().cordoned.len(), turn + 1);
         let inherited =
             |kind| run.inherited_audit().iter().filter(|it| it.kind == kind && it.actor == "ops").count();
@@ -97,7 +88,7 @@ async fn one_run_per_server_follows_leadership() {
             "{:?}",
             run.inherited_audit()
         );
-        until("a transfer", async || {
+        wait_until("leadership is transferred", async || {
             let _ = run.transfer_leadership(Some(IDS[next].into())).await;
             rafts[next].verify_leader().await.is_ok()
         })
@@ -106,8 +97,8 @@ async fn one_run_per_server_follows_leadership() {
         leader = next;
     }
     runs[leader].enable_reconciliation();
-    until("n4 joins", async || runs[leader].add_server("n4", "n4:1").await.is_ok()).await;
-    until("n4 votes", async || rafts[leader].configuration().configuration.is_voter(&"n4".into())).await;
+    wait_until("n4 joins", async || runs[leader].add_server("n4", "n4:1").await.is_ok()).await;
+    wait_until("n4 votes", async || rafts[leader].configuration().configuration.is_voter(&"n4".into())).await;
     assert!(runs[leader].state().is_health_known());
 }
 
@@ -116,9 +107,12 @@ async fn removal_of_the_leader_returns_its_index() {
     for _ in 0..3 {
         let (rafts, builders) = servers().await;
         let supervisor = supervise(rafts[0].leadership(), builders[0].clone());
-        until("health", async || supervisor.current().is_some_and(|run| run.state().healthy)).await;
+        wait_until("the cluster is healthy", async || {
+            supervisor.current().is_some_and(|run| run.state().healthy)
+        })
+        .await;
         let index = supervisor.current().unwrap().remove_server("n1").await.unwrap();
-        until("the removal", async || rafts[1].configuration().index == index).await;
+        wait_until("the removal is replicated", async || rafts[1].configuration().index == index).await;
         assert!(rafts[1].configuration().configuration.server(&"n1".into()).is_none());
     }
 }
@@ -126,7 +120,7 @@ async fn removal_of_the_leader_returns_its_index() {
 #[tokio::test(start_paused = true)]
 async fn failing_application_makes_health_unknown() {
     let (cluster, application) = three_voters();
-    let autopilot = builder(cluster.clone(), application.clone()).start(Term(1)).await;
+    let autopilot = autopilot_for(cluster.clone(), application.clone()).start(Term(1)).await;
     application.fail(Some("database is down"));
     sleep(Duration::from_secs(60)).await;
     let state = autopilot.state();
@@ -148,7 +142,7 @@ async fn failing_application_makes_health_unknown() {
 #[tokio::test(start_paused = true)]
 async fn slow_calls_and_invalid_config_are_findings() {
     let (cluster, application) = three_voters();
-    let autopilot = builder(cluster, application.clone()).start(Term(1)).await;
+    let autopilot = autopilot_for(cluster, application.clone()).start(Term(1)).await;
     application.set_config(Some(Config { last_contact_threshold: Duration::ZERO, ..Config::default() }));
     sleep(Duration::from_secs(3)).await;
     assert_eq!(finding_codes(&autopilot), ["invalid-config"]);
@@ -175,8 +169,8 @@ impl ApplicationIntegration for Minimal {
 #[tokio::test(start_paused = true)]
 async fn first_unstored_override_is_a_finding() {
     let (cluster, application) = three_voters();
-    let storing = builder(cluster.clone(), application.clone()).start(Term(1)).await;
-    let minimal = builder(cluster, Minimal(application)).start(Term(1)).await;
+    let storing = autopilot_for(cluster.clone(), application.clone()).start(Term(1)).await;
+    let minimal = autopilot_for(cluster, Minimal(application)).start(Term(1)).await;
     sleep(Duration::from_secs(30)).await;
     assert!(minimal.findings().is_empty());
     for autopilot in [&storing, &minimal] {

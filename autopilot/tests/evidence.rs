@@ -13,7 +13,9 @@ use autopilot::{
     NodeStatus, Reason, Server, ServerAddress, ServerId, Severity, StablePromoter, Term,
 };
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
+
+use crate::support::sleep_secs;
 
 const HUNG: Duration = Duration::from_secs(1_000_000);
 const SLOW: Duration = Duration::from_millis(1_500);
@@ -113,10 +115,6 @@ async fn start(nonvoters: &[&str]) -> (Arc<Engine>, FakeApplication, Autopilot) 
     (engine, application, builder.start(Term(1)).await)
 }
 
-async fn seconds(seconds: u64) {
-    sleep(Duration::from_secs(seconds)).await;
-}
-
 fn health_codes(autopilot: &Autopilot, id: &str) -> Vec<&'static str> {
     autopilot.server_health(&id.into()).unwrap().reasons.iter().map(HealthReason::code).collect()
 }
@@ -135,11 +133,11 @@ async fn stop_blockers(autopilot: &Autopilot, id: &str) -> Vec<&'static str> {
 async fn idle_cluster_detects_hung_disk_and_recovery() {
     let (engine, _, autopilot) = start(&[]).await;
     engine.set_disk_latency("n3", HUNG);
-    seconds(17).await;
+    sleep_secs(17).await;
     assert_eq!(health_codes(&autopilot, "n3"), ["stalled"]);
     assert_eq!(autopilot.state().failure_tolerance, 0);
     engine.set_disk_latency("n3", Duration::ZERO);
-    seconds(4).await;
+    sleep_secs(4).await;
     assert!(autopilot.state().healthy);
 }
 
@@ -148,7 +146,7 @@ async fn server_installing_snapshot_is_not_stalled() {
     let (engine, _, autopilot) = start(&[]).await;
     engine.set_disk_latency("n3", HUNG);
     engine.inner.edit(|view| view.installing = ["n3".into()].into());
-    seconds(60).await;
+    sleep_secs(60).await;
     assert!(health_codes(&autopilot, "n3").is_empty());
     assert_eq!(stop_blockers(&autopilot, "n2").await, ["unproven"]);
 }
@@ -175,9 +173,9 @@ async fn requests_detect_recently_hung_disk() {
 #[tokio::test(start_paused = true)]
 async fn standby_with_newly_hung_disk_is_not_promoted() {
     let (engine, _, autopilot) = start(&["n4", "n5"]).await;
-    seconds(9).await;
+    sleep_secs(9).await;
     engine.set_disk_latency("n4", HUNG);
-    seconds(30).await;
+    sleep_secs(30).await;
     assert_eq!(engine.inner.voters(), ["n1", "n2", "n3", "n5"].map(ServerId::from));
     let replayed =
         autopilot::core::replay(autopilot.records().await.unwrap(), Config::clone, &StablePromoter);
@@ -188,7 +186,7 @@ async fn standby_with_newly_hung_disk_is_not_promoted() {
 async fn standby_is_promoted_although_probe_outlasts_update_interval() {
     let (engine, _, _autopilot) = start(&["n4"]).await;
     engine.set_disk_latency("n4", Duration::from_millis(2_500));
-    seconds(15).await;
+    sleep_secs(15).await;
     assert_eq!(engine.inner.voters().len(), 4);
 }
 
@@ -196,13 +194,13 @@ async fn standby_is_promoted_although_probe_outlasts_update_interval() {
 async fn slow_disk_is_reported_and_blocks_stopping_others() {
     let (engine, _, autopilot) = start(&[]).await;
     engine.set_disk_latency("n3", SLOW);
-    seconds(15).await;
+    sleep_secs(15).await;
     assert!(autopilot.state().healthy);
     assert_eq!(findings(&autopilot), ["slow-disk"]);
     assert_eq!(stop_blockers(&autopilot, "n2").await, ["slow-disk"]);
     assert!(stop_blockers(&autopilot, "n3").await.is_empty());
     engine.set_disk_latency("n3", Duration::ZERO);
-    seconds(15).await;
+    sleep_secs(15).await;
     assert!(findings(&autopilot).is_empty());
 }
 
@@ -210,7 +208,7 @@ async fn slow_disk_is_reported_and_blocks_stopping_others() {
 async fn leader_with_hung_disk_transfers_leadership() {
     let (engine, _, _autopilot) = start(&[]).await;
     engine.set_disk_latency("n1", HUNG);
-    seconds(19).await;
+    sleep_secs(19).await;
     assert_eq!(engine.view().await.unwrap().leader, Some("n2".into()));
 }
 
@@ -218,14 +216,14 @@ async fn leader_with_hung_disk_transfers_leadership() {
 async fn alarm_makes_cluster_unhealthy_and_blocks_changes() {
     let (engine, _, autopilot) = start(&["n4"]).await;
     engine.alarms.lock().push(Finding::new("no-space", "the quota is exhausted"));
-    seconds(31).await;
+    sleep_secs(31).await;
     let state = autopilot.compute_state().await.unwrap();
     assert_eq!((state.healthy, state.severity, state.failure_tolerance), (false, Severity::QuorumAtRisk, 0));
     assert_eq!(findings(&autopilot), ["no-space"]);
     assert_eq!(stop_blockers(&autopilot, "n2").await, ["alarm"]);
     assert_eq!(engine.inner.performed(), []);
     engine.alarms.lock().clear();
-    seconds(12).await;
+    sleep_secs(12).await;
     assert_eq!(engine.inner.voters().len(), 4);
 }
 
@@ -237,12 +235,12 @@ async fn abandoned_joint_configuration_is_reported_and_finished() {
         let servers = view.configuration.servers();
         view.configuration = Configuration::joint(servers.to_vec(), servers[..2].to_vec());
     });
-    seconds(31).await;
+    sleep_secs(31).await;
     assert!(!autopilot.state().healthy);
     assert_eq!(findings(&autopilot), ["joint-configuration"]);
     assert!(engine.appended.lock().is_empty(), "no writes while reconciliation is disabled");
     autopilot.enable_reconciliation();
-    seconds(4).await;
+    sleep_secs(4).await;
     assert!(autopilot.state().healthy);
 }
 
@@ -255,17 +253,17 @@ async fn hold_ends_on_restart_not_on_network_fault() {
     boot(1);
     assert!(stop_blockers(&autopilot, "n2").await.is_empty());
     engine.inner.silent("n2", Duration::from_secs(5));
-    seconds(7).await;
+    sleep_secs(7).await;
     engine.inner.in_contact("n2");
-    seconds(8).await;
+    sleep_secs(8).await;
     assert_eq!(stop_blockers(&autopilot, "n3").await, ["quorum-after", "stop-hold"]);
     boot(2);
     assert!(stop_blockers(&autopilot, "n3").await.is_empty());
     // The application reports no incarnation for n3, so its silence stands for the restart.
     engine.inner.silent("n3", Duration::from_secs(5));
-    seconds(7).await;
+    sleep_secs(7).await;
     engine.inner.in_contact("n3");
-    seconds(8).await;
+    sleep_secs(8).await;
     assert!(autopilot.last_overrides().leaving.is_empty());
 }
 
@@ -273,10 +271,10 @@ async fn hold_ends_on_restart_not_on_network_fault() {
 async fn grace_period_starts_at_last_sign_of_liveness() {
     let (engine, application, _autopilot) = start(&["n4"]).await;
     engine.inner.silent("n4", Duration::from_secs(600));
-    seconds(119).await;
+    sleep_secs(119).await;
     application.status("n4", NodeStatus::Failed);
-    seconds(6).await;
+    sleep_secs(6).await;
     assert_eq!(engine.inner.ids().len(), 4, "n4 was partitioned long ago, but failed only recently");
-    seconds(20).await;
+    sleep_secs(20).await;
     assert_eq!(engine.inner.ids().len(), 3);
 }

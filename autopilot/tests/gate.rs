@@ -14,9 +14,9 @@ use autopilot::{
 };
 use raft::Raft;
 use raft::transport::MemoryNetwork;
-use tokio::time::{sleep, timeout};
 
-use crate::raft::{Nothing, server};
+use crate::support::server::TestServer;
+use crate::support::wait_until;
 
 const IDS: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
 
@@ -24,11 +24,11 @@ const IDS: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
 async fn cluster(count: usize) -> Vec<Raft> {
     let (network, mut servers) = (MemoryNetwork::new(), Vec::new());
     for id in &IDS[..count] {
-        servers.push(server(&network, id, Nothing).await);
+        servers.push(TestServer::start(&network, id).await.raft);
     }
     let voters = IDS[..count].iter().map(|id| Server::voter(*id, format!("{id}:1")));
     servers[0].bootstrap(Configuration::new(voters.collect())).await.unwrap();
-    until("all servers have the first entry", || {
+    wait_until("all servers have the first entry", async || {
         let metrics = servers[0].current_metrics();
         metrics.ready && metrics.peers.values().all(|peer| peer.match_id == metrics.last)
     })
@@ -54,15 +54,6 @@ async fn start_knowing_all(servers: &[Raft]) -> (FakeApplication, Autopilot) {
     (application.clone(), start(&servers[0], application).await)
 }
 
-async fn until(what: &str, holds: impl Fn() -> bool) {
-    let held = async {
-        while !holds() {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(Duration::from_secs(60), held).await.expect(what);
-}
-
 fn member_count(leader: &Raft) -> usize {
     leader.current_metrics().configuration.servers().len()
 }
@@ -85,7 +76,7 @@ async fn removal_that_loses_quorum_requires_force() {
 
     let forced = autopilot.force();
     tokio::spawn(async move { forced.remove_server("n2").await });
-    until("the forced removal is appended", || member_count(&servers[0]) == 2).await;
+    wait_until("the forced removal is appended", async || member_count(&servers[0]) == 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -118,16 +109,16 @@ async fn server_reported_as_left_stays_while_replicating() {
     let servers = cluster(3).await;
     let (application, _autopilot) = start_knowing_all(&servers).await;
     application.status("n3", NodeStatus::Left);
-    let refused = || {
+    let refused = async || {
         application
             .events()
             .iter()
             .any(|it| it.what == EventKind::Refused && it.reason.code() == "still-answers")
     };
-    until("the removal is refused", refused).await;
+    wait_until("the removal is refused", refused).await;
     assert_eq!(member_count(&servers[0]), 3);
     servers[2].shutdown().await;
-    until("the stopped server is removed", || member_count(&servers[0]) == 2).await;
+    wait_until("the stopped server is removed", async || member_count(&servers[0]) == 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -175,7 +166,7 @@ async fn durable_progress_comes_from_the_engine() {
     for hangs in [false, true] {
         let servers = cluster(3).await;
         let autopilot = start(&servers[0], AppliedIndexes { hangs }).await;
-        until("the cluster is healthy", || autopilot.state().healthy).await;
+        wait_until("the cluster is healthy", async || autopilot.state().healthy).await;
         assert!(autopilot.safe_to_stop("n3").await.unwrap().safe);
     }
 }
@@ -186,7 +177,7 @@ async fn latencies_reach_the_state_and_replay() {
     let (_, autopilot) = start_knowing_all(&servers).await;
     let is_measured =
         |it: &autopilot::ServerState| it.latency().sync_time.is_some() && it.latency().round_trip.is_some();
-    until("all latencies are measured", || {
+    wait_until("all latencies are measured", async || {
         autopilot.state().servers.values().filter(|it| is_measured(it)).count() == 3
     })
     .await;

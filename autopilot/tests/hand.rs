@@ -7,46 +7,21 @@ use autopilot::core::{History, Round, safe_to_stop};
 use autopilot::error::{AddServerError, OverrideError};
 use autopilot::ledger::StoredLedger;
 use autopilot::overrides::{Actor, InvalidOverride, LeaveResponse, OverrideRequest};
-use autopilot::plan::{Action, Decision, Verdict};
-use autopilot::testing::{Behaviour, FakeApplication, FakeCluster, Situation, runtime_clock};
+use autopilot::plan::{Action, Verdict};
+use autopilot::testing::{Behaviour, FakeApplication, FakeCluster, Situation};
 use autopilot::{
-    ApplicationIntegration, Autopilot, Builder, Cluster, ClusterError, Config, EventKind, KnownServer,
-    NodeStatus, Overrides, Reason, RequestError, Server, ServerId, StablePromoter, Step, Term, Time,
+    Autopilot, ClusterError, Config, EventKind, KnownServer, NodeStatus, Overrides, Reason, RequestError,
+    Step, Term, Time,
 };
 use tokio::time::sleep;
 
-/// By the clock of the runtime, which is paused.
-fn autopilot_for(cluster: impl Cluster, application: impl ApplicationIntegration) -> Builder {
-    Autopilot::builder(cluster, application).clock(runtime_clock())
-}
-
-const TERM: Term = Term(1);
-
-fn id(text: &str) -> ServerId {
-    text.into()
-}
-
-fn three() -> Situation {
-    Situation::new("n1").voter("n2").voter("n3")
-}
-
-fn run(situation: &Situation) -> Round {
-    situation.round(&StablePromoter)
-}
-
-fn step(situation: &Situation) -> Option<Step> {
-    run(situation).plan.step.map(|planned| planned.step)
-}
-
-#[track_caller]
-fn decision(round: &Round, server: &str, action: Action) -> Decision {
-    let found = round.plan.decisions.iter().find(|d| d.server == id(server) && d.action == action);
-    found.unwrap_or_else(|| panic!("no decision to {action} {server} in {:#?}", round.plan)).clone()
-}
+use crate::support::fakes::{TERM, autopilot_for, fake_cluster};
+use crate::support::rounds::{decision, run, step, three_voters};
+use crate::support::{id, sleep_secs};
 
 #[test]
 fn cordoned_server_gets_no_vote_or_leadership() {
-    let situation = three().nonvoter("n4").cordoned("n4");
+    let situation = three_voters().nonvoter("n4").cordoned("n4");
     let round = run(&situation);
     assert_eq!(round.plan.step, None);
     let refused = decision(&round, "n4", Action::Promote);
@@ -55,16 +30,16 @@ fn cordoned_server_gets_no_vote_or_leadership() {
     assert_eq!(round.state.servers[&id("n4")].blocked_by.as_ref().unwrap().code(), "cordoned");
     assert_eq!(round.state.optimistic_failure_tolerance, 1, "a cordoned server is not a standby");
     // A drained leader transfers leadership, but not to a cordoned server.
-    let drained = three().drained("n1").cordoned("n2");
+    let drained = three_voters().drained("n1").cordoned("n2");
     assert_eq!(step(&drained), Some(Step::Transfer { id: id("n3") }));
-    let no_successor = three().drained("n1").cordoned("n2").cordoned("n3");
+    let no_successor = three_voters().drained("n1").cordoned("n2").cordoned("n3");
     let refused = decision(&run(&no_successor), "n1", Action::Transfer);
     assert_eq!((refused.verdict, refused.reason.code()), (Verdict::Refused, "no-successor"));
 }
 
 #[test]
 fn drained_server_is_demoted_and_not_promoted_again() {
-    let situation = three().drained("n2");
+    let situation = three_voters().drained("n2");
     let round = run(&situation);
     let planned = round.plan.step.unwrap();
     assert_eq!(planned.step, Step::Demote { id: id("n2") });
@@ -83,10 +58,11 @@ fn drained_server_is_demoted_and_not_promoted_again() {
 
 #[test]
 fn drain_respects_quorum_and_min_quorum() {
-    let degraded = three().drained("n2").failed("n3").config(|config| config.cleanup_dead_servers = false);
+    let degraded =
+        three_voters().drained("n2").failed("n3").config(|config| config.cleanup_dead_servers = false);
     let refused = decision(&run(&degraded), "n2", Action::Demote);
     assert_eq!((refused.verdict, refused.reason.code()), (Verdict::Refused, "quorum-after"));
-    let at_minimum = three().drained("n2").config(|config| config.min_quorum = 3);
+    let at_minimum = three_voters().drained("n2").config(|config| config.min_quorum = 3);
     assert_eq!(decision(&run(&at_minimum), "n2", Action::Demote).reason.code(), "min-quorum");
     // With a standby, an atomic swap satisfies both.
     let replaced = at_minimum.nonvoter("n4").with(|inputs| inputs.capabilities.atomic = true);
@@ -173,20 +149,20 @@ fn safe_to_stop_depends_on_remaining_servers() {
         assert_eq!(response.safe, codes.is_empty());
         (codes, response.failure_tolerance)
     };
-    assert_eq!(check(&three(), "n2"), (vec![], 0));
-    assert_eq!(check(&three(), "n1"), (vec!["is-leader"], 0));
-    assert_eq!(check(&three().nonvoter("n4"), "n4"), (vec![], 1));
-    assert_eq!(check(&three(), "stranger"), (vec![], 1), "a non-member may always stop");
-    assert_eq!(check(&three().failed("n3"), "n2"), (vec!["quorum-after"], 0));
-    assert_eq!(check(&three().failed("n3"), "n3"), (vec![], 0), "n3 is already down");
-    assert_eq!(check(&three().drained("n2"), "n2").0, ["draining"]);
-    let busy = three().with(|inputs| inputs.view.configuration_committed = false);
+    assert_eq!(check(&three_voters(), "n2"), (vec![], 0));
+    assert_eq!(check(&three_voters(), "n1"), (vec!["is-leader"], 0));
+    assert_eq!(check(&three_voters().nonvoter("n4"), "n4"), (vec![], 1));
+    assert_eq!(check(&three_voters(), "stranger"), (vec![], 1), "a non-member may always stop");
+    assert_eq!(check(&three_voters().failed("n3"), "n2"), (vec!["quorum-after"], 0));
+    assert_eq!(check(&three_voters().failed("n3"), "n3"), (vec![], 0), "n3 is already down");
+    assert_eq!(check(&three_voters().drained("n2"), "n2").0, ["draining"]);
+    let busy = three_voters().with(|inputs| inputs.view.configuration_committed = false);
     assert_eq!(check(&busy, "n2").0, ["change-in-progress"]);
-    let leaving = three().with(|inputs| {
+    let leaving = three_voters().with(|inputs| {
         inputs.hand.leaving.insert(id("n3"), inputs.now + Duration::from_secs(1));
     });
     assert_eq!(check(&leaving, "n2").0, ["quorum-after", "stop-hold"], "n3 has a stop approval");
-    let full = three().with(|inputs| {
+    let full = three_voters().with(|inputs| {
         let leaving = (0..Overrides::OVERRIDES_MAX).map(|number| id(&format!("gone{number}")));
         inputs.hand.leaving.extend(leaving.map(|id| (id, inputs.now + Duration::from_secs(1))));
     });
@@ -199,7 +175,7 @@ fn safe_to_stop_depends_on_remaining_servers() {
 /// An approval that is not recorded could not be counted against the next request.
 #[test]
 fn stop_is_refused_when_hold_table_is_full() {
-    let mut situation = three();
+    let mut situation = three_voters();
     let until = situation.inputs.now + Duration::from_secs(30);
     for number in 0..Overrides::OVERRIDES_MAX {
         situation.inputs.hand.leaving.insert(id(&format!("gone{number}")), until);
@@ -227,14 +203,14 @@ fn steps_do_not_rely_on_held_servers() {
             inputs.hand.leaving.insert(id(server), inputs.now + Duration::from_secs(30));
         })
     };
-    let drained = leaving(three().drained("n3"), "n2");
+    let drained = leaving(three_voters().drained("n3"), "n2");
     assert_eq!(step(&drained), None, "only n1 would remain of the voters n1 and n2");
     assert_eq!(decision(&run(&drained), "n3", Action::Demote).reason.code(), "quorum-after");
     let later = drained.with(|inputs| inputs.now = inputs.now + Duration::from_secs(30));
     assert_eq!(step(&later), Some(Step::Demote { id: id("n3") }), "the hold on n2 has expired");
     let dead = leaving(Situation::plain("n1").voter("n2").voter("n3").failed("n3"), "n2");
     assert_eq!(step(&dead), None);
-    let same_server = leaving(three().drained("n2"), "n2");
+    let same_server = leaving(three_voters().drained("n2"), "n2");
     assert_eq!(
         step(&same_server),
         Some(Step::Demote { id: id("n2") }),
@@ -269,7 +245,7 @@ fn evictions_are_checked_cumulatively() {
 
 #[test]
 fn repeated_maintenance_window_is_merged() {
-    let mut situation = three();
+    let mut situation = three_voters();
     let window = |starts_in, why: &str| OverrideRequest::Schedule {
         server: Some(id("n2")),
         starts_in: Duration::from_secs(starts_in),
@@ -322,35 +298,24 @@ fn overrides_are_bounded() {
     assert_eq!(serde_json::from_str::<OverrideRequest>(&json).unwrap(), cordon(1, "why"));
 }
 
-fn cluster(voters: &[&str], nonvoters: &[&str]) -> FakeCluster {
-    let address = |id: &str| format!("{id}.test:8300");
-    let voters = voters.iter().map(|id| Server::voter(*id, address(id)));
-    let nonvoters = nonvoters.iter().map(|id| Server::nonvoter(*id, address(id)));
-    FakeCluster::new(voters.chain(nonvoters).collect())
-}
-
-async fn seconds(seconds: u64) {
-    sleep(Duration::from_secs(seconds)).await;
-}
-
 #[tokio::test(start_paused = true)]
 async fn drain_is_executed_audited_and_lifted() {
-    let cluster = cluster(&["n1", "n2", "n3"], &[]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
     let application = FakeApplication::knowing(&["n1", "n2", "n3"]);
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
     let alice = autopilot.acting_as(Actor::named("alice"));
     let overrides = alice.drain("n3", "new disk").await.unwrap();
     assert_eq!(overrides.drained[&id("n3")].by, Actor::named("alice"));
     assert!(!alice.safe_to_stop("n3").await.unwrap().safe, "n3 is still a voter");
-    seconds(3).await;
+    sleep_secs(3).await;
     assert_eq!(cluster.voters(), [id("n1"), id("n2")]);
     let response = alice.safe_to_stop("n3").await.unwrap();
     assert!(response.safe, "{response:?}");
     assert_eq!(autopilot.last_overrides().drained.len(), 1);
-    seconds(30).await;
+    sleep_secs(30).await;
     assert_eq!(cluster.voters().len(), 2, "n3 must not be promoted while drained");
     alice.undrain("n3").await.unwrap();
-    seconds(3).await;
+    sleep_secs(3).await;
     assert_eq!(cluster.voters().len(), 3, "undraining should cancel the stop approval");
     let audit = autopilot.audit().await.unwrap();
     let entries: Vec<_> = audit.iter().map(|event| (event.what, event.actor.as_str())).collect();
@@ -388,11 +353,11 @@ async fn drain_is_executed_audited_and_lifted() {
 
 #[tokio::test(start_paused = true)]
 async fn drained_leader_transfers_leadership() {
-    let cluster = cluster(&["n1", "n2", "n3"], &[]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
     let application = FakeApplication::knowing(&["n1", "n2", "n3"]);
     let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
     autopilot.drain("n1", "").await.unwrap();
-    seconds(3).await;
+    sleep_secs(3).await;
     let state = autopilot.state();
     assert!(state.leader.as_ref().is_some_and(|leader| *leader != id("n1")), "{:?}", state.leader);
     assert!(autopilot.safe_to_stop("n1").await.is_err(), "only the new leader may approve a stop");
@@ -401,14 +366,14 @@ async fn drained_leader_transfers_leadership() {
 
 #[tokio::test(start_paused = true)]
 async fn pause_expiry_is_audited() {
-    let cluster = cluster(&["n1"], &["n2"]);
+    let cluster = fake_cluster(&["n1"], &["n2"]);
     let application = FakeApplication::knowing(&["n1", "n2"]);
     let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
     autopilot.pause(Duration::from_secs(60), "release").await.unwrap();
-    seconds(55).await;
+    sleep_secs(55).await;
     assert_eq!(cluster.performed(), []);
     assert_eq!(autopilot.last_overrides().paused.as_ref().unwrap().order.why, "release");
-    seconds(20).await;
+    sleep_secs(20).await;
     assert_eq!(cluster.voters().len(), 2);
     let audit = autopilot.audit().await.unwrap();
     let kinds: Vec<_> = audit.iter().map(|event| event.what).collect();
@@ -420,7 +385,7 @@ async fn pause_expiry_is_audited() {
 
 #[tokio::test(start_paused = true)]
 async fn concurrent_stop_requests_are_not_both_approved() {
-    let cluster = cluster(&["n1", "n2", "n3"], &[]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
     let application = FakeApplication::knowing(&["n1", "n2", "n3"]);
     let autopilot = autopilot_for(cluster, application).start(TERM).await;
     let (first, second) = tokio::join!(autopilot.safe_to_stop("n2"), autopilot.safe_to_stop("n3"));
@@ -434,7 +399,7 @@ async fn concurrent_stop_requests_are_not_both_approved() {
 
 #[tokio::test(start_paused = true)]
 async fn stop_approval_survives_failover() {
-    let cluster = cluster(&["n1", "n2", "n3"], &[]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
     let application = FakeApplication::knowing(&["n1", "n2", "n3"]);
     let builder = autopilot_for(cluster.clone(), application);
     let autopilot = builder.start(TERM).await;
@@ -450,7 +415,7 @@ async fn stop_approval_survives_failover() {
 
 #[tokio::test(start_paused = true)]
 async fn readding_a_server_clears_its_hold() {
-    let cluster = cluster(&["n1", "n2", "n3"], &[]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
     let application = FakeApplication::knowing(&["n1", "n2", "n3"]);
     let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
     assert!(autopilot.safe_to_stop("n3").await.unwrap().safe);
@@ -463,7 +428,7 @@ async fn readding_a_server_clears_its_hold() {
 
 #[tokio::test(start_paused = true)]
 async fn removed_server_cannot_rejoin_until_restarted_or_added() {
-    let cluster = cluster(&["n1", "n2", "n3"], &[]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
     let application = FakeApplication::knowing(&["n1", "n2", "n3"]);
     application.know(KnownServer { incarnation: Some(7), ..KnownServer::alive("n3", "n3.test:8300") });
     let builder = autopilot_for(cluster.clone(), application.clone());
@@ -489,13 +454,13 @@ async fn removed_server_cannot_rejoin_until_restarted_or_added() {
 
 #[tokio::test(start_paused = true)]
 async fn cleanup_tombstones_survive_failover() {
-    let cluster = cluster(&["n1", "n2", "n3"], &["n4"]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
     let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
     application.status("n4", NodeStatus::Failed);
     cluster.silent("n4", Duration::from_secs(60));
     let builder = autopilot_for(cluster.clone(), application.clone());
     let autopilot = builder.start(TERM).await;
-    seconds(60).await;
+    sleep_secs(60).await;
     assert_eq!(cluster.ids().len(), 3);
     autopilot.cordon("n2", "keep").await.unwrap();
     autopilot.stop().await;
@@ -516,7 +481,7 @@ async fn cleanup_tombstones_survive_failover() {
 #[tokio::test(start_paused = true)]
 async fn hung_or_panicking_ledger_store_does_not_prevent_stop() {
     for behaviour in [Behaviour::Hang, Behaviour::Panic] {
-        let cluster = cluster(&["n1"], &["n2"]);
+        let cluster = fake_cluster(&["n1"], &["n2"]);
         let application = FakeApplication::knowing(&["n1", "n2"]);
         let autopilot = autopilot_for(cluster, application.clone()).start(TERM).await;
         application.set_config(Some(Config::default()));
@@ -529,7 +494,7 @@ async fn hung_or_panicking_ledger_store_does_not_prevent_stop() {
 
 /// Cordons n4 and fails over. The new leader's `load_ledger` behaves as `on_load`.
 async fn next_leader(on_load: Behaviour) -> (FakeCluster, FakeApplication, Autopilot) {
-    let cluster = cluster(&["n1", "n2", "n3"], &["n4"]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
     let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
     let builder = autopilot_for(cluster.clone(), application.clone());
     let autopilot = builder.start(TERM).await;
@@ -545,7 +510,7 @@ async fn overrides_survive_delayed_ledger_load() {
     for on_load in [Behaviour::Hang, Behaviour::Panic] {
         let (cluster, application, next) = next_leader(on_load).await;
         let stored = application.ledger();
-        seconds(60).await;
+        sleep_secs(60).await;
         assert_eq!(cluster.performed(), [], "an unread override may forbid the promotion");
         let state = next.state();
         assert!(next.now().since(state.at) < Duration::from_secs(10), "health checks should continue");
@@ -560,11 +525,11 @@ async fn overrides_survive_delayed_ledger_load() {
         assert!(next.ledger().await.is_err(), "an empty ledger must not be exported");
         assert_eq!(application.ledger(), stored, "the stored ledger must not be overwritten");
         application.behave_on_load(Behaviour::Answer);
-        seconds(15).await;
+        sleep_secs(15).await;
         assert_eq!(next.last_overrides().cordoned[&id("n4")].why, "bad disk");
         assert_eq!(cluster.performed(), [], "n4 is cordoned");
         next.uncordon("n4").await.expect("overrides are accepted again");
-        seconds(15).await;
+        sleep_secs(15).await;
         assert_eq!(cluster.voters().len(), 4);
         next.stop().await;
     }
@@ -577,7 +542,7 @@ async fn tombstone_created_before_ledger_load_is_kept() {
     assert!(matches!(error, AddServerError::Request(_)), "the server may have a tombstone: {error}");
     next.remove_server("n4").await.expect("an operator may still remove servers");
     application.behave_on_load(Behaviour::Answer);
-    seconds(5).await;
+    sleep_secs(5).await;
     assert_eq!(next.last_overrides().cordoned.len(), 1);
     let tombstones = next.tombstones().await.unwrap();
     assert_eq!(tombstones.iter().map(|tombstone| &tombstone.id).collect::<Vec<_>>(), [&id("n4")]);
@@ -586,7 +551,7 @@ async fn tombstone_created_before_ledger_load_is_kept() {
 
 #[tokio::test(start_paused = true)]
 async fn overrides_and_ledger_export_require_cluster_view() {
-    let cluster = cluster(&["n1", "n2", "n3"], &["n4"]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
     let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
     let builder = autopilot_for(cluster.clone(), application.clone());
     let autopilot = builder.start(TERM).await;
@@ -599,7 +564,7 @@ async fn overrides_and_ledger_export_require_cluster_view() {
         assert_eq!(application.ledger(), stored);
     };
     cluster.views(Behaviour::Panic);
-    seconds(60).await;
+    sleep_secs(60).await;
     assert_refuses(&autopilot).await;
     autopilot.stop().await;
     // A leader that has never had a view of the cluster.
@@ -617,7 +582,7 @@ async fn overrides_and_ledger_export_require_cluster_view() {
 #[tokio::test(start_paused = true)]
 async fn override_is_acknowledged_only_once_stored() {
     for behaviour in [Behaviour::Hang, Behaviour::Panic] {
-        let cluster = cluster(&["n1", "n2", "n3"], &[]);
+        let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
         let application = FakeApplication::knowing(&["n1", "n2", "n3"]);
         let builder = autopilot_for(cluster.clone(), application.clone());
         let autopilot = builder.start(TERM).await;
@@ -646,7 +611,7 @@ async fn override_is_acknowledged_only_once_stored() {
 
 #[tokio::test(start_paused = true)]
 async fn requested_removal_tombstones_survive_failover() {
-    let cluster = cluster(&["n1", "n2", "n3"], &["n4"]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
     let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
     let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
     let mut removed = Vec::new();
@@ -675,7 +640,7 @@ async fn requested_removal_tombstones_survive_failover() {
 
 #[tokio::test(start_paused = true)]
 async fn undecodable_ledger_pauses_autopilot_until_resumed() {
-    let cluster = cluster(&["n1", "n2", "n3"], &["n4"]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
     let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
     let builder = autopilot_for(cluster.clone(), application.clone());
     let age = Duration::from_secs(1);
@@ -683,7 +648,7 @@ async fn undecodable_ledger_pauses_autopilot_until_resumed() {
     application.set_ledger(Some(StoredLedger { ledger, age, age_min: age }));
     let mut autopilot = builder.start(TERM).await;
     for term in [2, 3] {
-        seconds(60).await;
+        sleep_secs(60).await;
         let pause = autopilot
             .last_overrides()
             .paused
@@ -700,20 +665,20 @@ async fn undecodable_ledger_pauses_autopilot_until_resumed() {
     let refused: Vec<_> = events.iter().filter(|event| event.what == EventKind::LedgerRefused).collect();
     assert_eq!(refused.len(), 1, "only the first leader should report it: {refused:?}");
     autopilot.resume().await.unwrap();
-    seconds(60).await;
+    sleep_secs(60).await;
     assert_eq!(cluster.voters().len(), 4);
     autopilot.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn follower_run_leaves_overrides_and_ledger_to_leader() {
-    let leading = cluster(&["n1", "n2", "n3"], &["n4"]);
-    let following = cluster(&["n1", "n2", "n3"], &["n4"]);
+    let leading = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
+    let following = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
     following.edit(|view| (view.id, view.is_leader) = (id("n2"), false));
     let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
     let builder = autopilot_for(leading.clone(), application.clone());
     let leader = builder.start(TERM).await;
-    seconds(1).await;
+    sleep_secs(1).await;
     let follower =
         autopilot_for(following.clone(), application.clone()).reconciliation(false).start(TERM).await;
     assert_eq!(follower.state().servers.len(), 4, "the follower should compute a state");
@@ -721,7 +686,7 @@ async fn follower_run_leaves_overrides_and_ledger_to_leader() {
     let refused = follower.cordon("n2", "").await.unwrap_err();
     let not_leader = RequestError::Cluster(ClusterError::NotLeader { leader: Some(id("n1")) });
     assert_eq!(refused, OverrideError::Request(not_leader));
-    seconds(15).await;
+    sleep_secs(15).await;
     leader.stop().await;
     leading.edit(|view| view.term = Term(2));
     let next = builder.start(Term(2)).await;
@@ -729,14 +694,14 @@ async fn follower_run_leaves_overrides_and_ledger_to_leader() {
     next.stop().await;
     // A run that started before its server became leader loads the overrides set in the meantime.
     following.edit(|view| view.is_leader = true);
-    seconds(3).await;
+    sleep_secs(3).await;
     assert_eq!(follower.last_overrides().cordoned.keys().collect::<Vec<_>>(), [&id("n4")]);
     follower.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn ledger_timestamps_keep_their_age_across_failover() {
-    let cluster = cluster(&["n1", "n2", "n3"], &["n4", "n5"]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4", "n5"]);
     let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4", "n5"]);
     let mut config = Config::default();
     (config.removal.budget, config.removal.window) = (1, Duration::from_secs(600));
@@ -749,13 +714,13 @@ async fn ledger_timestamps_keep_their_age_across_failover() {
     let autopilot = builder.start(TERM).await;
     autopilot.cordon("n5", "").await.unwrap();
     kill("n4");
-    seconds(540).await;
+    sleep_secs(540).await;
     assert_eq!(cluster.ids().len(), 4);
     autopilot.stop().await;
     cluster.edit(|view| view.term = Term(2));
     let next = builder.start(Term(2)).await;
     kill("n5");
-    seconds(120).await;
+    sleep_secs(120).await;
     assert_eq!(cluster.ids().len(), 3, "the budget is free again ten minutes after the removal");
     let age = next.now().since(next.last_overrides().cordoned[&id("n5")].at);
     assert!(age > Duration::from_secs(640), "the cordon is only {age:?} old");
@@ -768,7 +733,7 @@ async fn ledger_timestamps_keep_their_age_across_failover() {
 async fn overrides_of_removed_servers_expire_with_tombstones() {
     let names: Vec<String> = (0..History::TOMBSTONES_MAX + 9).map(|number| format!("old{number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let (cluster, application) = (cluster(&["n1"], &names), FakeApplication::knowing(&["n1"]));
+    let (cluster, application) = (fake_cluster(&["n1"], &names), FakeApplication::knowing(&["n1"]));
     let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
     let autopilot = builder.start(TERM).await;
     autopilot.cordon("new", "not before its disk is checked").await.unwrap();
@@ -782,7 +747,7 @@ async fn overrides_of_removed_servers_expire_with_tombstones() {
     assert!(!overrides.drained.contains_key(&id("old8")) && overrides.drained.contains_key(&id("old9")));
     let lifted = autopilot.audit().await.unwrap().iter().filter(|e| e.what == EventKind::Undrained).count();
     assert_eq!(lifted, 9, "each expired drain should be audited");
-    seconds(3).await;
+    sleep_secs(3).await;
     autopilot.stop().await;
     cluster.edit(|view| view.term = Term(2));
     let next = builder.start(Term(2)).await;
@@ -798,7 +763,7 @@ async fn overrides_of_removed_servers_expire_with_tombstones() {
 #[tokio::test(start_paused = true)]
 async fn pause_expiry_is_audited_before_next_override() {
     let application = FakeApplication::knowing(&["n1", "n2"]);
-    let autopilot = autopilot_for(cluster(&["n1"], &["n2"]), application).start(TERM).await;
+    let autopilot = autopilot_for(fake_cluster(&["n1"], &["n2"]), application).start(TERM).await;
     autopilot.pause(Duration::from_secs(1), "").await.unwrap();
     sleep(Duration::from_millis(1_500)).await;
     autopilot.cordon("n2", "").await.unwrap();
@@ -810,7 +775,7 @@ async fn pause_expiry_is_audited_before_next_override() {
 
 #[tokio::test(start_paused = true)]
 async fn evicted_server_keeps_tombstone_when_add_fails() {
-    let cluster = cluster(&["n1", "n2", "n3"], &["n4"]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
     let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
     let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
     let autopilot = builder.start(TERM).await;
@@ -826,7 +791,7 @@ async fn evicted_server_keeps_tombstone_when_add_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn needed_voter_leaves_only_with_a_replacement() {
-    let cluster = cluster(&["n1", "n2", "n3"], &["n4"]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
     let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
     autopilot.cordon("n4", "").await.unwrap();
@@ -845,7 +810,7 @@ async fn needed_voter_leaves_only_with_a_replacement() {
 
 #[tokio::test(start_paused = true)]
 async fn leaving_leader_is_blocked_until_leave_is_cancelled() {
-    let cluster = cluster(&["n1", "n2", "n3"], &[]);
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
     let application = FakeApplication::knowing(&["n1", "n2", "n3"]);
     let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
     assert_eq!(autopilot.leave("n1").await.unwrap(), LeaveResponse::Leads);

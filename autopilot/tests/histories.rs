@@ -5,24 +5,21 @@ use std::time::Duration;
 
 use autopilot::ledger::StoredLedger;
 use autopilot::overrides::{Actor, OverrideRequest};
-use autopilot::testing::{Behaviour, FakeApplication, FakeCluster, runtime_clock};
+use autopilot::testing::{Behaviour, FakeApplication, FakeCluster};
 use autopilot::{
-    ApplicationIntegration, Autopilot, Builder, Cluster, ClusterError, Config, Leadership, LogIndex,
-    NodeStatus, Server, ServerId, Status, Term, WatchedLeadership, supervise,
+    Autopilot, Builder, ClusterError, Config, Leadership, LogIndex, NodeStatus, Server, ServerId, Status,
+    Term, WatchedLeadership, supervise,
 };
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// By the clock of the runtime, which is paused.
-fn autopilot_for(cluster: impl Cluster, application: impl ApplicationIntegration) -> Builder {
-    Autopilot::builder(cluster, application).clock(runtime_clock())
-}
+use crate::support::fakes::autopilot_for;
 
 /// The default number of histories. The environment variable `HISTORIES` overrides it.
 const HISTORIES: u64 = 100;
 const CALLS: usize = 24;
 /// Far longer than the sum of all deadlines of one call.
-const TIMEOUT: Duration = Duration::from_secs(600);
+const CALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A small generator (splitmix64): the histories must be the same in every run.
 struct Rng(u64);
@@ -122,7 +119,7 @@ async fn random_call(rng: &mut Rng, autopilot: &Autopilot) {
 }
 
 async fn with_timeout<T>(future: impl Future<Output = T>, context: &str) -> T {
-    timeout(TIMEOUT, future).await.unwrap_or_else(|_| panic!("{context}: timed out"))
+    timeout(CALL_TIMEOUT, future).await.unwrap_or_else(|_| panic!("{context}: timed out"))
 }
 
 /// Stops a run and checks that no state remains.

@@ -9,6 +9,8 @@ use autopilot::{
     Changes, Config, LogIndex, NodeStatus, Promoter, PromoterInput, ServerState, StablePromoter,
 };
 
+use crate::support::rounds::{FixedPromoter, step_text, three_voters};
+
 const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
 }
@@ -46,25 +48,9 @@ impl Promoter for Three {
     }
 }
 
-/// Proposes fixed changes.
-struct Fixed(Changes);
-
-impl Promoter for Fixed {
-    fn name(&self) -> &str {
-        "fixed"
-    }
-
-    fn changes(&self, _: &PromoterInput<'_>) -> Changes {
-        self.0.clone()
-    }
-}
-
+/// Three voters on an engine with atomic swaps.
 fn three() -> Situation {
-    Situation::new("n1").voter("n2").voter("n3").with(|inputs| inputs.capabilities.atomic = true)
-}
-
-fn step(situation: &Situation, promoter: &dyn Promoter) -> String {
-    situation.round(promoter).plan.step.map(|planned| planned.step.to_string()).unwrap_or_default()
+    three_voters().with(|inputs| inputs.capabilities.atomic = true)
 }
 
 fn refusals(situation: &Situation, promoter: &dyn Promoter) -> Vec<&'static str> {
@@ -146,11 +132,11 @@ fn preview_predicts_unreachable_threshold() {
 #[test]
 fn hung_voters_are_demoted_if_that_raises_tolerance() {
     let (four, five) = (three().voter("n4"), three().voter("n4").voter("n5"));
-    assert_eq!(step(&hung(four.clone(), "n4"), &StablePromoter), "demote server n4");
-    assert_eq!(step(&hung(hung(five.clone(), "n4"), "n5"), &StablePromoter), "demote server n4");
-    assert_eq!(step(&hung(five, "n4"), &StablePromoter), "");
-    assert_eq!(step(&hung(three(), "n3"), &StablePromoter), "");
-    assert_eq!(step(&hung(three().nonvoter("n4"), "n3"), &Three), "replace voter n3 with standby n4");
+    assert_eq!(step_text(&hung(four.clone(), "n4"), &StablePromoter), "demote server n4");
+    assert_eq!(step_text(&hung(hung(five.clone(), "n4"), "n5"), &StablePromoter), "demote server n4");
+    assert_eq!(step_text(&hung(five, "n4"), &StablePromoter), "");
+    assert_eq!(step_text(&hung(three(), "n3"), &StablePromoter), "");
+    assert_eq!(step_text(&hung(three().nonvoter("n4"), "n3"), &Three), "replace voter n3 with standby n4");
     assert_eq!(refusals(&hung(four.clone(), "n4").meta("n4", "keep", "mine"), &Three), ["kept-by-policy"]);
     assert_eq!(
         refusals(&hung(four, "n4").config(|config| config.min_quorum = 4), &StablePromoter),
@@ -161,13 +147,13 @@ fn hung_voters_are_demoted_if_that_raises_tolerance() {
 #[test]
 fn flapping_standby_is_promoted_only_if_needed() {
     let standby = flapping(three().nonvoter("n4"), "n4");
-    assert_eq!(step(&standby, &StablePromoter), "");
+    assert_eq!(step_text(&standby, &StablePromoter), "");
     assert_eq!(
-        step(&standby.clone().failed("n3"), &StablePromoter),
+        step_text(&standby.clone().failed("n3"), &StablePromoter),
         "replace failed voter n3 with standby n4"
     );
     let steady_too = standby.clone().nonvoter("n5").failed("n3");
-    assert_eq!(step(&steady_too, &StablePromoter), "replace failed voter n3 with standby n5");
+    assert_eq!(step_text(&steady_too, &StablePromoter), "replace failed voter n3 with standby n5");
 
     let is_promotable = |zones: [&str; 4]| {
         let zoned = (1..).zip(zones).fold(standby.clone().meta("n4", "vote", ""), |it, (number, zone)| {
@@ -185,25 +171,32 @@ fn flapping_standby_is_promoted_only_if_needed() {
 
 #[test]
 fn lasting_outlier_gives_up_leadership() {
-    assert_eq!(step(&outlier(three(), "n1", "30s"), &StablePromoter), "transfer leadership to server n2");
     assert_eq!(
-        step(&outlier(three(), "n1", "30s").cordoned("n2"), &StablePromoter),
+        step_text(&outlier(three(), "n1", "30s"), &StablePromoter),
+        "transfer leadership to server n2"
+    );
+    assert_eq!(
+        step_text(&outlier(three(), "n1", "30s").cordoned("n2"), &StablePromoter),
         "transfer leadership to server n3"
     );
-    assert_eq!(step(&outlier(three(), "n1", "10s"), &StablePromoter), "");
+    assert_eq!(step_text(&outlier(three(), "n1", "10s"), &StablePromoter), "");
     assert_eq!(refusals(&outlier(three(), "n1", "30s").meta("n1", "lead", ""), &Three), ["kept-by-policy"]);
 }
 
 #[test]
 fn lasting_outlier_is_swapped_for_faster_standby() {
     let slow = outlier(three().nonvoter("n4"), "n3", "30s");
-    assert_eq!(step(&slow, &Three), "replace voter n3 with standby n4");
-    assert_eq!(step(&with_latency(slow.clone(), "n4", "commit-time", "150ms"), &Three), "");
-    assert_eq!(step(&slow.clone().meta("n3", "keep", "mine"), &Three), "");
-    assert_eq!(step(&slow.clone(), &Fixed(Changes::default())), "", "this promoter proposes no standby");
+    assert_eq!(step_text(&slow, &Three), "replace voter n3 with standby n4");
+    assert_eq!(step_text(&with_latency(slow.clone(), "n4", "commit-time", "150ms"), &Three), "");
+    assert_eq!(step_text(&slow.clone().meta("n3", "keep", "mine"), &Three), "");
+    assert_eq!(
+        step_text(&slow.clone(), &FixedPromoter(Changes::default())),
+        "",
+        "this promoter proposes no standby"
+    );
     let zoned =
         slow.meta("n1", "zone", "a").meta("n2", "zone", "b").meta("n3", "zone", "c").meta("n4", "zone", "a");
-    assert_eq!(step(&zoned, &Three), "");
+    assert_eq!(step_text(&zoned, &Three), "");
 }
 
 #[test]
@@ -212,11 +205,11 @@ fn demotion_waits_for_paired_promotion() {
     changes.promote(&"n9".into(), "nearer");
     changes.demote(&"n3".into(), "further");
     let early = three().nonvoter("n9").healthy_for("n9", ms(1));
-    assert_eq!(refusals(&early, &Fixed(changes.clone())), ["probation", "awaits-promotion"]);
+    assert_eq!(refusals(&early, &FixedPromoter(changes.clone())), ["probation", "awaits-promotion"]);
 
     changes.demote(&"n4".into(), "surplus");
     assert_eq!(
-        step(&early.voter("n4"), &Fixed(changes)),
+        step_text(&early.voter("n4"), &FixedPromoter(changes)),
         "demote server n3",
         "one of two demotions is unpaired"
     );

@@ -25,3 +25,4 @@ mod round;
 mod safety;
 mod steady;
 mod succession;
+mod support;

@@ -1,7 +1,6 @@
 //! An application whose policy changes while it runs.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use autopilot::core::Replay;
@@ -11,7 +10,8 @@ use autopilot::{
     PromoterInput, Server, StablePromoter, Term,
 };
 use parking_lot::Mutex;
-use tokio::time::sleep;
+
+use crate::support::sleep_secs;
 
 /// Promotes the servers whose ids are listed.
 #[derive(Clone)]
@@ -76,20 +76,16 @@ impl ApplicationIntegration for Application {
     }
 }
 
-async fn sleep_one_minute() {
-    sleep(Duration::from_secs(60)).await;
-}
-
 #[tokio::test(start_paused = true)]
 async fn next_round_uses_the_current_policy() {
     let application = Application::new(Some(Group("n1 n2")));
     let (cluster, autopilot) = application.start_leader().await;
-    sleep_one_minute().await;
+    sleep_secs(60).await;
     assert_eq!(cluster.voters(), ["n1".into(), "n2".into()]);
     *application.policy.lock() = Some(Group("n1 n2 n3"));
     let steps = autopilot.plan().await.unwrap().steps;
     assert_eq!(steps.first().map(|step| step.planned.step.id().clone()), Some("n3".into()));
-    sleep_one_minute().await;
+    sleep_secs(60).await;
     assert_eq!(cluster.voters().len(), 3);
 
     let rounds = autopilot.recorded_rounds().await.unwrap();
@@ -116,13 +112,13 @@ async fn next_round_uses_the_current_policy() {
 async fn no_promotion_until_application_provides_policy() {
     let application = Application::new(None);
     let (cluster, autopilot) = application.start_leader().await;
-    sleep_one_minute().await;
+    sleep_secs(60).await;
     assert_eq!(cluster.voters(), ["n1".into()]);
     *application.policy.lock() = Some(Group("n1 n2 n3"));
-    sleep_one_minute().await;
+    sleep_secs(60).await;
     assert_eq!(cluster.voters().len(), 3);
     *application.policy.lock() = None;
-    sleep_one_minute().await;
+    sleep_secs(60).await;
     assert_eq!(&*autopilot.state().promoter, "group", "the last policy should stay in force");
     autopilot.stop().await;
 }

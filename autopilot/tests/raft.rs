@@ -1,4 +1,4 @@
-//! Autopilot over real servers of ours, whose network and disks are in memory.
+//! Autopilot on real `raft` servers with an in-memory network and storage.
 
 use std::io::{self, Read, Write};
 use std::sync::{Arc, Mutex, RwLock};
@@ -13,73 +13,29 @@ use autopilot::plan::Plan;
 use autopilot::testing::{FakeApplication, TestCluster, cluster_conformance};
 use autopilot::{
     ApplicationError, ApplicationIntegration, Autopilot, Cluster, Config, EventKind, KnownServer, NodeStatus,
-    RequestError, Server, ServerId, State, Status, Supervisor, supervise,
+    RequestError, Server, ServerId, State, Status, supervise,
 };
 use bytes::Bytes;
-use raft::storage::{MemoryLog, MemorySnapshots};
 use raft::transport::MemoryNetwork;
 use raft::{Raft, SnapshotWriter, StateMachine, WeakRaft};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-/// Keeps nothing: only membership matters here.
-pub(crate) struct Nothing;
+use crate::support::server::TestServer;
+use crate::support::{TIMEOUT, poll, wait_until};
 
-impl StateMachine for Nothing {
-    fn apply(&mut self, commands: &[raft::core::Entry]) -> Vec<Bytes> {
-        vec![Bytes::new(); commands.len()]
-    }
-
-    fn snapshot(&self) -> SnapshotWriter {
-        Box::new(|_: &mut dyn Write| Ok(()))
-    }
-
-    fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-struct Node {
-    raft: Raft,
-    supervisor: Supervisor,
-}
-
-pub(crate) async fn server(network: &MemoryNetwork, id: &str, machine: impl StateMachine) -> Raft {
-    // Long, so that a pause of this process deposes nobody.
-    let config = raft::Config { election_timeout: Duration::from_secs(5), ..raft::Config::default() };
-    let builder = Raft::builder(id, machine)
-        .config(config)
-        .log_store(MemoryLog::new())
-        .snapshots(MemorySnapshots::default())
-        .transport(network.transport(format!("{id}:1")));
-    builder.start().await.unwrap()
-}
-
-async fn start(network: &MemoryNetwork, application: &FakeApplication, id: &str) -> Node {
-    let raft = server(network, id, Nothing).await;
-    let builder = Autopilot::builder(raft.clone(), application.clone())
-        .update_interval(Duration::from_millis(100))
-        .reconcile_interval(Duration::from_millis(200));
-    let supervisor = supervise(raft.leadership(), builder);
-    Node { raft, supervisor }
-}
-
-/// Waits until one of the autopilots, which runs on the leader, shows such a state.
-async fn until(nodes: &[Node], what: &str, holds: impl Fn(&State) -> bool) -> (usize, Autopilot) {
-    let shown = async {
-        loop {
-            for (number, node) in nodes.iter().enumerate() {
-                if let Some(running) = node.supervisor.current()
-                    && holds(&running.state())
-                {
-                    return (number, running);
-                }
-            }
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    let states =
-        || nodes.iter().filter_map(|node| Some(node.supervisor.current()?.state())).collect::<Vec<_>>();
-    timeout(Duration::from_secs(60), shown).await.unwrap_or_else(|_| panic!("{what}: {:#?}", states()))
+/// Waits until a running autopilot has a state that meets `condition`. Returns it, and the index of its server.
+async fn wait_for_state(
+    servers: &[TestServer],
+    description: &str,
+    condition: impl Fn(&State) -> bool,
+) -> (usize, Autopilot) {
+    let running =
+        || servers.iter().enumerate().filter_map(|(index, it)| Some((index, it.supervisor().current()?)));
+    let found = poll(async || running().find(|(_, autopilot)| condition(&autopilot.state()))).await;
+    found.unwrap_or_else(|| {
+        let states: Vec<_> = running().map(|(_, autopilot)| autopilot.state()).collect();
+        panic!("timed out waiting for {description:?}: {states:#?}")
+    })
 }
 
 fn is_voter(state: &State, id: &str) -> bool {
@@ -87,7 +43,7 @@ fn is_voter(state: &State, id: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_joiner_votes_a_dead_voter_goes_and_leadership_takes_autopilot_along() {
+async fn autopilot_promotes_removes_and_follows_leadership() {
     let network = MemoryNetwork::new();
     let application = FakeApplication::default();
     application.set_config(Some(Config {
@@ -96,45 +52,46 @@ async fn a_joiner_votes_a_dead_voter_goes_and_leadership_takes_autopilot_along()
         server_stabilization_time: Duration::from_millis(300),
         ..Config::reference()
     }));
-    let mut nodes = Vec::new();
+    let mut servers = Vec::new();
     for id in ["n1", "n2", "n3", "n4"] {
         application.know(KnownServer::alive(id, format!("{id}:1")));
-        nodes.push(start(&network, &application, id).await);
+        servers.push(TestServer::start(&network, id).await.supervised(application.clone()));
     }
-    let first = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}:1")));
-    nodes[0].raft.bootstrap(Configuration::new(first.to_vec())).await.unwrap();
+    let voters = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}:1")));
+    servers[0].raft.bootstrap(Configuration::new(voters.to_vec())).await.unwrap();
 
-    let (leader, autopilot) = until(&nodes, "three healthy voters", |state| state.healthy).await;
+    let (leader, autopilot) = wait_for_state(&servers, "three healthy voters", |state| state.healthy).await;
     assert_eq!(autopilot.state().failure_tolerance, 1);
     assert_eq!(autopilot.voters_count().await, Ok(3));
     autopilot.add_server("n4", "n4:1").await.unwrap();
-    let (_, _) = until(&nodes, "n4 votes", |state| is_voter(state, "n4")).await;
+    let (_, _) = wait_for_state(&servers, "n4 votes", |state| is_voter(state, "n4")).await;
 
     let victim = (0..3).find(|number| *number != leader).unwrap();
-    let dead = nodes[victim].raft.id().clone();
-    nodes[victim].raft.shutdown().await;
+    let dead = servers[victim].raft.id().clone();
+    servers[victim].raft.shutdown().await;
     application.status(dead.as_str(), NodeStatus::Failed);
-    let (leader, _) =
-        until(&nodes, "the dead voter goes", |state| state.healthy && state.server(&dead).is_none()).await;
+    let (leader, _) = wait_for_state(&servers, "the dead voter is removed", |state| {
+        state.healthy && state.server(&dead).is_none()
+    })
+    .await;
     assert_eq!(application.forgotten(), std::slice::from_ref(&dead));
 
-    let before = nodes[leader].supervisor.current().unwrap();
-    let heir = (0..4).find(|number| *number != leader && *number != victim).unwrap();
-    nodes[leader].raft.transfer_leadership(Some(nodes[heir].raft.id().clone())).await.unwrap();
-    let heir_id = nodes[heir].raft.id().clone();
-    let moved = |state: &State| state.healthy && state.leader.as_ref() == Some(&heir_id);
-    let (running_on, after) = until(&nodes, "autopilot runs on the new leader", moved).await;
-    assert_eq!(running_on, heir);
+    let before = servers[leader].supervisor().current().unwrap();
+    let successor = (0..4).find(|number| *number != leader && *number != victim).unwrap();
+    servers[leader].raft.transfer_leadership(Some(servers[successor].raft.id().clone())).await.unwrap();
+    let successor_id = servers[successor].raft.id().clone();
+    let moved = |state: &State| state.healthy && state.leader.as_ref() == Some(&successor_id);
+    let (running_on, after) = wait_for_state(&servers, "autopilot runs on the new leader", moved).await;
+    assert_eq!(running_on, successor);
     assert!(after.term() > before.term());
-    for node in &nodes {
-        node.supervisor.stop().await;
-        node.raft.shutdown().await;
+    for server in &servers {
+        server.shutdown().await;
     }
     assert!(before.state().is_empty() && after.state().is_empty());
 }
 
-/// The voters of every configuration that this server comes to see, until it stops.
-fn follow_voters(raft: &Raft) -> tokio::task::JoinHandle<Vec<usize>> {
+/// Records each change in the number of voters on this server, until it stops.
+fn record_voter_counts(raft: &Raft) -> tokio::task::JoinHandle<Vec<usize>> {
     let mut metrics = raft.metrics();
     tokio::spawn(async move {
         let mut counts = Vec::new();
@@ -150,10 +107,10 @@ fn follow_voters(raft: &Raft) -> tokio::task::JoinHandle<Vec<usize>> {
     })
 }
 
-/// A dead voter keeps its vote until another one is fit to vote, and hands it on in one joint change, through the driver, the
-/// adapter and the engine: there are never two or four voters.
+/// A dead voter stays until a standby is promotable, and is then swapped in one joint change through the driver, the
+/// adapter and the engine. There are never two or four voters.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_newcomer_takes_the_vote_of_a_dead_voter_in_one_step() {
+async fn new_server_replaces_dead_voter_atomically() {
     let network = MemoryNetwork::new();
     let application = FakeApplication::default();
     let floor = RemovalPolicy { swap: true, floor_from_size: true, ..RemovalPolicy::reference() };
@@ -163,63 +120,61 @@ async fn a_newcomer_takes_the_vote_of_a_dead_voter_in_one_step() {
         removal: floor,
         ..Config::reference()
     }));
-    let mut nodes = Vec::new();
+    let mut servers = Vec::new();
     for id in ["n1", "n2", "n3", "n4"] {
         application.know(KnownServer::alive(id, format!("{id}:1")));
-        nodes.push(start(&network, &application, id).await);
+        servers.push(TestServer::start(&network, id).await.supervised(application.clone()));
     }
-    let first = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}:1")));
-    nodes[0].raft.bootstrap(Configuration::new(first.to_vec())).await.unwrap();
+    let voters = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}:1")));
+    servers[0].raft.bootstrap(Configuration::new(voters.to_vec())).await.unwrap();
     let stable = |state: &State| state.healthy && state.stable_size == Some(3);
-    let (leader, autopilot) = until(&nodes, "three stable voters", stable).await;
-    let counts = follow_voters(&nodes[leader].raft);
+    let (leader, autopilot) = wait_for_state(&servers, "three stable voters", stable).await;
+    let counts = record_voter_counts(&servers[leader].raft);
 
     let victim = (0..3).find(|number| *number != leader).unwrap();
-    let dead = nodes[victim].raft.id().clone();
-    nodes[victim].raft.shutdown().await;
+    let dead = servers[victim].raft.id().clone();
+    servers[victim].raft.shutdown().await;
     application.status(dead.as_str(), NodeStatus::Failed);
-    // Until nothing but the floor holds it.
-    let held = async {
-        let held =
-            |plan: &Plan| plan.decisions.iter().any(|d| d.server == dead && d.reason.code() == "floor");
-        while !held(&autopilot.last_plan()) || answered_lately(&autopilot.state(), &dead) {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(Duration::from_secs(60), held).await.expect("it stays while nobody votes in its place");
+    // Wait until only the floor prevents the removal.
+    let is_kept_by_floor =
+        |plan: &Plan| plan.decisions.iter().any(|d| d.server == dead && d.reason.code() == "floor");
+    wait_until("the floor keeps the dead voter", async || {
+        is_kept_by_floor(&autopilot.last_plan()) && !responded_recently(&autopilot.state(), &dead)
+    })
+    .await;
     autopilot.add_server("n4", "n4:1").await.unwrap();
     let replaced = |state: &State| state.healthy && is_voter(state, "n4") && state.server(&dead).is_none();
-    let (_, running) = until(&nodes, "n4 votes in its place", replaced).await;
+    let (_, running) = wait_for_state(&servers, "n4 replaces the dead voter", replaced).await;
     assert_eq!(running.voters_count().await, Ok(3));
     let changes: Vec<EventKind> = running.audit().await.unwrap().iter().map(|event| event.what).collect();
-    assert_eq!(changes, [EventKind::Added, EventKind::Swapped], "one step, by the leader that there was");
-    let configuration = nodes[leader].raft.metrics().borrow().configuration.clone();
+    assert_eq!(changes, [EventKind::Added, EventKind::Swapped], "the same leader should swap in one step");
+    let configuration = servers[leader].raft.metrics().borrow().configuration.clone();
     assert!(!configuration.is_joint() && configuration.server(&dead).is_none());
-    for node in &nodes {
-        node.supervisor.stop().await;
-        node.raft.shutdown().await;
+    for server in &servers {
+        server.shutdown().await;
     }
-    drop(nodes);
-    assert_eq!(counts.await.unwrap(), [3], "never two or four");
+    drop(servers);
+    assert_eq!(counts.await.unwrap(), [3], "there must never be two or four voters");
 }
 
-/// Whether the leader has heard from this server within the threshold and the time for which a server must be dead.
-fn answered_lately(state: &State, id: &ServerId) -> bool {
+/// Whether the server responded to the leader within the contact threshold plus the grace period.
+fn responded_recently(state: &State, id: &ServerId) -> bool {
     let contact = state.server(id).and_then(|server| server.stats.last_contact);
     contact.is_some_and(|contact| contact < Duration::from_millis(3_500))
 }
 
-/// What the README shows: nothing but the program's own handles keeps a server running.
+/// As the README shows, only the application's own handles keep a server running.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_server_and_its_supervisor_end_with_the_last_handle_of_the_program() {
+async fn dropping_last_handle_stops_server_and_supervisor() {
     let network = MemoryNetwork::new();
-    let Node { raft, supervisor } = start(&network, &FakeApplication::knowing(&["n1"]), "n1").await;
+    let server = TestServer::start(&network, "n1").await.supervised(FakeApplication::knowing(&["n1"]));
+    let (raft, supervisor) = (server.raft, server.supervisor.unwrap());
     raft.bootstrap(Configuration::new(vec![Server::voter("n1", "n1:1")])).await.unwrap();
     let mut runs = supervisor.changes();
     let run = runs.wait_for(Option::is_some).await.unwrap().clone().unwrap();
     let mut metrics = raft.metrics();
     let weak = raft.downgrade();
-    let other = weak.upgrade().expect("it runs");
+    let other = weak.upgrade().expect("the server is running");
     drop(raft);
     other.linearizable_read().await.expect("one handle is left");
     drop(other);
@@ -227,13 +182,13 @@ async fn the_server_and_its_supervisor_end_with_the_last_handle_of_the_program()
         while metrics.changed().await.is_ok() {}
         while runs.changed().await.is_ok() {}
     };
-    timeout(Duration::from_secs(60), ended).await.expect("the server ends, and then the supervisor");
+    timeout(TIMEOUT, ended).await.expect("the server and the supervisor should stop");
     assert_eq!((run.status(), weak.upgrade().is_none()), (Status::NotRunning, true));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_whose_only_handle_was_given_to_autopilot_runs_until_that_is_stopped() {
-    let raft = server(&MemoryNetwork::new(), "n1", Nothing).await;
+async fn server_owned_by_autopilot_runs_until_supervisor_stops() {
+    let raft = TestServer::start(&MemoryNetwork::new(), "n1").await.raft;
     raft.bootstrap(Configuration::new(vec![Server::voter("n1", "n1:1")])).await.unwrap();
     let (mut metrics, weak) = (raft.metrics(), raft.downgrade());
     let leadership = raft.leadership();
@@ -243,17 +198,17 @@ async fn a_server_whose_only_handle_was_given_to_autopilot_runs_until_that_is_st
     assert_eq!((run.voters_count().await, weak.upgrade().is_some()), (Ok(1), true));
     supervisor.stop().await;
     let ended = async { while metrics.changed().await.is_ok() {} };
-    timeout(Duration::from_secs(60), ended).await.expect("nobody holds it any more");
+    timeout(TIMEOUT, ended).await.expect("the server should stop with its last handle");
 }
 
-/// What is replicated: the newest ledger. It is applied while the gate is open.
+/// A state machine that stores the latest ledger. `apply` blocks while `gate` is write-locked.
 #[derive(Clone, Default)]
-struct Ledgers {
+struct LedgerMachine {
     newest: Arc<Mutex<Option<Vec<u8>>>>,
     gate: Arc<RwLock<()>>,
 }
 
-impl StateMachine for Ledgers {
+impl StateMachine for LedgerMachine {
     fn apply(&mut self, commands: &[raft::core::Entry]) -> Vec<Bytes> {
         let _open = self.gate.read();
         if let Some(last) = commands.last() {
@@ -271,25 +226,25 @@ impl StateMachine for Ledgers {
     }
 }
 
-/// Answers from its state machine, without asking whether that is up to date.
-struct Replicating {
+/// Reads the ledger from its local state machine, without checking that it is up to date.
+struct ReplicatedApplication {
     raft: WeakRaft,
-    ledgers: Ledgers,
-    fleet: FakeApplication,
+    machine: LedgerMachine,
+    inner: FakeApplication,
 }
 
 #[async_trait]
-impl ApplicationIntegration for Replicating {
+impl ApplicationIntegration for ReplicatedApplication {
     async fn config(&self) -> Option<Config> {
-        self.fleet.config().await
+        self.inner.config().await
     }
 
     async fn known_servers(&self) -> Result<Vec<KnownServer>, ApplicationError> {
-        self.fleet.known_servers().await
+        self.inner.known_servers().await
     }
 
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
-        let newest = self.ledgers.newest.lock().unwrap().clone();
+        let newest = self.machine.newest.lock().unwrap().clone();
         let age = Duration::from_secs(9);
         Ok(newest.map(|ledger| StoredLedger { ledger, age, age_min: Duration::ZERO }))
     }
@@ -301,89 +256,81 @@ impl ApplicationIntegration for Replicating {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_order_outlives_its_leader_however_far_the_next_state_machine_is_behind() {
-    let (network, fleet) = (MemoryNetwork::new(), FakeApplication::knowing(&["n1", "n2", "n3"]));
-    let mut nodes = Vec::new();
+async fn override_survives_failover_to_lagging_state_machine() {
+    let (network, inner) = (MemoryNetwork::new(), FakeApplication::knowing(&["n1", "n2", "n3"]));
+    let mut servers = Vec::new();
     for id in ["n1", "n2", "n3"] {
-        let ledgers = Ledgers::default();
-        let raft = server(&network, id, ledgers.clone()).await;
-        let application =
-            Replicating { raft: raft.downgrade(), ledgers: ledgers.clone(), fleet: fleet.clone() };
-        let builder = Autopilot::builder(raft.clone(), application)
-            .update_interval(Duration::from_millis(100))
-            .reconcile_interval(Duration::from_millis(200));
-        nodes.push((ledgers, Node { supervisor: supervise(raft.leadership(), builder), raft }));
+        let machine = LedgerMachine::default();
+        let server = TestServer::with_machine(&network, id, machine.clone()).await;
+        let application = ReplicatedApplication {
+            raft: server.raft.downgrade(),
+            machine: machine.clone(),
+            inner: inner.clone(),
+        };
+        servers.push((machine, server.supervised(application)));
     }
     let members = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}:1")));
-    nodes[0].1.raft.bootstrap(Configuration::new(members.to_vec())).await.unwrap();
-    let run = async |node: &Node| {
-        let mut runs = node.supervisor.changes();
-        let run = timeout(Duration::from_secs(60), runs.wait_for(Option::is_some)).await;
-        run.expect("it leads").unwrap().clone().unwrap()
+    servers[0].1.raft.bootstrap(Configuration::new(members.to_vec())).await.unwrap();
+    let run = async |server: &TestServer| {
+        let mut runs = server.supervisor().changes();
+        let run = timeout(TIMEOUT, runs.wait_for(Option::is_some)).await;
+        run.expect("the server should become leader").unwrap().clone().unwrap()
     };
-    let first = run(&nodes[0].1).await;
-    let (ledgers, heir) = &nodes[1];
-    let gate = ledgers.gate.clone();
-    let (close, closed) = std::sync::mpsc::channel::<()>();
-    let (shut, is_shut) = tokio::sync::oneshot::channel();
-    let keeper = std::thread::spawn(move || {
-        let _held = gate.write();
-        let _ = shut.send(());
-        let _ = closed.recv();
+    let first = run(&servers[0].1).await;
+    let (machine, successor) = &servers[1];
+    let gate = machine.gate.clone();
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let (locked, is_locked) = tokio::sync::oneshot::channel();
+    let lock_holder = std::thread::spawn(move || {
+        let _guard = gate.write();
+        let _ = locked.send(());
+        let _ = released.recv();
     });
-    is_shut.await.unwrap();
-    let cordoned = async {
-        while first.cordon("n3", "noisy disk").await.is_err() {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(Duration::from_secs(60), cordoned).await.expect("it is acknowledged");
-    nodes[0].1.raft.transfer_leadership(Some("n2".into())).await.unwrap();
-    let second = run(heir).await;
+    is_locked.await.unwrap();
+    wait_until("the cordon is acknowledged", async || first.cordon("n3", "noisy disk").await.is_ok()).await;
+    servers[0].1.raft.transfer_leadership(Some("n2".into())).await.unwrap();
+    let second = run(successor).await;
     let early = second.cordon("n1", "").await;
     assert!(matches!(early, Err(OverrideError::Request(RequestError::LedgerUnread { .. }))), "{early:?}");
-    drop(close);
-    keeper.join().unwrap();
-    let known = async {
-        while !second.last_overrides().cordoned.contains_key(&ServerId::from("n3")) {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(Duration::from_secs(60), known).await.expect("the order stands");
-    for (_, node) in &nodes {
-        node.supervisor.stop().await;
-        node.raft.shutdown().await;
+    drop(release);
+    lock_holder.join().unwrap();
+    wait_until("the new leader has the cordon", async || {
+        second.last_overrides().cordoned.contains_key(&ServerId::from("n3"))
+    })
+    .await;
+    for (_, server) in &servers {
+        server.shutdown().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_asked_is_told_why_the_engine_takes_a_server_in_only_half_or_not_at_all() {
+async fn engine_refusals_explain_foreign_and_unreachable_servers() {
     let network = MemoryNetwork::new();
-    let alone = async |id: &str| {
-        let node = start(&network, &FakeApplication::knowing(&[id]), id).await;
-        node.raft.bootstrap(Configuration::new(vec![Server::voter(id, format!("{id}:1"))])).await.unwrap();
-        node.raft.metrics().wait_for(|metrics| metrics.ready).await.unwrap();
-        node
+    let single_node = async |id: &str| {
+        let server = TestServer::start(&network, id).await.supervised(FakeApplication::knowing(&[id]));
+        server.raft.bootstrap(Configuration::new(vec![Server::voter(id, format!("{id}:1"))])).await.unwrap();
+        server.raft.metrics().wait_for(|metrics| metrics.ready).await.unwrap();
+        server
     };
-    let nodes = [alone("n1").await, alone("x").await];
-    let [raft, stranger] = [&nodes[0].raft, &nodes[1].raft];
-    let mut runs = nodes[0].supervisor.changes();
+    let servers = [single_node("n1").await, single_node("x").await];
+    let [raft, foreign] = [&servers[0].raft, &servers[1].raft];
+    let mut runs = servers[0].supervisor().changes();
     let autopilot = runs.wait_for(Option::is_some).await.unwrap().clone().unwrap();
     let before = raft.configuration();
     let refused = autopilot.add_server("x", "x:1").await.unwrap_err().to_string();
-    for told in [
+    for expected in [
         raft.stats().cluster.unwrap().to_string(),
-        stranger.stats().cluster.unwrap().to_string(),
+        foreign.stats().cluster.unwrap().to_string(),
         "clear its data directory".to_owned(),
     ] {
-        assert!(refused.contains(&told), "{told} is not in: {refused}");
+        assert!(refused.contains(&expected), "{expected} is not in: {refused}");
     }
     assert_eq!(raft.configuration(), before);
 
-    // Nobody is there, and the engine is asked without autopilot, which would not promote it.
-    nodes[0].supervisor.stop().await;
+    // No server runs at n2's address. Call the engine directly, because autopilot would not promote n2.
+    servers[0].supervisor().stop().await;
     raft.add_nonvoter("n2".into(), "n2:1".into(), None).await.unwrap();
-    // One request must not hold all that it lacks.
+    // n2 must lag by more entries than one append request holds.
     for _ in 0..raft::Config::default().append_entries_max {
         raft.submit("").await.unwrap();
     }
@@ -395,22 +342,21 @@ async fn whoever_asked_is_told_why_the_engine_takes_a_server_in_only_half_or_not
     let refused = Cluster::change_members(raft, vec![vote], None).await.unwrap_err();
     assert!(!refused.may_have_changed());
     assert!(refused.to_string().contains("cannot reach n2:1"), "{refused}");
-    for node in &nodes {
-        node.supervisor.stop().await;
-        node.raft.shutdown().await;
+    for server in &servers {
+        server.shutdown().await;
     }
 }
 
-/// Servers of ours for the suite that every engine must pass.
-struct Ours {
+/// `raft` servers for the engine conformance suite.
+struct RaftCluster {
     network: MemoryNetwork,
-    running: Vec<Arc<Raft>>,
+    running: Vec<TestServer>,
 }
 
 #[async_trait]
-impl TestCluster for Ours {
+impl TestCluster for RaftCluster {
     fn adapters(&self) -> Vec<Arc<dyn Cluster>> {
-        self.running.iter().map(|raft| Arc::clone(raft) as _).collect()
+        self.running.iter().map(|server| Arc::new(server.raft.clone()) as _).collect()
     }
 
     fn newcomer(&self) -> (ServerId, autopilot::ServerAddress) {
@@ -418,22 +364,22 @@ impl TestCluster for Ours {
     }
 
     async fn start_newcomer(&mut self) {
-        self.running.push(Arc::new(server(&self.network, "n4", Nothing).await));
+        self.running.push(TestServer::start(&self.network, "n4").await);
     }
 
     async fn kill(&mut self, server: &Server) {
-        let at = self.running.iter().position(|raft| *raft.id() == server.id).unwrap();
-        self.running.remove(at).shutdown().await;
+        let index = self.running.iter().position(|running| *running.raft.id() == server.id).unwrap();
+        self.running.remove(index).shutdown().await;
     }
 }
 
 #[tokio::test]
-async fn our_raft_passes_the_suite_for_engines() {
-    let mut ours = Ours { network: MemoryNetwork::new(), running: Vec::new() };
-    let first = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}:1")));
-    for voter in &first {
-        ours.running.push(Arc::new(server(&ours.network, voter.id.as_str(), Nothing).await));
+async fn raft_passes_cluster_conformance() {
+    let mut cluster = RaftCluster { network: MemoryNetwork::new(), running: Vec::new() };
+    let voters = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}:1")));
+    for voter in &voters {
+        cluster.running.push(TestServer::start(&cluster.network, voter.id.as_str()).await);
     }
-    ours.running[0].bootstrap(Configuration::new(first.to_vec())).await.unwrap();
-    cluster_conformance(&mut ours).await;
+    cluster.running[0].raft.bootstrap(Configuration::new(voters.to_vec())).await.unwrap();
+    cluster_conformance(&mut cluster).await;
 }

@@ -9,44 +9,37 @@ use async_trait::async_trait;
 use autopilot::membership::Configuration;
 use autopilot::testing::{FaultScenario, FaultyCluster, TestCluster, fault_conformance};
 use autopilot::{Cluster, Server, ServerAddress, ServerId};
-use raft::storage::{MemoryLog, MemorySnapshots};
+use raft::storage::MemoryLog;
 use raft::transport::MemoryNetwork;
 use raft::{Executor, Operation, Raft};
 
-use crate::raft::Nothing;
-
-struct Node {
-    raft: Arc<Raft>,
-    log: MemoryLog,
-    hung: Arc<AtomicBool>,
-}
+use crate::support::server::{NoopMachine, TestServer};
 
 struct Servers {
     network: MemoryNetwork,
-    running: BTreeMap<ServerId, Node>,
+    running: BTreeMap<ServerId, TestServer>,
+    /// While a server's flag is set, its writes never complete.
+    hung_disks: BTreeMap<ServerId, Arc<AtomicBool>>,
 }
 
 impl Servers {
     async fn start(&mut self, id: &ServerId, log: MemoryLog) {
         let hung = Arc::new(AtomicBool::new(false));
-        let hangs = Arc::clone(&hung);
+        self.hung_disks.insert(id.clone(), Arc::clone(&hung));
         let executor = Executor::tasks(move |operation| match operation {
-            Operation::Write if hangs.load(Ordering::Relaxed) => Duration::MAX,
+            Operation::Write if hung.load(Ordering::Relaxed) => Duration::MAX,
             _ => Duration::from_millis(1),
         });
-        let builder = Raft::builder(id.clone(), Nothing)
-            .executor(executor)
-            .log_store(log.clone())
-            .snapshots(MemorySnapshots::default())
-            .transport(self.network.transport(format!("{id}:1")));
-        self.running.insert(id.clone(), Node { raft: Arc::new(builder.start().await.unwrap()), log, hung });
+        let builder = Raft::builder(id.clone(), NoopMachine).executor(executor);
+        let server = TestServer::from_builder(&self.network, id.as_str(), builder, log).await;
+        self.running.insert(id.clone(), server);
     }
 }
 
 #[async_trait]
 impl TestCluster for Servers {
     fn adapters(&self) -> Vec<Arc<dyn Cluster>> {
-        self.running.values().map(|node| Arc::clone(&node.raft) as _).collect()
+        self.running.values().map(|server| Arc::new(server.raft.clone()) as _).collect()
     }
 
     fn newcomer(&self) -> (ServerId, ServerAddress) {
@@ -58,7 +51,7 @@ impl TestCluster for Servers {
     }
 
     async fn kill(&mut self, server: &Server) {
-        self.running.remove(&server.id).unwrap().raft.shutdown().await;
+        self.running.remove(&server.id).unwrap().shutdown().await;
     }
 }
 
@@ -74,7 +67,7 @@ impl FaultyCluster for Servers {
     }
 
     async fn hang_disk(&mut self, server: &Server) {
-        self.running[&server.id].hung.store(true, Ordering::Relaxed);
+        self.hung_disks[&server.id].store(true, Ordering::Relaxed);
     }
 
     async fn cut_off(&mut self, server: &Server) {
@@ -96,7 +89,8 @@ impl FaultyCluster for Servers {
 async fn raft_passes_fault_conformance() {
     for scenario in FaultScenario::ALL {
         println!("{scenario:?}");
-        let mut servers = Servers { network: MemoryNetwork::new(), running: BTreeMap::new() };
+        let mut servers =
+            Servers { network: MemoryNetwork::new(), running: BTreeMap::new(), hung_disks: BTreeMap::new() };
         let voters = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}:1")));
         for voter in &voters {
             servers.start(&voter.id, MemoryLog::new()).await;

@@ -6,30 +6,15 @@ use autopilot::core::{History, Inputs, Performed, Round};
 use autopilot::health::Witnesses;
 use autopilot::membership::{DeadClass, Suffrage};
 use autopilot::overrides::Actor;
-use autopilot::plan::{Action, Decision, PlannedStep, Verdict};
+use autopilot::plan::{Action, PlannedStep, Verdict};
 use autopilot::testing::Situation;
 use autopilot::{ClusterView, Config, NodeStatus, Promoter, Reason, ServerId, StablePromoter, Step};
 
-fn id(text: &str) -> ServerId {
-    text.into()
-}
+use crate::support::id;
+use crate::support::rounds::{decision, run, step};
 
 fn five() -> Situation {
     Situation::new("n1").voter("n2").voter("n3").voter("n4").voter("n5")
-}
-
-fn run(situation: &Situation) -> Round {
-    situation.round(&StablePromoter)
-}
-
-fn step(situation: &Situation) -> Option<Step> {
-    run(situation).plan.step.map(|planned| planned.step)
-}
-
-#[track_caller]
-fn decision(round: &Round, server: &str, action: Action) -> Decision {
-    let found = round.plan.decisions.iter().find(|d| d.server == id(server) && d.action == action);
-    found.unwrap_or_else(|| panic!("no decision to {action} {server} in {:#?}", round.plan)).clone()
 }
 
 #[track_caller]

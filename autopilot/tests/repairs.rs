@@ -10,6 +10,8 @@ use autopilot::overrides::{Actor, OverrideRequest};
 use autopilot::testing::Situation;
 use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, Reason, StablePromoter, Step};
 
+use crate::support::rounds::step_text;
+
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Promotes stable servers and demotes unhealthy voters.
@@ -29,6 +31,7 @@ impl Promoter for Replacing {
     }
 }
 
+/// Three stable voters on an engine without atomic swaps.
 fn three() -> Situation {
     Situation::new("n1")
         .voter("n2")
@@ -44,10 +47,6 @@ fn exhausted() -> Situation {
     })
 }
 
-fn step(situation: &Situation, promoter: &dyn Promoter) -> String {
-    situation.round(promoter).plan.step.map(|planned| planned.step.to_string()).unwrap_or_default()
-}
-
 fn findings(situation: &Situation) -> String {
     let round = situation.round(&StablePromoter);
     Conditions::default().findings(&round.state, &round.plan).into_iter().map(|it| it.text + "\n").collect()
@@ -56,24 +55,24 @@ fn findings(situation: &Situation) -> String {
 #[test]
 fn exhausted_limits_delay_no_step_of_a_replacement() {
     let broken = exhausted().failed("n3").nonvoter("n4");
-    assert_eq!(step(&broken, &Replacing), "promote server n4 at n4.test:8300");
+    assert_eq!(step_text(&broken, &Replacing), "promote server n4 at n4.test:8300");
     let atomic = broken.with(|inputs| inputs.capabilities.atomic = true);
-    assert_eq!(step(&atomic, &Replacing), "replace voter n3 with standby n4");
-    assert_eq!(step(&atomic, &StablePromoter), "replace failed voter n3 with standby n4");
+    assert_eq!(step_text(&atomic, &Replacing), "replace voter n3 with standby n4");
+    assert_eq!(step_text(&atomic, &StablePromoter), "replace failed voter n3 with standby n4");
     let replaced = exhausted().failed("n3").voter("n4");
-    assert_eq!(step(&replaced, &Replacing), "demote server n3");
-    assert_eq!(step(&replaced, &StablePromoter), "remove failed voter n3");
+    assert_eq!(step_text(&replaced, &Replacing), "demote server n3");
+    assert_eq!(step_text(&replaced, &StablePromoter), "remove failed voter n3");
     let promoted_early =
         three().failed("n3").voter("n4").config(|config| config.min_quorum = 3).with(|inputs| {
             (inputs.memory.stable_size, inputs.memory.removals) = (Some(4), vec![inputs.now; 5]);
         });
-    assert_eq!(step(&promoted_early, &StablePromoter), "remove failed voter n3");
+    assert_eq!(step_text(&promoted_early, &StablePromoter), "remove failed voter n3");
 }
 
 #[test]
 fn exhausted_limits_still_delay_growth_and_shrinking() {
-    assert_eq!(step(&exhausted().nonvoter("n4"), &Replacing), "");
-    assert_eq!(step(&exhausted().failed("n3"), &Replacing), "");
+    assert_eq!(step_text(&exhausted().nonvoter("n4"), &Replacing), "");
+    assert_eq!(step_text(&exhausted().failed("n3"), &Replacing), "");
 }
 
 #[test]
@@ -82,8 +81,8 @@ fn failed_repair_is_retried_if_nothing_else_is_due() {
         let step = Step::Promote { id: "n4".into(), address: "n4.test:8300".into() };
         inputs.cool_downs.push(CoolDown { step, until: inputs.now + MINUTE, error: String::new() });
     });
-    assert_eq!(step(&failed, &StablePromoter), "promote server n4 at n4.test:8300");
-    assert_eq!(step(&failed.nonvoter("n5"), &StablePromoter), "promote server n5 at n5.test:8300");
+    assert_eq!(step_text(&failed, &StablePromoter), "promote server n4 at n4.test:8300");
+    assert_eq!(step_text(&failed.nonvoter("n5"), &StablePromoter), "promote server n5 at n5.test:8300");
 }
 
 #[test]
@@ -128,12 +127,12 @@ fn unreachable_leader_transfers_leadership() {
     let witnessed = |dead, alive| {
         exhausted().with(|inputs| inputs.witnesses = [("n1".into(), Witnesses { dead, alive })].into())
     };
-    assert_eq!(step(&witnessed(1, 1), &StablePromoter), "");
+    assert_eq!(step_text(&witnessed(1, 1), &StablePromoter), "");
     let unreachable = witnessed(2, 0).status("n2", NodeStatus::Failed).status("n3", NodeStatus::Failed);
     assert_eq!(
         unreachable.state(&StablePromoter).servers[&"n1".into()].health.reasons[0].code(),
         "unreachable"
     );
-    assert_eq!(step(&unreachable.cordoned("n2"), &StablePromoter), "transfer leadership to server n3");
-    assert_eq!(step(&witnessed(1, 0).failed("n3"), &StablePromoter), "", "n2 alone is not a quorum");
+    assert_eq!(step_text(&unreachable.cordoned("n2"), &StablePromoter), "transfer leadership to server n3");
+    assert_eq!(step_text(&witnessed(1, 0).failed("n3"), &StablePromoter), "", "n2 alone is not a quorum");
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use autopilot::core::{Mode, Round, RoundBuffers};
 use autopilot::health::{NodeType, RaftState};
 use autopilot::membership::DeadClass;
-use autopilot::plan::{Action, Decision, Verdict};
+use autopilot::plan::{Action, Verdict};
 use autopilot::promoter::DeadServers;
 use autopilot::testing::Situation;
 use autopilot::{
@@ -14,30 +14,16 @@ use autopilot::{
     Severity, StablePromoter, State, Step, Term,
 };
 
-fn id(text: &str) -> ServerId {
-    text.into()
-}
+use crate::support::id;
+use crate::support::rounds::{decision, run, step};
 
+/// Three voters under the rules of `Config::reference()`.
 fn three() -> Situation {
     Situation::plain("n1").voter("n2").voter("n3")
 }
 
-fn run(situation: &Situation) -> Round {
-    situation.round(&StablePromoter)
-}
-
-fn step(situation: &Situation) -> Option<Step> {
-    run(situation).plan.step.map(|planned| planned.step)
-}
-
 fn removal(text: &str, class: DeadClass) -> Option<Step> {
     Some(Step::Remove { id: id(text), class })
-}
-
-#[track_caller]
-fn decision(round: &Round, server: &str, action: Action) -> Decision {
-    let found = round.plan.decisions.iter().find(|d| d.server == id(server) && d.action == action);
-    found.unwrap_or_else(|| panic!("no decision to {action} {server} in {:#?}", round.plan)).clone()
 }
 
 #[track_caller]
@@ -431,7 +417,7 @@ fn a08_responsive_server_stays_unless_left_or_requested() {
         stats.last_contact = Some(Duration::from_secs(5));
     });
     assert_eq!(step(&silent), None);
-    let grace = Reason::Grace { grace: Duration::from_secs(5), required: Duration::from_secs(10) };
+    let grace = Reason::Grace { left: Duration::from_secs(5), required: Duration::from_secs(10) };
     assert_eq!(decision(&run(&silent), "n3", Action::Remove).reason, grace);
 }
 

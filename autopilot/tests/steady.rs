@@ -4,44 +4,20 @@ use std::time::Duration;
 
 use autopilot::core::{History, Inputs, Round};
 use autopilot::ledger::{Ledger, LedgerError};
-use autopilot::plan::{Action, Decision, Verdict};
+use autopilot::plan::{Action, Verdict};
 use autopilot::testing::Situation;
 use autopilot::{
-    Config, EventKind, HealthReason, LogIndex, NodeStatus, Promoter, ServerId, ServerState, StablePromoter,
-    Step, Term, Time,
+    Config, EventKind, HealthReason, LogIndex, NodeStatus, Promoter, ServerState, StablePromoter, Step, Term,
+    Time,
 };
 
-const INTERVAL: Duration = Duration::from_secs(2);
-
-fn id(text: &str) -> ServerId {
-    text.into()
-}
-
-fn three() -> Situation {
-    Situation::new("n1").voter("n2").voter("n3").nonvoter("n4")
-}
-
-/// Advances time by `later` and runs a round in which the server has been silent for `silence_ms`.
-fn observe(situation: &mut Situation, server: &str, silence_ms: u64, later: Duration) -> ServerState {
-    let inputs = &mut situation.inputs;
-    inputs.now = inputs.now + later;
-    inputs.mode = autopilot::core::Mode::Watch;
-    inputs.view.stats.get_mut(&id(server)).unwrap().last_contact = Some(Duration::from_millis(silence_ms));
-    let mut round = Round::run(inputs, &StablePromoter);
-    inputs.memory = round.memory;
-    round.state.servers.remove(&id(server)).unwrap()
-}
-
-#[track_caller]
-fn decision(round: &Round, server: &str, action: Action) -> Decision {
-    let found = round.plan.decisions.iter().find(|d| d.server == id(server) && d.action == action);
-    found.unwrap_or_else(|| panic!("no decision to {action} {server} in {:#?}", round.plan)).clone()
-}
+use crate::support::id;
+use crate::support::rounds::{INTERVAL, decision, observe, three_with_standby};
 
 // consul#7348
 #[test]
 fn two_of_three_late_heartbeats_make_server_unhealthy() {
-    let mut situation = three();
+    let mut situation = three_with_standby();
     let late = observe(&mut situation, "n4", 300, INTERVAL);
     assert!(late.health.healthy);
     assert_eq!(late.health.doubts[0].code(), "last-contact");
@@ -51,14 +27,14 @@ fn two_of_three_late_heartbeats_make_server_unhealthy() {
     assert_eq!(better.health.reasons, [HealthReason::RecentMisses { bad: 2, of: 3, limit: 2 }]);
     assert!(observe(&mut situation, "n4", 10, INTERVAL).health.healthy);
     // Under the reference rules, every sample decides.
-    let mut plain = three().config(|config| *config = Config::reference());
+    let mut plain = three_with_standby().config(|config| *config = Config::reference());
     assert!(!observe(&mut plain, "n4", 300, INTERVAL).health.healthy);
     assert!(observe(&mut plain, "n4", 10, INTERVAL).health.healthy);
 }
 
 #[test]
 fn rapid_rounds_count_as_one_sample() {
-    let mut situation = three();
+    let mut situation = three_with_standby();
     for _ in 0..10 {
         let state = observe(&mut situation, "n4", 300, Duration::from_millis(50));
         assert!(state.health.healthy, "{:?}", state.health);
@@ -68,7 +44,7 @@ fn rapid_rounds_count_as_one_sample() {
 
 #[test]
 fn suspect_server_is_not_promoted() {
-    let mut situation = three();
+    let mut situation = three_with_standby();
     situation.inputs.view.stats.get_mut(&id("n4")).unwrap().last_contact = Some(Duration::from_millis(300));
     situation.inputs.mode = autopilot::core::Mode::Reconcile;
     let round = situation.round(&StablePromoter);
@@ -78,9 +54,9 @@ fn suspect_server_is_not_promoted() {
 
 #[test]
 fn recovery_uses_stricter_thresholds() {
-    let healthy = observe(&mut three(), "n4", 190, INTERVAL);
+    let healthy = observe(&mut three_with_standby(), "n4", 190, INTERVAL);
     assert!(healthy.health.healthy && healthy.health.doubts.is_empty());
-    let mut situation = three();
+    let mut situation = three_with_standby();
     observe(&mut situation, "n4", 300, INTERVAL);
     observe(&mut situation, "n4", 300, INTERVAL);
     for _ in 0..5 {
@@ -92,7 +68,7 @@ fn recovery_uses_stricter_thresholds() {
     }
     assert!(observe(&mut situation, "n4", 150, INTERVAL).health.healthy);
     let limit = |percent: u32| {
-        let mut situation = three().config(|config| config.health.recovery_percent = percent);
+        let mut situation = three_with_standby().config(|config| config.health.recovery_percent = percent);
         observe(&mut situation, "n4", 300, INTERVAL);
         observe(&mut situation, "n4", 300, INTERVAL);
         situation.inputs.view.stats.get_mut(&id("n4")).unwrap().last_index = LogIndex(850);
@@ -103,14 +79,14 @@ fn recovery_uses_stricter_thresholds() {
 
 #[test]
 fn application_failure_report_applies_immediately() {
-    let mut situation = three();
+    let mut situation = three_with_standby();
     situation = situation.status("n4", NodeStatus::Failed);
     assert_eq!(observe(&mut situation, "n4", 0, INTERVAL).health.reasons[0].code(), "not-alive");
 }
 
 #[test]
 fn flapping_server_waits_before_promotion() {
-    let mut situation = three();
+    let mut situation = three_with_standby();
     let mut flapping = None;
     for _ in 0..3 {
         situation = situation.status("n4", NodeStatus::Failed);
@@ -138,7 +114,7 @@ fn flapping_server_waits_before_promotion() {
 
 #[test]
 fn leadership_loss_does_not_count_as_flapping() {
-    let mut situation = three();
+    let mut situation = three_with_standby();
     for _ in 0..4 {
         situation.inputs.view.leader = None;
         situation.inputs.view.is_leader = false;
@@ -229,7 +205,7 @@ fn partitioned_leader_suspends_removals() {
     }
     let round = many.round(&StablePromoter);
     assert!(round.memory.suspended.is_some());
-    assert_eq!(three().round(&StablePromoter).memory.suspended, None);
+    assert_eq!(three_with_standby().round(&StablePromoter).memory.suspended, None);
 }
 
 struct Zones;
@@ -257,7 +233,7 @@ fn tolerance_is_reported_per_failure_domain() {
         }
         situation
     };
-    assert_eq!(three().round(&StablePromoter).state.domain_tolerance, None);
+    assert_eq!(three_with_standby().round(&StablePromoter).state.domain_tolerance, None);
     let spread = zones(&[("n1", "a"), ("n2", "b"), ("n3", "c")]).nonvoter("n4").meta("n4", "zone", "c");
     let state = spread.state(&Zones);
     let tolerance = state.domain_tolerance.unwrap();
@@ -302,9 +278,9 @@ fn next_leader(situation: &Situation) -> Situation {
 // Probation survives an election.
 #[test]
 fn next_leader_restores_health_history() {
-    let ledger = exported(&three().cordoned("n2").failed("n3"));
+    let ledger = exported(&three_with_standby().cordoned("n2").failed("n3"));
     let ledger = Ledger::decode(&ledger.encode()).unwrap();
-    let mut next = next_leader(&three());
+    let mut next = next_leader(&three_with_standby());
     assert_eq!(next.round(&StablePromoter).plan.step, None, "without history, probation should apply");
     let takeover = ledger.import(&next.inputs, Duration::from_secs(1)).unwrap();
     assert_eq!(takeover.refused, None);
@@ -325,7 +301,7 @@ fn next_leader_restores_health_history() {
 
 #[test]
 fn ledger_carries_flaps_and_removal_budget() {
-    let mut flapper = three();
+    let mut flapper = three_with_standby();
     flapper.inputs.memory.removals = vec![flapper.inputs.now - Duration::from_secs(5); 5];
     for _ in 0..3 {
         flapper = flapper.status("n4", NodeStatus::Failed);
@@ -343,8 +319,8 @@ fn ledger_carries_flaps_and_removal_budget() {
 
 #[test]
 fn foreign_stale_or_corrupt_ledger_is_refused_with_reason() {
-    let ledger = exported(&three().cordoned("n2"));
-    let next = next_leader(&three());
+    let ledger = exported(&three_with_standby().cordoned("n2"));
+    let next = next_leader(&three_with_standby());
     let bytes = ledger.encode();
     for at in 0..bytes.len() {
         let mut damaged = bytes.clone();
@@ -373,13 +349,13 @@ fn foreign_stale_or_corrupt_ledger_is_refused_with_reason() {
 
 #[test]
 fn outdated_ledger_still_restores_limit_usage() {
-    let mut leader = three();
+    let mut leader = three_with_standby();
     let now = leader.inputs.now;
     leader.inputs.memory.removals = [500, 90, 30].map(|seconds| now - Duration::from_secs(seconds)).to_vec();
     leader.inputs.memory.voter_removed_at = Some(now - Duration::from_secs(5));
     leader.inputs.memory.changes = vec![now - Duration::from_secs(5)];
     let ledger = exported(&leader);
-    let next = next_leader(&three());
+    let next = next_leader(&three_with_standby());
     let usage = |age: u64| {
         let takeover = ledger.import(&next.inputs, Duration::from_secs(age)).unwrap();
         assert_eq!(takeover.refused.unwrap().code(), "too-old");
@@ -403,7 +379,7 @@ const STORED: &str = include_str!("../testdata/ledger/first.txt");
 #[test]
 fn ledger_from_first_release_is_readable() {
     let ledger = Ledger::decode(STORED.as_bytes()).unwrap();
-    let takeover = ledger.import(&next_leader(&three()).inputs, Duration::from_secs(1)).unwrap();
+    let takeover = ledger.import(&next_leader(&three_with_standby()).inputs, Duration::from_secs(1)).unwrap();
     assert_eq!(takeover.refused, None);
     assert!(takeover.hand.cordoned.contains_key(&id("n2")));
     assert!(takeover.memory.servers[&id("n1")].healthy);
@@ -428,7 +404,7 @@ fn overrides_survive_while_any_ledger_voter_remains() {
     let one_left = next_leader(&Situation::new("n1"));
     let takeover = two.import(&one_left.inputs, Duration::ZERO).unwrap();
     assert!(takeover.refused.is_none() && takeover.hand.cordoned.contains_key(&id("n1")), "{takeover:?}");
-    let three = exported(&three().cordoned("n2"));
+    let three = exported(&three_with_standby().cordoned("n2"));
     let replaced = next_leader(&Situation::new("x1").voter("x2").voter("n3"));
     let takeover = three.import(&replaced.inputs, Duration::ZERO).unwrap();
     assert_eq!(takeover.refused, Some(LedgerError::Foreign { members: 1, voters: 3 }));
@@ -438,13 +414,13 @@ fn overrides_survive_while_any_ledger_voter_remains() {
 
 #[test]
 fn timed_overrides_expire_by_ledger_age() {
-    let mut situation = three();
+    let mut situation = three_with_standby();
     situation.apply_override(autopilot::overrides::OverrideRequest::Pause {
         lasts: Duration::from_secs(90),
         why: String::new(),
     });
     let ledger = exported(&situation);
-    let next = next_leader(&three());
+    let next = next_leader(&three_with_standby());
     let left = |age: u64| {
         let takeover = ledger.import(&next.inputs, Duration::from_secs(age)).unwrap();
         takeover.hand.paused.map(|pause| pause.until.since(next.inputs.now).as_secs())

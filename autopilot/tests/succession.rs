@@ -4,16 +4,10 @@ use std::time::Duration;
 
 use autopilot::error::OverrideError;
 use autopilot::testing::{Behaviour, FakeApplication, FakeCluster, runtime_clock};
-use autopilot::{Autopilot, Builder, Config, EventKind, NodeStatus, RequestError, Server, ServerId, Term};
+use autopilot::{Autopilot, Builder, Config, EventKind, NodeStatus, RequestError, Server, Term};
 use tokio::time::sleep;
 
-fn id(text: &str) -> ServerId {
-    text.into()
-}
-
-async fn seconds(seconds: u64) {
-    sleep(Duration::from_secs(seconds)).await;
-}
+use crate::support::{id, sleep_secs};
 
 /// Five voters, five non-voters, an application that knows them, and a builder on the paused clock.
 fn ten_servers() -> (FakeCluster, FakeApplication, Builder) {
@@ -58,7 +52,7 @@ async fn new_leader_does_not_consider_itself_partitioned() {
             ..Config::default()
         }));
         let first = builder.start(Term(1)).await;
-        seconds(30).await;
+        sleep_secs(30).await;
         first.stop().await;
         assert!(application.ledger().is_some());
         if !ledger {
@@ -86,9 +80,9 @@ async fn new_leader_does_not_consider_itself_partitioned() {
 async fn suspension_is_not_inherited_by_next_leader() {
     let (cluster, application, builder) = ten_servers();
     let first = builder.start(Term(1)).await;
-    seconds(9).await;
+    sleep_secs(9).await;
     elect(&cluster, Term(1));
-    seconds(2).await;
+    sleep_secs(2).await;
     respond_after(&cluster, Duration::ZERO, OTHERS);
     let suspended = |events: &[autopilot::Event]| {
         events.iter().filter(|event| event.what == EventKind::Suspended).count()
@@ -122,7 +116,7 @@ async fn ledger_is_loaded_only_after_committed_entries_apply() {
     cluster.catches_up(Behaviour::Hang);
     let second = builder.start(Term(2)).await;
     assert!(second.state().healthy, "health checks should continue");
-    seconds(60).await;
+    sleep_secs(60).await;
     assert_eq!((cluster.performed(), application.ledger()), (vec![], None), "nothing is changed or stored");
     let refused = second.cordon("r2", "").await;
     assert!(matches!(refused, Err(OverrideError::Request(RequestError::LedgerUnread { .. }))), "{refused:?}");
@@ -148,7 +142,7 @@ async fn ledger_is_loaded_only_after_committed_entries_apply() {
     let overrides = second.cordon("r2", "").await.expect("overrides are accepted again");
     assert_eq!(overrides.cordoned.keys().collect::<Vec<_>>(), [&id("r1"), &id("r2")]);
     assert_eq!(second.overrides().await.unwrap().cordoned, overrides.cordoned);
-    seconds(60).await;
+    sleep_secs(60).await;
     assert_eq!(cluster.performed(), [], "the latest configuration requires an hour of probation");
     let records = second.records().await.unwrap();
     let mut decided = records.iter().filter(|record| record.inputs.orders_unread.is_none());

@@ -8,23 +8,11 @@ use autopilot::health::RaftState;
 use autopilot::membership::{Configuration, Suffrage};
 use autopilot::plan::{Action, Decision, Verdict};
 use autopilot::testing::Situation;
-use autopilot::{Changes, KnownServer, NodeStatus, Promoter, PromoterInput, Reason, Server, ServerId, Time};
+use autopilot::{Changes, KnownServer, NodeStatus, Reason, Server, ServerId, Time};
 use serde_json::Value;
 
 use super::{config, raft_state, replay, text, texts, time};
-
-/// Proposes fixed changes.
-struct Fixed(Changes);
-
-impl Promoter for Fixed {
-    fn name(&self) -> &str {
-        "fixed"
-    }
-
-    fn changes(&self, _: &PromoterInput<'_>) -> Changes {
-        self.0.clone()
-    }
-}
+use crate::support::rounds::FixedPromoter;
 
 /// Builds inputs in which each server has its recorded health. Unhealthy servers are silent.
 fn inputs(case: &Value) -> Inputs {
@@ -75,7 +63,7 @@ fn inputs(case: &Value) -> Inputs {
     inputs
 }
 
-fn promoter(case: &Value) -> Fixed {
+fn promoter(case: &Value) -> FixedPromoter {
     let mut changes = Changes::default();
     texts(&case["changes"]["promotions"]).iter().for_each(|id| changes.promote(&(*id).into(), "recorded"));
     texts(&case["changes"]["demotions"]).iter().for_each(|id| changes.demote(&(*id).into(), "recorded"));
@@ -83,7 +71,7 @@ fn promoter(case: &Value) -> Fixed {
     if !leader.is_empty() {
         changes.transfer_to(&leader.into(), "recorded");
     }
-    Fixed(changes)
+    FixedPromoter(changes)
 }
 
 type Call = (&'static str, String);
@@ -143,7 +131,7 @@ fn check(case: &Value) -> BTreeSet<&'static str> {
     assert_eq!(reference.executed(case), calls, "{name}: the model should match the recording");
     let mut actual: Vec<Call> = round.plan.decisions.iter().filter_map(considered_call).collect();
     // This crate turns a proposal to demote the leader into a transfer.
-    let Fixed(changes) = promoter(case);
+    let FixedPromoter(changes) = promoter(case);
     if changes.leader.is_none()
         && changes.demotions.iter().any(|it| Some(&it.server) == round.state.leader.as_ref())
     {
