@@ -1,28 +1,28 @@
-//! The library's integration tests, in one binary. Only `allocations` and `bad_log` need their own process.
+//! The library's integration tests, in one binary. Only `allocations` and `supervisor_restart` need their own process.
 #![allow(clippy::disallowed_methods, reason = "tests spawn tasks, sleep and read the runtime's clock")]
 
-mod ask;
 mod compose;
-mod contain;
 mod docs;
 mod driver;
 mod embedding;
-mod evidence;
 mod examples;
+mod explain;
+mod failover;
 mod fast_repair;
 mod gate;
-mod hand;
-mod histories;
+mod health;
 mod impaired;
-mod policy;
-mod raft;
+mod isolation;
+mod overrides;
+mod policy_change;
+mod probes;
+mod raft_adapter;
 mod raft_faults;
+mod random_calls;
 mod reference;
+mod rejoin;
 mod removal;
 mod repairs;
-mod returning;
 mod round;
 mod safety;
-mod steady;
-mod succession;
 mod support;

@@ -1,5 +1,5 @@
 //! Simulated clusters driven by real rounds: scripted scenarios and random histories.
 
-mod histories;
-mod stories;
+mod random;
+mod scripted;
 mod world;
