@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use autopilot::ServerId;
 use promoter_plugins::{Policies, Spread, Upgrade, Zones};
 
-use crate::world::World;
+use super::world::World;
 
 const HISTORIES: usize = 8;
 const EVENTS: usize = 20;

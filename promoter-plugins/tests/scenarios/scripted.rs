@@ -15,7 +15,7 @@ use autopilot::ServerId;
 use autopilot::membership::Configuration;
 use promoter_plugins::{LeaderPreference, Policies, Selector, Spread, Upgrade, UpgradeMode, Zones};
 
-use crate::world::{SETTLE_ROUNDS, World};
+use super::world::{SETTLE_ROUNDS, World};
 
 impl World {
     /// Executes one line of a scenario.

@@ -1,0 +1,8 @@
+//! The integration tests of the policies, in one binary.
+
+mod conformance;
+mod examples;
+mod external_crate;
+mod policies;
+mod read_replica;
+mod scenarios;
