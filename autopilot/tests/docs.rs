@@ -1,6 +1,7 @@
 //! Checks autopilot's documentation against the code. `UPDATE_DOCS=1` rewrites the generated sections.
 
 use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
 
 use autopilot::{Config, Reason};
 
@@ -76,12 +77,19 @@ fn documentation_lists_every_reason_and_default() {
     assert_eq!(text, expected, "run `UPDATE_DOCS=1 cargo test -p autopilot documentation`");
 }
 
+/// The contents of all files below `dir`.
+fn read_sources(dir: &Path) -> Vec<String> {
+    let paths = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let read = |path: PathBuf| {
+        if path.is_dir() { read_sources(&path) } else { vec![std::fs::read_to_string(path).unwrap()] }
+    };
+    paths.flat_map(read).collect()
+}
+
 #[test]
 fn tests_named_in_reference_readme_exist() {
     let text = include_str!("reference/README.md");
-    let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests")).unwrap();
-    let files = files.map(|file| file.unwrap().path()).filter(|path| path.is_file());
-    let sources: Vec<_> = files.map(|path| std::fs::read_to_string(path).unwrap()).collect();
+    let sources = read_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests"));
     let last_cell = |line: &'static str| line.strip_suffix("` |")?.rsplit('`').next();
     let tests: Vec<_> = text.lines().filter(|line| line.starts_with("| `")).filter_map(last_cell).collect();
     assert!(tests.len() > 10, "{tests:?}");

@@ -1,4 +1,5 @@
-//! Requests and false failure reports against real Raft servers. The tests check the configuration and that writes commit.
+//! Requests and false failure reports against real Raft servers. The tests check the configuration and that writes
+//! commit.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Isolation from an engine, application or promoter that blocks its thread, panics or returns invalid data: the fault is
-//! reported, autopilot does not act on the data, and `stop` completes.
+//! Isolation from an engine, application or promoter that blocks its thread, panics or returns invalid data: the
+//! fault is reported, autopilot does not act on the data, and `stop` completes.
 //!
 //! These tests use real time, because a blocked thread keeps a paused clock from advancing. None depends on timing.
 

@@ -13,6 +13,7 @@ mod gate;
 mod health;
 mod impaired;
 mod isolation;
+mod ledger;
 mod overrides;
 mod policy_change;
 mod probes;

@@ -1,5 +1,5 @@
-//! Replays recorded decisions of hashicorp/raft-autopilot, the reference. Each deliberate difference has a rule here and
-//! a rationale in `README.md`. Any other difference fails.
+//! Replays recorded decisions of hashicorp/raft-autopilot, the reference. Each deliberate difference has a rule here
+//! and a rationale in `README.md`. Any other difference fails.
 //!
 //! The recordings are in `autopilot/testdata/reference`, or in the directory that `AUTOPILOT_VECTORS` names.
 //! `cargo test -p autopilot --test main reference -- --nocapture` prints how many cases match.

@@ -151,7 +151,8 @@ impl Corrected {
         self.servers = servers;
     }
 
-    /// The voters in order: the leader, the healthy ones (longest healthy first), then the rest (longest unhealthy last).
+    /// The voters in order: the leader, the healthy ones (longest healthy first), then the rest (longest unhealthy
+    /// last).
     fn voters(&self, step: &Value) -> Vec<&str> {
         let leads = |id: &str| step["leader_id"] == id;
         let members = step["raft_config"].as_array().into_iter().flatten();

@@ -1,0 +1,189 @@
+//! An engine or application that is slow, hangs or panics.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use autopilot::testing::{Behaviour, FakeApplication};
+use autopilot::{ApplicationIntegration, Config, EventKind, KnownServer, NodeStatus, RequestError, ServerId};
+use tokio::time::{sleep, timeout};
+
+use super::{drain_events, reference_application};
+use crate::support::fakes::{TERM, autopilot_for, fake_cluster};
+use crate::support::{poll, sleep_secs, wait_until};
+
+#[tokio::test(start_paused = true)]
+async fn hung_or_panicking_application_only_delays_autopilot() {
+    for behaviour in [Behaviour::Hang, Behaviour::Panic] {
+        let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
+        cluster.silent("n4", Duration::from_secs(60));
+        let application = reference_application(&["n1", "n2", "n3"]);
+        application.behave(behaviour);
+        let builder = autopilot_for(cluster.clone(), application.clone());
+        let autopilot = timeout(Duration::from_secs(2), builder.start(TERM)).await.expect("start is bounded");
+        sleep_secs(60).await;
+        assert_eq!(cluster.performed(), [], "no removal while the application does not respond");
+        assert_eq!(autopilot.state().servers.len(), 4, "the state should still list the engine's servers");
+        assert!(!autopilot.state().healthy);
+        application.behave(Behaviour::Answer);
+        sleep_secs(30).await;
+        assert!(autopilot.state().healthy, "{behaviour:?}: {:#?}", autopilot.state());
+        assert_eq!(cluster.ids().len(), 3, "the stale server should be removed");
+        application.behave(behaviour);
+        timeout(Duration::from_secs(5), autopilot.stop()).await.expect("stop is bounded");
+        assert!(autopilot.state().is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hung_or_panicking_engine_does_not_prevent_stop() {
+    for behaviour in [Behaviour::Hang, Behaviour::Panic] {
+        let cluster = fake_cluster(&["n1"], &["n2"]);
+        let application = reference_application(&["n1", "n2"]);
+        cluster.views(behaviour);
+        let builder = autopilot_for(cluster.clone(), application);
+        let autopilot = timeout(Duration::from_secs(2), builder.start(TERM)).await.expect("start is bounded");
+        assert!(autopilot.state().is_empty());
+        assert!(matches!(autopilot.compute_state().await, Err(RequestError::Cluster(_))));
+        cluster.views(Behaviour::Answer);
+        cluster.changes(behaviour);
+        let mut events = autopilot.events();
+        sleep_secs(30).await;
+        let emitted = drain_events(&mut events);
+        assert!(emitted.contains(&(EventKind::Failed, "n2".into(), "engine-refused")), "{emitted:?}");
+        let handle = autopilot.clone();
+        let pending = tokio::spawn(async move { handle.add_server("n3", "n3:1").await });
+        sleep(Duration::from_millis(1)).await;
+        timeout(Duration::from_secs(1), autopilot.stop()).await.expect("stop does not wait for the engine");
+        let response = pending.await.unwrap();
+        assert!(response.is_err(), "{response:?}");
+        assert!(autopilot.state().is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn unresponsive_engine_clears_state() {
+    let cluster = fake_cluster(&["n1"], &[]);
+    let autopilot = autopilot_for(cluster.clone(), reference_application(&["n1"])).start(TERM).await;
+    assert!(autopilot.state().healthy);
+    cluster.views(Behaviour::Hang);
+    sleep_secs(30).await;
+    assert!(autopilot.state().is_empty() && !autopilot.state().healthy);
+    cluster.views(Behaviour::Answer);
+    sleep_secs(5).await;
+    assert!(autopilot.state().healthy);
+    autopilot.stop().await;
+}
+
+/// An application whose calls are slow, but meet every deadline.
+struct SlowApplication {
+    inner: FakeApplication,
+    query_delay: Duration,
+    notify_delay: Duration,
+}
+
+#[async_trait::async_trait]
+impl ApplicationIntegration for SlowApplication {
+    async fn config(&self) -> Option<Config> {
+        self.inner.config().await
+    }
+
+    async fn known_servers(&self) -> Result<Vec<KnownServer>, autopilot::ApplicationError> {
+        sleep(self.query_delay).await;
+        self.inner.known_servers().await
+    }
+
+    async fn fetch_server_stats(
+        &self,
+        servers: &[KnownServer],
+    ) -> Option<std::collections::BTreeMap<ServerId, autopilot::health::ServerStats>> {
+        sleep(self.query_delay).await;
+        self.inner.fetch_server_stats(servers).await
+    }
+
+    async fn notify_state(&self, _: &Arc<autopilot::State>) {
+        sleep(self.notify_delay).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_application_only_delays_steps() {
+    let half = Duration::from_millis(500);
+    let short = autopilot::config::Intervals { update: half, ..autopilot::config::Intervals::default() };
+    let slow = Duration::from_millis(700);
+    let cases = [
+        (autopilot::config::Intervals::default(), slow, slow),
+        (short, Duration::ZERO, Duration::from_secs(3_600)),
+    ];
+    for (intervals, query_delay, notify_delay) in cases {
+        let cluster = fake_cluster(&["n1"], &["n2"]);
+        let application =
+            SlowApplication { inner: reference_application(&["n1", "n2"]), query_delay, notify_delay };
+        let autopilot = autopilot_for(cluster.clone(), application).intervals(intervals).start(TERM).await;
+        sleep_secs(60).await;
+        assert_eq!(cluster.voters().len(), 2, "{query_delay:?} {notify_delay:?}");
+        autopilot.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn outdated_step_is_skipped_and_reported() {
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4", "n5"]);
+    let application = reference_application(&["n1", "n2", "n3", "n4", "n5"]);
+    application.status("n5", NodeStatus::Failed);
+    cluster.silent("n5", Duration::from_secs(60));
+    let (query_delay, notify_delay) = (Duration::from_millis(700), Duration::ZERO);
+    let application = SlowApplication { inner: application, query_delay, notify_delay };
+    // A round takes longer than the interval, but two in a row do not yet count as a process pause.
+    let short = Duration::from_secs(1);
+    let intervals = autopilot::config::Intervals {
+        update: short,
+        reconcile: short,
+        ..autopilot::config::Intervals::default()
+    };
+    let autopilot = autopilot_for(cluster.clone(), application).intervals(intervals).start(TERM).await;
+    let is_outdated = |decision: &autopilot::plan::Decision| decision.reason.code() == "outdated";
+    let outdated_plan =
+        async || Some(autopilot.last_plan()).filter(|plan| plan.decisions.iter().any(is_outdated));
+    let plan = poll(outdated_plan).await.expect("the plan should report an outdated step");
+    assert_eq!(plan.step, None);
+    let report = autopilot.remove_dead_servers().await.unwrap();
+    assert_eq!(report.removed, []);
+    assert_eq!(report.kept[0].reason.code(), "outdated", "{report:?}");
+    let proposal = autopilot.plan().await.unwrap();
+    let report = autopilot.apply(proposal).await.unwrap();
+    assert_eq!((report.performed.len(), report.stopped.unwrap().code()), (0, "outdated"));
+    assert_eq!(cluster.performed(), []);
+    autopilot.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn retried_change_is_audited_once() {
+    for hangs_for in [25, 45] {
+        let cluster = fake_cluster(&["n1"], &["n2"]);
+        let autopilot =
+            autopilot_for(cluster.clone(), reference_application(&["n1", "n2"])).start(TERM).await;
+        cluster.changes(Behaviour::Hang);
+        sleep_secs(hangs_for).await;
+        cluster.changes(Behaviour::Answer);
+        sleep_secs(60).await;
+        assert_eq!(cluster.voters().len(), 2);
+        let audit = autopilot.audit().await.unwrap();
+        let promotions = audit.iter().filter(|event| event.what == EventKind::Promoted).count();
+        assert!(promotions == 1 && audit.len() > 1, "{audit:?}");
+        autopilot.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_change_does_not_restart_probation() {
+    let cluster = fake_cluster(&["n1"], &["n2", "n3"]);
+    let short = Duration::from_millis(500);
+    let autopilot =
+        autopilot_for(cluster.clone(), reference_application(&["n1", "n2", "n3"])).update_interval(short);
+    let autopilot = autopilot.start(TERM).await;
+    cluster.changes(Behaviour::Delay(short * 4));
+    wait_until("the first standby is promoted", async || cluster.voters().len() >= 2).await;
+    sleep_secs(4).await;
+    assert_eq!(cluster.voters().len(), 3, "{:?}", autopilot.last_plan());
+    autopilot.stop().await;
+}

@@ -1,0 +1,28 @@
+//! The driver with a fake engine and application. Time is paused, so no test waits for the clock.
+
+mod faults;
+mod leadership;
+mod lifecycle;
+mod reconcile;
+mod requests;
+
+use autopilot::testing::FakeApplication;
+use autopilot::{Config, EventKind};
+use tokio::sync::broadcast;
+
+/// An application that knows `ids` and uses `Config::reference()`. The `overrides` tests cover the default rules.
+fn reference_application(ids: &[&str]) -> FakeApplication {
+    let application = FakeApplication::knowing(ids);
+    application.set_config(Some(Config::reference()));
+    application
+}
+
+fn drain_events(
+    events: &mut broadcast::Receiver<autopilot::Event>,
+) -> Vec<(EventKind, String, &'static str)> {
+    let mut drained = Vec::new();
+    while let Ok(event) = events.try_recv() {
+        drained.push((event.what, event.server.to_string(), event.reason.code()));
+    }
+    drained
+}

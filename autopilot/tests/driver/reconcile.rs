@@ -1,0 +1,138 @@
+//! Automatic promotions and removals.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use autopilot::config::Clock;
+use autopilot::membership::AddServerOutcome;
+use autopilot::testing::{FakeApplication, runtime_clock};
+use autopilot::{Autopilot, ClusterError, EventKind, LogIndex, NodeStatus};
+
+use super::{drain_events, reference_application};
+use crate::support::fakes::{TERM, autopilot_for, fake_cluster};
+use crate::support::{id, sleep_secs};
+
+#[tokio::test(start_paused = true)]
+async fn new_server_is_promoted_only_after_probation() {
+    let cluster = fake_cluster(&["n1"], &[]);
+    let application = reference_application(&["n1", "n2"]);
+    let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
+    let mut events = autopilot.events();
+    let added = autopilot.add_server("n2", "n2.test:8300").await.unwrap();
+    assert!(matches!(added, AddServerOutcome::Added { removed, .. } if removed.is_empty()));
+    cluster.in_contact("n2");
+    sleep_secs(9).await;
+    assert_eq!(cluster.voters(), [id("n1")]);
+    let blocked = autopilot.state().servers[&id("n2")].blocked_by.clone().unwrap();
+    assert_eq!(blocked.code(), "probation");
+    assert!(blocked.earliest.unwrap() > autopilot.now());
+    sleep_secs(15).await;
+    assert_eq!(cluster.voters(), [id("n1"), id("n2")]);
+    assert_eq!(autopilot.state().voters.len(), 2, "the state should show the promotion at once");
+    let emitted = drain_events(&mut events);
+    assert_eq!(emitted[0], (EventKind::Added, "n2".into(), "requested"));
+    assert!(emitted.contains(&(EventKind::Promoted, "n2".into(), "policy")), "{emitted:?}");
+    autopilot.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn pending_steps_continue_at_every_update() {
+    let cluster = fake_cluster(&["n1"], &["n2", "n3", "n4"]);
+    let application = reference_application(&["n1", "n2", "n3", "n4"]);
+    let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
+    sleep_secs(17).await;
+    assert_eq!(cluster.voters().len(), 4, "10 s of probation, then one promotion per update");
+    let changes = cluster.performed().len();
+    assert_eq!(changes, 3);
+    autopilot.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn disabled_reconciliation_makes_no_changes() {
+    let cluster = fake_cluster(&["n1"], &["n2"]);
+    let application = reference_application(&["n1", "n2"]);
+    let builder = autopilot_for(cluster.clone(), application).reconciliation(false);
+    let autopilot = builder.start(TERM).await;
+    sleep_secs(60).await;
+    assert_eq!(cluster.performed(), []);
+    let blocked = autopilot.state().servers[&id("n2")].blocked_by.clone().unwrap();
+    assert_eq!(blocked.code(), "reconciliation-disabled");
+    autopilot.enable_reconciliation();
+    assert!(autopilot.is_reconciliation_enabled());
+    sleep_secs(12).await;
+    assert_eq!(cluster.voters().len(), 2);
+    autopilot.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn cleanup_removes_dead_servers_and_notifies_application() {
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
+    let application = reference_application(&["n1", "n2", "n3"]);
+    application.status("n3", NodeStatus::Failed);
+    cluster.silent("n3", Duration::from_secs(60));
+    cluster.silent("n4", Duration::from_secs(60));
+    let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
+    sleep_secs(20).await;
+    assert_eq!(cluster.ids(), [id("n1"), id("n2")]);
+    assert_eq!(application.forgotten(), [id("n3")]);
+    autopilot.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn clock_jump_suspends_removals() {
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
+    let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
+    let (time, jump_secs) = (runtime_clock(), Arc::new(AtomicU64::new(0)));
+    let offset = jump_secs.clone();
+    let clock = Clock::new(move || time.now() + Duration::from_secs(offset.load(Ordering::Relaxed)));
+    let autopilot = Autopilot::builder(cluster.clone(), application.clone()).clock(clock).start(TERM).await;
+    let (mut events, start) = (autopilot.events(), autopilot.now());
+    sleep_secs(20).await;
+    assert!(drain_events(&mut events).iter().all(|(what, ..)| *what != EventKind::Suspended));
+
+    // The machine was suspended, so the clock jumps but timers do not. n4 has been dead for longer than any grace
+    // period.
+    jump_secs.fetch_add(3_600, Ordering::Relaxed);
+    application.status("n4", NodeStatus::Failed);
+    cluster.silent("n4", Duration::from_secs(3_600));
+    sleep_secs(9).await;
+    let suspended = drain_events(&mut events).into_iter().find(|(what, ..)| *what == EventKind::Suspended);
+    assert_eq!(suspended.map(|(.., reason)| reason), Some("suspended"));
+    assert_eq!(cluster.ids().len(), 4);
+    assert!(autopilot.now().since(start) > Duration::from_secs(3_600), "{}", autopilot.now());
+    autopilot.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn step_planned_on_outdated_configuration_is_rejected() {
+    let cluster = fake_cluster(&["n1"], &["n2"]);
+    let application = reference_application(&["n1", "n2"]);
+    let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
+    let mut events = autopilot.events();
+    sleep_secs(8).await;
+    cluster.fail_next(ClusterError::ConfigurationMoved { index: LogIndex(7) });
+    sleep_secs(3).await;
+    assert_eq!(cluster.performed(), []);
+    let emitted = drain_events(&mut events);
+    assert_eq!(emitted, [(EventKind::Failed, "n2".into(), "engine-refused")]);
+    sleep_secs(12).await;
+    assert_eq!(cluster.voters().len(), 2, "the step should be planned again on the current configuration");
+    autopilot.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn refusal_is_reported_once() {
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
+    let application = reference_application(&["n1", "n2", "n3"]);
+    let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
+    let mut events = autopilot.events();
+    application.status("n2", NodeStatus::Failed);
+    application.status("n3", NodeStatus::Failed);
+    sleep_secs(60).await;
+    let emitted = drain_events(&mut events);
+    let refusals: Vec<_> = emitted.iter().filter(|(what, ..)| *what == EventKind::Refused).collect();
+    assert_eq!(refusals.len(), 2, "{emitted:?}");
+    assert!(emitted.contains(&(EventKind::BecameUnhealthy, "n2".into(), "not-alive")));
+    autopilot.stop().await;
+}

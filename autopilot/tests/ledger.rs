@@ -1,0 +1,190 @@
+//! Exporting the ledger, and importing it on the next leader.
+
+use std::time::Duration;
+
+use autopilot::core::History;
+use autopilot::ledger::{Ledger, LedgerError};
+use autopilot::testing::Situation;
+use autopilot::{Config, LogIndex, NodeStatus, StablePromoter, Step, Term, Time};
+
+use crate::support::id;
+use crate::support::rounds::{INTERVAL, observe, three_with_standby};
+
+fn exported(situation: &Situation) -> Ledger {
+    let round = situation.round(&StablePromoter);
+    let inputs = &situation.inputs;
+    Ledger::export(&round.state, &round.memory, &inputs.hand, &Config::default(), inputs.now)
+}
+
+/// A leader of the next term, whose clock has just started.
+fn next_leader(situation: &Situation) -> Situation {
+    situation.clone().with(|inputs| {
+        inputs.memory = History::default();
+        inputs.hand = autopilot::Overrides::default();
+        inputs.now = Time::from_millis(5);
+        inputs.term = Term(4);
+        inputs.view.term = Term(4);
+    })
+}
+
+// Probation survives an election.
+#[test]
+fn next_leader_restores_health_history() {
+    let ledger = exported(&three_with_standby().cordoned("n2").failed("n3"));
+    let ledger = Ledger::decode(&ledger.encode()).unwrap();
+    let mut next = next_leader(&three_with_standby());
+    assert_eq!(next.round(&StablePromoter).plan.step, None, "without history, probation should apply");
+    let takeover = ledger.import(&next.inputs, Duration::from_secs(1)).unwrap();
+    assert_eq!(takeover.refused, None);
+    (next.inputs.memory, next.inputs.hand) = (takeover.memory, takeover.hand);
+    assert!(next.inputs.hand.cordoned.contains_key(&id("n2")));
+    let round = next.round(&StablePromoter);
+    assert!(matches!(round.plan.step.unwrap().step, Step::Promote { .. }), "n4 has been healthy for an hour");
+    assert_eq!(round.state.stable_size, Some(3));
+    // A server that fails the new leader's first check restarts probation.
+    let mut failing = next.clone().status("n4", NodeStatus::Failed);
+    let memory = failing.round(&StablePromoter).memory;
+    failing = failing.status("n4", NodeStatus::Alive).with(|inputs| {
+        inputs.memory = memory;
+        inputs.now = inputs.now + INTERVAL;
+    });
+    assert_eq!(failing.round(&StablePromoter).plan.step, None);
+}
+
+#[test]
+fn ledger_carries_flaps_and_removal_budget() {
+    let mut flapper = three_with_standby();
+    flapper.inputs.memory.removals = vec![flapper.inputs.now - Duration::from_secs(5); 5];
+    for _ in 0..3 {
+        flapper = flapper.status("n4", NodeStatus::Failed);
+        observe(&mut flapper, "n4", 0, INTERVAL);
+        flapper = flapper.status("n4", NodeStatus::Alive);
+        observe(&mut flapper, "n4", 0, INTERVAL);
+    }
+    let ledger = exported(&flapper);
+    let next = next_leader(&flapper);
+    let takeover = ledger.import(&next.inputs, Duration::ZERO).unwrap();
+    assert!(takeover.memory.servers[&id("n4")].flapping);
+    assert_eq!(takeover.memory.removals.len(), 5);
+    assert!(takeover.memory.removals.iter().all(|at| *at <= next.inputs.now));
+}
+
+#[test]
+fn foreign_stale_or_corrupt_ledger_is_refused_with_reason() {
+    let ledger = exported(&three_with_standby().cordoned("n2"));
+    let next = next_leader(&three_with_standby());
+    let bytes = ledger.encode();
+    for at in 0..bytes.len() {
+        let mut damaged = bytes.clone();
+        damaged[at] ^= 1;
+        assert!(Ledger::decode(&damaged).unwrap_err().is_unreadable(), "byte {at}");
+        assert!(Ledger::decode(&bytes[..at]).unwrap_err().is_unreadable(), "truncated to {at}");
+    }
+    let elsewhere = next_leader(&Situation::new("x1").voter("x2").voter("x3"));
+    let foreign = ledger.import(&elsewhere.inputs, Duration::ZERO).unwrap_err();
+    assert_eq!(foreign, LedgerError::Foreign { members: 0, voters: 3 });
+    // These ledgers belong to this cluster. Their health history is rejected, but overrides and tombstones are kept.
+    let too_old = Ledger::AGE_MAX + Duration::from_secs(1);
+    let same_term = next.clone().with(|inputs| inputs.term = Term(3));
+    let behind = next.clone().with(|inputs| inputs.view.configuration_index = LogIndex(899));
+    for (inputs, age, code) in [
+        (&next.inputs, too_old, "too-old"),
+        (&same_term.inputs, Duration::ZERO, "not-earlier"),
+        (&behind.inputs, Duration::ZERO, "ahead"),
+    ] {
+        let takeover = ledger.import(inputs, age).unwrap();
+        assert_eq!(takeover.refused.unwrap().code(), code);
+        assert!(takeover.memory.servers.is_empty());
+        assert!(takeover.hand.cordoned.contains_key(&id("n2")));
+    }
+}
+
+#[test]
+fn outdated_ledger_still_restores_limit_usage() {
+    let mut leader = three_with_standby();
+    let now = leader.inputs.now;
+    leader.inputs.memory.removals = [500, 90, 30].map(|seconds| now - Duration::from_secs(seconds)).to_vec();
+    leader.inputs.memory.voter_removed_at = Some(now - Duration::from_secs(5));
+    leader.inputs.memory.changes = vec![now - Duration::from_secs(5)];
+    let ledger = exported(&leader);
+    let next = next_leader(&three_with_standby());
+    let usage = |age: u64| {
+        let takeover = ledger.import(&next.inputs, Duration::from_secs(age)).unwrap();
+        assert_eq!(takeover.refused.unwrap().code(), "too-old");
+        (
+            takeover.memory.removals.len(),
+            takeover.memory.voter_removed_at.is_some(),
+            takeover.memory.changes.len(),
+        )
+    };
+    assert_eq!(usage(61), (3, false, 0));
+    assert_eq!(usage(120), (2, false, 0), "one removal has left the window");
+    assert_eq!(usage(1_000), (0, false, 0));
+    let unknown = ledger.import_between(&next.inputs, Duration::ZERO, Duration::MAX).unwrap().memory;
+    assert_eq!((unknown.removals.len(), unknown.changes.len()), (3, 1));
+    assert!(unknown.voter_removed_at.is_some_and(|at| at <= next.inputs.now));
+}
+
+/// A ledger stored by the first release. Every later version must read it.
+const STORED: &str = include_str!("../testdata/ledger/first.txt");
+
+#[test]
+fn ledger_from_first_release_is_readable() {
+    let ledger = Ledger::decode(STORED.as_bytes()).unwrap();
+    let takeover = ledger.import(&next_leader(&three_with_standby()).inputs, Duration::from_secs(1)).unwrap();
+    assert_eq!(takeover.refused, None);
+    assert!(takeover.hand.cordoned.contains_key(&id("n2")));
+    assert!(takeover.memory.servers[&id("n1")].healthy);
+    // Missing fields get their defaults, as fields added later will.
+    let (_, body) = STORED.split_once('\n').unwrap();
+    let mut shorter: serde_json::Value = serde_json::from_str(body).unwrap();
+    for (group, field) in [("memory", "stable_size"), ("memory", "drained"), ("hand", "leaving")] {
+        shorter[group].as_object_mut().unwrap().remove(field).unwrap();
+    }
+    let shorter: Ledger = serde_json::from_value(shorter).unwrap();
+    assert_eq!(Ledger::decode(&shorter.encode()).unwrap(), shorter);
+    // An unknown kind of override could forbid anything, so it is an error.
+    let mut newer: serde_json::Value = serde_json::from_str(body).unwrap();
+    newer["hand"]["frozen"] = serde_json::json!(["n1"]);
+    assert!(serde_json::from_value::<Ledger>(newer).is_err());
+}
+
+// Voters can change after the last stored ledger: it is stored after a reconciliation, and storing may fail.
+#[test]
+fn overrides_survive_while_any_ledger_voter_remains() {
+    let two = exported(&Situation::new("n1").voter("n2").cordoned("n1"));
+    let one_left = next_leader(&Situation::new("n1"));
+    let takeover = two.import(&one_left.inputs, Duration::ZERO).unwrap();
+    assert!(takeover.refused.is_none() && takeover.hand.cordoned.contains_key(&id("n1")), "{takeover:?}");
+    let three = exported(&three_with_standby().cordoned("n2"));
+    let replaced = next_leader(&Situation::new("x1").voter("x2").voter("n3"));
+    let takeover = three.import(&replaced.inputs, Duration::ZERO).unwrap();
+    assert_eq!(takeover.refused, Some(LedgerError::Foreign { members: 1, voters: 3 }));
+    assert!(takeover.hand.cordoned.contains_key(&id("n2")));
+    assert!(takeover.memory.servers.is_empty(), "the health history should be rejected");
+}
+
+#[test]
+fn timed_overrides_expire_by_ledger_age() {
+    let mut situation = three_with_standby();
+    situation.apply_override(autopilot::overrides::OverrideRequest::Pause {
+        lasts: Duration::from_secs(90),
+        why: String::new(),
+    });
+    let ledger = exported(&situation);
+    let next = next_leader(&three_with_standby());
+    let left = |age: u64| {
+        let takeover = ledger.import(&next.inputs, Duration::from_secs(age)).unwrap();
+        takeover.hand.paused.map(|pause| pause.until.since(next.inputs.now).as_secs())
+    };
+    assert_eq!([left(0), left(50), left(90), left(1_000)], [Some(90), Some(40), None, None]);
+    // If the ledger's age is uncertain, no override expires early.
+    let unknown = Ledger::AGE_MAX + Duration::from_secs(1);
+    let takeover = ledger.import_between(&next.inputs, Duration::ZERO, unknown).unwrap();
+    assert_eq!(takeover.hand.paused.unwrap().until.since(next.inputs.now).as_secs(), 90);
+    assert_eq!(
+        takeover.refused,
+        Some(LedgerError::TooOld { age: unknown }),
+        "the health history should be rejected"
+    );
+}

@@ -1,0 +1,338 @@
+//! Overrides and tombstones are stored in the ledger and survive a failover. Time is paused.
+
+use std::time::Duration;
+
+use autopilot::core::History;
+use autopilot::error::{AddServerError, OverrideError};
+use autopilot::ledger::StoredLedger;
+use autopilot::overrides::Actor;
+use autopilot::testing::{Behaviour, FakeApplication, FakeCluster};
+use autopilot::{Autopilot, ClusterError, Config, EventKind, NodeStatus, RequestError, Term};
+use tokio::time::sleep;
+
+use crate::support::fakes::{TERM, autopilot_for, fake_cluster};
+use crate::support::{id, sleep_secs};
+
+#[tokio::test(start_paused = true)]
+async fn cleanup_tombstones_survive_failover() {
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
+    let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
+    application.status("n4", NodeStatus::Failed);
+    cluster.silent("n4", Duration::from_secs(60));
+    let builder = autopilot_for(cluster.clone(), application.clone());
+    let autopilot = builder.start(TERM).await;
+    sleep_secs(60).await;
+    assert_eq!(cluster.ids().len(), 3);
+    autopilot.cordon("n2", "keep").await.unwrap();
+    autopilot.stop().await;
+    cluster.edit(|view| view.term = Term(2));
+    let next = builder.start(Term(2)).await;
+    let error = next.admit("n4", "n4.test:8300", None).await.unwrap_err();
+    let AddServerError::Removed { tombstone } = error else { panic!("{error}") };
+    assert_eq!((tombstone.by, tombstone.why.code()), (Actor::AUTOPILOT, "failed"));
+    assert_eq!(next.last_overrides().cordoned.len(), 1, "overrides should survive a failover");
+    let events = application.events();
+    let restored =
+        events.iter().rfind(|event| event.what == EventKind::LedgerTaken).expect("the ledger was restored");
+    assert_eq!((restored.reason.code(), restored.term), ("ledger-taken", Term(2)));
+    assert!(restored.reason.to_string().starts_with("restored a previous leader's"), "{}", restored.reason);
+    next.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn hung_or_panicking_ledger_store_does_not_prevent_stop() {
+    for behaviour in [Behaviour::Hang, Behaviour::Panic] {
+        let cluster = fake_cluster(&["n1"], &["n2"]);
+        let application = FakeApplication::knowing(&["n1", "n2"]);
+        let autopilot = autopilot_for(cluster, application.clone()).start(TERM).await;
+        application.set_config(Some(Config::default()));
+        application.behave(behaviour);
+        autopilot.cordon("n2", "").await.expect_err("the override cannot be stored");
+        assert!(autopilot.last_overrides().cordoned.contains_key(&id("n2")));
+        tokio::time::timeout(Duration::from_secs(10), autopilot.stop()).await.expect("stop is bounded");
+    }
+}
+
+/// Cordons n4 and fails over. The new leader's `load_ledger` behaves as `on_load`.
+async fn next_leader(on_load: Behaviour) -> (FakeCluster, FakeApplication, Autopilot) {
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
+    let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
+    let builder = autopilot_for(cluster.clone(), application.clone());
+    let autopilot = builder.start(TERM).await;
+    autopilot.cordon("n4", "bad disk").await.unwrap();
+    autopilot.stop().await;
+    cluster.edit(|view| view.term = Term(2));
+    application.behave_on_load(on_load);
+    (cluster, application, builder.start(Term(2)).await)
+}
+
+#[tokio::test(start_paused = true)]
+async fn overrides_survive_delayed_ledger_load() {
+    for on_load in [Behaviour::Hang, Behaviour::Panic] {
+        let (cluster, application, next) = next_leader(on_load).await;
+        let stored = application.ledger();
+        sleep_secs(60).await;
+        assert_eq!(cluster.performed(), [], "an unread override may forbid the promotion");
+        let state = next.state();
+        assert!(next.now().since(state.at) < Duration::from_secs(10), "health checks should continue");
+        let deferred = state.servers[&id("n4")].blocked_by.as_ref().unwrap();
+        assert_eq!(deferred.reason.code(), "orders-unread");
+        for refused in [next.cordon("n2", "").await, next.uncordon("n4").await] {
+            let Err(OverrideError::Request(error)) = refused else { panic!("{refused:?}") };
+            assert!(error.to_string().contains("retry"), "{error}");
+        }
+        assert!(next.safe_to_stop("n2").await.is_err(), "earlier stop approvals are unknown");
+        assert!(next.plan().await.is_err(), "the overrides are unknown");
+        assert!(next.ledger().await.is_err(), "an empty ledger must not be exported");
+        assert_eq!(application.ledger(), stored, "the stored ledger must not be overwritten");
+        application.behave_on_load(Behaviour::Answer);
+        sleep_secs(15).await;
+        assert_eq!(next.last_overrides().cordoned[&id("n4")].why, "bad disk");
+        assert_eq!(cluster.performed(), [], "n4 is cordoned");
+        next.uncordon("n4").await.expect("overrides are accepted again");
+        sleep_secs(15).await;
+        assert_eq!(cluster.voters().len(), 4);
+        next.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn tombstone_created_before_ledger_load_is_kept() {
+    let (_, application, next) = next_leader(Behaviour::Hang).await;
+    let error = next.admit("n9", "n9.test:8300", None).await.unwrap_err();
+    assert!(matches!(error, AddServerError::Request(_)), "the server may have a tombstone: {error}");
+    next.remove_server("n4").await.expect("an operator may still remove servers");
+    application.behave_on_load(Behaviour::Answer);
+    sleep_secs(5).await;
+    assert_eq!(next.last_overrides().cordoned.len(), 1);
+    let tombstones = next.tombstones().await.unwrap();
+    assert_eq!(tombstones.iter().map(|tombstone| &tombstone.id).collect::<Vec<_>>(), [&id("n4")]);
+    next.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn overrides_and_ledger_export_require_cluster_view() {
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
+    let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
+    let builder = autopilot_for(cluster.clone(), application.clone());
+    let autopilot = builder.start(TERM).await;
+    autopilot.cordon("n4", "bad disk").await.unwrap();
+    let stored = application.ledger();
+    let assert_refuses = async |autopilot: &Autopilot| {
+        assert!(autopilot.state().is_empty());
+        assert!(autopilot.cordon("n2", "").await.is_err(), "the override cannot be stored without a state");
+        assert!(autopilot.ledger().await.is_err(), "an empty ledger would replace the stored one");
+        assert_eq!(application.ledger(), stored);
+    };
+    cluster.views(Behaviour::Panic);
+    sleep_secs(60).await;
+    assert_refuses(&autopilot).await;
+    autopilot.stop().await;
+    // A leader that has never had a view of the cluster.
+    cluster.edit(|view| view.term = Term(2));
+    let next = builder.start(Term(2)).await;
+    assert_refuses(&next).await;
+    cluster.views(Behaviour::Answer);
+    next.cordon("n2", "").await.expect("the override is accepted once a view is available");
+    assert_eq!(next.last_overrides().cordoned.len(), 2, "the earlier cordon should be kept");
+    let ledger = next.ledger().await.unwrap();
+    assert_eq!(application.ledger(), Some(ledger));
+    next.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn override_is_acknowledged_only_once_stored() {
+    for behaviour in [Behaviour::Hang, Behaviour::Panic] {
+        let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
+        let application = FakeApplication::knowing(&["n1", "n2", "n3"]);
+        let builder = autopilot_for(cluster.clone(), application.clone());
+        let autopilot = builder.start(TERM).await;
+        application.behave_on_store(behaviour);
+        for _ in 0..2 {
+            let error = autopilot.cordon("n2", "bad disk").await.unwrap_err();
+            assert!(matches!(error, OverrideError::Request(RequestError::NotStored { .. })), "{error}");
+            let error = autopilot.safe_to_stop("n3").await.unwrap_err();
+            assert!(matches!(error, RequestError::NotStored { .. }), "{error}");
+        }
+        assert_eq!(
+            autopilot.last_overrides().cordoned[&id("n2")].why,
+            "bad disk",
+            "the override should apply locally"
+        );
+        application.behave_on_store(Behaviour::Answer);
+        autopilot.cordon("n2", "").await.expect("a retry stores the unchanged override");
+        autopilot.stop().await;
+        cluster.edit(|view| view.term = Term(2));
+        let next = builder.start(Term(2)).await;
+        assert_eq!(next.last_overrides().cordoned[&id("n2")].why, "bad disk");
+        assert_eq!(next.last_overrides().leaving.len(), 1);
+        next.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn requested_removal_tombstones_survive_failover() {
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
+    let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
+    let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
+    let mut removed = Vec::new();
+    for (term, server) in [(1, "n4"), (2, "n3")] {
+        cluster.edit(|view| view.term = Term(term));
+        let autopilot = builder.start(Term(term)).await;
+        match term {
+            1 => drop(autopilot.remove_server(server).await.unwrap()),
+            _ => {
+                application.status(server, NodeStatus::Left);
+                assert_eq!(autopilot.remove_dead_servers().await.unwrap().removed.len(), 1);
+            }
+        }
+        removed.push(id(server));
+        autopilot.stop().await;
+    }
+    cluster.edit(|view| view.term = Term(3));
+    let next = builder.start(Term(3)).await;
+    let tombstones = next.tombstones().await.unwrap();
+    assert_eq!(
+        tombstones.iter().map(|tombstone| &tombstone.id).collect::<Vec<_>>(),
+        [&removed[1], &removed[0]]
+    );
+    next.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn undecodable_ledger_pauses_autopilot_until_resumed() {
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
+    let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
+    let builder = autopilot_for(cluster.clone(), application.clone());
+    let age = Duration::from_secs(1);
+    let ledger = b"autopilot ledger 9: from the future".to_vec();
+    application.set_ledger(Some(StoredLedger { ledger, age, age_min: age }));
+    let mut autopilot = builder.start(TERM).await;
+    for term in [2, 3] {
+        sleep_secs(60).await;
+        let pause = autopilot
+            .last_overrides()
+            .paused
+            .clone()
+            .expect("autopilot pauses when the overrides are unknown");
+        assert_eq!(pause.order.by, Actor::AUTOPILOT);
+        assert!(pause.order.why.contains("failed to decode the ledger"), "{}", pause.order.why);
+        assert_eq!(cluster.performed(), []);
+        autopilot.stop().await;
+        cluster.edit(|view| view.term = Term(term));
+        autopilot = builder.start(Term(term)).await;
+    }
+    let events = application.events();
+    let refused: Vec<_> = events.iter().filter(|event| event.what == EventKind::LedgerRefused).collect();
+    assert_eq!(refused.len(), 1, "only the first leader should report it: {refused:?}");
+    autopilot.resume().await.unwrap();
+    sleep_secs(60).await;
+    assert_eq!(cluster.voters().len(), 4);
+    autopilot.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn follower_run_leaves_overrides_and_ledger_to_leader() {
+    let leading = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
+    let following = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
+    following.edit(|view| (view.id, view.is_leader) = (id("n2"), false));
+    let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
+    let builder = autopilot_for(leading.clone(), application.clone());
+    let leader = builder.start(TERM).await;
+    sleep_secs(1).await;
+    let follower =
+        autopilot_for(following.clone(), application.clone()).reconciliation(false).start(TERM).await;
+    assert_eq!(follower.state().servers.len(), 4, "the follower should compute a state");
+    leader.cordon("n4", "bad disk").await.unwrap();
+    let refused = follower.cordon("n2", "").await.unwrap_err();
+    let not_leader = RequestError::Cluster(ClusterError::NotLeader { leader: Some(id("n1")) });
+    assert_eq!(refused, OverrideError::Request(not_leader));
+    sleep_secs(15).await;
+    leader.stop().await;
+    leading.edit(|view| view.term = Term(2));
+    let next = builder.start(Term(2)).await;
+    assert_eq!(next.last_overrides().cordoned.keys().collect::<Vec<_>>(), [&id("n4")]);
+    next.stop().await;
+    // A run that started before its server became leader loads the overrides set in the meantime.
+    following.edit(|view| view.is_leader = true);
+    sleep_secs(3).await;
+    assert_eq!(follower.last_overrides().cordoned.keys().collect::<Vec<_>>(), [&id("n4")]);
+    follower.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn ledger_timestamps_keep_their_age_across_failover() {
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4", "n5"]);
+    let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4", "n5"]);
+    let mut config = Config::default();
+    (config.removal.budget, config.removal.window) = (1, Duration::from_secs(600));
+    application.set_config(Some(config));
+    let kill = |server: &str| {
+        application.status(server, NodeStatus::Failed);
+        cluster.silent(server, Duration::from_secs(60));
+    };
+    let builder = autopilot_for(cluster.clone(), application.clone());
+    let autopilot = builder.start(TERM).await;
+    autopilot.cordon("n5", "").await.unwrap();
+    kill("n4");
+    sleep_secs(540).await;
+    assert_eq!(cluster.ids().len(), 4);
+    autopilot.stop().await;
+    cluster.edit(|view| view.term = Term(2));
+    let next = builder.start(Term(2)).await;
+    kill("n5");
+    sleep_secs(120).await;
+    assert_eq!(cluster.ids().len(), 3, "the budget is free again ten minutes after the removal");
+    let age = next.now().since(next.last_overrides().cordoned[&id("n5")].at);
+    assert!(age > Duration::from_secs(640), "the cordon is only {age:?} old");
+    next.stop().await;
+}
+
+/// Servers that come and go under new ids must not fill the table of overrides.
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn overrides_of_removed_servers_expire_with_tombstones() {
+    let names: Vec<String> = (0..History::TOMBSTONES_MAX + 9).map(|number| format!("old{number}")).collect();
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    let (cluster, application) = (fake_cluster(&["n1"], &names), FakeApplication::knowing(&["n1"]));
+    let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
+    let autopilot = builder.start(TERM).await;
+    autopilot.cordon("new", "not before its disk is checked").await.unwrap();
+    for name in names {
+        autopilot.drain(name, "scaled down").await.unwrap();
+        autopilot.remove_server(name).await.unwrap();
+        sleep(Duration::from_millis(1)).await;
+    }
+    let overrides = autopilot.last_overrides();
+    assert_eq!((overrides.cordoned.len(), overrides.drained.len()), (1, History::TOMBSTONES_MAX));
+    assert!(!overrides.drained.contains_key(&id("old8")) && overrides.drained.contains_key(&id("old9")));
+    let lifted = autopilot.audit().await.unwrap().iter().filter(|e| e.what == EventKind::Undrained).count();
+    assert_eq!(lifted, 9, "each expired drain should be audited");
+    sleep_secs(3).await;
+    autopilot.stop().await;
+    cluster.edit(|view| view.term = Term(2));
+    let next = builder.start(Term(2)).await;
+    assert_eq!(next.last_overrides().drained.len(), History::TOMBSTONES_MAX);
+    let audit = next.audit().await.unwrap();
+    assert!(
+        audit.iter().all(|event| event.what != EventKind::DrainDone),
+        "the first leader already reported the drains"
+    );
+    next.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn evicted_server_keeps_tombstone_when_add_fails() {
+    let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
+    let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
+    let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
+    let autopilot = builder.start(TERM).await;
+    let error = autopilot.add_server("", "n4.test:8300").await.unwrap_err();
+    assert!(matches!(error, AddServerError::PartlyDone { .. }), "{error}");
+    autopilot.stop().await;
+    cluster.edit(|view| view.term = Term(2));
+    let next = builder.start(Term(2)).await;
+    let tombstones = next.tombstones().await.unwrap();
+    assert_eq!(tombstones.iter().map(|tombstone| &tombstone.id).collect::<Vec<_>>(), [&id("n4")]);
+    next.stop().await;
+}
