@@ -333,6 +333,7 @@ async fn blocked_engine_does_not_prevent_stop() {
             "{response:?}"
         );
     }
+    wait_until("a thread blocks", async || guard.0.waiting() > 0).await;
     assert_eq!(guard.0.waiting(), 1, "repeated requests should block only one thread");
     guard.0.set_closed(false);
     wait_until("the dead server is removed", async || is_dead_server_removed(&cluster)).await;
@@ -359,6 +360,7 @@ async fn blocked_promoter_is_reported_and_not_called_again() {
         assert!(standby.health.healthy, "health checks should continue");
         assert_eq!(standby.blocked_by.as_ref().unwrap().reason.code(), "promoter-fault");
         assert_eq!(cluster.performed(), [], "no change without the promoter: {at:?}");
+        wait_until("a thread blocks", async || guard.0.waiting() > 0).await;
         assert_eq!(guard.0.waiting(), 1, "repeated rounds should block only one thread: {at:?}");
         let proposal = dry_run(&autopilot).await;
         assert!(matches!(proposal, Err(RequestError::Promoter { .. })), "{proposal:?}");
@@ -464,6 +466,7 @@ async fn blocked_engine_holds_one_thread_across_restarts() {
         builder.start(Term(term)).await;
     }
     let autopilot = builder.start(TERM).await;
+    wait_until("a thread blocks", async || guard.0.waiting() > 0).await;
     assert_eq!(guard.0.waiting(), 1, "repeated runs should block only one thread");
     guard.0.set_closed(false);
     wait_until("the dead server is removed", async || is_dead_server_removed(&cluster)).await;
