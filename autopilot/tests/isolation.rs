@@ -184,14 +184,14 @@ const METHODS: [Method; 5] =
 
 /// The default promoter, with a fault injected into one method.
 struct FaultyPromoter {
-    at: Method,
-    then: Box<dyn Fn() + Send + Sync>,
+    method: Method,
+    fault: Box<dyn Fn() + Send + Sync>,
 }
 
 impl FaultyPromoter {
-    fn inject(&self, at: Method) {
-        if self.at == at {
-            (self.then)();
+    fn inject(&self, method: Method) {
+        if self.method == method {
+            (self.fault)();
         }
     }
 }
@@ -344,12 +344,12 @@ async fn blocked_engine_does_not_prevent_stop() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn blocked_promoter_is_reported_and_not_called_again() {
-    for at in METHODS {
+    for method in METHODS {
         let (cluster, application) = five_servers();
         let gate = Arc::new(Gate::default());
         let guard = GateGuard(gate.clone());
         guard.0.set_closed(true);
-        let promoter = FaultyPromoter { at, then: Box::new(move || gate.pass()) };
+        let promoter = FaultyPromoter { method, fault: Box::new(move || gate.pass()) };
         let autopilot = builder(cluster.clone(), application).promoter(promoter).start(TERM).await;
         wait_until("the fault is reported", async || reports_promoter_fault(&autopilot)).await;
         let before = autopilot.state().at;
@@ -359,9 +359,9 @@ async fn blocked_promoter_is_reported_and_not_called_again() {
         let standby = state.server(&"n4".into()).unwrap();
         assert!(standby.health.healthy, "health checks should continue");
         assert_eq!(standby.blocked_by.as_ref().unwrap().reason.code(), "promoter-fault");
-        assert_eq!(cluster.performed(), [], "no change without the promoter: {at:?}");
+        assert_eq!(cluster.performed(), [], "no change without the promoter: {method:?}");
         wait_until("a thread blocks", async || guard.0.waiting() > 0).await;
-        assert_eq!(guard.0.waiting(), 1, "repeated rounds should block only one thread: {at:?}");
+        assert_eq!(guard.0.waiting(), 1, "repeated rounds should block only one thread: {method:?}");
         let proposal = dry_run(&autopilot).await;
         assert!(matches!(proposal, Err(RequestError::Promoter { .. })), "{proposal:?}");
         // A round that could not call the promoter replays the same, although the promoter now responds.
@@ -378,18 +378,18 @@ async fn blocked_promoter_is_reported_and_not_called_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn panicking_or_invalid_promoter_is_reported() {
-    for at in METHODS {
+    for method in METHODS {
         let (cluster, application) = five_servers();
-        let promoter = FaultyPromoter { at, then: Box::new(|| panic!("injected panic")) };
+        let promoter = FaultyPromoter { method, fault: Box::new(|| panic!("injected panic")) };
         let autopilot = builder(cluster.clone(), application).promoter(promoter).start(TERM).await;
         wait_until("the fault is reported", async || reports_promoter_fault(&autopilot)).await;
         let state = autopilot.state();
         // The dead server may already have been removed.
-        assert!((4..=5).contains(&state.servers.len()) && state.quorum == 2, "{at:?}: {state:?}");
+        assert!((4..=5).contains(&state.servers.len()) && state.quorum == 2, "{method:?}: {state:?}");
         assert_stops(&autopilot).await;
         let member = |id: &str| cluster.ids().iter().any(|member| member.as_str() == id);
-        assert!(["n1", "n2", "n3", "n4"].into_iter().all(member), "{at:?}: {:?}", cluster.ids());
-        assert!(at != Method::KeepFailed || member("n5"), "no removal if `keep_failed` panics");
+        assert!(["n1", "n2", "n3", "n4"].into_iter().all(member), "{method:?}: {:?}", cluster.ids());
+        assert!(method != Method::KeepFailed || member("n5"), "no removal if `keep_failed` panics");
     }
     let (cluster, application) = five_servers();
     let autopilot = builder(cluster.clone(), application).promoter(InvalidPromoter).start(TERM).await;

@@ -111,7 +111,7 @@ fn update_node_types(step: &Value, types: &mut BTreeMap<ServerId, NodeType>) {
     match step["promoter_node_types"].as_object() {
         None => types.extend(members(&step["raft_config"]).into_iter().map(|m| (m.id, NodeType::VOTER))),
         Some(overridden) => {
-            types.extend(overridden.iter().map(|(id, t)| (id.as_str().into(), node_type(text(t)))))
+            types.extend(overridden.iter().map(|(id, t)| (id.as_str().into(), node_type(text(t)))));
         }
     }
 }

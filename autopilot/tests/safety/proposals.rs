@@ -97,10 +97,10 @@ fn run_hostile(cluster: &Cluster<'_>, start: &mut Situation, min_quorum: usize, 
         let context = || format!("{:?} in {cluster:?}, hostile {}", planned.step, promoter.0);
         match &planned.step {
             Step::Promote { id, .. } => {
-                assert!(promoter.hash_bit(id, 7), "promoted an ineligible server: {}", context())
+                assert!(promoter.hash_bit(id, 7), "promoted an ineligible server: {}", context());
             }
             Step::Remove { id, .. } => {
-                assert!(!promoter.hash_bit(id, 11), "removed a kept server: {}", context())
+                assert!(!promoter.hash_bit(id, 11), "removed a kept server: {}", context());
             }
             Step::Swap { id, out, class, .. } => {
                 assert!(promoter.hash_bit(id, 7), "promoted an ineligible server: {}", context());
