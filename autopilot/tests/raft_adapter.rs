@@ -356,7 +356,7 @@ struct RaftCluster {
 #[async_trait]
 impl TestCluster for RaftCluster {
     fn adapters(&self) -> Vec<Arc<dyn Cluster>> {
-        self.running.iter().map(|server| Arc::new(server.raft.clone()) as _).collect()
+        self.running.iter().map(TestServer::adapter).collect()
     }
 
     fn newcomer(&self) -> (ServerId, autopilot::ServerAddress) {

@@ -39,7 +39,7 @@ impl Servers {
 #[async_trait]
 impl TestCluster for Servers {
     fn adapters(&self) -> Vec<Arc<dyn Cluster>> {
-        self.running.values().map(|server| Arc::new(server.raft.clone()) as _).collect()
+        self.running.values().map(TestServer::adapter).collect()
     }
 
     fn newcomer(&self) -> (ServerId, ServerAddress) {

@@ -1,9 +1,10 @@
 //! A real `raft` server with an in-memory network and storage.
 
 use std::io::{self, Read, Write};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use autopilot::{ApplicationIntegration, Autopilot, Supervisor, supervise};
+use autopilot::{ApplicationIntegration, Autopilot, Cluster, Supervisor, supervise};
 use bytes::Bytes;
 use raft::storage::{MemoryLog, MemorySnapshots};
 use raft::transport::MemoryNetwork;
@@ -31,6 +32,7 @@ pub(crate) struct TestServer {
     pub(crate) raft: Raft,
     pub(crate) log: MemoryLog,
     pub(crate) supervisor: Option<Supervisor>,
+    adapter: OnceLock<Arc<dyn Cluster>>,
 }
 
 impl TestServer {
@@ -55,7 +57,7 @@ impl TestServer {
             .log_store(log.clone())
             .snapshots(MemorySnapshots::default())
             .transport(network.transport(format!("{id}:1")));
-        Self { raft: builder.start().await.unwrap(), log, supervisor: None }
+        Self { raft: builder.start().await.unwrap(), log, supervisor: None, adapter: OnceLock::new() }
     }
 
     /// Runs autopilot with short intervals whenever this server is the leader.
@@ -65,6 +67,12 @@ impl TestServer {
             .reconcile_interval(Duration::from_millis(200));
         self.supervisor = Some(supervise(self.raft.leadership(), builder));
         self
+    }
+
+    /// Returns the same instance on every call, as the conformance suites require. It is created on first use, because
+    /// it holds a handle that keeps the server running.
+    pub(crate) fn adapter(&self) -> Arc<dyn Cluster> {
+        self.adapter.get_or_init(|| Arc::new(self.raft.clone())).clone()
     }
 
     pub(crate) fn supervisor(&self) -> &Supervisor {
