@@ -2,5 +2,5 @@
 
 mod holster;
 mod random;
-mod stories;
+mod scenarios;
 mod world;

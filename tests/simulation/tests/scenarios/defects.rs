@@ -11,7 +11,7 @@ use simulation::mutant::Mutant;
 use simulation::switch::PLANTED;
 use simulation::world::World;
 
-use crate::{EVENTFUL, uneventful};
+use crate::{EVENTFUL, baseline};
 
 /// Stories, and the defects that each of them finds.
 pub(crate) const FOUND: &[(&str, &[&str])] = &[
@@ -237,13 +237,16 @@ pub(crate) const FOUND: &[(&str, &[&str])] = &[
         &["configuration-survives-truncation"],
     ),
     (
-        "orders::a_vote_that_a_person_took_away_comes_back_unless_the_server_is_cordoned",
+        "overrides::a_vote_that_a_person_took_away_comes_back_unless_the_server_is_cordoned",
         &["cordon-ignored", "orders-lost"],
     ),
     ("policies::an_upgrade_in_place_costs_nobody_the_vote", &["restarted-take-over"]),
     ("policies::another_zone_makes_up_for_a_lost_one_until_it_is_back", &["lost-zone-forgotten"]),
     ("readiness::l12_what_a_deposed_leader_still_decides_changes_no_member", &["acts-without-quorum"]),
-    ("promises::l06_a_newer_term_in_which_nobody_leads_ends_no_promise", &["lease-forgotten-in-a-new-term"]),
+    (
+        "lease_promises::l06_a_newer_term_in_which_nobody_leads_ends_no_promise",
+        &["lease-forgotten-in-a-new-term"],
+    ),
     (
         "replication::d14_one_server_applies_everything_again_after_a_restart",
         &["apply-skips", "tail-forgotten"],
@@ -405,7 +408,7 @@ const PLAYED: [&str; 11] = [
 ];
 
 /// Where stories begin with autopilot.
-const FLOWN: [&str; 5] = ["autopilot::", "durability::", "orders::", "policies::", "readiness::"];
+const FLOWN: [&str; 5] = ["autopilot::", "durability::", "overrides::", "policies::", "readiness::"];
 
 /// Whether a story fails when it is told with a defect, in a process of its own. With the checkers `silent` it must fail by its
 /// own words: after its set-up, and before the cluster is to settle.
@@ -440,8 +443,7 @@ fn every_defect_spoils_the_story_that_retells_it() {
                 continue;
             }
             let flown = FLOWN.iter().any(|module| story.starts_with(module));
-            let common =
-                common.entry((*defect, flown)).or_insert_with(|| uneventful::spoilt_by(mutant, flown));
+            let common = common.entry((*defect, flown)).or_insert_with(|| baseline::spoilt_by(mutant, flown));
             if !spoils(defect, story, common.is_some()) {
                 missed.push(format!("{story} does not find {defect}, which spoils {common:?} anyway"));
             }

@@ -2,6 +2,7 @@
 //! of them only have to bring the cluster into the situation.
 
 mod autopilot;
+mod baseline;
 mod bounds;
 mod catalogue;
 mod clusters;
@@ -13,13 +14,13 @@ mod follower_reads;
 mod identity;
 mod joint;
 mod latency;
+mod lease_promises;
 mod leases;
 mod membership;
-mod orders;
 mod outliers;
+mod overrides;
 mod partial;
 mod policies;
-mod promises;
 mod readiness;
 mod reads;
 mod replication;
@@ -29,7 +30,6 @@ mod restores;
 mod rounds;
 mod snapshots;
 mod streams;
-mod uneventful;
 mod votes;
 
 use std::time::Duration;
