@@ -1,5 +1,5 @@
-//! A server of mailgun/holster, as the others in its election see it. It promises nothing: it follows whoever
-//! spoke last.
+//! A model of a mailgun/holster server, as its peers observe it. It gives no guarantees: it follows the sender of the
+//! latest heartbeat.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,15 +17,15 @@ pub(crate) struct Holster {
     leader: Option<String>,
     term: u64,
     vote: Option<(u64, String)>,
-    /// When it last heard a leader, or voted.
-    contact: Time,
+    /// When it last received a heartbeat or cast a vote.
+    last_contact: Time,
     votes: BTreeSet<String>,
-    /// When each peer last answered a heartbeat.
-    answered: BTreeMap<String, Time>,
-    /// When a follower looks for its leader, a candidate asks for votes, a leader sends heartbeats.
-    act: Time,
-    /// When a candidate begins again, and a leader counts who answered.
-    review: Time,
+    /// When each peer last responded to a heartbeat.
+    last_responses: BTreeMap<String, Time>,
+    /// When a follower checks for leader contact, a candidate requests votes, or a leader sends heartbeats.
+    action_at: Time,
+    /// When a candidate restarts its election, or a leader checks its quorum.
+    deadline: Time,
 }
 
 impl Holster {
@@ -38,18 +38,18 @@ impl Holster {
             leader: None,
             term: 0,
             vote: None,
-            contact: Time::ZERO,
+            last_contact: Time::ZERO,
             votes: BTreeSet::new(),
-            answered: BTreeMap::new(),
-            act: now,
-            review: now,
+            last_responses: BTreeMap::new(),
+            action_at: now,
+            deadline: now,
         };
         server.enter(Role::Follower, None);
         server
     }
 
     pub(crate) fn next_wake(&self) -> Time {
-        self.act.min(self.review)
+        self.action_at.min(self.deadline)
     }
 
     pub(crate) fn state(&self) -> State {
@@ -61,92 +61,94 @@ impl Holster {
         match input {
             Input::Tick => {}
             Input::Request(request) => {
-                let response = self.answer(request, effects);
+                let response = self.handle_request(request, effects);
                 effects.push(Effect::Respond(response));
             }
-            Input::Response { response, .. } => self.hear(response),
+            Input::Response { response, .. } => self.handle_response(response),
             Input::Stop => self.enter(Role::Shutdown, None),
         }
-        if now >= self.act {
-            self.act(effects);
+        if now >= self.action_at {
+            self.on_action_timer(effects);
         }
-        if now >= self.review {
-            self.review(effects);
+        if now >= self.deadline {
+            self.on_deadline(effects);
         }
     }
 
-    fn about(&mut self, least: Duration) -> Time {
-        self.now + least.mul_f64(self.rng.random_range(1.0..2.0))
+    fn random_deadline(&mut self, min_delay: Duration) -> Time {
+        self.now + min_delay.mul_f64(self.rng.random_range(1.0..2.0))
     }
 
     fn enter(&mut self, role: Role, leader: Option<String>) {
         let (timeout, election) = (self.config.heartbeat_timeout, self.config.election_timeout);
-        (self.act, self.review) = match role {
-            Role::Follower => (self.about(timeout), Time::NEVER),
-            Role::Candidate => (self.about(timeout / 10), self.about(election)),
-            Role::Leader => (self.about(timeout / 3), self.now + self.config.leader_quorum_timeout),
+        (self.action_at, self.deadline) = match role {
+            Role::Follower => (self.random_deadline(timeout), Time::NEVER),
+            Role::Candidate => (self.random_deadline(timeout / 10), self.random_deadline(election)),
+            Role::Leader => (self.random_deadline(timeout / 3), self.now + self.config.leader_quorum_timeout),
             Role::Shutdown => (Time::NEVER, Time::NEVER),
         };
         (self.role, self.leader) = (role, leader);
         self.votes.clear();
-        self.answered.clear();
+        self.last_responses.clear();
     }
 
-    fn act(&mut self, effects: &mut Vec<Effect>) {
+    fn on_action_timer(&mut self, effects: &mut Vec<Effect>) {
         let (id, timeout) = (self.config.id.clone(), self.config.heartbeat_timeout);
         match self.role {
-            Role::Follower if self.now.since(self.contact) >= timeout => self.enter(Role::Candidate, None),
-            Role::Follower => self.act = self.about(timeout),
+            Role::Follower if self.now.since(self.last_contact) >= timeout => {
+                self.enter(Role::Candidate, None);
+            }
+            Role::Follower => self.action_at = self.random_deadline(timeout),
             Role::Candidate => {
-                self.act = Time::NEVER;
+                self.action_at = Time::NEVER;
                 self.term += 1;
                 self.vote = Some((self.term, id.clone()));
                 self.votes.insert(id.clone());
-                self.send_all(&Request::Vote { candidate: id, term: self.term }, effects);
+                self.broadcast(&Request::Vote { candidate: id, term: self.term }, effects);
             }
             Role::Leader => {
-                self.act = self.now + timeout / 3;
-                self.send_all(&Request::Heartbeat { from: id, term: self.term }, effects);
+                self.action_at = self.now + timeout / 3;
+                self.broadcast(&Request::Heartbeat { from: id, term: self.term }, effects);
             }
             Role::Shutdown => {}
         }
     }
 
-    fn review(&mut self, effects: &mut Vec<Effect>) {
+    fn on_deadline(&mut self, effects: &mut Vec<Effect>) {
         let recent = |at: &&Time| self.now.since(**at) < self.config.heartbeat_timeout;
         if self.role == Role::Candidate {
             self.enter(Role::Candidate, None);
-        } else if self.answered.values().filter(recent).count() < self.config.peers.len() / 2 {
+        } else if self.last_responses.values().filter(recent).count() < self.config.peers.len() / 2 {
             self.resign(effects);
         } else {
-            self.review = self.now + self.config.leader_quorum_timeout;
+            self.deadline = self.now + self.config.leader_quorum_timeout;
         }
     }
 
     fn resign(&mut self, effects: &mut Vec<Effect>) {
-        self.send_all(&Request::ResetElection { from: None, term: 0 }, effects);
-        self.contact = self.now;
+        self.broadcast(&Request::ResetElection { from: None, term: 0 }, effects);
+        self.last_contact = self.now;
         self.enter(Role::Follower, None);
     }
 
-    fn send_all(&self, request: &Request, effects: &mut Vec<Effect>) {
+    fn broadcast(&self, request: &Request, effects: &mut Vec<Effect>) {
         let others = self.config.peers.iter().filter(|peer| **peer != self.config.id);
         effects.extend(others.map(|to| Effect::Send { to: to.clone(), request: request.clone() }));
     }
 
-    fn answer(&mut self, request: Request, effects: &mut Vec<Effect>) -> Response {
+    fn handle_request(&mut self, request: Request, effects: &mut Vec<Effect>) -> Response {
         let id = self.config.id.clone();
         match request {
             _ if self.role == Role::Shutdown => Response::Refused { error: String::new() },
             Request::Heartbeat { from, term } => {
-                let own = if self.role == Role::Follower { self.term } else { term };
+                let response_term = if self.role == Role::Follower { self.term } else { term };
                 self.term = self.term.max(term);
-                self.contact = self.now;
+                self.last_contact = self.now;
                 match self.role {
                     Role::Follower => self.leader = Some(from),
                     _ => self.enter(Role::Follower, Some(from)),
                 }
-                Response::Heartbeat { from: id, term: own }
+                Response::Heartbeat { from: id, term: response_term }
             }
             Request::Vote { candidate, term } => {
                 let has_leader = self.leader.as_ref().is_some_and(|leader| *leader != candidate);
@@ -159,9 +161,9 @@ impl Holster {
                         self.enter(Role::Follower, None);
                     }
                 }
-                if self.vote.as_ref().is_none_or(|(voted, _)| *voted != term) {
+                if self.vote.as_ref().is_none_or(|(voted_term, _)| *voted_term != term) {
                     self.vote = Some((term, candidate.clone()));
-                    self.contact = self.now;
+                    self.last_contact = self.now;
                 }
                 let granted = self.vote == Some((term, candidate));
                 Response::Vote { candidate: id, term, granted }
@@ -188,7 +190,7 @@ impl Holster {
         }
     }
 
-    fn hear(&mut self, response: Response) {
+    fn handle_response(&mut self, response: Response) {
         match (self.role, response) {
             (Role::Candidate, Response::Vote { term, .. }) if term > self.term => {
                 self.term = term;
@@ -202,7 +204,7 @@ impl Holster {
             }
             (Role::Leader, Response::Heartbeat { from, term }) => {
                 self.term = self.term.max(term);
-                self.answered.insert(from, self.now);
+                self.last_responses.insert(from, self.now);
             }
             _ => {}
         }

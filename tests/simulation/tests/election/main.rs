@@ -1,4 +1,4 @@
-//! Leader election alone: `raft::election` on simulated clocks and a simulated network.
+//! Standalone leader election: `raft::election` on simulated clocks and a simulated network.
 
 mod holster;
 mod random;

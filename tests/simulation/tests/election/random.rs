@@ -9,19 +9,17 @@ use crate::world::{World, seconds};
 
 const NAMES: [&str; 5] = ["n0", "n1", "n2", "n3", "n4"];
 
-fn disturb(world: &mut World, peers: &[&str], jumped: &mut [u64]) {
-    let which = world.rng.random_range(0..peers.len());
-    let (id, other) = (peers[which], peers[world.rng.random_range(0..peers.len())]);
+fn inject_fault(world: &mut World, peers: &[&str], last_jump: &mut [u64]) {
+    let index = world.rng.random_range(0..peers.len());
+    let (id, other) = (peers[index], peers[world.rng.random_range(0..peers.len())]);
     match world.rng.random_range(0..10) {
-        0 => world.cut_off(id),
+        0 => world.isolate(id),
         1 => world.cut(id, other),
         2 => {
-            // Two sides.
-            for (one, two) in
-                peers[..=which].iter().flat_map(|one| peers[which..].iter().map(move |two| (one, two)))
-            {
-                world.cut(one, two);
-                world.cut(two, one);
+            // Partition the cluster in two.
+            for (a, b) in peers[..=index].iter().flat_map(|a| peers[index..].iter().map(move |b| (a, b))) {
+                world.cut(a, b);
+                world.cut(b, a);
             }
         }
         3 | 4 => world.heal(),
@@ -29,56 +27,57 @@ fn disturb(world: &mut World, peers: &[&str], jumped: &mut [u64]) {
         6 => world.kill(id),
         7 => {
             let time = seconds(world.rng.random_range(1..40));
-            world.stand_still(id, time);
+            world.pause(id, time);
         }
-        8 => drop(world.ask(id, Request::Resign {})),
-        // More than one jump in the time of a promise can break it.
-        _ if jumped[which] + 10_000_000_000 < world.now.as_nanos() => {
-            jumped[which] = world.now.as_nanos();
-            let (ahead, by) = (world.rng.random(), Duration::from_millis(world.rng.random_range(1..60_000)));
-            world.jump(id, ahead, by);
+        8 => drop(world.request(id, Request::Resign {})),
+        // More than one clock jump during a follower's promise to its leader can break that promise.
+        _ if last_jump[index] + 10_000_000_000 < world.now.as_nanos() => {
+            last_jump[index] = world.now.as_nanos();
+            let (ahead, offset) =
+                (world.rng.random(), Duration::from_millis(world.rng.random_range(1..60_000)));
+            world.jump_clock(id, ahead, offset);
         }
         _ => {}
     }
 }
 
-/// Whatever happens, two lead at once for no longer than the timeouts allow; and once it ends, one leads.
+/// Under any faults, two leaders overlap for no longer than the timeouts allow. Afterwards, one leader remains.
 #[test]
 #[ignore = "slow"]
-fn two_lead_at_once_for_no_longer_than_the_bound() {
-    let (mut rivalries, mut longest) = (0, Duration::ZERO);
+fn leader_overlap_stays_within_bound() {
+    let (mut overlaps, mut longest) = (0, Duration::ZERO);
     for seed in 0..200 {
         let mut world = World::new(seed);
         let peers = &NAMES[..world.rng.random_range(2..=5)];
         world.config.leader_quorum_timeout = seconds(if seed % 2 == 0 { 6 } else { 12 });
         let bound = world.config.leader_quorum_timeout - world.config.heartbeat_timeout;
-        world.lost = world.rng.random_range(0..30);
-        let slowest = if seed % 5 == 0 { 10_000 } else { 2000 };
-        world.slowest = Duration::from_millis(world.rng.random_range(1..slowest));
+        world.loss_percent = world.rng.random_range(0..30);
+        let max_delay = if seed % 5 == 0 { 10_000 } else { 2000 };
+        world.max_delay = Duration::from_millis(world.rng.random_range(1..max_delay));
         peers.iter().for_each(|id| world.start(id, peers));
-        let mut jumped = vec![0; peers.len()];
+        let mut last_jump = vec![0; peers.len()];
         for _ in 0..60 {
-            disturb(&mut world, peers, &mut jumped);
+            inject_fault(&mut world, peers, &mut last_jump);
             let time = Duration::from_millis(world.rng.random_range(1..15_000));
-            world.run(time, |world| {
-                let rivalry = world.rivalry();
-                assert!(rivalry <= bound, "seed {seed}: {:?} for {rivalry:?}", world.leaders());
+            world.run_for(time, |world| {
+                let overlap = world.overlap();
+                assert!(overlap <= bound, "seed {seed}: {:?} overlap for {overlap:?}", world.leaders());
                 assert!(bound > Duration::ZERO || world.leaders().len() < 2, "seed {seed}");
-                rivalries += u32::from(rivalry > Duration::ZERO);
-                longest = longest.max(rivalry);
+                overlaps += u32::from(overlap > Duration::ZERO);
+                longest = longest.max(overlap);
             });
         }
-        (world.lost, world.slowest) = (0, Duration::from_millis(20));
+        (world.loss_percent, world.max_delay) = (0, Duration::from_millis(20));
         world.heal();
         for id in peers {
-            world.stand_still(id, Duration::ZERO);
+            world.pause(id, Duration::ZERO);
             world.start(id, peers);
         }
-        world.wait("all agree", |world| {
+        world.wait_for("all servers follow one leader", |world| {
             world.leaders().first().is_some_and(|leader| world.all_follow(leader, peers))
         });
-        world.run(seconds(60), |world| assert_eq!(world.leaders().len(), 1, "seed {seed}"));
+        world.run_for(seconds(60), |world| assert_eq!(world.leaders().len(), 1, "seed {seed}"));
     }
-    println!("{rivalries} times two led at once, for {longest:?} at most");
-    assert!(rivalries > 0, "the faults never made two leaders: they prove nothing about the bound");
+    println!("leaders overlapped at {overlaps} events, for at most {longest:?}");
+    assert!(overlaps > 0, "the faults never produced two leaders, so the bound was not tested");
 }

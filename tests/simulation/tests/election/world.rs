@@ -1,4 +1,4 @@
-//! Servers in an election, with clocks and a network on which anything can go wrong. A seed decides everything.
+//! A simulated election with faulty clocks and a faulty network. The seed determines the whole run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -44,53 +44,54 @@ impl Core {
 
 struct Server {
     core: Core,
-    /// Counts its starts: what was sent to an earlier life does not arrive.
-    life: u64,
+    /// Incremented on each start. Responses to an earlier generation are dropped.
+    generation: u64,
     clock: Clock,
-    stands_still_until: Time,
+    paused_until: Time,
     wake: (Time, u64),
 }
 
-/// Shows `shown` at `at`, and runs this much faster than time.
+/// Reads `reading` at simulated time `at`, and runs `rate` times as fast as simulated time.
 #[derive(Clone, Copy)]
 struct Clock {
-    shown: Time,
+    reading: Time,
     at: Time,
     rate: f64,
 }
 
 impl Clock {
     fn now(&self, now: Time) -> Time {
-        self.shown + now.since(self.at).mul_f64(self.rate)
+        self.reading + now.since(self.at).mul_f64(self.rate)
     }
 
-    /// When it will show this.
-    fn when(&self, shown: Time) -> Time {
-        self.at + shown.since(self.shown).div_f64(self.rate) + Duration::from_nanos(1)
+    /// The simulated time at which the clock reads `reading`.
+    fn time_of(&self, reading: Time) -> Time {
+        self.at + reading.since(self.reading).div_f64(self.rate) + Duration::from_nanos(1)
     }
 }
 
 enum Event {
     Wake { id: String },
-    Request { from: String, life: u64, sent: Time, to: String, request: Request },
-    Response { from: String, sent: Time, to: String, life: u64, response: Response },
+    Request { from: String, generation: u64, sent: Time, to: String, request: Request },
+    Response { from: String, sent: Time, to: String, generation: u64, response: Response },
 }
 
 pub(crate) struct World {
     pub(crate) now: Time,
     pub(crate) rng: Xoshiro256PlusPlus,
     pub(crate) config: ElectionConfig,
-    /// How many of a hundred messages get lost, and how long the others take at most.
-    pub(crate) lost: u32,
-    pub(crate) slowest: Duration,
-    /// Which of those that start are servers of mailgun/holster.
+    /// The percentage of messages that are lost.
+    pub(crate) loss_percent: u32,
+    /// The longest message delay.
+    pub(crate) max_delay: Duration,
+    /// The ids of the servers that run the mailgun/holster model.
     pub(crate) holster: BTreeSet<String>,
     servers: BTreeMap<String, Server>,
     events: BTreeMap<(Time, u64), Event>,
-    count: u64,
-    cut: BTreeSet<(String, String)>,
-    /// Since when more than one server leads.
-    rivals: Option<Time>,
+    next_sequence: u64,
+    cuts: BTreeSet<(String, String)>,
+    /// Since when there has been more than one leader.
+    overlap_since: Option<Time>,
 }
 
 impl World {
@@ -99,37 +100,37 @@ impl World {
             now: Time::ZERO,
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
             config: ElectionConfig::new("", ["nobody"]),
-            lost: 0,
-            slowest: Duration::from_millis(20),
+            loss_percent: 0,
+            max_delay: Duration::from_millis(20),
             holster: BTreeSet::new(),
             servers: BTreeMap::new(),
             events: BTreeMap::new(),
-            count: 0,
-            cut: BTreeSet::new(),
-            rivals: None,
+            next_sequence: 0,
+            cuts: BTreeSet::new(),
+            overlap_since: None,
         }
     }
 
-    /// Starts a server, or starts it again.
+    /// Starts or restarts a server.
     pub(crate) fn start(&mut self, id: &str, peers: &[&str]) {
-        let life = self.servers.get(id).map_or(0, |server| server.life) + 1;
+        let generation = self.servers.get(id).map_or(0, |server| server.generation) + 1;
         self.kill(id);
-        let shown = Time::ZERO + seconds(self.rng.random_range(10_000..20_000));
-        let clock = Clock { shown, at: self.now, rate: self.rng.random_range(0.98..1.02) };
+        let reading = Time::ZERO + seconds(self.rng.random_range(10_000..20_000));
+        let clock = Clock { reading, at: self.now, rate: self.rng.random_range(0.98..1.02) };
         let mut config = self.config.clone();
         config.id = id.to_owned();
         config.peers = peers.iter().map(|peer| (*peer).to_owned()).collect();
         let seed = self.rng.random();
         let core = match self.holster.contains(id) {
-            true => Core::Holster(Holster::new(config, seed, shown)),
-            false => Core::Ours(ElectionCore::new(config, seed, shown).expect("a good configuration")),
+            true => Core::Holster(Holster::new(config, seed, reading)),
+            false => Core::Ours(ElectionCore::new(config, seed, reading).expect("a valid configuration")),
         };
-        let server = Server { core, life, clock, stands_still_until: self.now, wake: (self.now, 0) };
+        let server = Server { core, generation, clock, paused_until: self.now, wake: (self.now, 0) };
         self.servers.insert(id.to_owned(), server);
-        self.give(id, Input::Tick);
+        self.step(id, Input::Tick);
     }
 
-    /// Ends a server without a word; its life goes on counting.
+    /// Stops a server without notifying its peers. Its generation is kept for the next start.
     pub(crate) fn kill(&mut self, id: &str) {
         if let Some(server) = self.servers.get_mut(id) {
             self.events.remove(&server.wake);
@@ -137,24 +138,24 @@ impl World {
         }
     }
 
-    /// This program asks its own server.
-    pub(crate) fn ask(&mut self, id: &str, request: Request) -> Response {
-        self.give(id, Input::Request(request)).expect("an answer")
+    /// Sends a request directly to a server, bypassing the network.
+    pub(crate) fn request(&mut self, id: &str, request: Request) -> Response {
+        self.step(id, Input::Request(request)).expect("a response")
     }
 
     pub(crate) fn set_peers(&mut self, ids: &[&str]) {
         for id in ids {
             let peers = ids.iter().map(|peer| (*peer).to_owned()).collect();
-            assert_eq!(self.ask(id, Request::SetPeers { peers }), Response::SetPeers {});
+            assert_eq!(self.request(id, Request::SetPeers { peers }), Response::SetPeers {});
         }
     }
 
-    /// What `from` sends does not reach `to` any more.
+    /// Drops all messages from `from` to `to`.
     pub(crate) fn cut(&mut self, from: &str, to: &str) {
-        self.cut.insert((from.to_owned(), to.to_owned()));
+        self.cuts.insert((from.to_owned(), to.to_owned()));
     }
 
-    pub(crate) fn cut_off(&mut self, id: &str) {
+    pub(crate) fn isolate(&mut self, id: &str) {
         for other in self.servers.keys().cloned().collect::<Vec<_>>() {
             self.cut(id, &other);
             self.cut(&other, id);
@@ -162,21 +163,21 @@ impl World {
     }
 
     pub(crate) fn heal(&mut self) {
-        self.cut.clear();
+        self.cuts.clear();
     }
 
-    pub(crate) fn jump(&mut self, id: &str, ahead: bool, by: Duration) {
+    pub(crate) fn jump_clock(&mut self, id: &str, ahead: bool, offset: Duration) {
         let clock = &mut self.servers.get_mut(id).expect("a server").clock;
         let now = clock.now(self.now);
-        (clock.at, clock.shown) = (self.now, if ahead { now + by } else { now - by });
-        self.give(id, Input::Tick);
+        (clock.at, clock.reading) = (self.now, if ahead { now + offset } else { now - offset });
+        self.step(id, Input::Tick);
     }
 
-    pub(crate) fn stand_still(&mut self, id: &str, time: Duration) {
-        self.servers.get_mut(id).expect("a server").stands_still_until = self.now + time;
+    pub(crate) fn pause(&mut self, id: &str, time: Duration) {
+        self.servers.get_mut(id).expect("a server").paused_until = self.now + time;
     }
 
-    /// Whom the server takes for the leader.
+    /// The leader according to this server.
     pub(crate) fn leader_of(&self, id: &str) -> Option<String> {
         self.servers[id].core.state().leader
     }
@@ -188,31 +189,34 @@ impl World {
         }
     }
 
-    /// Who leads, in their own view. One that stands still does nothing as a leader.
+    /// The servers that consider themselves leaders, except paused ones, which cannot act.
     pub(crate) fn leaders(&self) -> Vec<String> {
-        let leads = |server: &Server| {
-            server.core.state().role == Role::Leader && server.stands_still_until <= self.now
-        };
+        let leads =
+            |server: &Server| server.core.state().role == Role::Leader && server.paused_until <= self.now;
         self.servers.iter().filter(|(_, server)| leads(server)).map(|(id, _)| id.clone()).collect()
     }
 
-    /// For how long more than one server has been leading.
-    pub(crate) fn rivalry(&self) -> Duration {
-        self.rivals.map_or(Duration::ZERO, |since| self.now.since(since))
+    /// How long there has been more than one leader.
+    pub(crate) fn overlap(&self) -> Duration {
+        self.overlap_since.map_or(Duration::ZERO, |since| self.now.since(since))
     }
 
-    /// Lets time pass, and looks at the world after each event.
-    pub(crate) fn run(&mut self, time: Duration, mut look: impl FnMut(&Self)) {
+    /// Runs for `time` and calls `check` after each event.
+    pub(crate) fn run_for(&mut self, time: Duration, mut check: impl FnMut(&Self)) {
         let end = self.now + time;
         while self.next_event(end) {
-            look(self);
+            check(self);
         }
     }
 
-    pub(crate) fn wait(&mut self, what: &str, until: impl Fn(&Self) -> bool) {
+    pub(crate) fn wait_for(&mut self, description: &str, condition: impl Fn(&Self) -> bool) {
         let end = self.now + seconds(60);
-        while !until(self) {
-            assert!(self.next_event(end), "not within a minute: {what}; leaders: {:?}", self.leaders());
+        while !condition(self) {
+            assert!(
+                self.next_event(end),
+                "timed out waiting for: {description}; leaders: {:?}",
+                self.leaders()
+            );
         }
     }
 
@@ -228,21 +232,22 @@ impl World {
         };
         self.now = due.map_or(end, |(at, _)| at.max(self.now));
         let (Event::Wake { id } | Event::Request { to: id, .. } | Event::Response { to: id, .. }) = &event;
-        let free = self.servers[id].stands_still_until;
-        if free > self.now {
-            self.schedule(free, event);
+        let resume_at = self.servers[id].paused_until;
+        if resume_at > self.now {
+            self.schedule(resume_at, event);
             return true;
         }
         match event {
-            Event::Wake { id } => drop(self.give(&id, Input::Tick)),
-            Event::Request { from, life, sent, to, request } => {
-                let response = self.ask(&to, request);
-                let answer = Event::Response { from: to.clone(), sent, to: from.clone(), life, response };
-                self.carry(&to, &from, answer);
+            Event::Wake { id } => drop(self.step(&id, Input::Tick)),
+            Event::Request { from, generation, sent, to, request } => {
+                let response = self.request(&to, request);
+                let event =
+                    Event::Response { from: to.clone(), sent, to: from.clone(), generation, response };
+                self.send(&to, &from, event);
             }
-            Event::Response { from, sent, to, life, response } => {
-                if self.servers[&to].life == life {
-                    self.give(&to, Input::Response { from, sent, response });
+            Event::Response { from, sent, to, generation, response } => {
+                if self.servers[&to].generation == generation {
+                    self.step(&to, Input::Response { from, sent, response });
                 }
             }
         }
@@ -250,42 +255,42 @@ impl World {
     }
 
     fn schedule(&mut self, at: Time, event: Event) -> (Time, u64) {
-        self.count += 1;
-        self.events.insert((at, self.count), event);
-        (at, self.count)
+        self.next_sequence += 1;
+        self.events.insert((at, self.next_sequence), event);
+        (at, self.next_sequence)
     }
 
-    fn carry(&mut self, from: &str, to: &str, event: Event) {
-        let cut = self.cut.contains(&(from.to_owned(), to.to_owned()));
-        if !cut && self.servers.contains_key(to) && self.rng.random_range(0..100) >= self.lost {
-            let delay = self.slowest.mul_f64(self.rng.random_range(0.1..1.0));
+    fn send(&mut self, from: &str, to: &str, event: Event) {
+        let cut = self.cuts.contains(&(from.to_owned(), to.to_owned()));
+        if !cut && self.servers.contains_key(to) && self.rng.random_range(0..100) >= self.loss_percent {
+            let delay = self.max_delay.mul_f64(self.rng.random_range(0.1..1.0));
             self.schedule(self.now + delay, event);
         }
     }
 
-    fn give(&mut self, id: &str, input: Input) -> Option<Response> {
+    fn step(&mut self, id: &str, input: Input) -> Option<Response> {
         let server = self.servers.get_mut(id).expect("a server");
-        let (sent, life) = (server.clock.now(self.now), server.life);
+        let (sent, generation) = (server.clock.now(self.now), server.generation);
         let mut effects = Vec::new();
         server.core.step(sent, input, &mut effects);
         let (old, next) = (server.wake, server.core.next_wake());
-        let wake = server.clock.when(next);
+        let wake = server.clock.time_of(next);
         self.events.remove(&old);
         if next != Time::NEVER {
             let wake = self.schedule(wake, Event::Wake { id: id.to_owned() });
             self.servers.get_mut(id).expect("a server").wake = wake;
         }
-        let mut answer = None;
+        let mut reply = None;
         for effect in effects {
             match effect {
-                Effect::Respond(response) => answer = Some(response),
+                Effect::Respond(response) => reply = Some(response),
                 Effect::Send { to, request } => {
                     let from = id.to_owned();
-                    self.carry(id, &to.clone(), Event::Request { from, life, sent, to, request });
+                    self.send(id, &to.clone(), Event::Request { from, generation, sent, to, request });
                 }
             }
         }
-        self.rivals = (self.leaders().len() > 1).then(|| self.rivals.unwrap_or(self.now));
-        answer
+        self.overlap_since = (self.leaders().len() > 1).then(|| self.overlap_since.unwrap_or(self.now));
+        reply
     }
 }

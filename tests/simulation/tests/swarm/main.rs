@@ -1,4 +1,4 @@
-//! A fixed set of seeds on every `cargo test`, and what makes a seed worth something: determinism, and found defects.
+//! Runs a fixed set of seeds on every `cargo test`, and checks that runs are deterministic and detect planted defects.
 
 mod regions;
 
@@ -10,7 +10,7 @@ use simulation::swarm::{Totals, caused_by_defect, detect, detect_with, run, seed
 
 const EVENTS: u64 = 2500;
 
-/// What the fixed seeds came to.
+/// The results of the fixed seeds.
 static FIXED: LazyLock<Totals> =
     LazyLock::new(|| swarm(1_000_000..1_000_000 + seed_count(400), EVENTS, 2, |_| {}));
 
@@ -25,7 +25,7 @@ static FIXED_WITH_AUTOPILOT: LazyLock<Totals> = LazyLock::new(|| {
 });
 
 #[test]
-fn no_invariant_breaks_under_the_fixed_seeds() {
+fn fixed_seeds_violate_no_invariant() {
     let totals = &*FIXED;
     let failures: Vec<String> = totals
         .failed
@@ -42,7 +42,7 @@ fn no_invariant_breaks_under_the_fixed_seeds() {
 }
 
 #[test]
-fn no_rule_of_autopilot_breaks_under_the_fixed_seeds() {
+fn fixed_seeds_violate_no_autopilot_invariant() {
     let totals = &*FIXED_WITH_AUTOPILOT;
     let failures: Vec<String> = totals
         .failed
@@ -61,11 +61,11 @@ fn no_rule_of_autopilot_breaks_under_the_fixed_seeds() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-/// Every effect of every core, every byte on every disk and every count are the same in two runs, and not in a third one.
-fn is_decided_by_its_seed(seeds: std::ops::Range<u64>, shape: impl Fn(u64) -> Options) {
+/// Asserts that all effects, disk contents and counters are equal in two runs of a seed, and differ for another seed.
+fn assert_deterministic(seeds: std::ops::Range<u64>, options: impl Fn(u64) -> Options) {
     for seed in seeds {
-        let exactly = |seed| run(Options { full_hash: true, ..shape(seed) });
-        let (first, second, other) = (exactly(seed), exactly(seed), exactly(seed + 100));
+        let run_hashed = |seed| run(Options { full_hash: true, ..options(seed) });
+        let (first, second, other) = (run_hashed(seed), run_hashed(seed), run_hashed(seed + 100));
         assert_eq!((first.hash, first.events, first.time), (second.hash, second.events, second.time));
         assert_eq!(first.coverage, second.coverage);
         assert_ne!(first.hash, other.hash);
@@ -73,30 +73,31 @@ fn is_decided_by_its_seed(seeds: std::ops::Range<u64>, shape: impl Fn(u64) -> Op
 }
 
 #[test]
-fn a_seed_decides_everything_about_autopilot() {
-    is_decided_by_its_seed(7..7 + seed_count(6), |seed| Options::with_autopilot(seed, EVENTS / 2));
+fn autopilot_runs_are_deterministic() {
+    assert_deterministic(7..7 + seed_count(6), |seed| Options::with_autopilot(seed, EVENTS / 2));
 }
 
 #[test]
-fn a_seed_decides_everything() {
-    is_decided_by_its_seed(7..7 + seed_count(10), |seed| Options {
+fn runs_are_deterministic() {
+    assert_deterministic(7..7 + seed_count(10), |seed| Options {
         files: seed % 4 > 0,
         ..Options::from_seed(seed, EVENTS)
     });
 }
 
-/// Those of these defects that this build has: only the copy of the tree that `sim planted` makes has those of the cores.
-fn here<const N: usize>(names: [&str; N]) -> Vec<Mutant> {
-    let named = |name| Mutant::from_name(name).unwrap_or_else(|| panic!("there is no defect {name}"));
-    let present: Vec<Mutant> = names.map(named).into_iter().filter(|mutant| mutant.is_available()).collect();
+/// The named defects that this build has. Defects in the cores exist only in the copy that `sim planted` builds.
+fn available_defects<const N: usize>(names: [&str; N]) -> Vec<Mutant> {
+    let by_name = |name| Mutant::from_name(name).unwrap_or_else(|| panic!("there is no defect {name}"));
+    let present: Vec<Mutant> =
+        names.map(by_name).into_iter().filter(|mutant| mutant.is_available()).collect();
     assert!(!present.is_empty(), "this build has none of {names:?}");
     present
 }
 
 #[test]
 fn planted_defects_are_found() {
-    // The quick ones; `cargo run --release -p simulation -- mutants` looks for all.
-    for mutant in here([
+    // Only those that are found quickly; `cargo run --release -p simulation -- mutants` searches for all.
+    for mutant in available_defects([
         "votes-twice",
         "commits-old-terms",
         "ack-forged",
@@ -111,7 +112,7 @@ fn planted_defects_are_found() {
 }
 
 #[test]
-fn a_seed_that_fails_anyway_finds_no_defect() {
+fn unrelated_failure_is_not_attributed_to_defect() {
     // No election succeeds when every message takes longer than its timeout.
     let delay = std::time::Duration::from_secs(60);
     let mutant = Some(Mutant::AckForged);
@@ -120,10 +121,10 @@ fn a_seed_that_fails_anyway_finds_no_defect() {
     assert_eq!(caused_by_defect(broken), None);
 }
 
-/// Each of these breaks a rule of another kind; all other checkers are off.
+/// Each defect violates a different kind of rule. All other checkers are disabled.
 #[test]
-fn the_specification_alone_finds_planted_defects() {
-    for mutant in here([
+fn specification_alone_finds_planted_defects() {
+    for mutant in available_defects([
         "elected-one-short",
         "acks-before-durable",
         "conflict-kept",

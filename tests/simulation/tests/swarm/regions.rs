@@ -1,5 +1,5 @@
-//! Checks that random runs enter the regions of the fault catalogue, and that `tests/simulation/catalogue.md` describes those regions.
-//! `UPDATE_DOCS=1` rewrites the descriptions.
+//! Checks that random runs enter the regions of the fault catalogue, and that `tests/simulation/catalogue.md` describes
+//! those regions. `UPDATE_DOCS=1` rewrites the descriptions.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +16,10 @@ fn require_all_seeds() {
 
 #[test]
 #[ignore = "slow, and needs THOROUGH=1"]
-fn the_fixed_seeds_reach_the_rare_events_of_raft() {
+fn fixed_seeds_reach_rare_raft_events() {
     require_all_seeds();
     let totals = &*FIXED;
-    for rare in [
+    for event in [
         "crashes",
         "torn writes",
         "truncations",
@@ -43,16 +43,16 @@ fn the_fixed_seeds_reach_the_rare_events_of_raft() {
         "restarts that replay from the disk",
         "restarts from a checkpoint",
     ] {
-        assert!(totals.coverage.get(rare).is_some_and(|count| *count > 0), "the seeds never reach: {rare}");
+        assert!(totals.coverage.get(event).is_some_and(|count| *count > 0), "the seeds never reach: {event}");
     }
 }
 
 #[test]
 #[ignore = "slow, and needs THOROUGH=1"]
-fn the_fixed_seeds_reach_the_rare_events_of_autopilot() {
+fn fixed_seeds_reach_rare_autopilot_events() {
     require_all_seeds();
     let totals = &*FIXED_WITH_AUTOPILOT;
-    let regions = AUTOPILOT.iter().map(|(_, _, counted)| *counted);
+    let regions = AUTOPILOT.iter().map(|(_, _, counter)| *counter);
     let others = [
         "autopilot: promotions",
         "autopilot: demotions",
@@ -71,50 +71,51 @@ fn the_fixed_seeds_reach_the_rare_events_of_autopilot() {
         "autopilot refuses: not-corroborated",
         "witnesses: lies",
     ];
-    for rare in regions.chain(others) {
-        assert!(totals.coverage.get(rare).is_some_and(|count| *count > 0), "the seeds never reach: {rare}");
+    for event in regions.chain(others) {
+        assert!(totals.coverage.get(event).is_some_and(|count| *count > 0), "the seeds never reach: {event}");
     }
 }
 
 #[test]
 #[ignore = "slow, and needs THOROUGH=1"]
-fn every_region_within_reach_is_entered() {
+fn every_reachable_region_is_entered() {
     require_all_seeds();
     let mut missing: Vec<&str> = REGIONS.iter().map(|(region, _)| *region).collect();
     missing.retain(|region| !FIXED.regions.contains_key(region));
     // Some are entered by one seed in a few hundred.
-    for portion in 0..40 {
+    for batch in 0..40 {
         if missing.is_empty() {
             return;
         }
-        let first = 1_000_400 + portion * 100;
-        let shape = |seed| Options { files: seed % 2 == 0, ..Options::from_seed(seed, 2 * EVENTS) };
-        let more = swarm_with(first..first + 100, 2, shape, |_| {});
+        let first = 1_000_400 + batch * 100;
+        let options = |seed| Options { files: seed % 2 == 0, ..Options::from_seed(seed, 2 * EVENTS) };
+        let more = swarm_with(first..first + 100, 2, options, |_| {});
         missing.retain(|region| !more.regions.contains_key(region));
     }
     assert!(missing.is_empty(), "no seed enters {missing:?}");
 }
 
 #[test]
-fn every_item_of_the_catalogue_is_a_region_or_out_of_reach() {
-    let mut times: BTreeMap<String, u32> = catalogue::ids().map(|id| (id, 0)).collect();
-    let of_autopilot = AUTOPILOT.iter().map(|(id, ..)| id);
-    for id in REGIONS.iter().chain(OUT_OF_REACH).map(|(id, _)| id).chain(of_autopilot) {
-        *times.get_mut(*id).unwrap_or_else(|| panic!("{id} is not in the catalogue")) += 1;
+fn every_item_is_a_region_or_out_of_reach() {
+    let mut counts: BTreeMap<String, u32> = catalogue::ids().map(|id| (id, 0)).collect();
+    let autopilot_ids = AUTOPILOT.iter().map(|(id, ..)| id);
+    for id in REGIONS.iter().chain(OUT_OF_REACH).map(|(id, _)| id).chain(autopilot_ids) {
+        *counts.get_mut(*id).unwrap_or_else(|| panic!("{id} is not in the catalogue")) += 1;
     }
-    let wrong: Vec<_> = times.iter().filter(|(_, times)| **times != 1).collect();
-    assert!(wrong.is_empty(), "not exactly once: {wrong:?}");
+    let wrong: Vec<_> = counts.iter().filter(|(_, count)| **count != 1).collect();
+    assert!(wrong.is_empty(), "items not listed exactly once: {wrong:?}");
 }
 
-/// What random runs enter of each item.
+/// The text of each item's "random runs" line.
 fn entered() -> BTreeMap<String, String> {
-    let entered = REGIONS.iter().map(|(region, what)| (*region, (*what).to_owned()));
-    let others = OUT_OF_REACH.iter().map(|(region, why)| (*region, format!("none: {why}")));
-    let flown = AUTOPILOT.iter().map(|(region, what, _)| (*region, format!("with autopilot: {what}")));
-    entered.chain(others).chain(flown).map(|(region, says)| (region.to_owned(), says)).collect()
+    let entered = REGIONS.iter().map(|(region, description)| (*region, (*description).to_owned()));
+    let others = OUT_OF_REACH.iter().map(|(region, reason)| (*region, format!("none: {reason}")));
+    let with_autopilot =
+        AUTOPILOT.iter().map(|(region, description, _)| (*region, format!("with autopilot: {description}")));
+    entered.chain(others).chain(with_autopilot).map(|(region, text)| (region.to_owned(), text)).collect()
 }
 
 #[test]
-fn the_catalogue_says_which_regions_are_entered() {
+fn catalogue_lists_entered_regions() {
     catalogue::check("- random runs:", &entered());
 }
