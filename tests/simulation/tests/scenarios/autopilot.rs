@@ -1,5 +1,5 @@
-//! Membership automation (catalogue 1A): autopilot flies on whichever server leads, and every rule about what it may do is
-//! judged after each of its looks. A server counts as stable, and as dead, after two seconds.
+//! Membership automation (catalogue part A). Autopilot runs on the current leader, and its invariants are checked after
+//! every round. A server counts as stable, or as dead, after two seconds.
 
 use std::time::Duration;
 
@@ -10,12 +10,12 @@ use simulation::check::autopilot::goal;
 use simulation::control_plane::{ControlEvent, Policy};
 use simulation::world::{Event, World};
 
-use crate::{changed, commit, eventful, no_appends, seconds};
+use crate::{change_completed, commit, drop_appends, seconds, setup_done};
 
 const REMOVALS: [&str; 2] = ["autopilot: removals of failed servers", "autopilot: removals of stale servers"];
 
 fn removals(world: &World) -> u64 {
-    REMOVALS.iter().map(|what| world.count(what)).sum()
+    REMOVALS.iter().map(|counter| world.count(counter)).sum()
 }
 
 fn voters(world: &World) -> usize {
@@ -27,122 +27,126 @@ fn followers(world: &mut World) -> Vec<usize> {
     (0..world.servers.len()).filter(|node| *node != leader && world.servers[*node].is_up()).collect()
 }
 
-fn down(world: &mut World, node: usize, after: Duration, lasts: Duration) {
-    world.schedule(after, Event::Control(Box::new(ControlEvent::Crash { node, duration: lasts })));
+fn schedule_crash(world: &mut World, node: usize, after: Duration, duration: Duration) {
+    world.schedule(after, Event::Control(Box::new(ControlEvent::Crash { node, duration })));
 }
 
-/// The servers whose votes the leader's configuration has are exactly those that are up.
-fn the_living_vote(world: &World) -> bool {
+/// Whether the voters in the leader's configuration are exactly the running servers.
+fn voters_are_live_servers(world: &World) -> bool {
     (0..world.servers.len()).all(|node| world.is_voter(node) == world.servers[node].is_up())
 }
 
 #[test]
-fn servers_join_without_a_vote_and_get_it_when_they_are_stable() {
+fn servers_join_as_nonvoters_and_are_promoted_when_stable() {
     let mut world = World::with_autopilot(1, 2, |_| {});
     world.wait_for("both are members", |world| world.suffrage(1).is_some() && world.suffrage(2).is_some());
-    assert_eq!((world.is_voter(1), world.is_voter(2)), (false, false), "nobody votes at once");
-    world.wait_for("both vote", |world| world.count("autopilot: promotions") == 2);
+    assert_eq!((world.is_voter(1), world.is_voter(2)), (false, false), "new servers must join as non-voters");
+    world.wait_for("both are promoted", |world| world.count("autopilot: promotions") == 2);
     assert!(world.is_voter(1) && world.is_voter(2));
     world.assert_converges();
 }
 
 #[test]
-fn a01_servers_that_die_one_after_the_other_leave_min_quorum_voters() {
-    for (min_quorum, left) in [(5, 5), (4, 4), (0, 3)] {
+fn a01_successive_failures_leave_min_quorum_voters() {
+    for (min_quorum, expected_voters) in [(5, 5), (4, 4), (0, 3)] {
         let mut world = World::with_autopilot(7, 0, |settings| settings.config.min_quorum = min_quorum);
         for _ in 0..4 {
             let victim = followers(&mut world)[0];
             world.terminate(victim);
             world.run_for(seconds(6));
-            assert!(voters(&world) >= left, "min_quorum {min_quorum}: {} voters", voters(&world));
+            assert!(voters(&world) >= expected_voters, "min_quorum {min_quorum}: {} voters", voters(&world));
         }
-        assert_eq!(voters(&world), left, "min_quorum {min_quorum}");
+        assert_eq!(voters(&world), expected_voters, "min_quorum {min_quorum}");
         let leader = world.leader();
         commit(&mut world, leader, 1);
     }
 }
 
 #[test]
-fn dead_voters_without_a_replacement_are_removed_a_cool_down_apart() {
+fn dead_voter_removals_respect_cool_down() {
     let mut world = World::with_autopilot(7, 0, |settings| settings.config.removal.cool_down = seconds(5));
     for _ in 0..2 {
         let victim = followers(&mut world)[0];
         world.terminate(victim);
     }
     world.wait_for("the first is removed", |world| removals(world) == 1);
-    eventful();
+    setup_done();
     world.run_for(seconds(4));
     assert_eq!(removals(&world), 1);
     world.wait_for("the second is removed", |world| removals(world) == 2);
 }
 
 #[test]
-fn a03_a_rolling_reboot_costs_nobody_the_vote() {
+fn a03_rolling_reboot_removes_no_voter() {
     for count in [3, 5] {
-        for every in [500, 1_000, 1_500, 3_000, 6_000] {
+        for interval in [500, 1_000, 1_500, 3_000, 6_000] {
             let mut world = World::with_autopilot(count, 0, |_| {});
-            let every = Duration::from_millis(every);
+            let interval = Duration::from_millis(interval);
             for node in 0..count {
-                let after = every * u32::try_from(node).expect("few");
-                down(&mut world, node, after, Duration::from_millis(400));
+                let after = interval * u32::try_from(node).expect("a small number");
+                schedule_crash(&mut world, node, after, Duration::from_millis(400));
             }
-            world.run_for(every * u32::try_from(count).expect("few"));
+            world.run_for(interval * u32::try_from(count).expect("a small number"));
             world.assert_converges();
-            assert_eq!((removals(&world), voters(&world)), (0, count), "every {every:?}");
+            assert_eq!((removals(&world), voters(&world)), (0, count), "every {interval:?}");
         }
     }
 }
 
-/// Each is down for longer than a dead server is kept, and the next one goes before it votes again.
+/// Each server is down long enough to be removed, and the next one goes down before it is promoted again.
 #[test]
-fn a03_a_slow_rolling_reboot_ends_with_everybody_voting() {
+fn a03_slow_rolling_reboot_restores_all_voters() {
     for count in [3, 4, 5] {
         let mut world = World::with_autopilot(count, 0, |_| {});
         for node in 0..count {
-            let after = seconds(5) * u32::try_from(node).expect("few");
-            down(&mut world, node, after, seconds(4));
+            let after = seconds(5) * u32::try_from(node).expect("a small number");
+            schedule_crash(&mut world, node, after, seconds(4));
         }
-        world.run_for(seconds(6) * u32::try_from(count).expect("few"));
+        world.run_for(seconds(6) * u32::try_from(count).expect("a small number"));
         world.assert_converges();
         assert_eq!(voters(&world), count);
-        assert!(removals(&world) > 0, "{count}: somebody was away for too long");
+        assert!(removals(&world) > 0, "{count} voters: expected at least one removal");
     }
 }
 
 #[test]
-fn a04_a_new_leader_watches_a_joiner_for_the_whole_time() {
+fn a04_new_leader_waits_full_stabilization_time() {
     let mut world = World::with_autopilot(3, 1, |_| {});
-    world.wait_for("the joiner is a member", |world| world.suffrage(3).is_some());
-    eventful();
+    world.wait_for("the new server is a member", |world| world.suffrage(3).is_some());
+    setup_done();
     for time in 1..5 {
-        down(&mut world, 3, seconds(1) * time, Duration::from_millis(600));
+        schedule_crash(&mut world, 3, seconds(1) * time, Duration::from_millis(600));
     }
     world.run_for(seconds(5));
-    assert!(!world.is_voter(3), "it was never up for two seconds");
+    assert!(!world.is_voter(3), "the server was never up for two seconds");
     let old = world.leader();
     world.crash(old);
-    world.wait_for("another one leads", |world| (0..3).any(|node| node != old && world.leads(node)));
-    let elected = world.now;
-    world.wait_for("the joiner votes", |world| world.is_voter(3));
-    assert!(world.now.since(elected) >= seconds(2), "{:?} after the election", world.now.since(elected));
+    world.wait_for("a new leader is elected", |world| (0..3).any(|node| node != old && world.leads(node)));
+    let elected_at = world.now;
+    world.wait_for("the new server is promoted", |world| world.is_voter(3));
+    assert!(
+        world.now.since(elected_at) >= seconds(2),
+        "{:?} after the election",
+        world.now.since(elected_at)
+    );
     world.start(old);
     world.assert_converges();
 }
 
 #[test]
-fn a05_what_the_application_does_not_know_changes_nothing() {
-    for ill in 0..6 {
-        let mut world = World::with_autopilot(5, 1, |settings| settings.supplies_stats = ill == 5);
+fn a05_missing_application_data_changes_nothing() {
+    for fault in 0..6 {
+        let mut world = World::with_autopilot(5, 1, |settings| settings.supplies_stats = fault == 5);
         let leader = world.leader();
         let dead = followers(&mut world)[0];
-        world.wait_for("the joiner is a member", |world| world.suffrage(5).is_some());
+        world.wait_for("the new server is a member", |world| world.suffrage(5).is_some());
         let until = world.now + seconds(60);
-        let (now, ills) = (world.now, world.fleet.application_faults.entry(leader).or_default());
-        match ill {
-            0 => ills.unresponsive_until = until,
-            1 => ills.empty_until = until,
-            2 => ills.no_config_until = until,
-            3 => ills.frozen = (until, now),
+        let (now, faults) = (world.now, world.fleet.application_faults.entry(leader).or_default());
+        match fault {
+            0 => faults.unresponsive_until = until,
+            1 => faults.empty_until = until,
+            2 => faults.no_config_until = until,
+            3 => faults.frozen = (until, now),
             4 => {
                 world.misreport_status(None, dead, Some(autopilot::NodeStatus::Unknown), seconds(60));
                 world.misreport_status(None, 5, Some(autopilot::NodeStatus::Unknown), seconds(60));
@@ -155,9 +159,9 @@ fn a05_what_the_application_does_not_know_changes_nothing() {
         world.crash(dead);
         world.run_for(seconds(10));
         assert_eq!(world.leader(), leader);
-        assert_eq!(removals(&world), 0, "ill {ill}");
-        // Late gossip is right about the joiner, and says that the dead one lives.
-        assert_eq!(world.is_voter(5), ill == 3, "ill {ill}");
+        assert_eq!(removals(&world), 0, "fault {fault}");
+        // Stale gossip is right about the new server, and reports the dead one as alive.
+        assert_eq!(world.is_voter(5), fault == 3, "fault {fault}");
         world.start(dead);
         world.assert_converges();
         assert_eq!(voters(&world), 6);
@@ -165,18 +169,22 @@ fn a05_what_the_application_does_not_know_changes_nothing() {
 }
 
 #[test]
-fn a06_replacements_that_come_faster_than_the_dead_go_end_well() {
+fn a06_replacements_faster_than_removals_converge() {
     for pause in [500, 2_000, 3_000] {
         let mut world = World::with_autopilot(5, 0, |_| {});
         for _ in 0..2 {
-            world.wait_for("five live and vote", |world| the_living_vote(world) && voters(world) == 5);
+            world.wait_for("all five voters are alive", |world| {
+                voters_are_live_servers(world) && voters(world) == 5
+            });
             for victim in followers(&mut world).into_iter().take(2) {
                 world.terminate(victim);
                 world.spawn();
                 world.run_for(Duration::from_millis(pause));
             }
         }
-        world.wait_for("five live and vote", |world| the_living_vote(world) && voters(world) == 5);
+        world.wait_for("all five voters are alive", |world| {
+            voters_are_live_servers(world) && voters(world) == 5
+        });
         assert_eq!(world.servers.len(), 9);
         world.assert_converges();
     }
@@ -184,14 +192,14 @@ fn a06_replacements_that_come_faster_than_the_dead_go_end_well() {
 
 #[test]
 #[ignore = "slow"]
-fn a08_a_blind_application_costs_no_live_server_its_place() {
-    for known in 0..16_u32 {
+fn a08_wrong_application_status_removes_no_live_server() {
+    for known_mask in 0..16_u32 {
         for status in [None, Some(autopilot::NodeStatus::Failed)] {
             let mut world = World::with_autopilot(5, 0, |_| {});
             let hidden: Vec<usize> = followers(&mut world)
                 .into_iter()
                 .enumerate()
-                .filter(|(bit, _)| known >> bit & 1 == 0)
+                .filter(|(bit, _)| known_mask >> bit & 1 == 0)
                 .map(|(_, node)| node)
                 .collect();
             for node in &hidden {
@@ -204,7 +212,7 @@ fn a08_a_blind_application_costs_no_live_server_its_place() {
 }
 
 #[test]
-fn a09_a_server_that_was_removed_without_knowing_comes_back_and_disturbs_nobody() {
+fn a09_unaware_removed_server_rejoins_without_disruption() {
     for pre_vote in [true, false] {
         let mut world = World::with_autopilot(4, 0, |_| {});
         let leader = world.leader();
@@ -215,66 +223,69 @@ fn a09_a_server_that_was_removed_without_knowing_comes_back_and_disturbs_nobody(
         world.isolate(removed);
         let id = world.servers[removed].id().clone();
         world.change_membership(leader, ConfigurationChange::RemoveServer { id });
-        world.wait_for("it is out", |world| world.suffrage(removed).is_none());
+        world.wait_for("the server is removed", |world| world.suffrage(removed).is_none());
         world.run_for(seconds(5));
         world.network.cuts.clear();
-        // Taken in once more before anybody missed it, and then taken out as dead: by itself it does not come back.
+        // A removed server does not return by itself, so an operator readmits it.
         world.fleet.operators.to_readmit.insert(removed);
-        world.wait_for("it votes again", |world| world.is_voter(removed));
-        // Its term is ahead where it does not ask first, and the leader that takes it in goes on in that one at most.
-        let elected = world.checks.election_safety.elections() - elections;
-        assert!(elected <= u64::from(!pre_vote), "{elected} elections, pre-vote: {pre_vote}");
+        world.wait_for("the server is promoted again", |world| world.is_voter(removed));
+        // Without pre-vote its term is ahead, which may cause one election when it is readmitted.
+        let new_elections = world.checks.election_safety.elections() - elections;
+        assert!(new_elections <= u64::from(!pre_vote), "{new_elections} elections, pre-vote: {pre_vote}");
         world.assert_converges();
     }
 }
 
 #[test]
-fn a10_a_leave_takes_a_server_out_once() {
+fn a10_leave_removes_server_once() {
     let mut world = World::with_autopilot(4, 0, |_| {});
-    let leaver = followers(&mut world)[0];
-    world.leave(leaver);
-    let asked = world.now;
-    world.wait_for("it is out", |world| removals(world) == 1);
-    assert!(world.now.since(asked) < seconds(2), "it did not have to be silent for two seconds first");
-    world.wait_for("it has stopped", |world| !world.servers[leaver].is_up());
-    // The word goes round once more, and another word about somebody who is no member.
-    world.misreport_status(None, leaver, Some(autopilot::NodeStatus::Left), seconds(20));
+    let leaving = followers(&mut world)[0];
+    world.leave(leaving);
+    let left_at = world.now;
+    world.wait_for("the server is removed", |world| removals(world) == 1);
+    assert!(
+        world.now.since(left_at) < seconds(2),
+        "a leave must not wait for the two-second failure timeout"
+    );
+    world.wait_for("the server stops", |world| !world.servers[leaving].is_up());
+    // The leave is gossiped again, now about a server that is no longer a member.
+    world.misreport_status(None, leaving, Some(autopilot::NodeStatus::Left), seconds(20));
     world.run_for(seconds(8));
     assert_eq!((removals(&world), voters(&world)), (1, 3));
     world.assert_converges();
 }
 
 #[test]
-fn a10_a_leave_that_nobody_hears_is_a_death() {
+fn a10_lost_leave_is_treated_as_failure() {
     let mut world = World::with_autopilot(4, 0, |_| {});
     let leader = world.leader();
-    let leaver = followers(&mut world)[0];
+    let leaving = followers(&mut world)[0];
     for node in 0..4 {
         world.fleet.application_faults.entry(node).or_default().no_gossip_until = world.now + seconds(5);
     }
-    world.leave(leaver);
-    world.wait_for("it has stopped", |world| !world.servers[leaver].is_up());
-    assert!(world.suffrage(leaver).is_some(), "nobody heard it");
-    world.wait_for("it is out", |world| removals(world) == 1);
-    assert_eq!((world.leader(), world.suffrage(leaver)), (leader, None));
+    world.leave(leaving);
+    world.wait_for("the server stops", |world| !world.servers[leaving].is_up());
+    assert!(world.suffrage(leaving).is_some(), "the leave must not have reached the leader");
+    world.wait_for("the server is removed", |world| removals(world) == 1);
+    assert_eq!((world.leader(), world.suffrage(leaving)), (leader, None));
     world.assert_converges();
 }
 
 #[test]
-fn a11_ghosts_are_told_of_where_nobody_cleans_up() {
+fn a11_dead_voters_are_reported_when_cleanup_is_off() {
     let mut world = World::with_autopilot(5, 0, |settings| settings.config.cleanup_dead_servers = false);
-    for ghosts in 1..=2 {
+    for dead_voters in 1..=2 {
         let victim = followers(&mut world)[0];
         world.terminate(victim);
         world.run_for(seconds(2));
         let leader = world.leader();
-        let state = &world.autopilot_task(leader).expect("it flies").state;
-        let worse = if ghosts == 1 { Severity::Degraded } else { Severity::QuorumAtRisk };
-        assert_eq!(state.severity, worse, "{ghosts} ghosts");
+        let state = &world.autopilot_task(leader).expect("autopilot is running").state;
+        let expected = if dead_voters == 1 { Severity::Degraded } else { Severity::QuorumAtRisk };
+        assert_eq!(state.severity, expected, "{dead_voters} dead voters");
         world.spawn();
-        world.wait_for("the replacement votes", |world| voters(world) == 5 + ghosts);
+        world.wait_for("the replacement is promoted", |world| voters(world) == 5 + dead_voters);
         world.run_for(seconds(1));
-        let state = &world.autopilot_task(leader).expect("it flies").state;
+        let state = &world.autopilot_task(leader).expect("autopilot is running").state;
         let configuration = world.core(leader).configuration();
         assert_eq!(goal::truth_is_told(state, configuration, &world.servers), Ok(()));
         assert_eq!(state.failure_tolerance, 5 - configuration.quorum());
@@ -283,28 +294,28 @@ fn a11_ghosts_are_told_of_where_nobody_cleans_up() {
     world.assert_converges();
 }
 
-/// The leader decides to promote, and stands still before it does, until another one leads.
+/// The leader decides on a promotion, then pauses before executing it until another server is elected.
 #[test]
-fn a12_a_decision_does_not_outlive_its_leader() {
+fn a12_decision_does_not_outlive_its_leader() {
     let mut world = World::with_autopilot(3, 1, |_| {});
     let old = world.leader();
     world.fleet.pause_before_next_step = Some(seconds(3));
-    world.wait_for("it stands still over a decision", |world| world.servers[old].paused_until > world.now);
-    world.wait_for("another one leads", |world| (0..3).any(|node| node != old && world.leads(node)));
+    world.wait_for("the leader pauses before the step", |world| world.servers[old].paused_until > world.now);
+    world.wait_for("a new leader is elected", |world| (0..3).any(|node| node != old && world.leads(node)));
     world.run_for(seconds(3));
     assert!(world.count("autopilot: stale decisions") + world.count("autopilot: tasks started") >= 2);
     assert_eq!(world.count("autopilot: promotions"), u64::from(world.is_voter(3)));
-    world.wait_for("the joiner votes", |world| world.is_voter(3));
+    world.wait_for("the new server is promoted", |world| world.is_voter(3));
     world.assert_converges();
 }
 
-/// Another change comes between the decision and the step: the step is refused, and decided anew.
+/// Another change lands between the decision and its execution. The step is refused and planned again.
 #[test]
-fn a12_a_decision_on_another_configuration_is_refused() {
+fn a12_decision_on_stale_configuration_is_refused() {
     let mut world = World::with_autopilot(3, 2, |settings| settings.query_time = Duration::from_millis(100));
     world.fleet.excluded.insert(4);
     world.fleet.race_next_step = true;
-    world.wait_for("the joiner votes", |world| world.count("autopilot: promotions") == 1);
+    world.wait_for("the new server is promoted", |world| world.count("autopilot: promotions") == 1);
     assert_eq!(world.count("operators: changes just before a step"), 1);
     assert_eq!(world.count("autopilot: steps decided on another configuration"), 1);
     assert!(world.is_voter(3));
@@ -312,89 +323,108 @@ fn a12_a_decision_on_another_configuration_is_refused() {
 }
 
 #[test]
-fn a13_a_step_that_always_fails_is_tried_seldom_and_stops_nobody_else() {
+fn a13_failing_step_backs_off_and_blocks_no_other() {
     let mut world = World::with_autopilot(3, 2, |_| {});
     let id = world.servers[3].id().clone();
     world.fleet.rejected_server = Some((id, world.now + seconds(30)));
-    world.wait_for("the other joiner votes", |world| world.is_voter(4));
+    world.wait_for("the other new server is promoted", |world| world.is_voter(4));
     world.run_for(seconds(20));
-    let tries = world.count("autopilot: steps refused by the engine");
-    assert!((2..=16).contains(&tries), "{tries} tries within thirty seconds, one in two at most");
+    let attempts = world.count("autopilot: steps refused by the engine");
+    assert!(
+        (2..=16).contains(&attempts),
+        "{attempts} attempts in thirty seconds, expected at most one every two seconds"
+    );
     assert!(!world.is_voter(3));
-    world.wait_for("it votes once the engine lets it", |world| world.is_voter(3));
+    world.wait_for("the server is promoted once the engine accepts it", |world| world.is_voter(3));
     world.assert_converges();
 }
 
-/// A voter has been dead for long enough while a backup is on its way into the cluster.
+/// A dead voter becomes due for removal while a backup is being restored.
 #[test]
-fn a13_nobody_is_taken_out_while_a_backup_is_restored() {
+fn a13_no_removal_during_backup_restore() {
     let mut world = World::with_autopilot(5, 0, |_| {});
     let leader = world.leader();
     commit(&mut world, leader, 5);
-    let number = world.back_up(leader);
+    let backup = world.back_up(leader);
     let dead = followers(&mut world)[0];
     world.terminate(dead);
-    let disk = std::mem::replace(&mut world.options.write_time, (seconds(5), seconds(5)));
-    world.restore_backup(leader, number, LogIndex::ZERO);
-    world.options.write_time = disk;
+    let write_time = std::mem::replace(&mut world.options.write_time, (seconds(5), seconds(5)));
+    world.restore_backup(leader, backup, LogIndex::ZERO);
+    world.options.write_time = write_time;
     let members = world.core(leader).configuration().clone();
     assert!(world.servers[leader].pending_restore.is_some());
     while world.servers[leader].pending_restore.is_some() {
         assert!(world.advance());
         assert_eq!(*world.core(leader).configuration(), members);
     }
-    assert!(world.count("autopilot: steps refused by the engine") > 0, "it was due");
+    assert!(
+        world.count("autopilot: steps refused by the engine") > 0,
+        "the removal must have been attempted"
+    );
     assert_eq!(world.count("restores adopted by a leader"), 1);
-    world.wait_for("it is out", |world| removals(world) == 1);
+    world.wait_for("the server is removed", |world| removals(world) == 1);
     assert_eq!((world.suffrage(dead), voters(&world)), (None, 4));
     world.assert_converges();
 }
 
 #[test]
-fn a14_only_the_leaders_configuration_says_who_is_a_member() {
+fn a14_only_leader_configuration_defines_membership() {
     let mut world = World::with_autopilot(3, 2, |settings| settings.config.min_quorum = 3);
-    world.wait_for("all five vote", |world| voters(world) == 5);
+    world.wait_for("all five are voters", |world| voters(world) == 5);
     let leader = world.leader();
-    // The application stands where it stood a moment ago, while two more come.
+    // The application's view is frozen while another server joins.
     let now = world.now;
     world.fleet.application_faults.entry(leader).or_default().frozen = (now + seconds(20), now);
     world.fleet.excluded.insert(5);
-    let fresh = world.spawn();
+    let new_server = world.spawn();
     world.run_for(Duration::from_millis(100));
-    let peer = world.servers[fresh].peer.clone();
+    let peer = world.servers[new_server].peer.clone();
     world.change_membership(leader, ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address });
     world.run_for(seconds(8));
-    assert_eq!((removals(&world), voters(&world)), (0, 5), "what it does not know it neither removes");
-    assert_eq!(world.suffrage(fresh), Some(Suffrage::Nonvoter), "nor promotes");
+    assert_eq!(
+        (removals(&world), voters(&world)),
+        (0, 5),
+        "a server unknown to the application must not be removed"
+    );
+    assert_eq!(
+        world.suffrage(new_server),
+        Some(Suffrage::Nonvoter),
+        "a server unknown to the application must not be promoted"
+    );
     world.assert_converges();
 }
 
 /// The leader's network fails for two election timeouts, and its gossip for much longer.
 #[test]
-fn a15_a_leader_that_hears_nobody_removes_nobody() {
-    for deaf in [1, 5, 10] {
+fn a15_isolated_leader_removes_no_server() {
+    for outage_secs in [1, 5, 10] {
         let mut world = World::with_autopilot(5, 0, |_| {});
         let leader = world.leader();
-        world.fleet.application_faults.entry(leader).or_default().no_gossip_until = world.now + seconds(deaf);
+        world.fleet.application_faults.entry(leader).or_default().no_gossip_until =
+            world.now + seconds(outage_secs);
         world.isolate(leader);
         let timeout = world.options.config.election_timeout;
         world.run_for(timeout * 2);
         world.network.cuts.clear();
         world.run_for(seconds(12));
-        assert_eq!((removals(&world), voters(&world)), (0, 5), "deaf for {deaf} s");
+        assert_eq!((removals(&world), voters(&world)), (0, 5), "no gossip for {outage_secs} s");
         world.assert_converges();
     }
     let mut world = World::with_autopilot(5, 0, |_| {});
     let leader = world.leader();
     world.fleet.application_faults.entry(leader).or_default().no_gossip_until = world.now + seconds(10);
     world.run_for(seconds(15));
-    assert_eq!((world.leader(), removals(&world), voters(&world)), (leader, 0, 5), "it hears by Raft alone");
+    assert_eq!(
+        (world.leader(), removals(&world), voters(&world)),
+        (leader, 0, 5),
+        "Raft contact alone must prevent removals"
+    );
     world.assert_converges();
 }
 
-/// Somebody is dead for long enough at the moment at which leadership is being handed to another dead server.
+/// A server becomes due for removal during a leadership transfer to another dead server.
 #[test]
-fn a16_nothing_is_removed_while_leadership_is_handed_over() {
+fn a16_no_removal_during_leadership_transfer() {
     let mut world = World::with_autopilot(5, 0, |_| {});
     let leader = world.leader();
     let victims = followers(&mut world);
@@ -406,7 +436,11 @@ fn a16_nothing_is_removed_while_leadership_is_handed_over() {
         let before = world.core(leader).configuration_index();
         while world.workload.outcome(transfer).is_none() {
             assert!(world.advance());
-            assert_eq!(world.core(leader).configuration_index(), before, "members change during a transfer");
+            assert_eq!(
+                world.core(leader).configuration_index(),
+                before,
+                "membership changed during a transfer"
+            );
         }
         world.run_for(Duration::from_millis(300));
     }
@@ -418,9 +452,9 @@ fn a16_nothing_is_removed_while_leadership_is_handed_over() {
     assert_eq!(voters(&world), 5);
 }
 
-/// A joint change of two servers is under way and cannot commit, for longer than another joiner needs for its vote.
+/// A joint change of two servers cannot commit for longer than another new server's stabilization time.
 #[test]
-fn a16_nothing_is_decided_while_several_servers_change_at_once() {
+fn a16_no_step_is_planned_during_joint_change() {
     let mut world = World::with_autopilot(3, 2, |settings| {
         settings.config.cleanup_dead_servers = false;
         settings.reconcile_interval = Duration::from_millis(200);
@@ -434,55 +468,57 @@ fn a16_nothing_is_decided_while_several_servers_change_at_once() {
         ConfigurationChange::AddVoter { id: peer.id, address: peer.address },
         ConfigurationChange::DemoteVoter { id: world.servers[demoted].id().clone() },
     ];
-    eventful();
-    no_appends(&mut world);
+    setup_done();
+    drop_appends(&mut world);
     let request = world.workload.next_request();
     world.step(leader, Input::ChangeMembership { request, changes, expected: None });
     assert_eq!(world.workload.outcome(request), None);
     for _ in 0..30 {
         world.run_for(Duration::from_millis(100));
         assert!(world.core(leader).configuration().is_joint());
-        assert_eq!(world.autopilot_task(leader).expect("it flies").plan.step, None);
+        assert_eq!(world.autopilot_task(leader).expect("autopilot is running").plan.step, None);
     }
     assert_eq!(world.count("autopilot: promotions"), 0);
     world.assert_converges();
-    assert_eq!(voters(&world), 5, "then everybody gets the vote");
+    assert_eq!(voters(&world), 5, "all servers must be voters afterwards");
 }
 
-/// A voter and the server that would have replaced it die in the same moment.
 #[test]
-fn a_voter_and_its_standby_die_in_the_same_moment() {
+fn simultaneous_voter_and_standby_failure_is_repaired() {
     let mut world = World::with_autopilot(3, 1, |_| {});
-    world.wait_for("the joiner is a member", |world| world.suffrage(3).is_some());
+    world.wait_for("the new server is a member", |world| world.suffrage(3).is_some());
     let victim = followers(&mut world)[0];
     world.terminate(victim);
     world.terminate(3);
-    world.wait_for("both are out", |world| world.suffrage(3).is_none() && world.suffrage(victim).is_none());
+    world.wait_for("both are removed", |world| {
+        world.suffrage(3).is_none() && world.suffrage(victim).is_none()
+    });
     assert_eq!(voters(&world), 2);
     world.spawn();
-    world.wait_for("a third one votes", |world| voters(world) == 3);
+    world.wait_for("a third voter is promoted", |world| voters(world) == 3);
     world.assert_converges();
 }
 
 #[test]
-fn two_of_five_die_and_then_a_third() {
+fn third_failure_of_five_respects_min_quorum() {
     let mut world = World::with_autopilot(5, 0, |settings| settings.config.min_quorum = 3);
     for victim in followers(&mut world).into_iter().take(2) {
         world.terminate(victim);
     }
-    world.wait_for("both are out", |world| voters(world) == 3);
+    world.wait_for("both are removed", |world| voters(world) == 3);
     let victim = followers(&mut world)[0];
     world.terminate(victim);
     world.run_for(seconds(10));
-    assert_eq!(voters(&world), 3, "min_quorum holds it");
+    assert_eq!(voters(&world), 3, "min_quorum must prevent the removal");
     world.spawn();
-    world.wait_for("three live and vote", |world| the_living_vote(world) && voters(world) == 3);
+    world
+        .wait_for("all three voters are alive", |world| voters_are_live_servers(world) && voters(world) == 3);
     world.assert_converges();
 }
 
-/// Newcomers wait for ten minutes here. The one that comes back has been a voter.
+/// The stabilization time is ten minutes here, but a former voter does not wait for it.
 #[test]
-fn three_of_five_are_a_quorum_once_the_one_that_was_removed_is_back() {
+fn returning_voter_counts_towards_quorum_again() {
     let mut world = World::with_autopilot(5, 0, |settings| {
         settings.config.server_stabilization_time = seconds(600);
         settings.config.removal.voter_after = Some(seconds(2));
@@ -491,9 +527,9 @@ fn three_of_five_are_a_quorum_once_the_one_that_was_removed_is_back() {
     let leader = world.leader();
     let others = followers(&mut world);
     world.crash(others[0]);
-    world.wait_for("it is out", |world| world.suffrage(others[0]).is_none());
+    world.wait_for("the server is removed", |world| world.suffrage(others[0]).is_none());
     world.start(others[0]);
-    world.wait_for("it votes again", |world| world.is_voter(others[0]));
+    world.wait_for("the server is promoted again", |world| world.is_voter(others[0]));
     world.crash(others[1]);
     world.crash(others[2]);
     commit(&mut world, leader, 3);
@@ -504,37 +540,37 @@ fn three_of_five_are_a_quorum_once_the_one_that_was_removed_is_back() {
 }
 
 #[test]
-fn a_server_that_joins_during_an_election_is_watched_for_the_whole_time() {
+fn server_joining_during_election_waits_full_stabilization_time() {
     let mut world = World::with_autopilot(3, 0, |_| {});
     let old = world.leader();
     world.crash(old);
-    let joiner = world.spawn();
-    world.wait_for("it is a member", |world| world.suffrage(joiner).is_some());
-    let joined = world.now;
+    let new_server = world.spawn();
+    world.wait_for("the server is a member", |world| world.suffrage(new_server).is_some());
+    let joined_at = world.now;
     world.start(old);
-    world.wait_for("it votes", |world| world.is_voter(joiner));
-    assert!(world.now.since(joined) >= seconds(2), "{:?}", world.now.since(joined));
+    world.wait_for("the server is promoted", |world| world.is_voter(new_server));
+    assert!(world.now.since(joined_at) >= seconds(2), "{:?}", world.now.since(joined_at));
     world.assert_converges();
 }
 
-/// A joiner that catches up does not answer gossip: it is told from the dead by its answers to the leader.
+/// A new server that is catching up does not respond to gossip. Its responses to the leader show that it is alive.
 #[test]
-fn a_joiner_that_installs_a_snapshot_is_not_taken_for_dead() {
+fn new_server_installing_snapshot_is_not_removed() {
     let mut world = World::with_autopilot(3, 0, |_| {});
     let leader = world.leader();
     commit(&mut world, leader, 50);
-    let joiner = world.spawn();
-    world.wait_for("it is a member", |world| world.suffrage(joiner).is_some());
-    world.misreport_status(None, joiner, Some(autopilot::NodeStatus::Failed), seconds(10));
+    let new_server = world.spawn();
+    world.wait_for("the server is a member", |world| world.suffrage(new_server).is_some());
+    world.misreport_status(None, new_server, Some(autopilot::NodeStatus::Failed), seconds(10));
     world.run_for(seconds(9));
-    assert_eq!((world.suffrage(joiner), removals(&world)), (Some(Suffrage::Nonvoter), 0));
-    world.wait_for("it votes", |world| world.is_voter(joiner));
+    assert_eq!((world.suffrage(new_server), removals(&world)), (Some(Suffrage::Nonvoter), 0));
+    world.wait_for("the server is promoted", |world| world.is_voter(new_server));
     world.assert_converges();
 }
 
-/// The leader sends it a snapshot again and again: that alone is no progress.
+/// The leader keeps resending the snapshot, which must not count as progress.
 #[test]
-fn a_joiner_that_died_before_its_snapshot_arrived_is_taken_out() {
+fn new_server_that_dies_before_snapshot_is_removed() {
     let mut options = simulation::options::Options::fault_free(3, 0);
     let mut settings = simulation::control_plane::AutopilotSettings::fault_free();
     settings.config.health.joining = seconds(3);
@@ -543,21 +579,21 @@ fn a_joiner_that_died_before_its_snapshot_arrived_is_taken_out() {
     let mut world = World::new(options);
     let leader = world.leader();
     commit(&mut world, leader, 40);
-    let joiner = world.spawn();
+    let new_server = world.spawn();
     world.filter = Some(Box::new(move |_, to, request| {
-        to != joiner || !matches!(request, Request::InstallSnapshot { .. })
+        to != new_server || !matches!(request, Request::InstallSnapshot { .. })
     }));
-    world.wait_for("it is a member", |world| world.suffrage(joiner).is_some());
-    world.wait_for("a snapshot is on its way", |world| world.count("snapshots sent") > 0);
-    world.terminate(joiner);
+    world.wait_for("the server is a member", |world| world.suffrage(new_server).is_some());
+    world.wait_for("a snapshot is being sent", |world| world.count("snapshots sent") > 0);
+    world.terminate(new_server);
     world.filter = None;
     world.run_for(seconds(20));
-    assert_eq!(world.suffrage(joiner), None);
+    assert_eq!(world.suffrage(new_server), None);
     world.assert_converges();
 }
 
 #[test]
-fn a_member_that_a_person_took_out_stays_out() {
+fn server_removed_by_operator_stays_removed() {
     let mut world = World::with_autopilot(4, 0, |_| {});
     let leader = world.leader();
     let removed = followers(&mut world)[0];
@@ -569,12 +605,12 @@ fn a_member_that_a_person_took_out_stays_out() {
     world.assert_converges();
 }
 
-/// A cluster of one does not notice that it stood still: its clock shows that much time has passed.
+/// A single-voter cluster cannot detect its own pause, except that its clock has advanced a lot.
 #[test]
-fn a_pause_or_a_clock_that_jumps_is_no_probation() {
+fn pause_or_clock_jump_does_not_count_as_probation() {
     for jump in [false, true] {
         let mut world = World::with_autopilot(1, 1, |_| {});
-        world.wait_for("the joiner is a member", |world| world.suffrage(1).is_some());
+        world.wait_for("the new server is a member", |world| world.suffrage(1).is_some());
         world.run_for(seconds(1));
         if jump {
             world.servers[0].clock.jump(seconds(30));
@@ -584,15 +620,19 @@ fn a_pause_or_a_clock_that_jumps_is_no_probation() {
             }
             world.run_for(seconds(30));
         }
-        let back = world.now;
-        world.wait_for("it votes", |world| world.is_voter(1));
-        assert!(world.now.since(back) >= seconds(2), "after {:?}, jump: {jump}", world.now.since(back));
+        let resumed_at = world.now;
+        world.wait_for("the server is promoted", |world| world.is_voter(1));
+        assert!(
+            world.now.since(resumed_at) >= seconds(2),
+            "after {:?}, jump: {jump}",
+            world.now.since(resumed_at)
+        );
         world.assert_converges();
     }
 }
 
 #[test]
-fn a_leader_that_stood_still_for_long_changes_nothing_when_it_wakes_up() {
+fn leader_changes_nothing_after_long_pause() {
     let mut world = World::with_autopilot(3, 0, |_| {});
     let leader = world.leader();
     world.servers[leader].paused_until = world.now + seconds(30);
@@ -602,12 +642,12 @@ fn a_leader_that_stood_still_for_long_changes_nothing_when_it_wakes_up() {
     assert_eq!(voters(&world), 3);
 }
 
-/// Measurements hang: a server of which nothing is measured gets no vote, however good its last measurement was.
+/// Stats requests hang. A server without current stats is not promoted, however good its last ones were.
 #[test]
-fn servers_that_nobody_measures_get_no_vote() {
+fn server_without_stats_is_not_promoted() {
     let mut world = World::with_autopilot(3, 1, |settings| settings.supplies_stats = true);
     let leader = world.leader();
-    world.wait_for("the joiner is a member", |world| world.suffrage(3).is_some());
+    world.wait_for("the new server is a member", |world| world.suffrage(3).is_some());
     world.fleet.application_faults.entry(leader).or_default().partial_stats_until = world.now + seconds(20);
     world.fleet.partial_stats_per_mille = 0;
     world.run_for(seconds(10));
@@ -617,37 +657,39 @@ fn servers_that_nobody_measures_get_no_vote() {
 }
 
 #[test]
-fn a_policy_that_wants_three_voters_of_ten_gets_exactly_three() {
+fn policy_gets_exactly_three_voters_of_ten() {
     let mut world = World::with_autopilot(1, 9, |settings| settings.policy = Policy::Reckless);
     let member = |world: &World, node: usize| world.suffrage(node).is_some();
     world.wait_for("all ten are members", |world| (0..10).all(|node| member(world, node)));
-    world.wait_for("three vote", |world| voters(world) == 3);
+    world.wait_for("there are three voters", |world| voters(world) == 3);
     world.run_for(seconds(10));
     assert_eq!(voters(&world), 3);
     let leader = world.leader();
     world.terminate(leader);
-    world.wait_for("another takes its place", |world| voters(world) == 3 && !world.is_voter(leader));
+    world.wait_for("another server replaces the leader as a voter", |world| {
+        voters(world) == 3 && !world.is_voter(leader)
+    });
     world.assert_converges();
 }
 
 #[test]
-fn the_leader_that_a_demotion_names_keeps_its_vote() {
+fn leader_is_never_demoted() {
     let mut world = World::with_autopilot(5, 0, |settings| settings.policy = Policy::Reckless);
-    world.wait_for("three vote", |world| world.count("autopilot: demotions") == 2);
+    world.wait_for("two voters are demoted", |world| world.count("autopilot: demotions") == 2);
     let leader = world.leader();
     assert_eq!((voters(&world), world.is_voter(leader)), (3, true));
-    world.wait_for("the one that the policy wants leads", |world| world.leads(0));
+    world.wait_for("the policy's preferred server leads", |world| world.leads(0));
     world.assert_converges();
 }
 
-/// Servers restart under other addresses, one after the other, and a person says where each is now: nobody loses its vote.
-/// Then all of them do at once, and nobody finds anybody: nothing is decided until they are back.
+/// Servers restart at new addresses one at a time, and an operator updates each address: all remain voters. Then all
+/// move at once and cannot reach each other: nothing is committed until they move back.
 #[test]
-fn a_cluster_whose_addresses_all_change_loses_no_vote() {
+fn changing_all_addresses_loses_no_voter() {
     let mut world = World::with_autopilot(3, 0, |_| {});
-    let move_to = |world: &mut World, node: usize, place: &str| {
+    let move_to = |world: &mut World, node: usize, domain: &str| {
         world.crash(node);
-        let address = format!("{}.{place}:7000", world.servers[node].id());
+        let address = format!("{}.{domain}:7000", world.servers[node].id());
         world.set_address(node, &address);
         world.start(node);
     };
@@ -656,11 +698,11 @@ fn a_cluster_whose_addresses_all_change_loses_no_vote() {
         move_to(&mut world, node, "new");
         let leader = world.leader();
         let request = world.add_voter(leader, node);
-        world.wait_for("its address changes", |world| changed(world, request));
+        world.wait_for("the address change commits", |world| change_completed(world, request));
         commit(&mut world, leader, 3);
     }
     assert_eq!((removals(&world), voters(&world)), (0, 3));
-    assert_eq!(world.count("autopilot: promotions"), 0, "who moves is no new server");
+    assert_eq!(world.count("autopilot: promotions"), 0, "a moved server must not be treated as new");
     let leader = world.leader();
     let (committed, members) = (world.checks.commit.len(), world.core(leader).configuration().clone());
     (0..3).for_each(|node| move_to(&mut world, node, "lost"));

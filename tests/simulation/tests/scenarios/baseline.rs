@@ -1,5 +1,5 @@
-//! Stories in which nothing happens, one for each way in which the others begin: a leader, one write, and the cluster
-//! settles. What fails one of these would fail any story (`defects.rs`).
+//! Baseline scenarios without faults, one for each kind of setup: elect a leader, write, and converge. A defect that
+//! fails one of these would fail any scenario (`defects.rs`).
 
 use std::panic::catch_unwind;
 
@@ -9,14 +9,14 @@ use simulation::mutant::Mutant;
 use simulation::options::Options;
 use simulation::world::World;
 
-/// A way in which stories begin, and its name.
-type Beginning = (&'static str, fn() -> Options);
+/// A named cluster setup.
+type Baseline = (&'static str, fn() -> Options);
 
-const BEGINNINGS: [Beginning; 8] = [
+const BASELINES: [Baseline; 8] = [
     ("one server", || Options::fault_free(1, 0)),
     ("three servers", || Options::fault_free(3, 1)),
     ("five servers", || Options::fault_free(5, 0)),
-    ("a server that founds alone", || Options { bootstrap_all: false, ..Options::fault_free(3, 0) }),
+    ("bootstrap on one server", || Options { bootstrap_all: false, ..Options::fault_free(3, 0) }),
     ("leases", || {
         let mut options = Options::fault_free(3, 0);
         options.config.lease_reads = true;
@@ -39,8 +39,8 @@ const BEGINNINGS: [Beginning; 8] = [
     }),
 ];
 
-/// Whether all is well in the end.
-fn ends_well(options: Options) -> bool {
+/// Whether the cluster commits writes and converges without violating an invariant.
+fn passes(options: Options) -> bool {
     let writes = if options.snapshot_every < 100 { 2 * options.snapshot_every } else { 1 };
     let mut world = World::new(options);
     for _ in 0..writes {
@@ -56,21 +56,21 @@ fn ends_well(options: Options) -> bool {
     world.failure.is_none()
 }
 
-/// The first beginning that a defect spoils though nothing happens after it, among those with or without autopilot.
-pub(crate) fn spoilt_by(defect: Mutant, flown: bool) -> Option<&'static str> {
-    let spoils = |begin: fn() -> Options| {
-        let options = begin();
+/// The first baseline that fails with this defect, among those with or without autopilot.
+pub(crate) fn first_failing(defect: Mutant, with_autopilot: bool) -> Option<&'static str> {
+    let fails = |setup: fn() -> Options| {
+        let options = setup();
         let files = options.files && !defect.alters_disk();
         let options = Options { mutant: Some(defect), files, ..options };
-        // A core that finds itself in an impossible state panics.
-        options.autopilot.is_some() == flown && !catch_unwind(|| ends_well(options)).unwrap_or(false)
+        // A core panics when it detects an impossible state.
+        options.autopilot.is_some() == with_autopilot && !catch_unwind(|| passes(options)).unwrap_or(false)
     };
-    BEGINNINGS.iter().find(|(_, begin)| spoils(*begin)).map(|(name, _)| *name)
+    BASELINES.iter().find(|(_, setup)| fails(*setup)).map(|(name, _)| *name)
 }
 
 #[test]
-fn nothing_happens_and_all_is_well() {
-    for (name, begin) in BEGINNINGS {
-        assert!(ends_well(begin()), "{name}");
+fn baselines_pass_without_defects() {
+    for (name, setup) in BASELINES {
+        assert!(passes(setup()), "{name}");
     }
 }

@@ -1,4 +1,4 @@
-//! What has a limit keeps it, whoever leads.
+//! Limits that must hold across leader changes.
 
 use raft::core::Request;
 use simulation::options::Options;
@@ -7,7 +7,7 @@ use simulation::world::World;
 use crate::{is_vote, other_than, seconds};
 
 #[test]
-fn r20_what_is_not_committed_is_bounded_over_all_terms() {
+fn r20_uncommitted_bytes_are_bounded_across_terms() {
     let mut options = Options::fault_free(3, 0);
     options.config.uncommitted_bytes_max = 2_000;
     let mut world = World::new(options);
@@ -21,12 +21,14 @@ fn r20_what_is_not_committed_is_bounded_over_all_terms() {
         for _ in 0..50 {
             world.propose(leader);
         }
-        // It leads again, in another term, with all that it could not commit in this one.
+        // The leader is re-elected in a new term, still holding the entries that it could not commit.
         let term = world.core(leader).term();
         world.isolate(leader);
-        world.wait_for("it gives up", |world| !world.leads(leader));
+        world.wait_for("the leader steps down", |world| !world.leads(leader));
         world.network.heal();
-        world.wait_for("it leads again", |world| world.leads(leader) && world.core(leader).term() > term);
+        world.wait_for("the leader is re-elected", |world| {
+            world.leads(leader) && world.core(leader).term() > term
+        });
     }
     let bytes = world.core(leader).log_bytes();
     assert!(bytes < 4_000, "{bytes} bytes");
@@ -34,6 +36,6 @@ fn r20_what_is_not_committed_is_bounded_over_all_terms() {
     world.filter = None;
     world.run_for(seconds(2));
     let value = world.propose(leader);
-    world.wait_for("there is room again", |world| world.acknowledged(value));
+    world.wait_for("writes are accepted again", |world| world.acknowledged(value));
     world.assert_converges();
 }

@@ -1,5 +1,5 @@
-//! Which stories retell which item of `tests/simulation/catalogue.md`, and with which planted defects they fail.
-//! `UPDATE_DOCS=1` writes both there.
+//! Maps each item of `tests/simulation/catalogue.md` to its scenarios and to the planted defects that they detect.
+//! `UPDATE_DOCS=1` writes both lists to that file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -8,72 +8,53 @@ use std::path::{Path, PathBuf};
 use simulation::mutant::Mutant;
 use simulation::{catalogue, defects};
 
-use crate::defects::FOUND;
+use crate::defects::SCENARIO_DEFECTS;
 
-/// Tests elsewhere whose names carry no id: item, file, function.
+/// Tests outside this directory whose names have no id prefix: item, file, function.
 const ELSEWHERE: &[(&str, &str, &str)] = &[
-    (
-        "R04",
-        "raft/src/core/writes.rs",
-        "a_completion_that_comes_after_a_truncation_makes_nothing_durable_above_it",
-    ),
+    ("R04", "raft/src/core/writes.rs", "completion_after_truncation_skips_truncated_entries"),
     ("R07", "raft/src/core/quorum.rs", "agrees_with_counting_for_every_small_cluster"),
-    ("R07", "raft/src/core/quorum.rs", "agrees_with_counting_for_random_clusters_joint_ones_too"),
-    ("R10", "raft/src/core/writes.rs", "effects_wait_for_the_write_they_rest_on"),
+    ("R07", "raft/src/core/quorum.rs", "agrees_with_counting_for_random_joint_clusters"),
+    ("R10", "raft/src/core/writes.rs", "effects_wait_for_their_write"),
+    ("D01", "raft/src/core/tests/storage_failure.rs", "storage_failure_suppresses_due_election"),
+    ("D01", "raft/tests/storage_crash/log.rs", "failed_sync_poisons_log_without_losing_acknowledged_entries"),
+    ("D02", "raft/tests/storage_crash/log.rs", "failed_sync_poisons_log_without_losing_acknowledged_entries"),
     (
-        "D01",
-        "raft/src/core/tests.rs",
-        "a_failed_store_silences_a_server_whose_election_timer_is_due_at_that_moment",
+        "D04",
+        "raft/src/core/tests/storage_failure.rs",
+        "storage_failure_ends_leadership_and_rejects_proposals",
     ),
-    ("D01", "raft/tests/storage_crash.rs", "a_failed_sync_poisons_the_log_and_nothing_acknowledged_is_lost"),
-    ("D02", "raft/tests/storage_crash.rs", "a_failed_sync_poisons_the_log_and_nothing_acknowledged_is_lost"),
-    ("D04", "raft/src/core/tests.rs", "a_failed_store_ends_leadership_and_silences_the_server"),
-    (
-        "D08",
-        "raft/tests/storage_crash.rs",
-        "a_crash_leaves_the_log_before_or_after_a_call_and_never_less_than_acknowledged",
-    ),
-    (
-        "D16",
-        "raft/tests/storage_crash.rs",
-        "a_crash_leaves_the_log_before_or_after_a_call_and_never_less_than_acknowledged",
-    ),
-    (
-        "M12",
-        "raft/src/transport/tcp/tests.rs",
-        "a_request_for_another_server_is_refused_by_whoever_has_its_address",
-    ),
-    ("M16", "raft/src/recovery/tests.rs", "after_a_crash_at_any_step_the_next_start_completes_the_recovery"),
-    ("P13", "raft/src/core/tests.rs", "a_snapshot_that_contradicts_what_is_committed_is_not_taken"),
-    ("M15", "raft/src/core/tests.rs", "voters_that_lag_far_behind_are_named"),
+    ("D08", "raft/tests/storage_crash/log.rs", "crash_keeps_writes_atomic_and_acknowledged_entries"),
+    ("D16", "raft/tests/storage_crash/log.rs", "crash_keeps_writes_atomic_and_acknowledged_entries"),
+    ("M12", "raft/src/transport/tcp/tests.rs", "request_for_another_server_id_is_rejected"),
+    ("M16", "raft/src/recovery/tests.rs", "recovery_resumes_after_crash_at_any_step"),
+    ("P13", "raft/src/core/tests/compaction.rs", "snapshot_conflicting_with_committed_entries_is_ignored"),
+    ("M15", "raft/src/core/tests/membership.rs", "lagging_voter_reports_server_that_change_depends_on"),
 ];
 
-/// Items of which no story fails with a planted defect, and why.
-const WITHOUT: &[(&str, &str)] = &[
-    ("R08", "no planted defect takes the answers of one life for those of another"),
+/// Items whose scenarios detect no planted defect, with the reason.
+const WITHOUT_DEFECT: &[(&str, &str)] = &[
+    ("R08", "no planted defect confuses the responses of two incarnations"),
     ("R21", "no planted defect widens the window"),
-    ("R22", "heartbeats and the state machine meet in the driver, where no defect is planted"),
-    ("R23", "sessions lie above the core, where no defect is planted"),
-    ("D02", "the stores have no planted defects; a crash at every operation is tried instead"),
+    ("R22", "heartbeats and the state machine interact in the driver, which has no planted defects"),
+    ("R23", "sessions are implemented above the core, where no defect is planted"),
+    ("D02", "the stores have no planted defects; tests crash them at every operation instead"),
     ("D05", "as D02"),
-    ("D06", "as D02: lengths that lie are tried instead"),
+    ("D06", "as D02; tests corrupt record lengths instead"),
     ("D07", "as D02"),
     ("D11", "as D02"),
-    (
-        "P06",
-        "the configuration that a restore keeps is judged by `membership` in the swarm; no defect forgets it",
-    ),
-    ("P10", "the stream is the driver's, where no defect is planted; it is cut at every byte instead"),
+    ("P06", "the swarm's `membership` checker covers the configuration after a restore; no defect drops it"),
+    ("P10", "streaming is in the driver, which has no planted defects; tests cut it at every byte instead"),
     ("P15", "as P10"),
-    ("M06", "no planted defect gives a vote to a silent server"),
-    ("M12", "who is dialled is the driver's business, where no defect is planted"),
-    ("M17", "no planted defect stops a server that is no member"),
+    ("M06", "no planted defect promotes an unresponsive server"),
+    ("M12", "dialling is in the driver, which has no planted defects"),
+    ("M17", "no planted defect stops a server that is not a member"),
     ("A07", "no planted defect changes the order of promotions and demotions"),
-    ("A10", "no planted defect forges or repeats the word that a server leaves"),
+    ("A10", "no planted defect forges or repeats a leave notification"),
 ];
 
-/// Where tests lie whose names may begin with ids. The catalogue names those of the first without their file.
-const FOLDERS: [&str; 6] = [
+/// Directories whose tests may have id prefixes. The catalogue omits the file for tests in the first one.
+const TEST_DIRS: [&str; 6] = [
     "tests/simulation/tests/scenarios",
     "tests/live/tests/faults",
     "raft/tests",
@@ -99,30 +80,30 @@ fn is_id(word: &str) -> bool {
         && letters.all(|digit| digit.is_ascii_digit())
 }
 
-/// The ids that a test's name begins with.
+/// The item ids that prefix a test's name.
 fn ids(name: &str) -> Vec<String> {
     name.split('_').take_while(|word| is_id(word)).map(str::to_ascii_uppercase).collect()
 }
 
-/// The functions of a file that are tests.
-fn tests_of(text: &str) -> Vec<&str> {
+/// The names of the test functions in a source file.
+fn test_names(text: &str) -> Vec<&str> {
     let mut found = Vec::new();
-    let mut marked = false;
+    let mut is_test = false;
     for line in text.lines().map(str::trim_start) {
         let function = line.strip_prefix("async ").unwrap_or(line).strip_prefix("fn ");
         match function.and_then(|rest| rest.split_once('(')) {
             Some((name, _)) => {
-                found.extend(marked.then_some(name));
-                marked = false;
+                found.extend(is_test.then_some(name));
+                is_test = false;
             }
-            None => marked |= line.starts_with("#[test]") || line.starts_with("#[tokio::test"),
+            None => is_test |= line.starts_with("#[test]") || line.starts_with("#[tokio::test"),
         }
     }
     found
 }
 
-fn files_below(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+fn files_below(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
     let mut files = Vec::new();
     for path in entries.map(|entry| entry.expect("a file").path()) {
         if path.is_dir() {
@@ -134,37 +115,37 @@ fn files_below(folder: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// How the catalogue names a test.
-fn shown(file: &str, name: &str) -> String {
-    if file.starts_with(FOLDERS[0]) { format!("`{name}`") } else { format!("`{name}` in `{file}`") }
+/// Formats a test's name for the catalogue.
+fn format_test(file: &str, name: &str) -> String {
+    if file.starts_with(TEST_DIRS[0]) { format!("`{name}`") } else { format!("`{name}` in `{file}`") }
 }
 
 fn tests_by_item() -> BTreeMap<String, Vec<String>> {
     let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let root = root();
-    for path in FOLDERS.iter().flat_map(|folder| files_below(&root.join(folder))) {
-        let file = path.strip_prefix(&root).expect("below it").display().to_string();
-        for name in tests_of(&read(&path)) {
+    for path in TEST_DIRS.iter().flat_map(|dir| files_below(&root.join(dir))) {
+        let file = path.strip_prefix(&root).expect("a path inside the repository").display().to_string();
+        for name in test_names(&read(&path)) {
             for id in ids(name) {
-                found.entry(id).or_default().push(shown(&file, name));
+                found.entry(id).or_default().push(format_test(&file, name));
             }
         }
     }
     for (id, file, name) in ELSEWHERE {
         let text = read(&root.join(file));
-        assert!(tests_of(&text).contains(name), "{file} has no test {name}");
-        assert!(!ids(name).contains(&(*id).to_owned()), "{name} says itself that it is about {id}");
-        found.entry((*id).to_owned()).or_default().push(shown(file, name));
+        assert!(test_names(&text).contains(name), "{file} has no test {name}");
+        assert!(!ids(name).contains(&(*id).to_owned()), "{name} already has the prefix {id}");
+        found.entry((*id).to_owned()).or_default().push(format_test(file, name));
     }
     found.values_mut().for_each(|names| names.sort());
     found
 }
 
-/// The planted defects with which some story about an item fails.
+/// The planted defects that each item's scenarios detect.
 fn defects_by_item() -> BTreeMap<String, BTreeSet<&'static str>> {
     let mut found: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
-    for (story, defects) in FOUND {
-        let name = story.rsplit("::").next().unwrap_or(story);
+    for (scenario, defects) in SCENARIO_DEFECTS {
+        let name = scenario.rsplit("::").next().unwrap_or(scenario);
         let elsewhere =
             ELSEWHERE.iter().filter(|(_, _, test)| *test == name).map(|(id, _, _)| (*id).to_owned());
         for id in ids(name).into_iter().chain(elsewhere) {
@@ -174,15 +155,15 @@ fn defects_by_item() -> BTreeMap<String, BTreeSet<&'static str>> {
     found
 }
 
-/// The planted defects that say that they are about an item: in the comment of their variant, or in their data.
+/// The planted defects whose description cites each item, in a variant's doc comment or in `defects/*.toml`.
 fn declared_by_item() -> BTreeMap<String, BTreeSet<String>> {
     let text = read(&root().join("tests/simulation/src/mutant.rs"));
-    let (_, variants) = text.split_once("pub enum Mutant {\n").expect("the defects");
+    let (_, variants) = text.split_once("pub enum Mutant {\n").expect("the `Mutant` enum");
     let mut declared: Vec<(String, String)> = Vec::new();
     let mut about = String::new();
     for line in variants.lines().map(str::trim).take_while(|line| *line != "}") {
-        if let Some(said) = line.strip_prefix("/// ") {
-            about.push_str(said);
+        if let Some(comment) = line.strip_prefix("/// ") {
+            about.push_str(comment);
         } else if let Some(name) = line.strip_suffix(',').filter(|name| !name.contains('(')) {
             let name = Mutant::ENVIRONMENT
                 .into_iter()
@@ -201,48 +182,51 @@ fn declared_by_item() -> BTreeMap<String, BTreeSet<String>> {
     found
 }
 
-fn listed(names: impl IntoIterator<Item = impl std::fmt::Display>) -> String {
+fn format_list(names: impl IntoIterator<Item = impl std::fmt::Display>) -> String {
     names.into_iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ")
 }
 
 #[test]
-fn every_item_of_the_catalogue_is_explained() {
-    let sentences = catalogue::descriptions();
+fn every_catalogue_item_has_a_description() {
+    let descriptions = catalogue::descriptions();
     let known: BTreeSet<String> = catalogue::ids().collect();
-    assert_eq!(sentences.keys().cloned().collect::<BTreeSet<_>>(), known);
-    let mute: Vec<_> =
-        sentences.iter().filter(|(_, says)| says.len() < 20 || says.starts_with('-')).collect();
-    assert!(mute.is_empty(), "without a sentence: {mute:?}");
+    assert_eq!(descriptions.keys().cloned().collect::<BTreeSet<_>>(), known);
+    let missing: Vec<_> = descriptions
+        .iter()
+        .filter(|(_, description)| description.len() < 20 || description.starts_with('-'))
+        .collect();
+    assert!(missing.is_empty(), "items without a description: {missing:?}");
 }
 
 #[test]
-fn every_item_of_the_catalogue_has_a_test_and_the_catalogue_says_which() {
+fn catalogue_lists_tests_of_every_item() {
     let found = tests_by_item();
     let names = |id: String| {
         let names = found.get(&id).unwrap_or_else(|| panic!("{id} has no test"));
         (id, names.join(", "))
     };
-    let (stories, defects) =
-        (catalogue::ids().map(names).collect(), catalogue::ids().map(planted()).collect());
-    catalogue::check("- stories:", &stories);
+    let (scenarios, defects) =
+        (catalogue::ids().map(names).collect(), catalogue::ids().map(defects_line()).collect());
+    catalogue::check("- scenarios:", &scenarios);
     catalogue::check("- planted defects:", &defects);
 }
 
-/// What the catalogue says of an item's planted defects: first those with which one of its stories fails, then
-/// others that are about it.
-fn planted() -> impl Fn(String) -> (String, String) {
-    let (told, declared) = (defects_by_item(), declared_by_item());
+/// Formats an item's planted defects: first those that its scenarios detect, then the others that cite it.
+fn defects_line() -> impl Fn(String) -> (String, String) {
+    let (detected, declared) = (defects_by_item(), declared_by_item());
     move |id| {
-        let without = WITHOUT.iter().find(|(item, _)| *item == id).map(|(_, why)| *why);
-        let stories = match (told.get(&id), without) {
-            (Some(defects), None) => listed(defects),
-            (None, Some(why)) => format!("none in a story: {why}"),
-            (Some(_), Some(_)) => panic!("{id} has a defect"),
-            (None, None) => panic!("{id} has neither a defect nor a reason why not"),
+        let exemption = WITHOUT_DEFECT.iter().find(|(item, _)| *item == id).map(|(_, reason)| *reason);
+        let scenarios = match (detected.get(&id), exemption) {
+            (Some(defects), None) => format_list(defects),
+            (None, Some(reason)) => format!("none in a scenario: {reason}"),
+            (Some(_), Some(_)) => panic!("{id} has a defect, so remove it from `WITHOUT_DEFECT`"),
+            (None, None) => panic!("{id} has neither a defect nor an entry in `WITHOUT_DEFECT`"),
         };
-        let is_told = |name: &String| told.get(&id).is_some_and(|names| names.contains(name.as_str()));
-        let others: Vec<_> = declared.get(&id).into_iter().flatten().filter(|name| !is_told(name)).collect();
-        let also = if others.is_empty() { String::new() } else { format!("; also {}", listed(others)) };
-        (id, stories + &also)
+        let is_detected =
+            |name: &String| detected.get(&id).is_some_and(|names| names.contains(name.as_str()));
+        let others: Vec<_> =
+            declared.get(&id).into_iter().flatten().filter(|name| !is_detected(name)).collect();
+        let also = if others.is_empty() { String::new() } else { format!("; also {}", format_list(others)) };
+        (id, scenarios + &also)
     }
 }

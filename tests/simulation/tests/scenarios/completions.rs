@@ -1,5 +1,5 @@
-//! Reports of finished writes that come merged, late and again (catalogue R10): what is durable is what the newest of them
-//! says, none is needed twice, and none is lost.
+//! Write completions that arrive merged, late or repeated (catalogue R10). The newest one determines what is durable;
+//! none is needed twice, and none is lost.
 
 use bytes::Bytes;
 use raft::core::{
@@ -10,19 +10,19 @@ use raft::{Config, Configuration, EntryId, LogIndex, Server, Term, Time};
 use simulation::disk::LogImage;
 use simulation::mutant::Mutant;
 
-/// One core and the writes that it asked for, which finish when the test says so.
-struct Story {
+/// One core and its requested writes, which complete when the test reports them.
+struct Harness {
     core: RaftCore,
     now: Time,
     writes: Vec<Write>,
-    /// What the disk holds: the writes up to the newest that was reported.
+    /// The disk contents: all writes up to the newest reported one.
     durable: LogImage,
     reported: usize,
-    /// Success was answered for this many append requests.
+    /// The number of successful append responses.
     acknowledged: usize,
 }
 
-impl Story {
+impl Harness {
     fn new(id: &str) -> Self {
         let mut effects = Vec::new();
         let me = Peer::new(id, format!("{id}:1"));
@@ -45,7 +45,7 @@ impl Story {
                     assert_eq!(
                         self.durable.term_at(last_log),
                         self.core.term_at(last_log),
-                        "{last_log} is acknowledged and the disk holds up to {}",
+                        "{last_log} is acknowledged, but the disk ends at {}",
                         self.durable.last()
                     );
                     self.acknowledged += 1;
@@ -61,49 +61,49 @@ impl Story {
         }
     }
 
-    /// Says that everything up to this write is durable, if it was asked for; perhaps not for the first time.
+    /// Reports all writes up to this one as durable, possibly again. Does nothing if the write was not requested yet.
     fn report(&mut self, number: usize) {
         let Some(write) = self.writes.get(number) else { return };
         let through: WriteId = write.id;
         for write in &self.writes[self.reported.min(number + 1)..=number] {
-            self.durable.apply(write).expect("it fits the log");
+            self.durable.apply(write).expect("the write applies to the log");
         }
         self.reported = self.reported.max(number + 1);
         self.step(Input::Persisted { through });
     }
 
-    /// Reports what is left, until the core asks for nothing more.
-    fn report_the_rest(&mut self) {
+    /// Reports the remaining writes until the core requests no more.
+    fn report_remaining(&mut self) {
         while self.reported < self.writes.len() {
             self.report(self.writes.len() - 1);
         }
     }
 }
 
-/// Every sequence of so many of the numbers below `numbers`.
+/// All sequences of `length` numbers below `numbers`.
 fn sequences(numbers: usize, length: u32) -> impl Iterator<Item = Vec<usize>> {
     (0..numbers.pow(length))
-        .map(move |code| (0..length).map(|place| code / numbers.pow(place) % numbers).collect())
+        .map(move |code| (0..length).map(|position| code / numbers.pow(position) % numbers).collect())
 }
 
-/// A fresh cluster of one: its first entry of term 0, its vote and the first entry of its term.
+/// A new single-voter cluster writes its bootstrap entry, its vote and the first entry of its term.
 #[test]
-fn r10_a_fresh_server_leads_in_whatever_order_its_writes_are_reported() {
+fn r10_single_voter_leads_under_any_completion_order() {
     for order in sequences(3, 5) {
-        let mut story = Story::new("a");
+        let mut harness = Harness::new("a");
         let configuration = Configuration::new(vec![Server::voter("a", "a:1")]);
-        story.step(Input::Bootstrap { request: RequestId(1), configuration });
-        story.now = story.core.next_wake().max(story.now);
-        story.step(Input::Tick);
+        harness.step(Input::Bootstrap { request: RequestId(1), configuration });
+        harness.now = harness.core.next_wake().max(harness.now);
+        harness.step(Input::Tick);
         for number in &order {
-            story.report(*number);
-            // The same may come once more before anything else happens.
-            story.report(*number);
+            harness.report(*number);
+            // A completion may be repeated immediately.
+            harness.report(*number);
         }
-        story.report_the_rest();
-        assert_eq!(story.core.role(), Role::Leader, "{order:?}");
-        assert!(story.core.is_ready(), "{order:?}: its own entry is committed");
-        assert_eq!(story.core.commit_index(), story.durable.last().index, "{order:?}");
+        harness.report_remaining();
+        assert_eq!(harness.core.role(), Role::Leader, "{order:?}");
+        assert!(harness.core.is_ready(), "{order:?}: the leader's first entry must be committed");
+        assert_eq!(harness.core.commit_index(), harness.durable.last().index, "{order:?}");
     }
 }
 
@@ -116,13 +116,13 @@ fn append(term: u64, prev: EntryId, indexes: std::ops::RangeInclusive<u64>, repl
     Input::Request { from, request, reply: ReplyToken(reply), regard: None }
 }
 
-/// A follower has the writes of a leader under way when the next leader truncates below them, twice: a report of the older
-/// write makes nothing durable that is not there any more.
+/// A follower has writes in flight when the next leader truncates below them, twice. The completion of an older write
+/// must not mark truncated entries as durable.
 #[test]
-fn r04_r10_d08_a_follower_acknowledges_what_its_disk_holds_in_whatever_order_its_writes_are_reported() {
-    let mut requests_answered = 0;
+fn r04_r10_d08_follower_acknowledges_only_durable_entries() {
+    let mut total_acknowledged = 0;
     for order in sequences(5, 5) {
-        let mut story = Story::new("f");
+        let mut harness = Harness::new("f");
         let requests = [
             append(1, EntryId::default(), 1..=4, 1),
             append(1, EntryId::new(1, 4), 5..=8, 2),
@@ -132,18 +132,21 @@ fn r04_r10_d08_a_follower_acknowledges_what_its_disk_holds_in_whatever_order_its
         ];
         let mut order = order.into_iter();
         for request in requests {
-            story.step(request);
+            harness.step(request);
             if let Some(number) = order.next() {
-                story.report(number);
+                harness.report(number);
             }
         }
-        story.report_the_rest();
+        harness.report_remaining();
         let expected =
             [(1, 1), (1, 2), (1, 3), (2, 4), (3, 5)].map(|(term, index)| EntryId::new(term, index));
-        let held: Vec<EntryId> = story.durable.entries.iter().map(|entry| entry.id).collect();
-        assert_eq!(held, expected);
-        assert!(story.acknowledged >= 1, "the last request is acknowledged in the end");
-        requests_answered += story.acknowledged;
+        let stored: Vec<EntryId> = harness.durable.entries.iter().map(|entry| entry.id).collect();
+        assert_eq!(stored, expected);
+        assert!(harness.acknowledged >= 1, "the last request must be acknowledged");
+        total_acknowledged += harness.acknowledged;
     }
-    assert!(requests_answered > 3125, "often more than the last: {requests_answered}");
+    assert!(
+        total_acknowledged > 3125,
+        "expected more than one acknowledgement in some orders: {total_acknowledged}"
+    );
 }

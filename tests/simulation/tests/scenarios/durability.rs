@@ -4,7 +4,7 @@ use simulation::check::truth::{DETECTION, RECOVERY};
 use simulation::control_plane::{AutopilotSettings, Policy};
 use simulation::world::World;
 
-use crate::{commit, eventful, other_than, seconds};
+use crate::{commit, other_than, seconds, setup_done};
 
 /// Three healthy voters without clients, and the leader.
 fn idle_cluster() -> (World, usize) {
@@ -19,7 +19,7 @@ fn idle_cluster() -> (World, usize) {
     world.run_for(seconds(13));
     let leader = world.leader();
     assert_eq!(tolerance(&world, leader), Some(1));
-    eventful();
+    setup_done();
     (world, leader)
 }
 
@@ -28,7 +28,7 @@ fn tolerance(world: &World, leader: usize) -> Option<usize> {
 }
 
 #[test]
-fn a_voter_with_a_hung_disk_does_not_count_although_it_is_one_entry_behind() {
+fn voter_with_hung_disk_reduces_failure_tolerance() {
     let (mut world, leader) = idle_cluster();
     world.stall(other_than(&world, &[leader]), RECOVERY);
     commit(&mut world, leader, 1);
@@ -37,7 +37,7 @@ fn a_voter_with_a_hung_disk_does_not_count_although_it_is_one_entry_behind() {
 }
 
 #[test]
-fn safe_to_stop_notices_a_hung_disk_in_an_idle_cluster() {
+fn safe_to_stop_detects_hung_disk_when_idle() {
     let (mut world, leader) = idle_cluster();
     let hung = other_than(&world, &[leader]);
     world.stall(hung, RECOVERY);
@@ -45,10 +45,10 @@ fn safe_to_stop_notices_a_hung_disk_in_an_idle_cluster() {
 }
 
 #[test]
-fn a_server_whose_disk_hangs_just_before_its_promotion_gets_no_vote() {
+fn disk_hang_just_before_promotion_prevents_it() {
     let (mut world, leader) = idle_cluster();
     let new = world.spawn();
-    world.wait_for("its promotion is decided", |world| {
+    world.wait_for("the promotion is planned", |world| {
         world.autopilot_task(leader).is_some_and(|p| p.plan.step.is_some())
     });
     world.stall(new, RECOVERY);

@@ -1,4 +1,4 @@
-//! Reads on servers that do not lead. What is served is judged by `reads` and `linearizable` in every one of them.
+//! Reads on followers. The `reads` and `linearizable` checkers verify every served read.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use raft::core::{Outcome, Refusal, Request, RequestId};
 use simulation::options::Options;
 use simulation::world::World;
 
-use crate::{commit, no_appends, only_campaigns, other_than, seconds};
+use crate::{allow_only_candidate, commit, drop_appends, other_than, seconds};
 
-/// A calm cluster whose followers have all heard what their leader can do.
-fn calm(voters: usize, spares: usize) -> World {
+/// A fault-free cluster whose followers have all learned the leader's features.
+fn steady_cluster(voters: usize, spares: usize) -> World {
     let mut world = World::fault_free(voters, spares);
     world.run_for(seconds(1));
     world
@@ -20,29 +20,29 @@ fn served(world: &World, read: RequestId) -> bool {
     matches!(world.workload.outcome(read), Some(Outcome::Read { .. }))
 }
 
-fn ended(world: &World, read: RequestId) -> bool {
+fn completed(world: &World, read: RequestId) -> bool {
     world.workload.outcome(read).is_some()
 }
 
-/// Cuts these servers off from all others.
-fn split(world: &mut World, side: &[usize]) {
-    for here in side {
-        for there in (0..world.servers.len()).filter(|node| !side.contains(node)) {
-            world.network.cut(*here, there);
+/// Partitions these servers from all others.
+fn partition(world: &mut World, side: &[usize]) {
+    for inside in side {
+        for outside in (0..world.servers.len()).filter(|node| !side.contains(node)) {
+            world.network.cut(*inside, outside);
         }
     }
 }
 
 #[test]
-fn l13_a_follower_shows_everything_that_was_acknowledged() {
-    let mut world = calm(3, 0);
+fn l13_follower_read_sees_all_acknowledged_writes() {
+    let mut world = steady_cluster(3, 0);
     let leader = world.leader();
     for _ in 0..20 {
         commit(&mut world, leader, 1);
         let newest = world.core(leader).commit_index();
         for node in 0..3 {
             let read = world.read(node);
-            world.wait_for("it is served", |world| ended(world, read));
+            world.wait_for("the read is served", |world| completed(world, read));
             assert_eq!(world.workload.outcome(read), Some(&Outcome::Read { index: newest }));
         }
     }
@@ -51,124 +51,132 @@ fn l13_a_follower_shows_everything_that_was_acknowledged() {
 }
 
 #[test]
-fn l13_a_session_that_goes_from_server_to_server_never_reads_backwards() {
-    let mut world = calm(5, 0);
+fn l13_reads_across_servers_are_monotonic() {
+    let mut world = steady_cluster(5, 0);
     let leader = world.leader();
     let behind = other_than(&world, &[leader]);
-    // One follower learns of nothing for a while: it is behind all others.
+    // One follower receives no entries for a while and falls behind.
     world.filter =
         Some(Box::new(move |_, to, request| to != behind || !matches!(request, Request::Append { .. })));
     commit(&mut world, leader, 5);
     let ahead = other_than(&world, &[leader, behind]);
     let first = world.read(ahead);
-    world.wait_for("it is served", |world| served(world, first));
+    world.wait_for("the read is served", |world| served(world, first));
     let second = world.read(behind);
     world.run_for(seconds(1) / 10);
-    assert!(!ended(&world, second), "it does not hold what was read elsewhere");
+    assert!(
+        !completed(&world, second),
+        "the lagging follower must wait for the entries that were read elsewhere"
+    );
     world.filter = None;
-    world.wait_for("then it is served", |world| ended(world, second));
+    world.wait_for("the read is served", |world| completed(world, second));
     assert!(served(&world, second));
     world.assert_converges();
     assert_eq!(world.checks.linearizable.judged(), Ok(true));
 }
 
 #[test]
-fn l13_a_deposed_leader_confirms_no_read_of_its_followers() {
-    let mut world = calm(5, 0);
+fn l13_deposed_leader_confirms_no_follower_read() {
+    let mut world = steady_cluster(5, 0);
     let old = world.leader();
-    let beside = other_than(&world, &[old]);
-    split(&mut world, &[old, beside]);
-    let heir = other_than(&world, &[old, beside]);
-    only_campaigns(&mut world, heir);
+    let minority_follower = other_than(&world, &[old]);
+    partition(&mut world, &[old, minority_follower]);
+    let successor = other_than(&world, &[old, minority_follower]);
+    allow_only_candidate(&mut world, successor);
     let mut reads = Vec::new();
-    // Before, while and after the others elect another leader and go on without them.
+    // Read before, while and after the majority elects a new leader and commits writes.
     for _ in 0..200 {
-        reads.push(world.read(beside));
+        reads.push(world.read(minority_follower));
         world.run_for(seconds(1) / 100);
-        if world.leads(heir) && world.core(heir).is_ready() {
-            world.propose(heir);
+        if world.leads(successor) && world.core(successor).is_ready() {
+            world.propose(successor);
         }
     }
-    assert!(world.leads(heir) && world.core(heir).commit_index() > world.core(beside).commit_index());
+    assert!(
+        world.leads(successor)
+            && world.core(successor).commit_index() > world.core(minority_follower).commit_index()
+    );
     world.run_for(seconds(2));
-    assert!(reads.iter().all(|read| ended(&world, *read)), "every one of them ends");
-    assert!(!reads.iter().any(|read| served(&world, *read)), "none of them is served");
+    assert!(reads.iter().all(|read| completed(&world, *read)), "every read must complete");
+    assert!(!reads.iter().any(|read| served(&world, *read)), "no read may be served");
     world.assert_converges();
 }
 
 #[test]
-fn l13_an_answer_that_was_on_its_way_when_another_was_elected_serves_only_what_came_before() {
-    let mut world = calm(5, 0);
+fn l13_delayed_response_of_old_leader_confirms_no_later_read() {
+    let mut world = steady_cluster(5, 0);
     let old = world.leader();
-    let beside = other_than(&world, &[old]);
-    world.hold_responses = Some((old, beside));
-    let early = world.read(beside);
+    let minority_follower = other_than(&world, &[old]);
+    world.hold_responses = Some((old, minority_follower));
+    let early = world.read(minority_follower);
     world.run_for(seconds(1) / 50);
-    split(&mut world, &[old, beside]);
-    let heir = other_than(&world, &[old, beside]);
-    only_campaigns(&mut world, heir);
-    world.wait_for("another one leads", |world| world.leads(heir) && world.core(heir).is_ready());
-    commit(&mut world, heir, 3);
-    let late = world.read(beside);
+    partition(&mut world, &[old, minority_follower]);
+    let successor = other_than(&world, &[old, minority_follower]);
+    allow_only_candidate(&mut world, successor);
+    world.wait_for("a new leader is elected", |world| {
+        world.leads(successor) && world.core(successor).is_ready()
+    });
+    commit(&mut world, successor, 3);
+    let late = world.read(minority_follower);
     world.release();
     world.run_for(seconds(2));
-    assert!(ended(&world, early) && ended(&world, late));
-    assert!(!served(&world, late), "nobody confirmed it");
+    assert!(completed(&world, early) && completed(&world, late));
+    assert!(!served(&world, late), "no leader confirmed the later read");
     world.assert_converges();
 }
 
 #[test]
-fn l09_l13_an_answer_to_an_earlier_request_confirms_no_later_read() {
-    let mut world = calm(3, 0);
+fn l09_l13_response_to_earlier_request_confirms_no_later_read() {
+    let mut world = steady_cluster(3, 0);
     let leader = world.leader();
     let follower = other_than(&world, &[leader]);
     world.hold_responses = Some((leader, follower));
     let early = world.read(follower);
-    world.wait_for("its request is given up", |world| ended(world, early));
+    world.wait_for("the first read times out", |world| completed(world, early));
     commit(&mut world, leader, 3);
-    // The second request arrives nowhere; then the answer to the first one does.
+    // The second request is lost; then the response to the first one arrives.
     world.network.cuts.insert((follower, leader));
     let late = world.read(follower);
     world.release();
     world.run_for(seconds(1) / 20);
-    assert!(!ended(&world, late), "it waits for its own answer");
-    world.wait_for("until nobody believes in one", |world| ended(world, late));
+    assert!(!completed(&world, late), "the second read must wait for its own response");
+    world.wait_for("the second read times out", |world| completed(world, late));
     assert_eq!(world.workload.outcome(late), Some(&Outcome::Refused(Refusal::ReadUnconfirmed)));
     world.assert_converges();
 }
 
 #[test]
-fn l09_l13_a_read_that_comes_while_a_request_is_on_its_way_has_one_of_its_own() {
-    let mut world = calm(3, 0);
+fn l09_l13_read_does_not_join_request_in_flight() {
+    let mut world = steady_cluster(3, 0);
     let leader = world.leader();
     let follower = other_than(&world, &[leader]);
     world.hold_responses = Some((leader, follower));
     let early = world.read(follower);
     world.run_for(seconds(1) / 50);
-    // The leader has answered with an index from before this.
+    // The leader has responded with an index that precedes these writes.
     commit(&mut world, leader, 3);
     let newest = world.core(leader).commit_index();
     let late = world.read(follower);
     world.release();
-    world.wait_for("both are served", |world| ended(world, early) && ended(world, late));
+    world.wait_for("both are served", |world| completed(world, early) && completed(world, late));
     assert_eq!(world.workload.outcome(late), Some(&Outcome::Read { index: newest }));
     assert!(matches!(world.workload.outcome(early), Some(Outcome::Read { index }) if *index < newest));
     world.assert_converges();
 }
 
 #[test]
-fn l08_l13_a_fresh_leader_confirms_nothing_before_an_entry_of_its_term() {
-    let mut world = calm(3, 0);
+fn l08_l13_new_leader_confirms_no_read_before_first_commit() {
+    let mut world = steady_cluster(3, 0);
     let old = world.leader();
     commit(&mut world, old, 3);
-    // Long enough for the read's request to be still on its way when the lost entries are sent again.
+    // Long enough for the read's request to still be pending when the lost entries are resent.
     world.options.request_timeout = seconds(1) / 2;
     world.crash(old);
-    no_appends(&mut world);
-    world.wait_for("another one leads", |world| (0..3).any(|node| world.leads(node)));
-    let new = (0..3).find(|node| world.leads(*node)).expect("just seen");
+    drop_appends(&mut world);
+    world.wait_for("a new leader is elected", |world| (0..3).any(|node| world.leads(node)));
+    let new = (0..3).find(|node| world.leads(*node)).expect("ensured by the preceding wait");
     let follower = other_than(&world, &[old, new]);
-    world.wait_for("the follower knows it", |world| {
+    world.wait_for("the follower knows the new leader", |world| {
         world.core(follower).leader().is_some_and(|leader| leader.id == world.servers[new].peer.id)
     });
     world.run_for(seconds(1) / 10);
@@ -176,13 +184,13 @@ fn l08_l13_a_fresh_leader_confirms_nothing_before_an_entry_of_its_term() {
     world.run_for(seconds(1) / 20);
     assert_eq!(world.workload.outcome(read), None);
     world.filter = None;
-    world.wait_for("then it is served", |world| served(world, read));
+    world.wait_for("the read is served", |world| served(world, read));
     world.assert_converges();
 }
 
 #[test]
-fn l13_a_read_whose_index_does_not_arrive_ends_in_time() {
-    let mut world = calm(3, 0);
+fn l13_read_times_out_if_entries_never_arrive() {
+    let mut world = steady_cluster(3, 0);
     let leader = world.leader();
     let follower = other_than(&world, &[leader]);
     world.filter =
@@ -196,7 +204,7 @@ fn l13_a_read_whose_index_does_not_arrive_ends_in_time() {
 }
 
 #[test]
-fn l13_slow_state_machines_serve_late_and_not_stale() {
+fn l13_slow_state_machine_delays_reads_without_staleness() {
     let mut options = Options::fault_free(3, 0);
     options.apply_time = seconds(1) / 5;
     let mut world = World::new(options);
@@ -208,14 +216,17 @@ fn l13_slow_state_machines_serve_late_and_not_stale() {
         world.read((leader + 1 + round % 2) % 3);
     }
     world.run_for(seconds(5));
-    assert!(world.servers.iter().all(|server| server.pending_reads.is_empty()), "all of them were served");
+    assert!(
+        world.servers.iter().all(|server| server.pending_reads.is_empty()),
+        "all reads must have been served"
+    );
     assert!(world.coverage["reads served"] >= 30);
     world.assert_converges();
     assert_eq!(world.checks.linearizable.judged(), Ok(true));
 }
 
 #[test]
-fn l13_repeated_and_late_messages_confirm_nothing_twice() {
+fn l13_duplicate_and_late_messages_confirm_nothing_twice() {
     let mut options = Options::fault_free(3, 0);
     (options.duplicates, options.late) = (1000, 200);
     options.delay = (Duration::from_micros(100), Duration::from_millis(40));
@@ -237,23 +248,23 @@ fn l13_repeated_and_late_messages_confirm_nothing_twice() {
 }
 
 #[test]
-fn l13_m11_a_non_voter_reads_and_a_removed_server_is_told_no() {
-    let mut world = calm(3, 1);
+fn l13_m11_nonvoter_serves_reads_until_removed() {
+    let mut world = steady_cluster(3, 1);
     let leader = world.leader();
     let peer = world.servers[3].peer.clone();
     let id = peer.id.clone();
     let add = ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address };
     let added = world.change_membership(leader, add);
-    world.wait_for("it is added", |world| world.workload.outcome(added).is_some());
+    world.wait_for("the server is added", |world| world.workload.outcome(added).is_some());
     world.run_for(seconds(1));
     commit(&mut world, leader, 3);
     let read = world.read(3);
-    world.wait_for("it is served", |world| served(world, read));
-    // Two voters of three are gone: a non-voter must not take their place in the round.
-    let gone: Vec<usize> = (0..3).filter(|node| *node != leader).collect();
-    split(&mut world, &gone);
+    world.wait_for("the read is served", |world| served(world, read));
+    // Two of three voters are partitioned away. A non-voter must not count towards the read quorum.
+    let partitioned: Vec<usize> = (0..3).filter(|node| *node != leader).collect();
+    partition(&mut world, &partitioned);
     let read = world.read(3);
-    world.wait_for("it ends", |world| ended(world, read));
+    world.wait_for("the read completes", |world| completed(world, read));
     assert!(!served(&world, read));
     world.assert_converges();
 
@@ -262,13 +273,13 @@ fn l13_m11_a_non_voter_reads_and_a_removed_server_is_told_no() {
     world.run_for(seconds(1));
     commit(&mut world, leader, 3);
     let read = world.read(3);
-    world.wait_for("it ends", |world| ended(world, read));
-    assert!(!served(&world, read), "what was committed after its removal never gets there");
+    world.wait_for("the read completes", |world| completed(world, read));
+    assert!(!served(&world, read), "a removed server never receives later entries");
     world.assert_converges();
 }
 
 #[test]
-fn l13_a_follower_that_stood_still_after_its_read_was_confirmed_is_not_stale() {
+fn l13_follower_paused_after_confirmation_is_not_stale() {
     let mut options = Options::fault_free(3, 0);
     options.apply_time = seconds(1) / 10;
     let mut world = World::new(options);
@@ -288,9 +299,9 @@ fn l13_a_follower_that_stood_still_after_its_read_was_confirmed_is_not_stale() {
 }
 
 #[test]
-fn l13_a_crash_of_the_leader_or_the_asker_ends_every_read() {
+fn l13_crash_of_leader_or_follower_completes_every_read() {
     for crash_leader in [true, false] {
-        let mut world = calm(3, 0);
+        let mut world = steady_cluster(3, 0);
         let leader = world.leader();
         let follower = other_than(&world, &[leader]);
         world.hold_responses = Some((leader, follower));
@@ -299,9 +310,9 @@ fn l13_a_crash_of_the_leader_or_the_asker_ends_every_read() {
         world.crash(if crash_leader { leader } else { follower });
         world.run_for(seconds(3));
         if crash_leader {
-            assert!(reads.iter().all(|read| ended(&world, *read) && !served(&world, *read)));
+            assert!(reads.iter().all(|read| completed(&world, *read) && !served(&world, *read)));
         }
         world.assert_converges();
-        assert!(world.workload.is_idle(), "nobody waits any more");
+        assert!(world.workload.is_idle(), "no request may remain pending");
     }
 }

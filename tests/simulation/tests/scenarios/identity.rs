@@ -1,4 +1,4 @@
-//! Disks that come back empty or old, servers that move, clusters that were recovered apart.
+//! Wiped or rolled-back disks, servers that change address, and clusters that were recovered separately.
 
 use raft::core::{EntryKind, ExpectedPeer, Outcome, Refusal, Request, Response, Role, SnapshotMeta};
 use raft::{ConfigurationChange, ConfigurationError, EntryId, Incarnation, LogIndex, Suffrage, Term};
@@ -7,87 +7,87 @@ use simulation::world::World;
 
 use crate::{commit, is_vote, other_than, seconds};
 
-/// Three servers over the model of a disk, which can be copied.
-fn over_models() -> World {
+/// Three servers on the in-memory disk model, which can be copied.
+fn with_model_disks() -> World {
     World::new(Options { files: false, ..Options::fault_free(3, 0) })
 }
 
-/// A leader, the follower that the story is about, and the third one.
-fn three(world: &mut World) -> (usize, usize, usize) {
+/// The leader, the follower under test, and the third server.
+fn roles(world: &mut World) -> (usize, usize, usize) {
     let leader = world.leader();
     let subject = other_than(world, &[leader]);
     (leader, subject, other_than(world, &[leader, subject]))
 }
 
-fn leads_nobody(world: &mut World, time: u64) {
-    world.run_for(seconds(time));
-    assert!(!(0..world.servers.len()).any(|node| world.leads(node)), "nobody may lead");
+fn assert_no_leader_after(world: &mut World, secs: u64) {
+    world.run_for(seconds(secs));
+    assert!(!(0..world.servers.len()).any(|node| world.leads(node)), "no server may be leader");
 }
 
-/// Whether the newest configuration gives its vote to the present life of a server.
-fn taken_in_anew(world: &World, leader: usize, node: usize) -> bool {
-    let (id, life) = (&world.servers[node].peer.id, world.core(node).incarnation());
-    !life.is_bootstrap() && world.core(leader).configuration().is_voter_as(id, life)
+/// Whether the leader's latest configuration has the server's new incarnation as a voter.
+fn is_readmitted(world: &World, leader: usize, node: usize) -> bool {
+    let (id, incarnation) = (&world.servers[node].peer.id, world.core(node).incarnation());
+    !incarnation.is_bootstrap() && world.core(leader).configuration().is_voter_as(id, incarnation)
 }
 
-/// What only the leader and the lost disk held must not be outvoted by the lost disk's successor and a server that lacks it.
-fn nobody_is_elected_by_who_lost_its_past(mut world: World, lose: impl FnOnce(&mut World, usize)) {
-    let (leader, subject, behind) = three(&mut world);
-    let had = world.core(behind).last().index;
+/// Only the leader and the lost disk held some entries. The new incarnation must not help elect a server without them.
+fn assert_data_loss_elects_no_stale_leader(mut world: World, lose_data: impl FnOnce(&mut World, usize)) {
+    let (leader, subject, behind) = roles(&mut world);
+    let behind_last = world.core(behind).last().index;
     world.crash(behind);
     commit(&mut world, leader, 1000);
-    lose(&mut world, subject);
+    lose_data(&mut world, subject);
     world.start(subject);
-    leads_nobody(&mut world, 5);
-    assert!(!world.core(subject).incarnation().is_bootstrap(), "it knows that it lost its past");
+    assert_no_leader_after(&mut world, 5);
+    assert!(!world.core(subject).incarnation().is_bootstrap(), "the server must detect its data loss");
     world.crash(leader);
     world.start(behind);
-    leads_nobody(&mut world, 10);
-    assert!(world.core(behind).commit_index() <= had, "what it lacks is not replaced");
+    assert_no_leader_after(&mut world, 10);
+    assert!(world.core(behind).commit_index() <= behind_last, "the missing entries must not be overwritten");
     world.start(leader);
     let leader = world.leader();
-    world.wait_for("it is taken in anew", |world| taken_in_anew(world, leader, subject));
+    world.wait_for("the server is readmitted", |world| is_readmitted(world, leader, subject));
     world.assert_converges();
 }
 
 #[test]
-fn d12_a_wiped_voter_elects_nobody_while_others_lack_what_it_had() {
+fn d12_wiped_voter_does_not_elect_lagging_server() {
     let world = World::fault_free(3, 0);
-    nobody_is_elected_by_who_lost_its_past(world, World::wipe);
+    assert_data_loss_elects_no_stale_leader(world, World::wipe);
 }
 
 #[test]
-fn d12_a_voter_restored_from_an_old_copy_elects_nobody_while_others_lack_what_it_had() {
-    let mut world = over_models();
-    let (leader, subject, _) = three(&mut world);
+fn d12_rolled_back_voter_does_not_elect_lagging_server() {
+    let mut world = with_model_disks();
+    let (leader, subject, _) = roles(&mut world);
     commit(&mut world, leader, 5);
     world.run_for(seconds(1));
-    let copy = world.copy_disk(subject).expect("the model of a disk");
-    nobody_is_elected_by_who_lost_its_past(world, |world, node| {
+    let copy = world.copy_disk(subject).expect("a model disk");
+    assert_data_loss_elects_no_stale_leader(world, |world, node| {
         assert_eq!(node, subject);
         world.roll_back_disk(node, copy);
     });
 }
 
 #[test]
-fn d12_an_old_copy_beside_a_live_leader_is_found_out_and_taken_in_anew() {
-    let mut world = over_models();
-    let (leader, subject, third) = three(&mut world);
+fn d12_rolled_back_disk_is_detected_and_readmitted() {
+    let mut world = with_model_disks();
+    let (leader, subject, third) = roles(&mut world);
     commit(&mut world, leader, 5);
-    let copy = world.copy_disk(subject).expect("the model of a disk");
+    let copy = world.copy_disk(subject).expect("a model disk");
     commit(&mut world, leader, 100);
     world.roll_back_disk(subject, copy);
     world.start(subject);
-    world.wait_for("it is taken in anew", |world| taken_in_anew(world, leader, subject));
+    world.wait_for("the server is readmitted", |world| is_readmitted(world, leader, subject));
     world.crash(third);
     commit(&mut world, leader, 3);
     world.assert_converges();
 }
 
-/// What was acknowledged is gone although the log is longer than that: the copy is of a time at which the server led, alone.
+/// The copy dates from when the server was an isolated leader, so its log is longer yet lacks acknowledged entries.
 #[test]
-fn d12_an_old_copy_that_is_longer_and_differs_is_found_out_and_taken_in_anew() {
-    let mut world = over_models();
+fn d12_longer_divergent_disk_copy_is_detected_and_readmitted() {
+    let mut world = with_model_disks();
     let former = world.leader();
     commit(&mut world, former, 5);
     world.isolate(former);
@@ -96,8 +96,8 @@ fn d12_an_old_copy_that_is_longer_and_differs_is_found_out_and_taken_in_anew() {
     }
     world.run_for(seconds(1) / 20);
     let end = world.core(former).last().index;
-    let copy = world.copy_disk(former).expect("the model of a disk");
-    world.wait_for("another leads", |world| (0..3).any(|node| node != former && world.leads(node)));
+    let copy = world.copy_disk(former).expect("a model disk");
+    world.wait_for("a new leader is elected", |world| (0..3).any(|node| node != former && world.leads(node)));
     world.network.heal();
     let leader = world.leader();
     assert_ne!(leader, former);
@@ -106,14 +106,14 @@ fn d12_an_old_copy_that_is_longer_and_differs_is_found_out_and_taken_in_anew() {
     assert!(world.core(leader).last().index < end, "the copy is longer");
     world.roll_back_disk(former, copy);
     world.start(former);
-    world.wait_for("it is taken in anew", |world| taken_in_anew(world, leader, former));
+    world.wait_for("the server is readmitted", |world| is_readmitted(world, leader, former));
     world.assert_converges();
 }
 
 #[test]
-fn d12_a_wiped_voter_does_not_count_and_is_taken_in_anew_by_itself() {
+fn d12_wiped_voter_does_not_count_until_readmitted() {
     let mut world = World::fault_free(3, 0);
-    let (leader, subject, third) = three(&mut world);
+    let (leader, subject, third) = roles(&mut world);
     world.network.cut(leader, third);
     world.run_for(seconds(1));
     commit(&mut world, leader, 20);
@@ -122,11 +122,11 @@ fn d12_a_wiped_voter_does_not_count_and_is_taken_in_anew_by_itself() {
     world.run_for(seconds(1) / 5);
     let (value, read) = (world.propose(leader), world.read(leader));
     world.run_for(seconds(5));
-    assert!(!world.acknowledged(value), "one voter and one who forgot are no quorum");
+    assert!(!world.acknowledged(value), "one voter and one wiped server are not a quorum");
     assert!(!matches!(world.workload.outcome(read), Some(Outcome::Read { .. })));
     world.network.heal();
     let leader = world.leader();
-    world.wait_for("it is taken in anew", |world| taken_in_anew(world, leader, subject));
+    world.wait_for("the server is readmitted", |world| is_readmitted(world, leader, subject));
     let (index, voters) = {
         let core = world.core(leader);
         (core.configuration_index(), core.configuration().voters_count())
@@ -135,29 +135,30 @@ fn d12_a_wiped_voter_does_not_count_and_is_taken_in_anew_by_itself() {
     world.crash(other_than(&world, &[leader, subject]));
     commit(&mut world, leader, 3);
     world.assert_converges();
-    assert_eq!(world.core(leader).configuration_index(), index, "once is enough");
+    assert_eq!(world.core(leader).configuration_index(), index, "the server must be readmitted only once");
 }
 
-/// A wiped server loses its vote and gets it back by two changes of one server.
+/// A wiped server is demoted and promoted again, in two single-server changes.
 #[test]
-fn d12_each_life_of_a_disk_is_taken_in_once() {
+fn d12_each_incarnation_is_readmitted_once() {
     let mut world = World::fault_free(3, 0);
-    let (leader, subject, _) = three(&mut world);
-    let mut lives = vec![world.core(subject).incarnation()];
+    let (leader, subject, _) = roles(&mut world);
+    let mut incarnations = vec![world.core(subject).incarnation()];
     for _ in 0..3 {
         commit(&mut world, leader, 3);
         world.wipe(subject);
         world.start(subject);
-        world.wait_for("it is taken in anew", |world| {
-            !lives.contains(&world.core(subject).incarnation()) && taken_in_anew(world, leader, subject)
+        world.wait_for("the server is readmitted", |world| {
+            !incarnations.contains(&world.core(subject).incarnation())
+                && is_readmitted(world, leader, subject)
         });
-        lives.push(world.core(subject).incarnation());
+        incarnations.push(world.core(subject).incarnation());
     }
     world.assert_converges();
 }
 
 #[test]
-fn d12_a_founder_that_comes_late_is_taken_in() {
+fn d12_late_initial_voter_is_admitted() {
     let mut options = Options::fault_free(3, 0);
     options.bootstrap_all = false;
     let mut world = World::new(options);
@@ -168,16 +169,16 @@ fn d12_a_founder_that_comes_late_is_taken_in() {
     commit(&mut world, leader, 3);
     world.run_for(seconds(2));
     let id = world.servers[2].peer.id.clone();
-    let life = world.core(2).incarnation();
-    assert!(world.core(leader).configuration().is_voter_as(&id, life));
+    let incarnation = world.core(2).incarnation();
+    assert!(world.core(leader).configuration().is_voter_as(&id, incarnation));
     world.crash(other_than(&world, &[leader, 2]));
     commit(&mut world, leader, 3);
     world.assert_converges();
 }
 
-/// Two voters, of which one was removed, wiped and added again; it has replayed the entry in which it was one of the two.
+/// One of two voters is removed, wiped and added again. It then replays the entry in which it was a voter.
 #[test]
-fn m07_a_server_that_replays_history_does_not_act_on_what_its_former_life_was() {
+fn m07_replaying_server_ignores_former_incarnation_suffrage() {
     for pre_vote in [true, false] {
         let mut options = Options::fault_free(2, 1);
         options.config.append_entries_max = 1;
@@ -192,7 +193,7 @@ fn m07_a_server_that_replays_history_does_not_act_on_what_its_former_life_was() 
             ConfigurationChange::RemoveServer { id: peer.id.clone() },
         ] {
             let request = world.change_membership(leader, change);
-            world.wait_for("it commits", |world| {
+            world.wait_for("the change commits", |world| {
                 matches!(world.workload.outcome(request), Some(Outcome::Changed { .. }))
             });
         }
@@ -205,10 +206,13 @@ fn m07_a_server_that_replays_history_does_not_act_on_what_its_former_life_was() 
         }));
         let add = ConfigurationChange::AddNonvoter { id: peer.id.clone(), address: peer.address };
         world.change_membership(leader, add);
-        world.wait_for("it has replayed the first entry", |world| {
+        world.wait_for("the server replays the first entry", |world| {
             world.core(former).last().index == LogIndex(1)
         });
-        assert!(world.core(former).configuration().is_voter(&peer.id), "its former life was a voter there");
+        assert!(
+            world.core(former).configuration().is_voter(&peer.id),
+            "the former incarnation was a voter in that entry"
+        );
         world.isolate(former);
         let term = world.core(former).term();
         for _ in 0..100 {
@@ -222,29 +226,29 @@ fn m07_a_server_that_replays_history_does_not_act_on_what_its_former_life_was() 
 }
 
 #[test]
-fn m07_a_vote_goes_only_to_a_candidate_that_means_this_life() {
+fn m07_vote_requires_matching_incarnation() {
     let mut world = World::fault_free(3, 0);
-    let (leader, subject, third) = three(&mut world);
+    let (leader, subject, third) = roles(&mut world);
     commit(&mut world, leader, 3);
     world.wipe(subject);
     world.start(subject);
-    world.wait_for("it is taken in anew", |world| taken_in_anew(world, leader, subject));
+    world.wait_for("the server is readmitted", |world| is_readmitted(world, leader, subject));
     world.isolate(leader);
-    // Nobody else is elected: who hears a leader votes for no one.
+    // Prevent other elections, because a server with a live leader grants no votes.
     world.filter = Some(Box::new(|_, _, request| !is_vote(request)));
     world.run_for(seconds(1));
-    let life = world.core(subject).incarnation();
+    let current = world.core(subject).incarnation();
     let last = world.core(subject).last();
     for (incarnation, granted) in
-        [(Incarnation::BOOTSTRAP, false), (Incarnation(life.0 ^ 1), false), (life, true)]
+        [(Incarnation::BOOTSTRAP, false), (Incarnation(current.0 ^ 1), false), (current, true)]
     {
         let term = Term(world.core(subject).term().0.max(world.core(third).term().0) + 1);
         world.injected_responses.clear();
         let epoch = world.core(third).configuration().raw_cluster_id();
-        let regard = ExpectedPeer { incarnation, epoch, ..ExpectedPeer::default() };
-        world.inject_as(third, subject, Request::Vote { term, last, transfer: false }, Some(regard));
+        let expected_peer = ExpectedPeer { incarnation, epoch, ..ExpectedPeer::default() };
+        world.inject_as(third, subject, Request::Vote { term, last, transfer: false }, Some(expected_peer));
         world.run_for(seconds(1) / 100);
-        let said: Vec<bool> = world
+        let votes: Vec<bool> = world
             .injected_responses
             .iter()
             .filter_map(|(_, response)| match response {
@@ -252,56 +256,61 @@ fn m07_a_vote_goes_only_to_a_candidate_that_means_this_life() {
                 _ => None,
             })
             .collect();
-        assert_eq!(said, [granted], "{incarnation:?}");
-        assert_eq!(world.core(subject).term() == term, granted, "a refusal changes nothing");
+        assert_eq!(votes, [granted], "{incarnation:?}");
+        assert_eq!(world.core(subject).term() == term, granted, "a refusal must not change the term");
     }
 }
 
 #[test]
-fn m12_a_server_that_moves_is_found_again_by_a_change_in_place() {
+fn m12_moved_server_is_reached_after_address_update() {
     let mut world = World::fault_free(3, 1);
-    let (leader, moves, _) = three(&mut world);
-    let old = world.servers[moves].peer.clone();
-    world.crash(moves);
-    world.set_address(moves, "elsewhere:7000");
-    world.start(moves);
-    // Another server now has the address that it had.
+    let (leader, moved, _) = roles(&mut world);
+    let old = world.servers[moved].peer.clone();
+    world.crash(moved);
+    world.set_address(moved, "elsewhere:7000");
+    world.start(moved);
+    // Another server takes over the old address.
     world.crash(3);
     world.set_address(3, old.address.as_str());
     world.start(3);
     commit(&mut world, leader, 5);
     world.run_for(seconds(2));
     assert!(world.coverage["requests refused by another server"] > 0);
-    assert_eq!(world.core(3).last(), EntryId::default(), "nothing that was meant for another reached it");
-    assert!(world.core(moves).commit_index() < world.core(leader).commit_index());
-    let taken = ConfigurationChange::AddVoter { id: "s9".into(), address: old.address };
-    let refused = world.change_membership(leader, taken);
+    assert_eq!(
+        world.core(3).last(),
+        EntryId::default(),
+        "the other server must not accept entries meant for the moved server"
+    );
+    assert!(world.core(moved).commit_index() < world.core(leader).commit_index());
+    let duplicate = ConfigurationChange::AddVoter { id: "s9".into(), address: old.address };
+    let refused = world.change_membership(leader, duplicate);
     assert!(matches!(
         world.workload.outcome(refused),
         Some(Outcome::Refused(Refusal::Invalid(ConfigurationError::RepeatedAddress { .. })))
     ));
-    let peer = world.servers[moves].peer.clone();
+    let peer = world.servers[moved].peer.clone();
     let change = ConfigurationChange::AddVoter { id: peer.id.clone(), address: peer.address.clone() };
     let request = world.change_membership(leader, change);
-    world.wait_for("the address changes", |world| world.workload.outcome(request).is_some());
+    world.wait_for("the address change completes", |world| world.workload.outcome(request).is_some());
     world.assert_converges();
     let members = world.core(leader).configuration();
-    assert_eq!(members.servers().len(), 3, "no new voter");
+    assert_eq!(members.servers().len(), 3, "no server may be added");
     assert_eq!(members.server(&peer.id).map(|server| &server.address), Some(&peer.address));
 }
 
 #[test]
-fn m12_two_servers_that_swap_addresses_are_not_taken_for_each_other() {
+fn m12_servers_with_swapped_addresses_are_not_confused() {
     let mut world = World::fault_free(3, 0);
-    let (leader, b, c) = three(&mut world);
+    let (leader, b, c) = roles(&mut world);
     commit(&mut world, leader, 5);
     let swap = |world: &mut World| {
-        let (of_b, of_c) = (world.servers[b].peer.address.clone(), world.servers[c].peer.address.clone());
+        let (address_b, address_c) =
+            (world.servers[b].peer.address.clone(), world.servers[c].peer.address.clone());
         for node in [b, c] {
             world.crash(node);
         }
-        world.set_address(b, of_c.as_str());
-        world.set_address(c, of_b.as_str());
+        world.set_address(b, address_c.as_str());
+        world.set_address(c, address_b.as_str());
         for node in [b, c] {
             world.start(node);
         }
@@ -309,16 +318,16 @@ fn m12_two_servers_that_swap_addresses_are_not_taken_for_each_other() {
     swap(&mut world);
     let value = world.propose(leader);
     world.run_for(seconds(5));
-    assert!(!world.acknowledged(value), "neither of them took what was meant for the other");
+    assert!(!world.acknowledged(value), "neither server may accept entries meant for the other");
     assert!(world.coverage["requests refused by another server"] > 0);
     swap(&mut world);
     world.assert_converges();
 }
 
 #[test]
-fn m16_servers_of_different_epochs_do_not_listen_to_each_other() {
+fn m16_requests_from_another_cluster_are_ignored() {
     let mut world = World::fault_free(3, 1);
-    let (leader, follower, third) = three(&mut world);
+    let (leader, follower, third) = roles(&mut world);
     commit(&mut world, leader, 3);
     world.run_for(seconds(1));
     let foreign = ExpectedPeer { epoch: 7, ..ExpectedPeer::default() };
@@ -342,7 +351,7 @@ fn m16_servers_of_different_epochs_do_not_listen_to_each_other() {
         assert_eq!((world.core(follower).term(), world.core(follower).last()), before);
     }
     assert!(world.injected_responses.is_empty(), "{:?}", world.injected_responses);
-    // Whoever is of no cluster yet may join any.
+    // A server that belongs to no cluster yet may join any.
     world.inject_as(
         third,
         3,
@@ -358,32 +367,32 @@ fn m16_servers_of_different_epochs_do_not_listen_to_each_other() {
 }
 
 #[test]
-fn p13_a_snapshot_that_contradicts_what_is_committed_is_refused() {
+fn p13_snapshot_conflicting_with_committed_entries_is_refused() {
     let mut options = Options::fault_free(3, 0);
     options.snapshot_every = 10;
     options.config.trailing_logs = 3;
     let mut world = World::new(options);
-    let (leader, follower, _) = three(&mut world);
+    let (leader, follower, _) = roles(&mut world);
     commit(&mut world, leader, 40);
     world.run_for(seconds(1));
     let core = world.core(follower);
     let (term, commit_index, last) = (core.term(), core.commit_index(), core.last());
-    let own = core.snapshot().expect("one was taken").clone();
-    let contradicts = |index: LogIndex| SnapshotMeta {
+    let own = core.snapshot().expect("a snapshot exists").clone();
+    let conflicting = |index: LogIndex| SnapshotMeta {
         last: EntryId { term: Term(term.0 - 1), index },
         configuration_index: LogIndex(1),
         ..own.clone()
     };
     for index in [commit_index, commit_index.previous(), own.last.index] {
-        world.inject(leader, follower, Request::InstallSnapshot { term, meta: contradicts(index) });
+        world.inject(leader, follower, Request::InstallSnapshot { term, meta: conflicting(index) });
         world.run_for(seconds(1) / 100);
         assert!(
             world.injected_responses.is_empty(),
-            "it must not say that this is in place: {:?}",
+            "the snapshot must not be acknowledged: {:?}",
             world.injected_responses
         );
     }
-    // The same in an append request: another entry where one was compacted.
+    // Likewise for an append request that conflicts with a compacted entry.
     let base = world.servers[follower].log.base;
     let entries: Vec<raft::core::Entry> = (base.index.0 - 1..=base.index.0)
         .map(|index| {
@@ -400,26 +409,26 @@ fn p13_a_snapshot_that_contradicts_what_is_committed_is_refused() {
     world.assert_converges();
 }
 
-/// A leader takes a backup over that nobody else gets, and the others go on without it.
+/// An isolated leader adopts a backup that reaches no other server, and the others continue without it.
 #[test]
-fn d15_a_server_that_a_restore_left_behind_neither_acknowledges_nor_serves() {
+fn d15_server_with_abandoned_restore_neither_acknowledges_nor_serves() {
     let mut world = World::fault_free(3, 0);
-    let (leader, _, _) = three(&mut world);
+    let (leader, _, _) = roles(&mut world);
     commit(&mut world, leader, 5);
-    let number = world.back_up(leader);
+    let backup = world.back_up(leader);
     commit(&mut world, leader, 5);
     world.isolate(leader);
-    let above = LogIndex(world.core(leader).last().index.0 + 20);
-    world.restore_backup(leader, number, above);
-    world.wait_for("it takes the backup over", |world| world.count("restores adopted by a leader") > 0);
+    let restore_index = LogIndex(world.core(leader).last().index.0 + 20);
+    world.restore_backup(leader, backup, restore_index);
+    world.wait_for("the leader adopts the backup", |world| world.count("restores adopted by a leader") > 0);
     world.run_for(seconds(5));
     let next = other_than(&world, &[leader]);
     let next = if world.leads(next) { next } else { other_than(&world, &[leader, next]) };
-    // The same index, so that only the terms tell the two histories apart.
-    while world.core(next).commit_index() <= above {
+    // Reach the same index, so that only the terms distinguish the two logs.
+    while world.core(next).commit_index() <= restore_index {
         commit(&mut world, next, 1);
     }
-    assert_eq!(world.core(next).commit_index(), above.next());
+    assert_eq!(world.core(next).commit_index(), restore_index.next());
     world.filter =
         Some(Box::new(move |_, to, request| to != leader || !matches!(request, Request::Append { .. })));
     world.network.heal();
@@ -429,10 +438,10 @@ fn d15_a_server_that_a_restore_left_behind_neither_acknowledges_nor_serves() {
     assert_eq!(world.workload.outcome(read), Some(&Outcome::Refused(Refusal::ReadUnconfirmed)));
     let id = world.servers[leader].peer.id.clone();
     let matched = |world: &World| world.core(next).follower(&id).map(|follower| follower.matched.index);
-    assert_eq!(matched(&world), Some(LogIndex(0)), "it acknowledges nothing");
+    assert_eq!(matched(&world), Some(LogIndex(0)), "the old leader must acknowledge nothing");
     world.filter = None;
     commit(&mut world, next, 3);
     let last = world.core(next).last().index;
-    world.wait_for("it has the others' state", |world| matched(world) == Some(last));
+    world.wait_for("the old leader catches up", |world| matched(world) == Some(last));
     world.assert_converges();
 }

@@ -7,7 +7,7 @@ use simulation::conditions::Conditions;
 use simulation::options::Options;
 use simulation::world::World;
 
-use crate::{changed, commit, other_than, seconds};
+use crate::{change_completed, commit, other_than, seconds};
 
 const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
@@ -20,16 +20,16 @@ fn options(voters: usize, seed: u64, conditions: Conditions) -> Options {
     Options { seed, conditions, request_timeout: seconds(10), files: false, ..Options::fault_free(voters, 1) }
 }
 
-/// Writes through whichever server leads, and returns the time until a write commits.
-fn until_a_write(world: &mut World) -> Duration {
-    let (began, mut writes) = (world.now, Vec::new());
+/// Writes through the current leader, and returns the time until a write commits.
+fn time_to_first_commit(world: &mut World) -> Duration {
+    let (start, mut writes) = (world.now, Vec::new());
     while !writes.iter().any(|value| world.acknowledged(*value)) {
-        assert!(world.now.since(began) < seconds(60), "no write commits");
+        assert!(world.now.since(start) < seconds(60), "no write commits");
         let leader = (0..world.servers.len()).find(|node| world.servers[*node].leads());
         writes.extend(leader.map(|leader| world.propose(leader)));
         world.run_for(ms(50));
     }
-    world.now.since(began)
+    world.now.since(start)
 }
 
 /// Keeps the leader's disk and those of its followers busy.
@@ -49,9 +49,12 @@ fn failover_takes_a_few_syncs_and_round_trips() {
             let leader = world.leader();
             commit(&mut world, leader, 2);
             world.crash(leader);
-            let took = until_a_write(&mut world);
+            let elapsed = time_to_first_commit(&mut world);
             let bound = seconds(2) + ms(sync + round_trip) * 6;
-            assert!(took <= bound, "{took:?} with {sync} and {round_trip} ms, {voters} voters, seed {seed}");
+            assert!(
+                elapsed <= bound,
+                "{elapsed:?} with {sync} and {round_trip} ms, {voters} voters, seed {seed}"
+            );
         }
     }
 }
@@ -69,13 +72,13 @@ fn one_slow_voter_does_not_prevent_an_election() {
         world.options.conditions.syncs[slow] = ms(900);
         commit(&mut world, leader, 2);
         world.crash(leader);
-        let took = until_a_write(&mut world);
-        assert!(!pre_vote || took <= seconds(6), "{took:?} with seed {seed}");
+        let elapsed = time_to_first_commit(&mut world);
+        assert!(!pre_vote || elapsed <= seconds(6), "{elapsed:?} with seed {seed}");
     }
 }
 
 #[test]
-fn a_transfer_under_load_succeeds_in_one_term() {
+fn transfer_under_load_succeeds_in_one_term() {
     for (sync, round_trip) in UNIFORM {
         let mut world = World::new(options(3, 1, Conditions::uniform(ms(sync), ms(round_trip))));
         let leader = world.leader();
@@ -93,7 +96,7 @@ fn a_transfer_under_load_succeeds_in_one_term() {
 }
 
 #[test]
-fn a_former_leader_lets_its_successor_wait_for_a_slow_vote() {
+fn former_leader_lets_successor_wait_for_slow_vote() {
     for seed in 0..4 {
         let mut world = World::new(options(4, seed, Conditions::default()));
         let leader = world.leader();
@@ -102,7 +105,7 @@ fn a_former_leader_lets_its_successor_wait_for_a_slow_vote() {
         world.options.conditions.syncs[slow] = ms(1200);
         write_for(&mut world, leader, seconds(8));
         world.run_for(seconds(4));
-        // The target cannot ask the leader for its vote.
+        // The target cannot request the leader's vote.
         world.network.undialable = Some(leader);
         world.transfer_leadership(leader, Some(target));
         world.run_for(seconds(6));
@@ -111,14 +114,14 @@ fn a_former_leader_lets_its_successor_wait_for_a_slow_vote() {
 }
 
 #[test]
-fn a_server_that_keeps_up_is_promoted_under_load() {
+fn server_that_keeps_up_is_promoted_under_load() {
     for (sync, round_trip) in UNIFORM {
         let mut world = World::new(options(3, 1, Conditions::uniform(ms(sync), ms(round_trip))));
         let leader = world.leader();
         let promotion = world.add_voter(leader, 3);
         write_for(&mut world, leader, seconds(25));
         assert!(
-            changed(&world, promotion),
+            change_completed(&world, promotion),
             "{sync} and {round_trip} ms: {:?}",
             world.workload.outcome(promotion)
         );
@@ -126,7 +129,7 @@ fn a_server_that_keeps_up_is_promoted_under_load() {
 }
 
 #[test]
-fn a_leader_with_distant_followers_keeps_its_term() {
+fn leader_with_distant_followers_keeps_its_term() {
     let mut options = options(3, 1, Conditions::uniform(Duration::ZERO, ms(300)));
     options.delay.1 = ms(60);
     let mut world = World::new(options);

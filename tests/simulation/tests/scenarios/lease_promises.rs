@@ -1,4 +1,4 @@
-//! What a voter that answered a leader with leases has promised, and for how long.
+//! By responding to a leader that uses leases, a voter promises not to elect another server for a time.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -12,70 +12,70 @@ use simulation::world::World;
 
 use crate::{is_vote, other_than};
 
-/// A cluster with leases and without pre-votes, in which whoever is cut off goes on to newer terms.
-fn leased() -> World {
+/// A cluster with leases and without pre-vote, so that a partitioned server keeps raising its term.
+fn cluster_with_leases() -> World {
     let options = Options::fault_free(3, 0);
     let config = Config { lease_reads: true, pre_vote: false, ..options.config };
     World::new(Options { config, ..options })
 }
 
-/// Whose requests pass, step by step.
+/// Determines which requests are delivered.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// The voter asks the third server for its vote; that request is kept back.
-    VoterAsks,
-    /// The leader is elected again, and everybody follows it.
-    LeaderLeads,
-    /// The third server hears nothing of the leader and campaigns.
-    ThirdAsks,
-    /// Nor does the voter.
-    LeaderIsAlone,
+    /// The voter requests the third server's vote; that request is held back.
+    VoterCampaigns,
+    /// The leader is re-elected, and both others follow it.
+    LeaderReelected,
+    /// The third server is partitioned from the leader and campaigns.
+    ThirdCampaigns,
+    /// The voter is partitioned from the leader too.
+    LeaderIsolated,
 }
 
-/// The voter answers a leader, and then hears of the term of a candidate that its own, late request for a vote has reached.
+/// The voter responds to a leader, then learns a higher term from the response to its own delayed vote request.
 #[test]
-fn l06_a_newer_term_in_which_nobody_leads_ends_no_promise() {
-    let mut world = leased();
+fn l06_higher_term_without_leader_keeps_lease_promise() {
+    let mut world = cluster_with_leases();
     let leader = world.leader();
     let voter = other_than(&world, &[leader]);
     let third = other_than(&world, &[leader, voter]);
-    let phase = Rc::new(Cell::new(Phase::VoterAsks));
-    let now = Rc::clone(&phase);
-    world.filter = Some(Box::new(move |from, to, request| match now.get() {
-        Phase::VoterAsks => (from, to) == (voter, third) && is_vote(request),
-        Phase::LeaderLeads => from == leader,
-        Phase::ThirdAsks => (from, to) == (leader, voter) || (from, to) == (third, voter),
-        Phase::LeaderIsAlone => (from, to) == (third, voter),
+    let phase = Rc::new(Cell::new(Phase::VoterCampaigns));
+    let current_phase = Rc::clone(&phase);
+    world.filter = Some(Box::new(move |from, to, request| match current_phase.get() {
+        Phase::VoterCampaigns => (from, to) == (voter, third) && is_vote(request),
+        Phase::LeaderReelected => from == leader,
+        Phase::ThirdCampaigns => (from, to) == (leader, voter) || (from, to) == (third, voter),
+        Phase::LeaderIsolated => (from, to) == (third, voter),
     }));
     world.hold =
         Some(Box::new(move |from, _, request| from == voter && matches!(request, Request::Vote { .. })));
     let before = world.core(voter).term();
-    world.wait_for("the voter asks for votes", |world| world.core(voter).term() > before);
-    world.wait_for("the leader gave up", |world| !world.leads(leader));
-    // The request has left by now.
+    world.wait_for("the voter campaigns", |world| world.core(voter).term() > before);
+    world.wait_for("the leader steps down", |world| !world.leads(leader));
+    // By now the request has been sent.
     world.run_for(Duration::from_millis(5));
-    phase.set(Phase::LeaderLeads);
-    world.wait_for("it is elected again, by both", |world| {
+    phase.set(Phase::LeaderReelected);
+    world.wait_for("the leader is re-elected and both others catch up", |world| {
         let last = world.core(leader).last();
         world.core(leader).is_ready() && world.core(third).last() == last && world.core(voter).last() == last
     });
     let term = world.core(leader).term();
-    phase.set(Phase::ThirdAsks);
-    world.wait_for("the third campaigns", |world| world.core(third).term() > term);
+    phase.set(Phase::ThirdCampaigns);
+    world.wait_for("the third server campaigns", |world| world.core(third).term() > term);
     world.run_for(Duration::from_millis(5));
-    assert_eq!(world.core(voter).term(), term, "who hears a leader listens to no candidate");
+    assert_eq!(world.core(voter).term(), term, "a voter with a live leader must ignore candidates");
     assert!(leases::holds(&world.servers[leader], world.now));
-    phase.set(Phase::LeaderIsAlone);
+    phase.set(Phase::LeaderIsolated);
     world.network.cut(leader, voter);
     world.release();
-    world.wait_for("the voter hears of the newer term", |world| world.core(voter).term() > term);
+    world.wait_for("the voter learns the higher term", |world| world.core(voter).term() > term);
     assert!(leases::holds(&world.servers[leader], world.now));
-    // Every event is judged: nobody leads beside a lease.
+    // After every event, a checker verifies that no server leads while another holds a lease.
     world.step(third, Input::Campaign);
     world.run_for(Duration::from_millis(20));
     world.step(voter, Input::Campaign);
     assert_eq!(world.core(voter).role(), Role::Follower);
-    world.wait_for("the third is elected in the end", |world| world.leads(third));
+    world.wait_for("the third server is elected", |world| world.leads(third));
     assert!(!leases::holds(&world.servers[leader], world.now));
     world.assert_converges();
 }

@@ -1,4 +1,4 @@
-//! Reads, leases and transfers: who may serve a read, and until when.
+//! Reads, leases and transfers: which server may serve a read, and until when.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use simulation::clock::Clock;
 use simulation::options::Options;
 use simulation::world::World;
 
-use crate::{commit, eventful, no_appends, only_campaigns, other_than, seconds};
+use crate::{allow_only_candidate, commit, drop_appends, other_than, seconds, setup_done};
 
 const DRIFT_PERMILLE: u32 = 200;
 
@@ -19,25 +19,25 @@ fn options(voters: usize) -> Options {
     Options { config, ..options }
 }
 
-fn holds(world: &World, node: usize) -> bool {
+fn holds_lease(world: &World, node: usize) -> bool {
     leases::holds(&world.servers[node], world.now)
 }
 
-fn by_lease(world: &World, request: RequestId) -> bool {
+fn served_by_lease(world: &World, request: RequestId) -> bool {
     matches!(world.workload.outcome(request), Some(Outcome::LeaseRead { .. }))
 }
 
-/// Whether a read that asks for it is served by lease.
+/// Requests a lease read, and returns whether the lease served it.
 fn lease_read(world: &mut World, node: usize) -> bool {
     let read = world.lease_read(node);
-    by_lease(world, read)
+    served_by_lease(world, read)
 }
 
 /// A cluster whose leader holds a lease.
-fn leased(voters: usize) -> (World, usize) {
+fn cluster_with_lease(voters: usize) -> (World, usize) {
     let mut world = World::new(options(voters));
     let leader = world.leader();
-    world.wait_for("a quorum has answered", |world| holds(world, leader));
+    world.wait_for("the leader holds a lease", |world| holds_lease(world, leader));
     (world, leader)
 }
 
@@ -46,65 +46,68 @@ fn timeout() -> Duration {
 }
 
 #[test]
-fn a_lease_asks_nobody_and_runs_out() {
-    let (mut world, leader) = leased(3);
+fn lease_read_needs_no_quorum_until_expiry() {
+    let (mut world, leader) = cluster_with_lease(3);
     world.isolate(leader);
     let request = world.lease_read(leader);
-    assert!(by_lease(&world, request), "{:?}", world.workload.outcome(request));
+    assert!(served_by_lease(&world, request), "{:?}", world.workload.outcome(request));
     world.run_for(timeout());
-    assert!(!holds(&world, leader));
+    assert!(!holds_lease(&world, leader));
     let request = world.lease_read(leader);
-    assert!(!by_lease(&world, request));
+    assert!(!served_by_lease(&world, request));
     world.assert_converges();
 }
 
 #[test]
-fn without_the_option_there_is_no_lease() {
+fn no_lease_unless_enabled() {
     let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     world.run_for(timeout());
     let request = world.lease_read(leader);
-    assert!(!holds(&world, leader) && !by_lease(&world, request));
+    assert!(!holds_lease(&world, leader) && !served_by_lease(&world, request));
     world.assert_converges();
 }
 
 #[test]
-fn l03_l04_a_lease_ends_where_a_transfer_begins() {
-    let (mut world, old) = leased(3);
+fn l03_l04_lease_ends_when_transfer_begins() {
+    let (mut world, old) = cluster_with_lease(3);
     let target = other_than(&world, &[old]);
     world.run_for(seconds(1));
-    assert!(lease_read(&mut world, old), "a leader that a quorum answers serves by lease");
-    // The target is dead: leadership stays, and what was promised to it cannot be taken back.
+    assert!(lease_read(&mut world, old), "a leader with quorum contact must serve lease reads");
+    // The target is down, so leadership stays, but the leader cannot revoke the transfer request.
     world.crash(target);
     let transfer = world.transfer_leadership(old, Some(target));
-    assert!(!lease_read(&mut world, old), "not while leadership may be elsewhere");
+    assert!(!lease_read(&mut world, old), "no lease read may be served during a transfer");
     world.wait_for("the transfer ends", |world| world.workload.outcome(transfer).is_some());
     world.assert_converges();
 }
 
 #[test]
-fn l04_a_lease_ends_before_leadership_is_handed_over() {
+fn l04_lease_ends_before_timeout_now_is_sent() {
     for arrives in [true, false] {
-        let (mut world, leader) = leased(3);
-        let heir = other_than(&world, &[leader]);
+        let (mut world, leader) = cluster_with_lease(3);
+        let successor = other_than(&world, &[leader]);
         world.filter =
             Some(Box::new(move |_, _, request| arrives || !matches!(request, Request::TimeoutNow { .. })));
-        world.transfer_leadership(leader, Some(heir));
-        assert!(!holds(&world, leader), "from the moment at which it is said");
+        world.transfer_leadership(leader, Some(successor));
+        assert!(!holds_lease(&world, leader), "the lease must end as soon as the transfer starts");
         let request = world.lease_read(leader);
-        assert!(!by_lease(&world, request));
+        assert!(!served_by_lease(&world, request));
         if !arrives {
-            // It might still be on its way when the transfer has failed.
+            // The TimeoutNow may still be in flight after the transfer has failed.
             world.run_for(timeout() * 5);
-            assert!(world.leads(leader) && !holds(&world, leader), "void for the rest of the term");
+            assert!(
+                world.leads(leader) && !holds_lease(&world, leader),
+                "the lease must be void for the rest of the term"
+            );
         }
         world.assert_converges();
     }
 }
 
 #[test]
-fn l04_a_leader_that_handed_over_and_hears_nothing_serves_no_read() {
-    let (mut world, old) = leased(3);
+fn l04_leader_unaware_of_completed_transfer_serves_no_read() {
+    let (mut world, old) = cluster_with_lease(3);
     let target = other_than(&world, &[old]);
     world.run_for(seconds(1));
     world.transfer_leadership(old, Some(target));
@@ -112,53 +115,60 @@ fn l04_a_leader_that_handed_over_and_hears_nothing_serves_no_read() {
         world.network.cuts.insert((other, old));
     }
     world.wait_for("the target leads", |world| world.leads(target) && world.core(target).is_ready());
-    assert!(world.leads(old), "it does not know yet");
+    assert!(world.leads(old), "the old leader must not know of the election yet");
     assert!(!lease_read(&mut world, old));
     commit(&mut world, target, 1);
     world.assert_converges();
 }
 
-/// Whoever handed over has clients that look at its state until their lease ends, and the heir's snapshot would take the place of that
-/// state before a quorum has it.
+/// The old leader's clients may read its state until their lease ends. The successor's snapshot would replace that
+/// state before a quorum has the snapshot.
 #[test]
-fn l04_d15_an_heir_restores_nothing_beside_the_lease_of_the_leader_before() {
-    let (mut world, old) = leased(3);
-    let heir = other_than(&world, &[old]);
+fn l04_d15_successor_delays_restore_until_old_lease_expires() {
+    let (mut world, old) = cluster_with_lease(3);
+    let successor = other_than(&world, &[old]);
     commit(&mut world, old, 3);
-    let number = world.back_up(old);
+    let backup = world.back_up(old);
     let request = world.lease_read(old);
     let Some(Outcome::LeaseRead { until, .. }) = world.workload.outcome(request).cloned() else {
         panic!("no lease: {:?}", world.workload.outcome(request));
     };
-    world.transfer_leadership(old, Some(heir));
-    world.wait_for("the heir leads", |world| world.leads(heir) && world.core(heir).is_ready());
-    world.restore_backup(heir, number, LogIndex(0));
-    eventful();
-    world.wait_for("it gets the snapshot", |world| world.servers[old].machine.restored != EntryId::default());
-    assert!(world.servers[old].clock.local(world.now) >= until, "its clients may still look");
+    world.transfer_leadership(old, Some(successor));
+    world.wait_for("the successor is elected", |world| {
+        world.leads(successor) && world.core(successor).is_ready()
+    });
+    world.restore_backup(successor, backup, LogIndex(0));
+    setup_done();
+    world.wait_for("the old leader installs the snapshot", |world| {
+        world.servers[old].machine.restored != EntryId::default()
+    });
+    assert!(
+        world.servers[old].clock.local(world.now) >= until,
+        "the snapshot was installed before the lease expired"
+    );
     world.assert_converges();
 }
 
 #[test]
-fn l05_a_late_answer_makes_no_lease() {
-    let (mut world, leader) = leased(3);
-    let (heir, voter) = ((leader + 1) % 3, (leader + 2) % 3);
-    // What the leader sends arrives at once, what it is answered takes long.
+fn l05_late_response_does_not_extend_lease() {
+    let (mut world, leader) = cluster_with_lease(3);
+    let (successor, voter) = ((leader + 1) % 3, (leader + 2) % 3);
+    // The leader's requests arrive immediately, but the responses are slow.
     let late = timeout() - Duration::from_millis(20);
-    for node in [heir, voter] {
+    for node in [successor, voter] {
         world.network.slow.insert((node, leader), late);
     }
     world.run_for(timeout() / 2);
-    world.network.cuts.extend([(leader, heir), (leader, voter)]);
-    only_campaigns(&mut world, heir);
-    // Every event of the election is judged: nobody leads beside a lease.
-    world.wait_for("the others elect", |world| world.leads(heir));
-    assert!(!holds(&world, leader));
+    world.network.cuts.extend([(leader, successor), (leader, voter)]);
+    allow_only_candidate(&mut world, successor);
+    // After every event, a checker verifies that no server leads while another holds a lease.
+    world.wait_for("a new leader is elected", |world| world.leads(successor));
+    assert!(!holds_lease(&world, leader));
     world.assert_converges();
 }
 
 #[test]
-fn l06_clocks_may_run_as_unevenly_as_configured() {
+fn l06_lease_tolerates_configured_clock_drift() {
     for (slow_leader, seed) in [(true, 1), (false, 1), (true, 2), (true, 3), (true, 4)] {
         let mut world = World::new(Options { seed, ..options(3) });
         let leader = world.leader();
@@ -166,94 +176,101 @@ fn l06_clocks_may_run_as_unevenly_as_configured() {
             let drift = i64::from(DRIFT_PERMILLE) * 1000;
             let drift = if (node == leader) == slow_leader { -drift } else { drift };
             let now = world.now;
-            let shown = server.clock.local(now);
+            let local_time = server.clock.local(now);
             server.clock = Clock::new(Duration::ZERO, 0);
-            server.clock.jump(shown.since(raft::Time::ZERO).saturating_sub(now.since(raft::Time::ZERO)));
+            server.clock.jump(local_time.since(raft::Time::ZERO).saturating_sub(now.since(raft::Time::ZERO)));
             server.clock.set_drift(now, drift);
         }
         world.run_for(timeout() * 3);
         let leader = world.leader();
-        world.wait_for("it holds a lease", |world| holds(world, leader));
+        world.wait_for("the leader holds a lease", |world| holds_lease(world, leader));
         world.isolate(leader);
-        world.wait_for("the others elect", |world| (0..3).any(|node| node != leader && world.leads(node)));
-        assert!(!holds(&world, leader));
+        world.wait_for("a new leader is elected", |world| {
+            (0..3).any(|node| node != leader && world.leads(node))
+        });
+        assert!(!holds_lease(&world, leader));
         world.assert_converges();
     }
 }
 
-/// By such a clock the lease lasts until long after the others have elected somebody: they hear no heartbeat, which are all due later.
+/// By the rewound clock, the lease outlasts the next election: the heartbeats are also due later, so none is sent.
 #[test]
-fn l06_a_leader_whose_clock_goes_back_holds_no_lease() {
-    let (mut world, leader) = leased(3);
+fn l06_backward_clock_jump_voids_lease() {
+    let (mut world, leader) = cluster_with_lease(3);
     world.run_for(seconds(2));
     assert!(lease_read(&mut world, leader));
     let now = world.now;
     world.servers[leader].clock.jump_back(now, seconds(1));
-    // Its timers are another clock's, and wake it.
+    // Timers use a different clock, so the leader still wakes up.
     world.step(leader, Input::Tick);
-    assert!(world.leads(leader) && !holds(&world, leader));
-    // Every event of the election is judged: nobody leads beside a lease.
-    world.wait_for("the others elect", |world| (0..3).any(|node| node != leader && world.leads(node)));
-    assert!(!holds(&world, leader));
+    assert!(world.leads(leader) && !holds_lease(&world, leader));
+    // After every event, a checker verifies that no server leads while another holds a lease.
+    world.wait_for("a new leader is elected", |world| (0..3).any(|node| node != leader && world.leads(node)));
+    assert!(!holds_lease(&world, leader));
     world.assert_converges();
 }
 
 #[test]
-fn l07_a_pause_outlives_the_lease() {
-    let (mut world, leader) = leased(3);
+fn l07_lease_expires_during_pause() {
+    let (mut world, leader) = cluster_with_lease(3);
     commit(&mut world, leader, 1);
     let request = world.lease_read(leader);
     let Some(Outcome::LeaseRead { until, .. }) = world.workload.outcome(request).cloned() else {
         panic!("no lease: {:?}", world.workload.outcome(request));
     };
-    let asked_at = world.servers[leader].clock.local(world.now);
+    let requested_at = world.servers[leader].clock.local(world.now);
     world.servers[leader].paused_until = world.now + timeout() * 5;
-    let late = |world: &World| world.coverage.get("leases expired before the response").copied().unwrap_or(0);
-    world.wait_for("the others elect", |world| (0..3).any(|node| node != leader && world.leads(node)));
-    let heir = (0..3).find(|node| *node != leader && world.leads(*node)).expect("just seen");
-    world.wait_for("it can serve", |world| world.core(heir).is_ready());
-    let value = world.propose(heir);
-    world.wait_for("it writes", |world| world.acknowledged(value));
-    assert!(world.servers[leader].clock.local(world.now) >= until, "the clock says so");
-    // It goes on with the time that it looked at before.
-    let before = late(&world);
-    let request = world.lease_read_at(leader, asked_at);
-    assert!(by_lease(&world, request), "by the clock that it looked at");
+    let expired =
+        |world: &World| world.coverage.get("leases expired before the response").copied().unwrap_or(0);
+    world.wait_for("a new leader is elected", |world| (0..3).any(|node| node != leader && world.leads(node)));
+    let successor =
+        (0..3).find(|node| *node != leader && world.leads(*node)).expect("ensured by the preceding wait");
+    world.wait_for("the new leader is ready", |world| world.core(successor).is_ready());
+    let value = world.propose(successor);
+    world.wait_for("the new leader commits a write", |world| world.acknowledged(value));
+    assert!(
+        world.servers[leader].clock.local(world.now) >= until,
+        "the lease must have expired by the old leader's clock"
+    );
+    // The old leader resumes with the timestamp that it read before the pause.
+    let before = expired(&world);
+    let request = world.lease_read_at(leader, requested_at);
+    assert!(served_by_lease(&world, request), "the lease is valid at the stale timestamp");
     world.run_for(Duration::from_millis(5));
-    assert_eq!(late(&world), before + 1, "nobody relies on it");
+    assert_eq!(expired(&world), before + 1, "the read must be discarded as expired");
     world.assert_converges();
 }
 
 #[test]
-fn e15_l06_a_restarted_voter_waits_out_a_lease_that_it_cannot_know() {
+fn e15_l06_restarted_voter_waits_out_possible_lease() {
     for (lease_reads, grants) in [(true, false), (false, true)] {
         let mut options = options(3);
         options.config.lease_reads = lease_reads;
         let mut world = World::new(options);
         let leader = world.leader();
         world.run_for(timeout());
-        // The heir's timer is about to run out, and the voter forgets whom it heard.
-        let (heir, voter) = ((leader + 1) % 3, (leader + 2) % 3);
-        world.network.cut(leader, heir);
-        only_campaigns(&mut world, heir);
-        let asks = world.core(heir).term().next();
+        // The successor's election timer is about to fire, and the restart makes the voter forget its leader.
+        let (successor, voter) = ((leader + 1) % 3, (leader + 2) % 3);
+        world.network.cut(leader, successor);
+        allow_only_candidate(&mut world, successor);
+        let next_term = world.core(successor).term().next();
         world.run_for(timeout() * 9 / 10);
-        // Until now the voter kept the leader in office, and its lease in force.
-        assert!(world.leads(leader) && (!lease_reads || holds(&world, leader)));
+        // So far, the voter's responses have kept the leader's quorum and lease.
+        assert!(world.leads(leader) && (!lease_reads || holds_lease(&world, leader)));
         world.crash(voter);
         world.start(voter);
-        let last = world.core(heir).last();
+        let last = world.core(successor).last();
         let elected_early = {
-            world.inject(heir, voter, Request::Vote { term: asks, last, transfer: false });
+            world.inject(successor, voter, Request::Vote { term: next_term, last, transfer: false });
             world.run_for(Duration::from_millis(10));
-            world.core(voter).hard_state().voted_for.is_some() && world.core(voter).term() == asks
+            world.core(voter).hard_state().voted_for.is_some() && world.core(voter).term() == next_term
         };
         assert_eq!(elected_early, grants);
     }
 }
 
 #[test]
-fn e15_everybody_restarts_and_leads_again_in_time() {
+fn e15_full_restart_elects_leader_in_time() {
     for lease_reads in [true, false] {
         for voters in [1, 2, 3, 5] {
             let mut options = options(voters);
@@ -261,61 +278,60 @@ fn e15_everybody_restarts_and_leads_again_in_time() {
             let mut world = World::new(options);
             let leader = world.leader();
             let value = world.propose(leader);
-            world.wait_for("it commits", |world| world.acknowledged(value));
+            world.wait_for("the write commits", |world| world.acknowledged(value));
             (0..voters).for_each(|node| world.crash(node));
             world.run_for(Duration::from_millis(10));
             (0..voters).for_each(|node| world.start(node));
             let limit = timeout() * 10;
             let found = world.run_until(limit, |world| (0..voters).any(|node| world.leads(node)));
-            assert!(found, "nobody leads after {limit:?}: leases {lease_reads}, {voters} voters");
+            assert!(found, "no leader after {limit:?}: leases {lease_reads}, {voters} voters");
             world.assert_converges();
         }
     }
 }
 
 #[test]
-fn l08_a_read_at_a_fresh_leader_waits_for_an_entry_of_its_term() {
+fn l08_read_on_new_leader_waits_for_first_commit() {
     let mut world = World::fault_free(3, 0);
     let old = world.leader();
     commit(&mut world, old, 3);
     world.crash(old);
-    no_appends(&mut world);
-    world.wait_for("another one leads", |world| (0..3).any(|node| world.leads(node)));
-    let new = (0..3).find(|node| world.leads(*node)).expect("just seen");
-    let own = world.core(new).last().index;
+    drop_appends(&mut world);
+    world.wait_for("a new leader is elected", |world| (0..3).any(|node| world.leads(node)));
+    let new = (0..3).find(|node| world.leads(*node)).expect("ensured by the preceding wait");
+    let first_own_index = world.core(new).last().index;
     let read = world.read(new);
     world.run_for(seconds(1) / 5);
     assert_eq!(world.workload.outcome(read), None);
     world.filter = None;
     world.wait_for(
-        "then it is served",
-        |world| matches!(world.workload.outcome(read), Some(Outcome::Read { index }) if *index >= own),
+        "the read is served",
+        |world| matches!(world.workload.outcome(read), Some(Outcome::Read { index }) if *index >= first_own_index),
     );
     world.assert_converges();
 }
 
-/// The same by lease: everybody answers a new leader's heartbeats, and until it has committed something of its term it holds
-/// no lease for all that.
+/// A new leader holds no lease until it commits an entry of its term, even if all followers respond to heartbeats.
 #[test]
-fn l08_a_fresh_leader_has_no_lease_before_an_entry_of_its_term_is_committed() {
+fn l08_new_leader_has_no_lease_before_first_commit() {
     let mut world = World::new(options(3));
     let old = world.leader();
     commit(&mut world, old, 3);
-    eventful();
+    setup_done();
     world.crash(old);
-    no_appends(&mut world);
-    world.wait_for("another one leads", |world| (0..3).any(|node| world.leads(node)));
-    let new = (0..3).find(|node| world.leads(*node)).expect("just seen");
+    drop_appends(&mut world);
+    world.wait_for("a new leader is elected", |world| (0..3).any(|node| world.leads(node)));
+    let new = (0..3).find(|node| world.leads(*node)).expect("ensured by the preceding wait");
     world.run_for(timeout() / 2);
     assert!(world.leads(new) && !world.core(new).is_ready());
-    assert!(!holds(&world, new) && !lease_read(&mut world, new));
+    assert!(!holds_lease(&world, new) && !lease_read(&mut world, new));
     world.filter = None;
-    world.wait_for("then it has one", |world| holds(world, new));
+    world.wait_for("the new leader holds a lease", |world| holds_lease(world, new));
     world.assert_converges();
 }
 
 #[test]
-fn l09_answers_to_an_earlier_round_confirm_no_later_read() {
+fn l09_responses_to_earlier_round_confirm_no_later_read() {
     let mut world = World::fault_free(3, 0);
     let old = world.leader();
     let follower = other_than(&world, &[old]);
@@ -325,7 +341,7 @@ fn l09_answers_to_an_earlier_round_confirm_no_later_read() {
     world.run_for(seconds(1) / 10);
     let early = world.read(old);
     world.run_for(seconds(1) / 100);
-    // What answers the first round arrives; it left before the second read came.
+    // The response to the first round arrives. It was sent before the second read began.
     world.network.cuts.insert((old, follower));
     let late = world.read(old);
     world.release();
@@ -336,18 +352,18 @@ fn l09_answers_to_an_earlier_round_confirm_no_later_read() {
 }
 
 #[test]
-fn l01_nothing_is_appended_while_leadership_moves() {
+fn l01_nothing_is_appended_during_transfer() {
     let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let target = other_than(&world, &[leader]);
-    no_appends(&mut world);
+    drop_appends(&mut world);
     world.propose(leader);
     let transfer = world.transfer_leadership(leader, Some(target));
     let last = world.core(leader).last();
     for _ in 0..100 {
         world.propose(leader);
     }
-    assert_eq!(world.core(leader).last(), last, "refused before the target is compared");
+    assert_eq!(world.core(leader).last(), last, "proposals must be refused while the target catches up");
     assert!(world.coverage["refused: transfer in progress"] >= 100);
     world.filter = None;
     world.wait_for("the transfer ends", |world| world.workload.outcome(transfer).is_some());
@@ -355,13 +371,13 @@ fn l01_nothing_is_appended_while_leadership_moves() {
 }
 
 #[test]
-fn l02_leadership_goes_to_no_learner() {
+fn l02_transfer_to_nonvoter_is_refused() {
     let mut world = World::fault_free(3, 1);
     let leader = world.leader();
     let peer = world.servers[3].peer.clone();
     let add = ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address };
     let added = world.change_membership(leader, add);
-    world.wait_for("it is added", |world| world.workload.outcome(added).is_some());
+    world.wait_for("the server is added", |world| world.workload.outcome(added).is_some());
     let transfer = world.transfer_leadership(leader, Some(3));
     assert_eq!(world.workload.outcome(transfer), Some(&Outcome::Refused(Refusal::InvalidTarget)));
     world.inject(leader, 3, Request::TimeoutNow { term: Some(world.core(leader).term()) });
@@ -371,7 +387,7 @@ fn l02_leadership_goes_to_no_learner() {
 }
 
 #[test]
-fn m14_a_read_that_waits_is_judged_by_the_smaller_quorum() {
+fn m14_pending_read_uses_shrunk_quorum() {
     let mut world = World::fault_free(2, 0);
     let leader = world.leader();
     let other = other_than(&world, &[leader]);
@@ -379,67 +395,78 @@ fn m14_a_read_that_waits_is_judged_by_the_smaller_quorum() {
     world.hold_responses = Some((other, leader));
     let read = world.read(leader);
     world.run_for(seconds(1) / 100);
-    assert_eq!(world.workload.outcome(read), None, "one of two");
+    assert_eq!(world.workload.outcome(read), None, "one of two voters is not a quorum");
     let id = world.servers[other].peer.id.clone();
     world.change_membership(leader, ConfigurationChange::RemoveServer { id });
     world.run_for(seconds(1) / 100);
-    assert!(matches!(world.workload.outcome(read), Some(Outcome::Read { .. })), "one of one");
+    assert!(
+        matches!(world.workload.outcome(read), Some(Outcome::Read { .. })),
+        "the only remaining voter is a quorum"
+    );
     world.assert_converges();
 }
 
-/// A leader that steps down and campaigns again within its old lease: that lease is over, what was answered to the old
-/// term makes none in the new one, and nobody leads beside the new one.
+/// A leader steps down and campaigns again within its old lease. That lease is void, responses from the old term do not
+/// extend the new one, and no other server leads during the new one.
 #[test]
-fn l11_the_lease_of_an_earlier_term_of_its_own_is_over() {
+fn l11_lease_from_earlier_term_is_void() {
     for (leads_again, seed) in [(true, 1), (true, 2), (true, 3), (false, 1), (false, 2), (false, 3)] {
         let (mut world, leader) = {
             let mut world = World::new(Options { seed, ..options(3) });
             let leader = world.leader();
-            world.wait_for("a quorum has answered", |world| holds(world, leader));
+            world.wait_for("the leader holds a lease", |world| holds_lease(world, leader));
             (world, leader)
         };
         let (other, late) = ((leader + 1) % 3, (leader + 2) % 3);
-        // What this one answers from now on comes when the term is over.
+        // From now on, this follower's responses arrive after the term has ended.
         let delay = timeout() / 4;
         world.network.slow.insert((late, leader), delay);
         world.run_for(Config::default().heartbeat_interval * 2);
         assert!(lease_read(&mut world, leader));
-        let old = world.core(leader).lease().expect("just read by it");
+        let old = world.core(leader).lease().expect("the lease that served the read");
         let term = world.core(leader).term();
-        hears_of_a_newer_term(&mut world, leader, other);
+        inject_higher_term(&mut world, leader, other);
         assert!(world.core(leader).term() > term && !world.leads(leader));
-        assert!(world.servers[leader].clock.local(world.now) < old, "by the clock the old lease would last");
-        assert!(!lease_read(&mut world, leader), "but it is not a leader's any more");
-        let again = if leads_again { leader } else { other };
+        assert!(
+            world.servers[leader].clock.local(world.now) < old,
+            "the old lease has not expired by the clock"
+        );
+        assert!(!lease_read(&mut world, leader), "a former leader must not serve lease reads");
+        let candidate = if leads_again { leader } else { other };
         if !leads_again {
-            // It would give its consent, now that it does not lead any more; the third one has promised not to.
+            // Having stepped down, the old leader would grant its vote. The third server has promised not to.
             world.isolate(leader);
         }
-        only_campaigns(&mut world, again);
-        world.step(again, Input::Campaign);
-        // The other one has promised not to within the lease, although it knows no leader any more.
-        assert_eq!(world.core(again).role() != Role::Follower, leads_again);
-        // A candidate has no lease, whatever it had.
-        assert!(!holds(&world, again) || world.leads(again));
-        let led = world.run_until(delay / 2, |world| world.leads(again) && world.core(again).is_ready());
+        allow_only_candidate(&mut world, candidate);
+        world.step(candidate, Input::Campaign);
+        // The other server has promised not to campaign during the lease, although it no longer knows a leader.
+        assert_eq!(world.core(candidate).role() != Role::Follower, leads_again);
+        // A candidate holds no lease, even if it held one before.
+        assert!(!holds_lease(&world, candidate) || world.leads(candidate));
+        let elected =
+            world.run_until(delay / 2, |world| world.leads(candidate) && world.core(candidate).is_ready());
         world.assert_no_failure();
         if leads_again {
-            assert!(led, "those who follow it still grant it the next term");
+            assert!(elected, "the followers must re-elect the same leader");
             world.isolate(leader);
-            let new = world.core(leader).lease().expect("a quorum has answered in the new term");
+            let new = world.core(leader).lease().expect("a quorum has responded in the new term");
             world.run_for(delay);
-            assert_eq!(world.core(leader).lease(), Some(new), "answers to the old term add nothing");
+            assert_eq!(
+                world.core(leader).lease(),
+                Some(new),
+                "responses from the old term must not extend the lease"
+            );
         } else {
-            assert!(!led, "who promised the old leader a lease elects nobody else within it");
+            assert!(!elected, "no other server may be elected during the old lease");
         }
         world.filter = None;
-        world.wait_for("somebody leads in the end", |world| (0..3).any(|node| world.leads(node)));
+        world.wait_for("a leader is elected", |world| (0..3).any(|node| world.leads(node)));
         world.assert_converges();
     }
 }
 
-/// A follower answers from a newer term, as one does that campaigned while it was cut off.
-fn hears_of_a_newer_term(world: &mut World, leader: usize, from: usize) {
+/// Injects a response with a higher term, as from a follower that campaigned while it was partitioned.
+fn inject_higher_term(world: &mut World, leader: usize, from: usize) {
     world.specification.stop();
     let from = world.servers[from].id().clone();
     let response = Response::Append {

@@ -1,5 +1,5 @@
-//! Stories with an exact script, named by the fault catalogue's ids. Every invariant is judged after every event, so most
-//! of them only have to bring the cluster into the situation.
+//! Scripted scenarios, prefixed with the ids of the fault catalogue. Every invariant is checked after every event, so
+//! most scenarios only need to create the situation.
 
 mod autopilot;
 mod baseline;
@@ -45,16 +45,16 @@ fn other_than(world: &World, nodes: &[usize]) -> usize {
     (0..world.servers.len()).find(|node| !nodes.contains(node)).expect("another server")
 }
 
-/// What a story says once its set-up is over. With a defect that spoils even a story in which nothing happens it must fail after
-/// that, and before the cluster is to settle (`defects.rs`).
-const EVENTFUL: &str = "the set-up is over";
+/// Printed when a scenario's setup is complete. With a defect that also fails a baseline scenario, the scenario must
+/// fail after this marker and before the convergence check (`defects.rs`).
+const SETUP_DONE_MARKER: &str = "setup done";
 
-fn eventful() {
-    println!("{EVENTFUL}");
+fn setup_done() {
+    println!("{SETUP_DONE_MARKER}");
 }
 
-/// Whether a change of members is done.
-fn changed(world: &World, request: RequestId) -> bool {
+/// Whether a membership change has completed.
+fn change_completed(world: &World, request: RequestId) -> bool {
     matches!(world.workload.outcome(request), Some(Outcome::Changed { .. }))
 }
 
@@ -62,20 +62,20 @@ const fn is_vote(request: &Request) -> bool {
     matches!(request, Request::PreVote { .. } | Request::Vote { .. })
 }
 
-/// Lets only one server campaign.
-fn only_campaigns(world: &mut World, node: usize) {
+/// Drops the vote and pre-vote requests of all servers but `node`.
+fn allow_only_candidate(world: &mut World, node: usize) {
     world.filter = Some(Box::new(move |from, _, request| from == node || !is_vote(request)));
 }
 
-/// Commits this many commands, one after the other.
+/// Commits `count` commands, one at a time.
 fn commit(world: &mut World, leader: usize, count: u64) {
     for _ in 0..count {
         let value = world.propose(leader);
-        world.wait_for("it commits", |world| world.acknowledged(value));
+        world.wait_for("the write commits", |world| world.acknowledged(value));
     }
 }
 
-/// Lets nothing pass that carries entries.
-fn no_appends(world: &mut World) {
+/// Drops all append requests.
+fn drop_appends(world: &mut World) {
     world.filter = Some(Box::new(|_, _, request| !matches!(request, Request::Append { .. })));
 }

@@ -1,22 +1,22 @@
-//! Changing members.
+//! Single-server membership changes.
 
 use raft::core::{Outcome, Refusal, Request, RequestId};
 use raft::{ConfigurationChange, LogIndex, Suffrage};
 use simulation::options::Options;
 use simulation::world::World;
 
-use crate::{changed, commit, eventful, is_vote, only_campaigns, other_than, seconds};
+use crate::{allow_only_candidate, change_completed, commit, is_vote, other_than, seconds, setup_done};
 
 fn add_nonvoter(world: &mut World, leader: usize, node: usize) -> RequestId {
     let peer = world.servers[node].peer.clone();
     let change = ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address };
     let request = world.change_membership(leader, change);
-    world.wait_for("the addition commits", |world| changed(world, request));
+    world.wait_for("the addition commits", |world| change_completed(world, request));
     request
 }
 
 #[test]
-fn m11_learners_never_count() {
+fn m11_nonvoters_never_count_towards_quorum() {
     let mut world = World::fault_free(3, 4);
     let leader = world.leader();
     for node in 3..7 {
@@ -29,26 +29,26 @@ fn m11_learners_never_count() {
     let value = world.propose(leader);
     let read = world.read(leader);
     world.run_for(seconds(10));
-    assert!(!world.acknowledged(value), "five of seven hold it, but one of three voters");
+    assert!(!world.acknowledged(value), "five of seven servers store it, but only one of three voters");
     assert!(!matches!(world.workload.outcome(read), Some(Outcome::Read { .. })));
     assert_eq!(world.checks.commit.len(), committed);
-    assert!(!(0..7).any(|node| world.leads(node)), "nobody can lead");
+    assert!(!(0..7).any(|node| world.leads(node)), "no server may be leader");
     world.crash(5);
     world.assert_converges();
     let leader = world.leader();
     let id = world.servers[5].peer.id.clone();
     let suffrage = world.core(leader).configuration().server(&id).map(|server| server.suffrage);
-    assert_eq!(suffrage, Some(Suffrage::Nonvoter), "a restarted learner stays one");
+    assert_eq!(suffrage, Some(Suffrage::Nonvoter), "a restarted non-voter must remain one");
 }
 
 #[test]
-fn m01_no_change_before_an_entry_of_the_own_term_is_committed() {
+fn m01_change_is_refused_before_first_commit_of_term() {
     let mut world = World::fault_free(4, 1);
     let old = world.leader();
     world.crash(old);
     world.filter = Some(Box::new(|_, _, request| !matches!(request, Request::Append { .. })));
-    world.wait_for("another one leads", |world| (0..4).any(|node| world.leads(node)));
-    let new = (0..4).find(|node| world.leads(*node)).expect("just seen");
+    world.wait_for("a new leader is elected", |world| (0..4).any(|node| world.leads(node)));
+    let new = (0..4).find(|node| world.leads(*node)).expect("ensured by the preceding wait");
     let peer = world.servers[4].peer.clone();
     let request =
         world.change_membership(new, ConfigurationChange::AddVoter { id: peer.id, address: peer.address });
@@ -56,31 +56,33 @@ fn m01_no_change_before_an_entry_of_the_own_term_is_committed() {
     world.assert_converges();
 }
 
-/// The script of the defect as it was first told, step by step: two leaders change members before either has committed
-/// anything of its own term, and a majority of the one configuration has no server in common with one of the other.
+/// The bug as originally reported, step by step. Two leaders change membership before either has committed an entry of
+/// its own term, so that the two configurations have disjoint majorities.
 #[test]
-fn m01_two_leaders_cannot_take_each_others_majority_away() {
+fn m01_two_leaders_cannot_form_disjoint_majorities() {
     let mut world = World::fault_free(4, 1);
     let s1 = world.leader();
     let (s2, s3, s4, s5) = ((s1 + 1) % 4, (s1 + 2) % 4, (s1 + 3) % 4, 4);
-    // s5 is a member without a vote that has everything.
+    // s5 is an up-to-date non-voter.
     add_nonvoter(&mut world, s1, s5);
     let last = world.core(s1).last();
-    world.wait_for("everybody has that", |world| (0..5).all(|node| world.servers[node].machine.last == last));
+    world.wait_for("all servers apply the change", |world| {
+        (0..5).all(|node| world.servers[node].machine.last == last)
+    });
 
-    // s1 gives s5 a vote, and tells only s5.
+    // s1 promotes s5, and replicates that only to s5.
     world.filter = Some(Box::new(move |_, to, request| to == s5 || !carries_entries(request)));
     let peer = world.servers[s5].peer.clone();
     world.change_membership(s1, ConfigurationChange::AddVoter { id: peer.id, address: peer.address });
-    let given = world.core(s1).last();
-    assert!(given.index > last.index, "it may: it has committed in its term");
-    world.wait_for("s5 has it", |world| world.servers[s5].disk.log.last() == given);
+    let promotion_entry = world.core(s1).last();
+    assert!(promotion_entry.index > last.index, "s1 has committed in its term, so the change is allowed");
+    world.wait_for("s5 stores the promotion", |world| world.servers[s5].disk.log.last() == promotion_entry);
     for other in [s2, s3, s4] {
         world.network.cut(s1, other);
         world.network.cut(s5, other);
     }
 
-    // s2 leads the next term, and takes the vote of s1 before anything of that term is committed. Only s3 hears of it.
+    // s2 leads the next term, and removes s1 before committing an entry of that term. Only s3 receives its entries.
     world.filter = Some(Box::new(move |from, to, request| {
         if carries_entries(request) { (from, to) == (s2, s3) } else { from == s2 || !is_vote(request) }
     }));
@@ -92,7 +94,7 @@ fn m01_two_leaders_cannot_take_each_others_majority_away() {
     let value = world.propose(s2);
     world.run_for(seconds(1) / 2);
 
-    // s2 and s3 are cut off; s1 leads the term after that with s4 and s5, under its own configuration.
+    // s2 and s3 are partitioned. s1 leads the following term with s4 and s5, under its own configuration.
     for (a, b) in [(s2, s4), (s3, s4), (s2, s1), (s3, s1), (s2, s5), (s3, s5)] {
         world.network.cut(a, b);
     }
@@ -100,7 +102,7 @@ fn m01_two_leaders_cannot_take_each_others_majority_away() {
         world.network.cuts.remove(&(s1, node));
         world.network.cuts.remove(&(node, s1));
     }
-    only_campaigns(&mut world, s1);
+    allow_only_candidate(&mut world, s1);
     world.wait_for("s1 leads again and commits", |world| world.leads(s1) && world.core(s1).is_ready());
     commit(&mut world, s1, 3);
     world.assert_converges();
@@ -113,44 +115,44 @@ fn carries_entries(request: &Request) -> bool {
 }
 
 #[test]
-fn m02_a_second_change_waits_for_the_first() {
+fn m02_second_change_is_refused_while_first_is_pending() {
     let mut world = World::fault_free(3, 2);
     let leader = world.leader();
     world.filter = Some(Box::new(|_, _, request| !matches!(request, Request::Append { .. })));
     let (first, second) = (world.servers[3].peer.clone(), world.servers[4].peer.clone());
-    let one = world
+    let first_request = world
         .change_membership(leader, ConfigurationChange::AddVoter { id: first.id, address: first.address });
-    let two = world.change_membership(
+    let second_request = world.change_membership(
         leader,
         ConfigurationChange::AddNonvoter { id: second.id, address: second.address },
     );
-    assert_eq!(world.workload.outcome(one), None);
+    assert_eq!(world.workload.outcome(first_request), None);
     assert!(matches!(
-        world.workload.outcome(two),
+        world.workload.outcome(second_request),
         Some(Outcome::Refused(Refusal::ChangeInProgress { index })) if *index > LogIndex::ZERO
     ));
     world.assert_converges();
 }
 
 #[test]
-fn m08_a_leader_removes_itself_and_steps_down() {
+fn m08_leader_removes_itself_and_steps_down() {
     for voters in [2, 3, 5] {
         let mut world = World::fault_free(voters, 0);
         let leader = world.leader();
         let id = world.servers[leader].peer.id.clone();
         let request = world.change_membership(leader, ConfigurationChange::RemoveServer { id });
-        world.wait_for("the removal commits", |world| changed(world, request));
+        world.wait_for("the removal commits", |world| change_completed(world, request));
         assert!(!world.leads(leader));
-        let heir = world.leader();
-        assert_ne!(heir, leader);
-        let value = world.propose(heir);
-        world.wait_for("the rest goes on", |world| world.acknowledged(value));
+        let successor = world.leader();
+        assert_ne!(successor, leader);
+        let value = world.propose(successor);
+        world.wait_for("the remaining servers commit a write", |world| world.acknowledged(value));
         world.assert_converges();
     }
 }
 
 #[test]
-fn m08_the_last_voter_cannot_be_removed() {
+fn m08_last_voter_cannot_be_removed() {
     let mut world = World::fault_free(1, 1);
     let leader = world.leader();
     add_nonvoter(&mut world, leader, 1);
@@ -160,10 +162,10 @@ fn m08_the_last_voter_cannot_be_removed() {
     world.assert_converges();
 }
 
-/// The removed leader alone holds the entry that removes it, and its vote is needed: it must be able to lead once more
+/// Only the leader stores the entry that removes it, and its vote is needed, so it must be able to lead again
 /// (Raft dissertation, section 4.2.2).
 #[test]
-fn m08_a_leader_that_crashes_over_its_own_removal_leads_again() {
+fn m08_leader_crashing_during_own_removal_is_reelected() {
     for voters in [2, 3] {
         let mut world = World::fault_free(voters, 0);
         let leader = world.leader();
@@ -174,74 +176,81 @@ fn m08_a_leader_that_crashes_over_its_own_removal_leads_again() {
         let id = world.servers[leader].peer.id.clone();
         world.change_membership(leader, ConfigurationChange::RemoveServer { id });
         let written = world.core(leader).last();
-        world.wait_for("it is durable there", |world| world.servers[leader].disk.log.last() == written);
+        world.wait_for("the entries are durable", |world| world.servers[leader].disk.log.last() == written);
         world.crash(leader);
         world.assert_converges();
     }
 }
 
-/// A change that is on one disk only, and never committed: it is in force after a restart, until the next leader undoes it.
+/// An uncommitted change on a single disk is in effect after a restart, until the next leader truncates it.
 #[test]
-fn d10_a_restart_finds_the_last_configuration_of_the_log_committed_or_not() {
+fn d10_restart_uses_latest_configuration_even_if_uncommitted() {
     let mut world = World::fault_free(3, 0);
     let old = world.leader();
     let id = world.servers[other_than(&world, &[old])].id().clone();
     world.isolate(old);
-    eventful();
+    setup_done();
     world.change_membership(old, ConfigurationChange::RemoveServer { id: id.clone() });
     let last = world.core(old).last();
-    world.wait_for("the change is on the disk", |world| world.servers[old].disk.log.last() == last);
+    world.wait_for("the change is durable", |world| world.servers[old].disk.log.last() == last);
     world.crash(old);
     world.start(old);
     assert_eq!(world.core(old).configuration_index(), last.index);
-    assert!(last.index > world.core(old).commit_index(), "nobody has committed it");
-    assert!(!world.core(old).configuration().is_voter(&id), "not the last committed one");
-    world.wait_for("another one leads", |world| (0..3).any(|node| node != old && world.leads(node)));
-    let new = (0..3).find(|node| *node != old && world.leads(*node)).expect("just seen");
+    assert!(last.index > world.core(old).commit_index(), "the change must be uncommitted");
+    assert!(
+        !world.core(old).configuration().is_voter(&id),
+        "the uncommitted configuration must be in effect"
+    );
+    world.wait_for("a new leader is elected", |world| (0..3).any(|node| node != old && world.leads(node)));
+    let new = (0..3).find(|node| *node != old && world.leads(*node)).expect("ensured by the preceding wait");
     commit(&mut world, new, 1);
     world.network.heal();
     let last = world.core(new).last();
-    world.wait_for("the change is undone", |world| world.servers[old].disk.log.last() == last);
+    world.wait_for("the change is truncated", |world| world.servers[old].disk.log.last() == last);
     world.crash(old);
     world.start(old);
-    assert!(world.core(old).configuration().is_voter(&id), "what was undone does not come back");
+    assert!(world.core(old).configuration().is_voter(&id), "the truncated change must not return");
     world.assert_converges();
 }
 
 #[test]
-fn m13_m18_a_change_of_an_isolated_leader_is_undone() {
+fn m13_m18_change_by_isolated_leader_is_undone() {
     let mut world = World::fault_free(3, 1);
     let old = world.leader();
     let kept = other_than(&world, &[old]);
     world.isolate(old);
     let id = world.servers[kept].peer.id.clone();
     let lost = world.change_membership(old, ConfigurationChange::RemoveServer { id: id.clone() });
-    world.wait_for("another one leads", |world| (0..3).any(|node| node != old && world.leads(node)));
-    let new = (0..3).find(|node| *node != old && world.leads(*node)).expect("just seen");
-    world.wait_for("it can change members", |world| world.core(new).is_ready());
+    world.wait_for("a new leader is elected", |world| (0..3).any(|node| node != old && world.leads(node)));
+    let new = (0..3).find(|node| *node != old && world.leads(*node)).expect("ensured by the preceding wait");
+    world.wait_for("the new leader is ready", |world| world.core(new).is_ready());
     add_nonvoter(&mut world, new, 3);
     world.assert_converges();
     assert_eq!(world.workload.outcome(lost), Some(&Outcome::Refused(Refusal::LeadershipLost)));
     assert!(world.core(old).configuration().is_voter(&id));
 }
 
-/// The newest configuration is truncated, and no other comes after it: the one before is in force again, and is what a
-/// restart finds.
+/// The latest configuration is truncated and no other follows. The previous one applies again, also after a restart.
 #[test]
-fn m18_when_the_newest_configuration_is_truncated_the_one_before_is_in_force() {
+fn m18_truncation_restores_previous_configuration() {
     let mut world = World::fault_free(3, 0);
     let old = world.leader();
     let kept = other_than(&world, &[old]);
     world.isolate(old);
     let id = world.servers[kept].peer.id.clone();
     world.change_membership(old, ConfigurationChange::RemoveServer { id: id.clone() });
-    assert!(!world.core(old).configuration().is_voter(&id), "in force where it was appended");
-    world.wait_for("another one leads", |world| (0..3).any(|node| node != old && world.leads(node)));
-    let new = (0..3).find(|node| *node != old && world.leads(*node)).expect("just seen");
-    world.wait_for("it commits", |world| world.core(new).is_ready());
+    assert!(
+        !world.core(old).configuration().is_voter(&id),
+        "a configuration takes effect when it is appended"
+    );
+    world.wait_for("a new leader is elected", |world| (0..3).any(|node| node != old && world.leads(node)));
+    let new = (0..3).find(|node| *node != old && world.leads(*node)).expect("ensured by the preceding wait");
+    world.wait_for("the new leader is ready", |world| world.core(new).is_ready());
     world.network.heal();
     let last = world.core(new).last();
-    world.wait_for("the old leader has the new history", |world| world.servers[old].disk.log.last() == last);
+    world.wait_for("the old leader has the new leader's log", |world| {
+        world.servers[old].disk.log.last() == last
+    });
     assert_eq!(world.core(old).configuration(), world.core(new).configuration());
     world.crash(old);
     world.start(old);
@@ -250,7 +259,7 @@ fn m18_when_the_newest_configuration_is_truncated_the_one_before_is_in_force() {
 }
 
 #[test]
-fn a_fresh_learner_is_brought_up_by_a_snapshot_and_promoted() {
+fn new_nonvoter_catches_up_by_snapshot_and_is_promoted() {
     let mut options = Options::fault_free(3, 1);
     options.snapshot_every = 20;
     options.config.trailing_logs = 0;
@@ -258,7 +267,7 @@ fn a_fresh_learner_is_brought_up_by_a_snapshot_and_promoted() {
     let leader = world.leader();
     for _ in 0..100 {
         let value = world.propose(leader);
-        world.wait_for("it commits", |world| world.acknowledged(value));
+        world.wait_for("the write commits", |world| world.acknowledged(value));
     }
     assert!(world.servers[leader].log.base.index > LogIndex(50), "the log is compacted");
     add_nonvoter(&mut world, leader, 3);
@@ -270,34 +279,38 @@ fn a_fresh_learner_is_brought_up_by_a_snapshot_and_promoted() {
         leader,
         ConfigurationChange::AddVoter { id: peer.id.clone(), address: peer.address },
     );
-    world.wait_for("the promotion commits", |world| changed(world, request));
+    world.wait_for("the promotion commits", |world| change_completed(world, request));
     world.crash(other_than(&world, &[leader, 3]));
     world.crash(
         (0..3).rev().find(|node| *node != leader && world.servers[*node].is_up()).expect("one is left"),
     );
     let value = world.propose(leader);
     world.run_for(seconds(1) / 10);
-    assert!(!world.acknowledged(value), "two of four are no quorum");
+    assert!(!world.acknowledged(value), "two of four are not a quorum");
     world.assert_converges();
     assert!(world.core(3).configuration().is_voter(&peer.id));
 }
 
-/// Found in seed 101 of the swarm, where the address that was asked for was another cluster's.
+/// Found by seed 101 of the swarm, where the requested address belonged to another cluster.
 #[test]
-fn m12_a_server_that_moves_while_it_catches_up_gets_its_vote_where_it_is() {
+fn m12_server_moving_during_catch_up_keeps_new_address() {
     let mut world = World::fault_free(1, 1);
     let old = world.servers[1].peer.address.clone();
     world.crash(1);
-    let vote = world.add_voter(0, 1);
+    let promotion = world.add_voter(0, 1);
     world.run_for(seconds(1) / 100);
     world.set_address(1, "elsewhere:7000");
     world.start(1);
     let peer = world.servers[1].peer.clone();
     let moved = ConfigurationChange::AddNonvoter { id: peer.id.clone(), address: peer.address.clone() };
     let moved = world.change_membership(0, moved);
-    world.wait_for("it has moved", |world| changed(world, moved));
-    world.wait_for("it votes", |world| changed(world, vote));
+    world.wait_for("the address change commits", |world| change_completed(world, moved));
+    world.wait_for("the server is promoted", |world| change_completed(world, promotion));
     let member = world.core(0).configuration().server(&peer.id).cloned().expect("a member");
-    assert_eq!((member.address, member.suffrage), (peer.address, Suffrage::Voter), "it was at {old:?}");
+    assert_eq!(
+        (member.address, member.suffrage),
+        (peer.address, Suffrage::Voter),
+        "the old address was {old:?}"
+    );
     world.assert_converges();
 }

@@ -15,7 +15,7 @@ const SLOW: Duration = Duration::from_millis(200);
 const TRANSFERS: &str = "autopilot: transfers";
 const SWAPS: &str = "autopilot: swaps for live voters";
 
-/// Three voters and some standbys, after they have settled.
+/// Three voters and some standbys, in a steady state.
 fn idle_cluster(standbys: usize) -> World {
     let mut policies = Policies::default();
     policies.target = Some(3);
@@ -32,12 +32,12 @@ fn idle_cluster(standbys: usize) -> World {
     world
 }
 
-fn set_link(world: &mut World, a: usize, b: usize) {
+fn slow_down_link(world: &mut World, a: usize, b: usize) {
     world.network.slow.extend([((a, b), SLOW / 2), ((b, a), SLOW / 2)]);
 }
 
-/// Checks that another server leads within a minute, and that it still does much later.
-fn moves_once(world: &mut World, old: usize) -> usize {
+/// Asserts that another server leads within a minute, and still does much later.
+fn assert_leadership_moves_once(world: &mut World, old: usize) -> usize {
     world.run_for(seconds(60));
     let new = world.leader();
     let term = world.core(new).term();
@@ -49,41 +49,41 @@ fn moves_once(world: &mut World, old: usize) -> usize {
 
 #[test]
 #[ignore = "slow"]
-fn leadership_leaves_a_slow_disk_every_time() {
+fn leadership_leaves_slow_disk_every_time() {
     let mut world = idle_cluster(0);
     for _ in 0..3 {
         let old = world.leader();
         world.options.conditions = Conditions::default();
         world.options.conditions.syncs[old] = SLOW;
-        moves_once(&mut world, old);
+        assert_leadership_moves_once(&mut world, old);
     }
 }
 
 #[test]
 #[ignore = "slow"]
-fn leadership_leaves_a_slow_link() {
+fn leadership_leaves_slow_link() {
     let mut world = idle_cluster(0);
     let old = world.leader();
     let mut conditions = Conditions { round_trip: SLOW, ..Conditions::default() };
     conditions.regions[old] = 1;
     world.options.conditions = conditions;
-    (0..3).filter(|other| *other != old).for_each(|other| set_link(&mut world, old, other));
-    moves_once(&mut world, old);
+    (0..3).filter(|other| *other != old).for_each(|other| slow_down_link(&mut world, old, other));
+    assert_leadership_moves_once(&mut world, old);
 }
 
 #[test]
 #[ignore = "slow"]
-fn leadership_moves_to_the_voter_that_reaches_all() {
+fn leadership_moves_to_fully_connected_voter() {
     let mut world = idle_cluster(0);
     let old = world.leader();
-    let unreached = other_than(&world, &[old]);
-    world.network.cut(old, unreached);
-    assert_eq!(moves_once(&mut world, old), other_than(&world, &[old, unreached]));
+    let unreachable = other_than(&world, &[old]);
+    world.network.cut(old, unreachable);
+    assert_eq!(assert_leadership_moves_once(&mut world, old), other_than(&world, &[old, unreachable]));
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_slow_voter_is_swapped_once() {
+fn slow_voter_is_swapped_once() {
     let mut world = idle_cluster(1);
     let leader = world.leader();
     let slow = other_than(&world, &[leader]);
@@ -100,7 +100,7 @@ fn nothing_moves_when_all_are_slow() {
     let leader = world.leader();
     let before = (world.core(leader).term(), world.core(leader).configuration_index());
     world.options.conditions = Conditions::uniform(SLOW * 3, SLOW);
-    (0..4).for_each(|a| (0..a).for_each(|b| set_link(&mut world, a, b)));
+    (0..4).for_each(|a| (0..a).for_each(|b| slow_down_link(&mut world, a, b)));
     world.run_for(seconds(180));
     assert_eq!((world.core(leader).term(), world.core(leader).configuration_index()), before);
 }

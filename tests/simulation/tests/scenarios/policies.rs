@@ -1,4 +1,4 @@
-//! Autopilot under ready-made policies that move votes about: a voter in each zone, and an upgrade to newer servers.
+//! Autopilot with the built-in policies that move votes: one voter per zone, and upgrades to newer servers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,30 +11,32 @@ use simulation::world::World;
 
 use crate::{commit, seconds};
 
-/// A cluster with these policies, its servers spread over so many zones.
-fn governed(voters: usize, spares: usize, policies: Policies, zones: usize) -> World {
+/// A cluster with these policies, whose servers are spread over `zones` zones.
+fn cluster_with_policies(voters: usize, spares: usize, policies: Policies, zones: usize) -> World {
     let policy = Policy::Builtin(Arc::new(BuiltinPolicies { policies, zones }));
     World::with_autopilot(voters, spares, |settings| settings.policy = policy)
 }
 
-/// How many vote in each zone.
-fn by_zone(world: &World, zones: usize) -> Vec<usize> {
+/// The number of voters in each zone.
+fn voters_by_zone(world: &World, zones: usize) -> Vec<usize> {
     let in_zone = |zone: usize| (zone..world.servers.len()).step_by(zones);
     (0..zones).map(|zone| in_zone(zone).filter(|node| world.is_voter(*node)).count()).collect()
 }
 
-/// Whether an odd number votes, and somebody in each zone but the lost one.
+/// Whether the voter count is odd and every zone but the lost one has a voter.
 fn is_spread(world: &World, zones: usize, lost: Option<usize>) -> bool {
-    let voters = by_zone(world, zones);
-    let right = |(zone, voters): (usize, &usize)| (*voters > 0) == (lost != Some(zone));
-    voters.iter().sum::<usize>() == zones | 1 && voters.iter().enumerate().all(right)
+    let voters = voters_by_zone(world, zones);
+    let as_expected = |(zone, voters): (usize, &usize)| (*voters > 0) == (lost != Some(zone));
+    voters.iter().sum::<usize>() == zones | 1 && voters.iter().enumerate().all(as_expected)
 }
 
-/// Zones with so many servers each, the votes where the policy wants them.
-fn zoned(zones: usize, each: usize) -> World {
-    let mut world = governed(zones, zones * (each - 1), Zones::default().into(), zones);
-    world.wait_for("all are members", |world| (0..zones * each).all(|node| world.suffrage(node).is_some()));
-    world.wait_for("each zone votes", |world| is_spread(world, zones, None));
+/// `zones` zones of `per_zone` servers, with the voters placed by the policy.
+fn zoned_cluster(zones: usize, per_zone: usize) -> World {
+    let mut world = cluster_with_policies(zones, zones * (per_zone - 1), Zones::default().into(), zones);
+    world.wait_for("all are members", |world| {
+        (0..zones * per_zone).all(|node| world.suffrage(node).is_some())
+    });
+    world.wait_for("each zone has a voter", |world| is_spread(world, zones, None));
     world
 }
 
@@ -42,43 +44,44 @@ fn in_zone(world: &World, zones: usize, zone: usize) -> Vec<usize> {
     (zone..world.servers.len()).step_by(zones).collect()
 }
 
-/// A zone is lost for long enough to be taken out, but for the server that keeps its place, and comes back.
-fn made_up_for(mut world: World, zones: usize, lost: usize) {
+/// A zone is down until all its servers but one placeholder are removed, and then returns.
+fn lose_and_restore_zone(mut world: World, zones: usize, lost: usize) {
     let down = in_zone(&world, zones, lost);
     down.iter().for_each(|node| world.crash(*node));
-    world.wait_for("others vote in its place", |world| is_spread(world, zones, Some(lost)));
+    world.wait_for("other zones replace the lost voter", |world| is_spread(world, zones, Some(lost)));
     let leader = world.leader();
     commit(&mut world, leader, 1);
     let members = |world: &World| down.iter().filter(|node| world.suffrage(**node).is_some()).count();
-    world.wait_for("its other servers are out", |world| members(world) == 1);
+    world.wait_for("the zone's other servers are removed", |world| members(world) == 1);
     world.run_for(seconds(5));
     assert_eq!(members(&world), 1);
-    assert!(is_spread(&world, zones, Some(lost)), "{:?}", by_zone(&world, zones));
+    assert!(is_spread(&world, zones, Some(lost)), "{:?}", voters_by_zone(&world, zones));
     down.iter().for_each(|node| world.start(*node));
-    world.wait_for("it votes again", |world| is_spread(world, zones, None));
+    world.wait_for("the zone has a voter again", |world| is_spread(world, zones, None));
     world.assert_converges();
-    assert!(is_spread(&world, zones, None), "{:?}", by_zone(&world, zones));
+    assert!(is_spread(&world, zones, None), "{:?}", voters_by_zone(&world, zones));
 }
 
 #[test]
-fn another_zone_makes_up_for_a_lost_one_until_it_is_back() {
-    (0..3).for_each(|lost| made_up_for(zoned(3, 2), 3, lost));
+fn lost_zone_is_compensated_until_it_returns() {
+    (0..3).for_each(|lost| lose_and_restore_zone(zoned_cluster(3, 2), 3, lost));
 }
 
 #[test]
 #[ignore = "slow"]
-fn an_even_number_of_zones_has_an_odd_number_of_voters_also_while_one_is_lost() {
-    (0..4).for_each(|lost| made_up_for(zoned(4, 2), 4, lost));
+fn even_zone_count_keeps_odd_voter_count() {
+    (0..4).for_each(|lost| lose_and_restore_zone(zoned_cluster(4, 2), 4, lost));
 }
 
-/// The zone with one voter of three can be done without. Without the other nothing can be decided, and no vote moves.
+/// The cluster survives losing the zone with one of the three voters. Losing the other zone loses quorum, and no vote
+/// moves.
 #[test]
-fn of_two_zones_the_larger_is_waited_for_and_costs_nobody_the_vote() {
-    let world = zoned(2, 3);
-    let smaller = usize::from(by_zone(&world, 2)[1] == 1);
-    made_up_for(world, 2, smaller);
-    let mut world = zoned(2, 3);
-    let voters = by_zone(&world, 2);
+fn losing_larger_of_two_zones_moves_no_vote() {
+    let world = zoned_cluster(2, 3);
+    let smaller = usize::from(voters_by_zone(&world, 2)[1] == 1);
+    lose_and_restore_zone(world, 2, smaller);
+    let mut world = zoned_cluster(2, 3);
+    let voters = voters_by_zone(&world, 2);
     let larger = usize::from(voters[1] == 2);
     let down = in_zone(&world, 2, larger);
     world.run_for(seconds(1));
@@ -89,40 +92,40 @@ fn of_two_zones_the_larger_is_waited_for_and_costs_nobody_the_vote() {
     assert!(!(0..6).any(|node| world.leads(node)));
     down.iter().for_each(|node| world.start(*node));
     world.leader();
-    assert_eq!(by_zone(&world, 2), voters);
+    assert_eq!(voters_by_zone(&world, 2), voters);
     world.assert_converges();
-    assert_eq!(by_zone(&world, 2), voters);
+    assert_eq!(voters_by_zone(&world, 2), voters);
 }
 
-/// In the midst of an upgrade to three new servers another one is elected, and its application cannot tell yet who runs what.
+/// During an upgrade to three new servers, a new leader is elected whose application does not know the versions yet.
 #[test]
-fn after_an_election_nobody_loses_a_vote_until_it_is_known_who_runs_what() {
-    let mut world = governed(3, 3, Upgrade::default().into(), 1);
+fn no_demotion_after_election_until_versions_are_known() {
+    let mut world = cluster_with_policies(3, 3, Upgrade::default().into(), 1);
     world.fleet.versions = (0..6).map(|node| (node, if node < 3 { 1 } else { 2 })).collect();
-    world.wait_for("a new one votes", |world| (3..6).any(|node| world.is_voter(node)));
+    world.wait_for("a new server is promoted", |world| (3..6).any(|node| world.is_voter(node)));
     let versions = std::mem::take(&mut world.fleet.versions);
     let old = world.leader();
     world.crash(old);
-    world.wait_for("another one leads", |world| (0..6).any(|node| node != old && world.leads(node)));
+    world.wait_for("a new leader is elected", |world| (0..6).any(|node| node != old && world.leads(node)));
     world.start(old);
     world.leader();
     let voters: Vec<usize> = (0..6).filter(|node| world.is_voter(*node)).collect();
     world.run_for(seconds(10));
     assert!(voters.iter().all(|node| world.is_voter(*node)));
     world.fleet.versions = versions;
-    let moved = |world: &World| (0..6).all(|node| world.is_voter(node) == (node >= 3));
-    world.wait_for("the new ones vote, and nobody else", moved);
+    let upgraded = |world: &World| (0..6).all(|node| world.is_voter(node) == (node >= 3));
+    world.wait_for("only the new servers are voters", upgraded);
     world.assert_converges();
-    assert!(moved(&world) && world.leader() >= 3);
+    assert!(upgraded(&world) && world.leader() >= 3);
 }
 
-/// Servers restart one after the other with newer software, although the policy expects new ones beside them.
+/// Servers restart one at a time with a newer version, although the policy expects additional new servers.
 #[test]
 #[ignore = "slow"]
-fn an_upgrade_in_place_costs_nobody_the_vote() {
+fn in_place_upgrade_demotes_no_voter() {
     for count in [3, 4, 5] {
         for pause in [500, 1_500, 3_000, 6_000] {
-            let mut world = governed(count, 0, Upgrade::default().into(), 1);
+            let mut world = cluster_with_policies(count, 0, Upgrade::default().into(), 1);
             world.fleet.versions = (0..count).map(|node| (node, 1)).collect();
             world.run_for(seconds(3));
             for node in 0..count {
@@ -132,7 +135,7 @@ fn an_upgrade_in_place_costs_nobody_the_vote() {
                 world.start(node);
                 world.run_for(Duration::from_millis(pause));
             }
-            world.wait_for("everybody votes", |world| (0..count).all(|node| world.is_voter(node)));
+            world.wait_for("all servers are voters", |world| (0..count).all(|node| world.is_voter(node)));
             let leader = world.leader();
             commit(&mut world, leader, 1);
             assert_eq!(world.count("autopilot: demotions"), 0);
@@ -141,11 +144,11 @@ fn an_upgrade_in_place_costs_nobody_the_vote() {
     }
 }
 
-/// In the first two runs, an even number of old servers vote when the takeover begins. In the third, zones and regions overlap
-/// so that only one set of new servers covers both.
+/// In the first two runs, the number of old voters is even when the takeover begins. In the third, zones and regions
+/// overlap so that only one set of new servers covers both.
 #[test]
 #[ignore = "slow"]
-fn a_takeover_replaces_every_old_voter_and_finds_the_servers_that_cover_all_domains() {
+fn takeover_replaces_all_voters_and_covers_all_domains() {
     for seed in [2_612_252_484, 2_612_252_533, 2_612_250_787] {
         let failure = run(Options::with_policies(seed, 6_000)).failure;
         assert!(failure.is_none(), "seed {seed}: {failure:?}");
@@ -153,7 +156,7 @@ fn a_takeover_replaces_every_old_voter_and_finds_the_servers_that_cover_all_doma
 }
 
 #[test]
-fn an_old_voter_stays_while_the_leader_of_the_new_version_is_unhealthy() {
+fn old_voter_stays_while_upgraded_leader_is_unhealthy() {
     let failure = run(Options::with_policies(2_612_281_527, 6_000)).failure;
     assert!(failure.is_none(), "{failure:?}");
 }

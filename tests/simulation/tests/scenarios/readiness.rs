@@ -1,5 +1,5 @@
-//! An application that decides on what its leader shows (catalogue L12): autopilot on a server that does not lead any more, and
-//! does not know it, changes nothing.
+//! An application that acts on its leader's view (catalogue L12). Autopilot changes nothing on a server that has lost
+//! leadership without knowing it.
 
 use std::time::Duration;
 
@@ -8,17 +8,17 @@ use simulation::world::World;
 
 use crate::{other_than, seconds};
 
-/// A joiner is about to get its vote when the leader, with the joiner on its side, is cut off from the others. It looks
-/// once more before it steps down: what it sees is old, and its step reaches nobody who counts.
+/// A new server is about to be promoted when it and the leader are partitioned from the others. Autopilot runs another
+/// round on stale data before the leader steps down, and its step reaches no other voter.
 #[test]
-fn l12_what_a_deposed_leader_still_decides_changes_no_member() {
+fn l12_deposed_leader_decisions_change_no_member() {
     let mut decided = 0;
-    for early in 0..20 {
+    for offset in 0..20 {
         let mut world =
             World::with_autopilot(3, 1, |settings| settings.reconcile_interval = Duration::from_millis(200));
-        world.wait_for("the joiner is a member", |world| world.suffrage(3).is_some());
-        // Two seconds are its probation: somewhere before their end.
-        world.run_for(Duration::from_millis(1100 + 50 * early));
+        world.wait_for("the new server is a member", |world| world.suffrage(3).is_some());
+        // Stop at varying points before the two-second probation ends.
+        world.run_for(Duration::from_millis(1100 + 50 * offset));
         let old = world.leader();
         if world.is_voter(3) {
             continue;
@@ -29,41 +29,48 @@ fn l12_what_a_deposed_leader_still_decides_changes_no_member() {
             world.network.cut(old, *other);
             world.network.cut(3, *other);
         }
-        // Reads at it are confirmed by nobody.
+        // No quorum confirms reads on the old leader.
         let read = world.read(old);
-        world.wait_for("another one leads", |world| others.iter().any(|node| world.leads(*node)));
-        world.wait_for("the old one steps down", |world| !world.leads(old));
-        let tried = world.core(old).configuration_index() > before;
-        decided += u32::from(tried);
-        assert!(!matches!(world.workload.outcome(read), Some(Outcome::Read { .. })), "it was served");
-        assert_eq!(world.count("autopilot: promotions"), 0, "what it decided is not done");
-        let new = *others.iter().find(|node| world.leads(**node)).expect("just seen");
+        world.wait_for("a new leader is elected", |world| others.iter().any(|node| world.leads(*node)));
+        world.wait_for("the old leader steps down", |world| !world.leads(old));
+        let attempted = world.core(old).configuration_index() > before;
+        decided += u32::from(attempted);
+        assert!(
+            !matches!(world.workload.outcome(read), Some(Outcome::Read { .. })),
+            "the deposed leader served a read"
+        );
+        assert_eq!(
+            world.count("autopilot: promotions"),
+            0,
+            "the deposed leader's promotion must not complete"
+        );
+        let new = *others.iter().find(|node| world.leads(**node)).expect("ensured by the preceding wait");
         assert!(!world.core(new).configuration().is_voter(world.servers[3].id()));
         world.network.heal();
-        world.wait_for("the new leader gives the vote, by what it saw itself", |world| {
+        world.wait_for("the new leader promotes the server itself", |world| {
             world.is_voter(3) && world.count("autopilot: promotions") == 1
         });
         world.assert_converges();
     }
-    assert!(decided > 0, "some leader did decide after it was cut off");
+    assert!(decided > 0, "expected some leader to decide after the partition");
 }
 
-/// The application of a leader hangs over what was committed: reads there wait, and autopilot looks at the members that Raft
-/// itself knows, not at what the application has applied.
+/// The leader's application hangs while applying committed entries. Reads wait, but autopilot uses Raft's own
+/// configuration, not the applied state.
 #[test]
-fn l12_reads_wait_for_an_application_that_hangs_and_members_are_looked_after_all_the_same() {
+fn l12_hung_application_blocks_reads_but_not_autopilot() {
     let mut world = World::with_autopilot(3, 0, |_| {});
     let leader = world.leader();
     world.options.apply_time = seconds(20);
     let value = world.propose(leader);
     let committed = world.core(leader).last().index;
-    world.wait_for("it is committed and not applied", |world| {
+    world.wait_for("the write is committed but not applied", |world| {
         world.core(leader).commit_index() >= committed && world.servers[leader].machine.last.index < committed
     });
     let read = world.read(leader);
     let dead = other_than(&world, &[leader]);
     world.terminate(dead);
-    world.wait_for("the dead voter is taken out", |world| {
+    world.wait_for("the dead voter is removed", |world| {
         world.servers[leader]
             .core
             .as_ref()
@@ -74,7 +81,7 @@ fn l12_reads_wait_for_an_application_that_hangs_and_members_are_looked_after_all
         assert!(!world.acknowledged(value));
         assert!(!world.servers[leader].pending_reads.is_empty() || world.workload.outcome(read).is_none());
     }
-    world.wait_for("in the end it is served", |world| {
+    world.wait_for("the read and the write complete", |world| {
         matches!(world.workload.outcome(read), Some(Outcome::Read { .. })) && world.acknowledged(value)
     });
     world.options.apply_time = Duration::ZERO;

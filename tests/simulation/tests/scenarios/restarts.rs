@@ -1,4 +1,4 @@
-//! Servers that start again: the state machine is made anew from what is durable (catalogue D13).
+//! Restarts, which rebuild the state machine from durable state (catalogue D13).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,27 +7,26 @@ use raft::EntryId;
 use simulation::options::Options;
 use simulation::world::World;
 
-use crate::{commit, eventful, other_than};
+use crate::{commit, other_than, setup_done};
 
-/// A cluster that takes a snapshot every four entries, whose state machines take their time.
-fn applying(voters: usize) -> World {
+/// A cluster with slow state machines that takes a snapshot every four entries.
+fn slow_applying_cluster(voters: usize) -> World {
     let mut options = Options::fault_free(voters, 0);
     options.snapshot_every = 4;
     options.config.trailing_logs = 1;
-    // A leader has no room for much that a follower is still to read, so snapshots are sent.
+    // The leader can retain little log for a lagging follower, so snapshots are sent.
     options.config.log_bytes_max = 1000;
     options.apply_time = Duration::from_millis(2);
     World::new(options)
 }
 
-/// Lets this many events happen to commands that are on their way, kills a server and starts it again. False once there
-/// was nothing left to be interrupted.
-fn interrupted_after(steps: u64, voters: usize, leader_dies: bool) -> bool {
-    let mut world = applying(voters);
+/// Restarts a server `steps` events after a batch of proposals. Returns false if there was no work left to interrupt.
+fn restart_after(steps: u64, voters: usize, crash_leader: bool) -> bool {
+    let mut world = slow_applying_cluster(voters);
     let leader = world.leader();
-    let subject = if leader_dies { leader } else { other_than(&world, &[leader]) };
+    let subject = if crash_leader { leader } else { other_than(&world, &[leader]) };
     commit(&mut world, leader, 6);
-    eventful();
+    setup_done();
     for _ in 0..6 {
         world.propose(leader);
     }
@@ -42,29 +41,29 @@ fn interrupted_after(steps: u64, voters: usize, leader_dies: bool) -> bool {
     world.start(subject);
     let server = &world.servers[subject];
     let snapshot = server.disk.newest_snapshot().map_or(EntryId::default(), |snapshot| snapshot.meta.last);
-    assert_eq!(server.machine.last, snapshot, "the state is the snapshot's, and names its last entry");
+    assert_eq!(server.machine.last, snapshot, "the state machine must restart at the snapshot's last entry");
     let leader = world.leader();
     let last = world.core(leader).last().index;
     world.wait_for("the restarted server catches up", |world| {
         world.servers[subject].machine.last.index >= last
     });
     let machine = &world.servers[subject].machine;
-    assert!(machine.values.starts_with(&before), "what was applied before is applied again, in that order");
-    let once: BTreeSet<u64> = machine.values.iter().copied().collect();
-    assert_eq!(once.len(), machine.values.len(), "a command was applied twice: {:?}", machine.values);
+    assert!(machine.values.starts_with(&before), "the same commands must be reapplied in the same order");
+    let distinct: BTreeSet<u64> = machine.values.iter().copied().collect();
+    assert_eq!(distinct.len(), machine.values.len(), "a command was applied twice: {:?}", machine.values);
     world.assert_converges();
     busy
 }
 
 #[test]
 #[ignore = "slow"]
-fn d13_a_restart_at_any_moment_applies_everything_once() {
-    for (voters, leader_dies) in [(1, true), (3, true), (3, false)] {
+fn d13_restart_at_any_event_applies_each_entry_once() {
+    for (voters, crash_leader) in [(1, true), (3, true), (3, false)] {
         let mut steps = 0;
-        while interrupted_after(steps, voters, leader_dies) {
+        while restart_after(steps, voters, crash_leader) {
             steps += 1;
-            assert!(steps < 1000, "it never comes to rest");
+            assert!(steps < 1000, "the server never becomes idle");
         }
-        assert!(steps > 5, "there are moments to die at: {steps}");
+        assert!(steps > 5, "too few crash points: {steps}");
     }
 }

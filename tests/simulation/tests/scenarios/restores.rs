@@ -1,110 +1,115 @@
-//! Restores that reach some servers, are never decided, and whose leader fails.
+//! Restores that reach only some servers and are never decided, because their leader fails.
 
 use raft::LogIndex;
 use raft::core::Request;
 use simulation::options::Options;
 use simulation::world::World;
 
-use crate::{commit, eventful, no_appends, other_than, seconds};
+use crate::{commit, drop_appends, other_than, seconds, setup_done};
 
-/// A restore and the server that holds nothing else, and whoever goes on without it.
+/// A cluster in which one reachable server has an undecided restore and the other does not.
 struct Undecided {
     world: World,
-    /// It lacks the restore and has an entry of a newer term.
-    without: usize,
-    /// It has the restore, and so had its leader, which is cut off.
-    left: usize,
-    /// Where the restore stands.
-    at: LogIndex,
+    /// Lacks the restore, and has an entry of a newer term.
+    without_restore: usize,
+    /// Has the restore, as does its former leader, which is isolated.
+    with_restore: usize,
+    /// The log index of the restore.
+    restore_index: LogIndex,
 }
 
-const LEFT: &str = "restores abandoned for the leader's shorter state";
+const ABANDONED: &str = "restores abandoned for the leader's shorter state";
 
-/// Of three servers, a leader restores alone; another is elected and tells nobody of its first entry; the restoring one comes back,
-/// leads again, and gives the third the restore, but nothing after it. Then it is cut off for good.
+/// An isolated leader of three restores a backup. Another server is elected but replicates nothing. The first leader is
+/// re-elected, sends the third server the restore but nothing after it, and is then isolated again.
 fn undecided(behind: u64) -> Undecided {
     let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let others: Vec<usize> = (0..3).filter(|node| *node != leader).collect();
     commit(&mut world, leader, 5);
-    let number = world.back_up(leader);
+    let backup = world.back_up(leader);
     commit(&mut world, leader, behind);
     world.run_for(seconds(1));
     world.isolate(leader);
-    let at = LogIndex(world.core(leader).last().index.0 + 20);
-    world.restore_backup(leader, number, at);
-    world.wait_for("it takes the backup over", |world| world.count("restores adopted by a leader") > 0);
-    let at = world.core(leader).last().index.previous();
-    no_appends(&mut world);
-    world.wait_for("another leads", |world| others.iter().any(|node| world.leads(*node)));
-    let without = others.into_iter().find(|node| world.leads(*node)).expect("it does");
-    let left = other_than(&world, &[leader, without]);
-    assert!(world.core(without).last() > world.core(left).last());
+    let restore_index = LogIndex(world.core(leader).last().index.0 + 20);
+    world.restore_backup(leader, backup, restore_index);
+    world.wait_for("the leader adopts the backup", |world| world.count("restores adopted by a leader") > 0);
+    let restore_index = world.core(leader).last().index.previous();
+    drop_appends(&mut world);
+    world.wait_for("a new leader is elected", |world| others.iter().any(|node| world.leads(*node)));
+    let without_restore = others.into_iter().find(|node| world.leads(*node)).expect("the new leader");
+    let with_restore = other_than(&world, &[leader, without_restore]);
+    assert!(world.core(without_restore).last() > world.core(with_restore).last());
 
-    world.isolate(without);
+    world.isolate(without_restore);
     world.network.heal();
-    world.network.cut(leader, without);
-    world.network.cut(left, without);
-    // The first one tells the leader that the third lacks the restore.
-    let mut told = false;
+    world.network.cut(leader, without_restore);
+    world.network.cut(with_restore, without_restore);
+    // Let one append through, so that the leader learns that the third server lacks the restore.
+    let mut probed = false;
     world.filter = Some(Box::new(move |_, to, request| {
         let later = matches!(request, Request::Append { prev, entries, .. }
-            if prev.index >= at || entries.iter().any(|entry| entry.id.index > at));
-        !later || (to == left && !std::mem::replace(&mut told, true))
+            if prev.index >= restore_index || entries.iter().any(|entry| entry.id.index > restore_index));
+        !later || (to == with_restore && !std::mem::replace(&mut probed, true))
     }));
-    world.wait_for("the restoring one leads again", |world| world.leads(leader));
-    world.wait_for("the third has the restore", |world| world.core(left).last().index == at);
-    assert!(world.core(leader).commit_index() == at && world.core(without).last().index < at);
+    world.wait_for("the restoring server is re-elected", |world| world.leads(leader));
+    world.wait_for("the third server has the restore", |world| {
+        world.core(with_restore).last().index == restore_index
+    });
+    assert!(
+        world.core(leader).commit_index() == restore_index
+            && world.core(without_restore).last().index < restore_index
+    );
     world.network.heal();
     world.isolate(leader);
     world.filter = None;
-    Undecided { world, without, left, at }
+    Undecided { world, without_restore, with_restore, restore_index }
 }
 
 #[test]
-fn d15_a_restore_that_was_never_decided_gives_way_to_a_leader_who_lacks_it() {
-    let Undecided { mut world, without, left, at } = undecided(5);
-    eventful();
-    world.wait_for("who lacks it leads", |world| world.leads(without));
-    world.wait_for("the other one leaves the restore", |world| world.count(LEFT) > 0);
-    assert!(world.core(left).commit_index() < at);
-    commit(&mut world, without, 3);
+fn d15_undecided_restore_yields_to_leader_without_it() {
+    let Undecided { mut world, without_restore, with_restore, restore_index } = undecided(5);
+    setup_done();
+    world.wait_for("the server without the restore is elected", |world| world.leads(without_restore));
+    world.wait_for("the follower abandons the restore", |world| world.count(ABANDONED) > 0);
+    assert!(world.core(with_restore).commit_index() < restore_index);
+    commit(&mut world, without_restore, 3);
     world.network.heal();
-    world.wait_for("the restoring one leaves it, too", |world| world.count(LEFT) > 1);
+    world.wait_for("the former leader abandons the restore too", |world| world.count(ABANDONED) > 1);
     world.assert_converges();
 }
 
 #[test]
-fn d15_a_crash_while_a_restore_is_left_brings_it_back_whole_and_it_is_left_again() {
-    let Undecided { mut world, without, left, at } = undecided(5);
-    world.wait_for("the other one leaves the restore", |world| world.count(LEFT) > 0);
-    let before = world.core(left).commit_index();
-    assert!(world.core(left).is_abandoning_restore() && before < at);
-    world.crash(left);
-    world.start(left);
-    assert_eq!(world.core(left).last().index, at);
-    commit(&mut world, without, 3);
-    assert!(world.count(LEFT) > 1 && !world.core(left).is_abandoning_restore());
+fn d15_crash_while_abandoning_restore_abandons_it_again() {
+    let Undecided { mut world, without_restore, with_restore, restore_index } = undecided(5);
+    world.wait_for("the follower abandons the restore", |world| world.count(ABANDONED) > 0);
+    let before = world.core(with_restore).commit_index();
+    assert!(world.core(with_restore).is_abandoning_restore() && before < restore_index);
+    world.crash(with_restore);
+    world.start(with_restore);
+    assert_eq!(world.core(with_restore).last().index, restore_index);
+    commit(&mut world, without_restore, 3);
+    assert!(world.count(ABANDONED) > 1 && !world.core(with_restore).is_abandoning_restore());
     world.network.heal();
     world.assert_converges();
 }
 
-/// A leader stands still while a backup is written, and leads no more when it is there. The backup goes again, and a restart finds what
-/// the server had before.
+/// A leader pauses while a backup is being written, and has lost leadership when the write completes. The backup is
+/// discarded, and a restart recovers the previous state.
 #[test]
-fn d15_a_restore_that_comes_too_late_leaves_nothing_behind() {
+fn d15_restore_after_leadership_loss_leaves_no_trace() {
     let mut late = 0;
     for seed in 1..=20 {
         let mut world = World::new(Options { seed, ..Options::fault_free(3, 0) });
         let leader = world.leader();
         commit(&mut world, leader, 5);
-        let number = world.back_up(leader);
+        let backup = world.back_up(leader);
         commit(&mut world, leader, 5);
         world.run_for(seconds(1));
         let last = world.core(leader).last();
-        eventful();
+        setup_done();
         world.isolate(leader);
-        world.restore_backup(leader, number, LogIndex(last.index.0 + 20));
+        world.restore_backup(leader, backup, LogIndex(last.index.0 + 20));
         world.servers[leader].paused_until = world.now + seconds(3);
         world.run_for(seconds(4));
         late += world.count("restores that came too late");
@@ -115,30 +120,31 @@ fn d15_a_restore_that_comes_too_late_leaves_nothing_behind() {
             world.assert_converges();
         }
     }
-    assert!(late > 0, "some backup was written after leadership was lost");
+    assert!(late > 0, "expected some backup to be written after leadership was lost");
 }
 
-/// What only two of three hold is committed, one of them restores over it, and then leaves the restore for a snapshot that ends before.
+/// An entry commits on two of three servers. One of them restores over it, then abandons the restore for a snapshot
+/// that ends before the entry.
 #[test]
-fn d15_who_has_left_a_restore_elects_nobody_that_lacks_what_it_acknowledged_before() {
+fn d15_abandoned_restore_keeps_vote_from_stale_candidate() {
     let mut world = World::fault_free(3, 0);
     let restorer = world.leader();
     let behind = other_than(&world, &[restorer]);
     let holder = other_than(&world, &[restorer, behind]);
     commit(&mut world, restorer, 5);
-    let number = world.back_up(restorer);
+    let backup = world.back_up(restorer);
     world.run_for(seconds(1));
     world.isolate(behind);
     let committed = world.core(restorer).last().index.next();
-    // Who holds it does not hear that it is committed.
+    // The holder does not learn that the entry is committed.
     world.filter = Some(Box::new(
         move |_, _, request| !matches!(request, Request::Append { commit, .. } if *commit >= committed),
     ));
     commit(&mut world, restorer, 1);
     world.isolate(restorer);
     assert!(world.core(holder).last().index == committed && world.core(holder).commit_index() < committed);
-    world.restore_backup(restorer, number, LogIndex(committed.0 + 20));
-    world.wait_for("it takes the backup over", |world| world.count("restores adopted by a leader") > 0);
+    world.restore_backup(restorer, backup, LogIndex(committed.0 + 20));
+    world.wait_for("the leader adopts the backup", |world| world.count("restores adopted by a leader") > 0);
     world.network.heal();
     world.isolate(restorer);
     world.filter =
@@ -150,13 +156,13 @@ fn d15_who_has_left_a_restore_elects_nobody_that_lacks_what_it_acknowledged_befo
         sent |= to == restorer && matches!(request, Request::InstallSnapshot { .. });
         !matches!(request, Request::Append { .. }) || (to == restorer && !sent)
     }));
-    world.wait_for("the restore is left", |world| world.count(LEFT) > 0);
+    world.wait_for("the restore is abandoned", |world| world.count(ABANDONED) > 0);
     assert!(world.core(restorer).last().index < committed && world.core(behind).last().index < committed);
-    eventful();
+    setup_done();
     world.crash(holder);
     world.filter = None;
     world.run_for(seconds(10));
-    assert!(!world.leads(restorer) && !world.leads(behind), "nobody may lead");
+    assert!(!world.leads(restorer) && !world.leads(behind), "no server may be leader");
     world.start(holder);
     world.assert_converges();
 }

@@ -1,19 +1,19 @@
-//! Membership automation (catalogue 1A) where rounds alone say everything: no cluster, only what a leader sees.
+//! Membership automation (catalogue part A), tested on single rounds: no cluster, only the leader's view.
 
 use autopilot::core::Round;
 use autopilot::testing::Situation;
 use autopilot::{Changes, Promoter, PromoterInput, StablePromoter, Step};
 use simulation::mutant::Mutant;
 
-/// A round, with the defect that was planted if there is one.
+/// Runs one round with the planted defect, if any.
 fn round(situation: &Situation, promoter: &dyn Promoter) -> Round {
     Mutant::with_enabled(Mutant::from_env(), || situation.round(promoter))
 }
 
-/// The written formula: with `dead` of `voters` dead nothing goes unless the others are a quorum, and then everybody who is
-/// dead goes, down to `min_quorum`. Never half of the voters or more.
+/// Nothing is removed unless the live voters are a quorum. Then all dead voters are removed, down to `min_quorum`, and
+/// never half of the voters or more.
 #[test]
-fn a02_the_cap_on_removals_is_the_formula_for_every_small_cluster() {
+fn a02_removal_limit_matches_formula_for_small_clusters() {
     for count in 1..=7_usize {
         for dead in 0..1_u32 << (count - 1) {
             for min_quorum in 0..=count {
@@ -35,10 +35,10 @@ fn a02_the_cap_on_removals_is_the_formula_for_every_small_cluster() {
                 while let Some(planned) = round(&situation, &StablePromoter).plan.step {
                     assert!(matches!(planned.step, Step::Remove { .. }));
                     let view = &mut situation.inputs.view;
-                    view.configuration = planned.step.apply(&view.configuration).expect("a valid one");
+                    view.configuration = planned.step.apply(&view.configuration).expect("a valid step");
                     removed += 1;
                 }
-                let dead = usize::try_from(dead.count_ones()).expect("few");
+                let dead = usize::try_from(dead.count_ones()).expect("a small number");
                 let quorum = count - dead > count / 2;
                 let allowed = if quorum { dead.min(count - min_quorum) } else { 0 };
                 assert_eq!(removed, allowed, "{count} voters, {dead} dead, min_quorum {min_quorum}");
@@ -48,7 +48,7 @@ fn a02_the_cap_on_removals_is_the_formula_for_every_small_cluster() {
     }
 }
 
-/// Servers named `new` vote as soon as three of them are there, and the others stop voting; the leader is one of the latter.
+/// Promotes the servers named `new`, and demotes the others once three of them vote. The leader is an old server.
 struct Upgrade;
 
 impl Promoter for Upgrade {
@@ -63,20 +63,20 @@ impl Promoter for Upgrade {
         for server in servers().filter(is_new).filter(|server| server.is_promotable(input.now)) {
             changes.promote(&server.id, "the new version");
         }
-        let votes = servers().filter(is_new).filter(|server| server.is_healthy_voter()).count();
+        let new_voters = servers().filter(is_new).filter(|server| server.is_healthy_voter()).count();
         let old = servers().filter(|server| !is_new(server) && server.is_voter() && !server.is_leader());
-        old.filter(|_| votes >= 3).for_each(|server| changes.demote(&server.id, "the old version"));
+        old.filter(|_| new_voters >= 3).for_each(|server| changes.demote(&server.id, "the old version"));
         changes
     }
 }
 
-/// Three servers are replaced by three newer ones, and one of the six dies before any of the steps: what is left is a quorum
-/// of every configuration, and without a death one failure could be borne all the time.
+/// Three servers are replaced by newer ones, and one server fails before any of the steps. The rest must be a quorum of
+/// every configuration. Without a failure, the failure tolerance must always be at least one.
 #[test]
-fn a07_an_upgrade_bears_a_death_at_each_of_its_steps() {
+fn a07_upgrade_tolerates_failure_at_every_step() {
     let names = ["new1", "new2", "new3", "old1", "old2"];
-    let deaths = (0..8).flat_map(|when| names.iter().map(move |name| Some((when, *name))));
-    for death in deaths.chain([None]) {
+    let failures = (0..8).flat_map(|at_step| names.iter().map(move |name| Some((at_step, *name))));
+    for failure in failures.chain([None]) {
         let mut situation = Situation::new("old0").voter("old1").voter("old2");
         for name in &names[..3] {
             situation = situation.nonvoter(name);
@@ -84,23 +84,27 @@ fn a07_an_upgrade_bears_a_death_at_each_of_its_steps() {
         situation = situation.config(|config| *config = autopilot::Config::reference());
         let mut dead = None;
         for step in 0..12 {
-            if let Some((_, name)) = death.filter(|(when, _)| *when == step) {
+            if let Some((_, name)) = failure.filter(|(at_step, _)| *at_step == step) {
                 situation = situation.failed(name);
                 dead = Some(name);
             }
             let view = &mut situation.inputs.view;
             let alive = |c: &raft::Configuration| c.voters().filter(|s| Some(s.id.as_str()) != dead).count();
-            let borne = alive(&view.configuration).checked_sub(view.configuration.quorum());
-            let enough = if dead.is_some() { 0 } else { 1 };
-            assert!(borne.is_some_and(|borne| borne >= enough), "{death:?}: {:?}", view.configuration);
+            let tolerance = alive(&view.configuration).checked_sub(view.configuration.quorum());
+            let required = if dead.is_some() { 0 } else { 1 };
+            assert!(
+                tolerance.is_some_and(|tolerance| tolerance >= required),
+                "{failure:?}: {:?}",
+                view.configuration
+            );
             let Some(planned) = round(&situation, &Upgrade).plan.step else { break };
             let view = &mut situation.inputs.view;
-            view.configuration = planned.step.apply(&view.configuration).expect("a valid one");
+            view.configuration = planned.step.apply(&view.configuration).expect("a valid step");
         }
         let view = &situation.inputs.view;
-        assert_eq!(round(&situation, &Upgrade).plan.step, None, "{death:?}: it comes to rest");
-        if death.is_none() {
-            assert_eq!(view.configuration.voters_count(), 4, "three new ones and the leader");
+        assert_eq!(round(&situation, &Upgrade).plan.step, None, "{failure:?}: the upgrade must finish");
+        if failure.is_none() {
+            assert_eq!(view.configuration.voters_count(), 4, "expected three new voters and the leader");
         }
     }
 }

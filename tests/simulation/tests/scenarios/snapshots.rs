@@ -1,4 +1,4 @@
-//! Snapshots that meet what is there already.
+//! How snapshots interact with a server's existing log and state.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -9,10 +9,10 @@ use raft::{ConfigurationChange, EntryId, LogIndex};
 use simulation::options::Options;
 use simulation::world::World;
 
-use crate::{commit, eventful, only_campaigns, other_than, seconds};
+use crate::{allow_only_candidate, commit, other_than, seconds, setup_done};
 
-/// Takes a snapshot every ten entries and keeps no log behind it.
-fn compacting(voters: usize, spares: usize) -> World {
+/// A cluster that takes a snapshot every ten entries and keeps no trailing log.
+fn compacting_cluster(voters: usize, spares: usize) -> World {
     let mut options = Options::fault_free(voters, spares);
     options.snapshot_every = 10;
     options.config.trailing_logs = 0;
@@ -21,41 +21,47 @@ fn compacting(voters: usize, spares: usize) -> World {
     world
 }
 
-/// Isolates the leader with entries of its own, lets another one commit and compact beyond them.
+/// Isolates the leader with uncommitted entries, then lets a new leader commit and compact beyond them.
 fn overtake(world: &mut World, before: impl FnOnce(&mut World, usize)) -> (usize, usize) {
     let old = world.leader();
-    let heir = other_than(world, &[old]);
+    let successor = other_than(world, &[old]);
     world.run_for(seconds(1));
     world.isolate(old);
     before(world, old);
     let tail = world.core(old).last();
-    world.wait_for("it is durable there", |world| world.servers[old].disk.log.last() == tail);
-    only_campaigns(world, heir);
-    world.wait_for("another one leads", |world| world.leads(heir) && world.core(heir).is_ready());
-    commit(world, heir, 100);
-    assert!(world.servers[heir].log.base.index > tail.index, "compacted beyond the old leader's log");
-    (old, heir)
+    world.wait_for("the entries are durable", |world| world.servers[old].disk.log.last() == tail);
+    allow_only_candidate(world, successor);
+    world.wait_for("a new leader is elected", |world| {
+        world.leads(successor) && world.core(successor).is_ready()
+    });
+    commit(world, successor, 100);
+    assert!(
+        world.servers[successor].log.base.index > tail.index,
+        "the log must be compacted beyond the old leader's"
+    );
+    (old, successor)
 }
 
 #[test]
-fn p01_a_snapshot_replaces_a_history_that_did_not_happen() {
-    let mut world = compacting(3, 0);
-    let (old, heir) = overtake(&mut world, |world, old| {
+fn p01_snapshot_replaces_divergent_log() {
+    let mut world = compacting_cluster(3, 0);
+    let (old, successor) = overtake(&mut world, |world, old| {
         for _ in 0..40 {
             world.propose(old);
         }
     });
     world.network.heal();
-    let last = world.core(heir).last();
-    world.wait_for("the old leader has the new history", |world| world.servers[old].machine.last == last);
+    let last = world.core(successor).last();
+    world
+        .wait_for("the old leader has the new leader's log", |world| world.servers[old].machine.last == last);
     assert!(world.coverage["snapshots installed"] <= 2);
     world.assert_converges();
 }
 
 #[test]
 #[ignore = "slow"]
-fn p02_d09_a_crash_before_the_log_is_reset_is_made_good_at_the_restart() {
-    let mut repeated = 0;
+fn p02_d09_restart_completes_interrupted_log_reset() {
+    let mut log_resets = 0;
     for seed in 1..=20 {
         let mut options = Options::fault_free(3, 0);
         options.seed = seed;
@@ -71,25 +77,25 @@ fn p02_d09_a_crash_before_the_log_is_reset_is_made_good_at_the_restart() {
         world.wait_for("the snapshot arrives", |world| world.coverage.contains_key("snapshots installed"));
         world.crash(old);
         world.start(old);
-        repeated += world.coverage.get("logs reset to a newer snapshot at a restart").copied().unwrap_or(0);
+        log_resets += world.coverage.get("logs reset to a newer snapshot at a restart").copied().unwrap_or(0);
         world.assert_converges();
     }
-    assert!(repeated > 0, "some crash came between the two");
+    assert!(log_resets > 0, "expected some crash between the snapshot and the log reset");
 }
 
 #[test]
-fn p03_a_slow_state_machine_is_overtaken_by_a_snapshot() {
-    let mut world = compacting(3, 0);
+fn p03_snapshot_overtakes_slow_state_machine() {
+    let mut world = compacting_cluster(3, 0);
     world.options.apply_time = seconds(3);
     let leader = world.leader();
     let behind = other_than(&world, &[leader]);
     commit(&mut world, leader, 3);
-    eventful();
+    setup_done();
     world.isolate(behind);
     commit(&mut world, leader, 30);
     world.network.heal();
     let last = world.core(leader).last();
-    world.wait_for("it has everything", |world| world.servers[behind].machine.last == last);
+    world.wait_for("the follower catches up", |world| world.servers[behind].machine.last == last);
     assert!(world.count("snapshots installed") >= 1);
     for server in &world.servers {
         let values = &server.machine.values;
@@ -98,11 +104,11 @@ fn p03_a_slow_state_machine_is_overtaken_by_a_snapshot() {
     world.assert_converges();
 }
 
-/// Twenty times as long as a request may take, and longer, the receiver of a snapshot is busy with it: it answers its leader
-/// all the time, and gets neither that snapshot nor an older entry again.
+/// A follower takes over twenty request timeouts to restore a snapshot. It keeps responding to the leader, which
+/// resends neither the snapshot nor older entries.
 #[test]
-fn p07_a_restore_that_outlasts_many_requests_is_waited_for_and_nothing_is_sent_again() {
-    let mut long = 0;
+fn p07_slow_snapshot_restore_causes_no_resend() {
+    let mut slow_restores = 0;
     for seed in 1..=3 {
         let mut options = Options { seed, snapshot_every: 10, ..Options::fault_free(3, 0) };
         options.config.trailing_logs = 0;
@@ -110,13 +116,13 @@ fn p07_a_restore_that_outlasts_many_requests_is_waited_for_and_nothing_is_sent_a
         let leader = world.leader();
         let behind = other_than(&world, &[leader]);
         world.isolate(behind);
-        // Nothing is kept for whom the leader has not heard for so long.
+        // The leader retains no log for a follower that has been silent this long.
         world.run_for(seconds(1));
         // Nothing follows the snapshot, so that nothing else is applied while it is restored.
-        let whole = |world: &World| {
+        let snapshot_is_current = |world: &World| {
             world.core(leader).snapshot().is_some_and(|s| s.last == world.core(leader).last())
         };
-        while !whole(&world) {
+        while !snapshot_is_current(&world) {
             commit(&mut world, leader, 1);
             world.run_for(seconds(1) / 100);
         }
@@ -124,62 +130,70 @@ fn p07_a_restore_that_outlasts_many_requests_is_waited_for_and_nothing_is_sent_a
         let (id, term) = (world.servers[behind].id().clone(), world.core(leader).term());
         let timeout = world.options.request_timeout;
         let sent = world.count("snapshots sent");
-        eventful();
+        setup_done();
         world.network.heal();
-        world.wait_for("a snapshot is on its way", |world| is_sent_a_snapshot(world, leader, behind));
+        world.wait_for("a snapshot is being sent", |world| is_sending_snapshot(world, leader, behind));
         world.options.apply_time = timeout * 100;
-        world.wait_for("it is stored", |world| world.core(behind).last().index >= snapshot);
+        world.wait_for("the snapshot is stored", |world| world.core(behind).last().index >= snapshot);
         world.options.apply_time = Duration::ZERO;
-        let began = world.now;
-        let earlier = Rc::new(Cell::new(0_u32));
-        let counted = Rc::clone(&earlier);
+        let start = world.now;
+        let resends = Rc::new(Cell::new(0_u32));
+        let resends_in_filter = Rc::clone(&resends);
         world.filter = Some(Box::new(move |_, to, request| {
-            let again = match request {
+            let is_resend = match request {
                 Request::Append { prev, .. } => prev.index < snapshot,
                 Request::InstallSnapshot { .. } => true,
                 _ => false,
             };
-            counted.set(counted.get() + u32::from(again && to == behind));
+            resends_in_filter.set(resends_in_filter.get() + u32::from(is_resend && to == behind));
             true
         }));
         while world.core(behind).applied_index() < snapshot {
             world.run_for(timeout / 4);
-            let view = world.core(leader).follower(&id).expect("it is a member");
-            let silent = world.servers[leader].clock.local(world.now).since(view.contact);
-            assert!(silent < world.options.config.election_timeout / 2, "it answers: {silent:?}");
-            assert!(view.matched.index >= snapshot && view.next > snapshot);
+            let progress = world.core(leader).follower(&id).expect("the server is a member");
+            let silence = world.servers[leader].clock.local(world.now).since(progress.contact);
+            assert!(
+                silence < world.options.config.election_timeout / 2,
+                "the follower was silent for {silence:?}"
+            );
+            assert!(progress.matched.index >= snapshot && progress.next > snapshot);
         }
-        assert_eq!((world.count("snapshots sent"), earlier.get()), (sent + 1, 0), "one stream");
+        assert_eq!(
+            (world.count("snapshots sent"), resends.get()),
+            (sent + 1, 0),
+            "the snapshot must be sent only once"
+        );
         assert!(world.leads(leader) && world.core(leader).term() == term);
-        long += u32::from(world.now.since(began) >= timeout * 20);
+        slow_restores += u32::from(world.now.since(start) >= timeout * 20);
         commit(&mut world, leader, 3);
         world.assert_converges();
     }
-    assert!(long > 0, "some restore took twenty times as long as a request may");
+    assert!(slow_restores > 0, "expected some restore to take twenty request timeouts");
 }
 
 #[test]
-fn p04_p05_an_uncommitted_configuration_does_not_survive_the_snapshot_that_replaced_it() {
-    let mut world = compacting(3, 1);
-    let (old, heir) = overtake(&mut world, |world, old| {
+fn p04_p05_snapshot_discards_uncommitted_configuration() {
+    let mut world = compacting_cluster(3, 1);
+    let (old, successor) = overtake(&mut world, |world, old| {
         let peer = world.servers[3].peer.clone();
         world.change_membership(old, ConfigurationChange::AddVoter { id: peer.id, address: peer.address });
     });
-    // Nobody has heard it yet, so it is a non-voter first.
+    // The new server has not responded yet, so it is added as a non-voter first.
     assert!(world.core(old).configuration().server(&world.servers[3].peer.id).is_some());
     world.network.heal();
-    let last = world.core(heir).last();
-    world.wait_for("the old leader has the new history", |world| world.servers[old].machine.last == last);
-    assert_eq!(world.core(old).configuration(), world.core(heir).configuration());
+    let last = world.core(successor).last();
+    world
+        .wait_for("the old leader has the new leader's log", |world| world.servers[old].machine.last == last);
+    assert_eq!(world.core(old).configuration(), world.core(successor).configuration());
     world.crash(old);
     world.start(old);
-    assert_eq!(world.core(old).configuration(), world.core(heir).configuration());
+    assert_eq!(world.core(old).configuration(), world.core(successor).configuration());
     world.assert_converges();
 }
 
 #[test]
-fn p08_p09_a_leader_without_a_log_serves_a_fresh_member_once() {
-    let mut world = compacting(1, 1);
+fn p08_p09_compacted_leader_sends_new_member_one_snapshot() {
+    let mut world = compacting_cluster(1, 1);
     commit(&mut world, 0, 40);
     world.crash(0);
     world.start(0);
@@ -187,24 +201,24 @@ fn p08_p09_a_leader_without_a_log_serves_a_fresh_member_once() {
     let peer = world.servers[1].peer.clone();
     world.change_membership(0, ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address });
     let last = world.core(0).last();
-    world.wait_for("the fresh member has everything", |world| {
+    world.wait_for("the new member catches up", |world| {
         world.servers[1].machine.last >= last || world.count("snapshots sent") > 1
     });
     for _ in 0..50 {
-        assert_eq!(world.count("snapshots sent"), 1, "the log follows right after the snapshot");
+        assert_eq!(world.count("snapshots sent"), 1, "log replication must follow the first snapshot");
         world.run_for(seconds(1) / 10);
     }
     world.assert_converges();
 }
 
 #[test]
-fn p12_an_older_snapshot_changes_nothing() {
-    let mut world = compacting(3, 0);
+fn p12_older_snapshot_is_ignored() {
+    let mut world = compacting_cluster(3, 0);
     let leader = world.leader();
     let follower = other_than(&world, &[leader]);
     commit(&mut world, leader, 15);
     world.run_for(seconds(1));
-    let old = world.core(leader).snapshot().expect("one was taken").clone();
+    let old = world.core(leader).snapshot().expect("a snapshot exists").clone();
     commit(&mut world, leader, 30);
     world.run_for(seconds(1));
     let (commit_index, last) = (world.core(follower).commit_index(), world.core(follower).last());
@@ -216,8 +230,8 @@ fn p12_an_older_snapshot_changes_nothing() {
 }
 
 #[test]
-fn r03_p14_a_request_that_begins_before_the_snapshot_is_no_conflict() {
-    let mut world = compacting(3, 0);
+fn r03_p14_append_before_snapshot_is_not_a_conflict() {
+    let mut world = compacting_cluster(3, 0);
     let leader = world.leader();
     let follower = other_than(&world, &[leader]);
     commit(&mut world, leader, 5);
@@ -239,44 +253,44 @@ fn r03_p14_a_request_that_begins_before_the_snapshot_is_no_conflict() {
 }
 
 #[test]
-fn p16_a_candidate_takes_the_snapshot_it_needs() {
-    let mut world = compacting(3, 0);
+fn p16_candidate_accepts_snapshot_from_leader() {
+    let mut world = compacting_cluster(3, 0);
     let leader = world.leader();
     let behind = other_than(&world, &[leader]);
     world.isolate(behind);
-    // Nothing is kept for whom the leader has not heard for so long.
+    // The leader retains no log for a follower that has been silent this long.
     world.run_for(seconds(1));
     commit(&mut world, leader, 40);
-    world.wait_for("it campaigns", |world| world.core(behind).role() == Role::Candidate);
+    world.wait_for("the server campaigns", |world| world.core(behind).role() == Role::Candidate);
     world.network.heal();
     let last = world.core(leader).last();
-    world.wait_for("it has everything", |world| world.servers[behind].machine.last == last);
+    world.wait_for("the follower catches up", |world| world.servers[behind].machine.last == last);
     assert!(world.coverage["snapshots installed"] >= 1);
     assert!(world.leads(leader));
     world.assert_converges();
 }
 
 #[test]
-fn m09_a_member_that_falls_silent_can_be_removed_in_the_middle_of_a_snapshot() {
-    let mut world = compacting(3, 1);
+fn m09_silent_member_is_removable_during_snapshot() {
+    let mut world = compacting_cluster(3, 1);
     let leader = world.leader();
     commit(&mut world, leader, 30);
     let peer = world.servers[3].peer.clone();
     let add = ConfigurationChange::AddNonvoter { id: peer.id.clone(), address: peer.address };
     let added = world.change_membership(leader, add);
-    world.wait_for("it is added", |world| world.workload.outcome(added).is_some());
-    world.wait_for("a snapshot is on its way", |world| {
-        world.core(leader).follower(&peer.id).is_some_and(|view| view.snapshotting)
+    world.wait_for("the server is added", |world| world.workload.outcome(added).is_some());
+    world.wait_for("a snapshot is being sent", |world| {
+        world.core(leader).follower(&peer.id).is_some_and(|progress| progress.snapshotting)
     });
     world.isolate(3);
     let removed = world.change_membership(leader, ConfigurationChange::RemoveServer { id: peer.id.clone() });
-    world.wait_for("it is removed", |world| world.workload.outcome(removed).is_some());
+    world.wait_for("the server is removed", |world| world.workload.outcome(removed).is_some());
     assert_eq!(world.core(leader).follower(&peer.id), None);
     world.assert_converges();
 }
 
 #[test]
-fn m17_a_member_that_comes_back_is_not_stopped_by_its_own_removal_in_the_log() {
+fn m17_readded_member_survives_replaying_own_removal() {
     let mut world = World::fault_free(3, 1);
     let leader = world.leader();
     let peer = world.servers[3].peer.clone();
@@ -294,40 +308,40 @@ fn m17_a_member_that_comes_back_is_not_stopped_by_its_own_removal_in_the_log() {
     world.run_for(seconds(1));
     world.network.heal();
     let last = world.core(leader).last();
-    world.wait_for("it replays all of it and stays", |world| world.servers[3].machine.last == last);
-    world.wait_for("it gets its vote", |world| world.core(3).configuration().is_voter(&peer.id));
+    world.wait_for("the server replays the whole log", |world| world.servers[3].machine.last == last);
+    world.wait_for("the server is promoted", |world| world.core(3).configuration().is_voter(&peer.id));
     world.assert_converges();
 }
 
-/// A member that has nothing, to which a snapshot takes half a second, while every few milliseconds a command is written:
-/// many more than the log keeps behind a snapshot.
-fn outrun(change: impl FnOnce(&mut Options)) -> (World, usize) {
+/// Adds an empty member whose snapshot takes half a second to send. Callers write every few milliseconds meanwhile,
+/// far more than the trailing log holds.
+fn start_slow_snapshot(configure: impl FnOnce(&mut Options)) -> (World, usize) {
     let mut options = Options::fault_free(3, 1);
     options.snapshot_every = 10;
     options.config.trailing_logs = 3;
     options.request_timeout = seconds(5);
-    change(&mut options);
+    configure(&mut options);
     let mut world = World::new(options);
     let leader = world.leader();
     commit(&mut world, leader, 40);
-    let half = seconds(1) / 2;
-    world.network.slow.insert((leader, 3), half);
+    let delay = seconds(1) / 2;
+    world.network.slow.insert((leader, 3), delay);
     let peer = world.servers[3].peer.clone();
     world.change_membership(leader, ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address });
-    world.wait_for("a snapshot is on its way", |world| is_sent_a_snapshot(world, leader, 3));
+    world.wait_for("a snapshot is being sent", |world| is_sending_snapshot(world, leader, 3));
     (world, leader)
 }
 
-fn is_sent_a_snapshot(world: &World, leader: usize, node: usize) -> bool {
-    world.core(leader).follower(world.servers[node].id()).is_some_and(|view| view.snapshotting)
+fn is_sending_snapshot(world: &World, leader: usize, node: usize) -> bool {
+    world.core(leader).follower(world.servers[node].id()).is_some_and(|progress| progress.snapshotting)
 }
 
-/// Writes until the member is this close behind, or for so long.
-fn write_until_close(world: &mut World, leader: usize, within: u64, longest: u32) -> bool {
-    for _ in 0..longest {
+/// Writes until the new member lags by at most `max_lag` entries. Returns false after `max_writes` writes.
+fn write_until_close(world: &mut World, leader: usize, max_lag: u64, max_writes: u32) -> bool {
+    for _ in 0..max_writes {
         world.propose(leader);
         world.run_for(seconds(1) / 200);
-        if world.core(leader).last().index.ahead_of(world.servers[3].machine.last.index) <= within {
+        if world.core(leader).last().index.ahead_of(world.servers[3].machine.last.index) <= max_lag {
             return true;
         }
     }
@@ -335,38 +349,41 @@ fn write_until_close(world: &mut World, leader: usize, within: u64, longest: u32
 }
 
 #[test]
-fn p11_a_snapshot_that_takes_longer_than_the_log_lasts_brings_its_receiver_up_to_date_all_the_same() {
-    let (mut world, leader) = outrun(|_| {});
-    let sent = world.core(leader).snapshot().expect("it is sent").last.index;
+fn p11_log_is_retained_during_slow_snapshot_transfer() {
+    let (mut world, leader) = start_slow_snapshot(|_| {});
+    let sent = world.core(leader).snapshot().expect("the snapshot being sent").last.index;
     let mut overtaken = false;
     for _ in 0..90 {
         world.propose(leader);
         world.run_for(seconds(1) / 200);
-        let newest = world.core(leader).snapshot().expect("one was taken").last.index;
+        let newest = world.core(leader).snapshot().expect("a snapshot exists").last.index;
         overtaken |= newest.ahead_of(sent) >= 20;
-        if is_sent_a_snapshot(&world, leader, 3) {
+        if is_sending_snapshot(&world, leader, 3) {
             let base = world.servers[leader].log.base.index;
-            assert!(base <= sent, "what follows the snapshot under way is kept: {base} after {sent}");
+            assert!(
+                base <= sent,
+                "the log after the snapshot in flight must be retained: base {base}, snapshot {sent}"
+            );
         }
     }
     assert!(overtaken, "the leader took newer snapshots meanwhile");
-    assert!(write_until_close(&mut world, leader, 220, 1000), "it catches up under load");
-    assert_eq!(world.count("snapshots sent"), 1, "the one that was under way is enough");
+    assert!(write_until_close(&mut world, leader, 220, 1000), "the member must catch up under load");
+    assert_eq!(world.count("snapshots sent"), 1, "one snapshot must be enough");
     world.network.slow.clear();
     assert!(write_until_close(&mut world, leader, 5, 1000));
     commit(&mut world, leader, 20);
-    assert!(world.servers[leader].log.base.index > sent, "then the log is let go");
+    assert!(world.servers[leader].log.base.index > sent, "the log must be compacted afterwards");
     world.assert_converges();
 }
 
 #[test]
-fn p11_a_log_is_kept_for_a_slow_receiver_within_its_limit_and_then_a_newer_snapshot_follows() {
+fn p11_log_retention_for_slow_receiver_is_bounded() {
     let limit = 12_000;
-    let (mut world, leader) = outrun(|options| {
+    let (mut world, leader) = start_slow_snapshot(|options| {
         options.config.log_bytes_max = limit;
         options.config.snapshot_threshold_bytes = limit / 2;
     });
-    // Ten times slower still: the log cannot wait for that.
+    // The link becomes so slow that the leader cannot retain the log for the whole transfer.
     world.network.slow.insert((leader, 3), seconds(4));
     for _ in 0..600 {
         world.propose(leader);
@@ -374,16 +391,16 @@ fn p11_a_log_is_kept_for_a_slow_receiver_within_its_limit_and_then_a_newer_snaps
         let bytes = world.core(leader).log_bytes();
         assert!(bytes <= limit, "{bytes} bytes are kept");
     }
-    assert_eq!(world.count("refused: overloaded"), 0, "nobody else waits for the slow one");
+    assert_eq!(world.count("refused: overloaded"), 0, "the slow member must not block writes");
     world.network.slow.clear();
-    assert!(write_until_close(&mut world, leader, 5, 2000), "it is brought up in the end");
+    assert!(write_until_close(&mut world, leader, 5, 2000), "the member must catch up eventually");
     world.assert_converges();
     assert!(world.count("snapshots sent") <= 4, "{} were sent", world.count("snapshots sent"));
 }
 
 #[test]
-fn r03_a_request_that_reaches_from_before_the_snapshot_to_beyond_it_is_taken() {
-    let mut world = compacting(3, 0);
+fn r03_append_spanning_snapshot_boundary_is_accepted() {
+    let mut world = compacting_cluster(3, 0);
     let leader = world.leader();
     let follower = other_than(&world, &[leader]);
     let mut entries = world.core(leader).entries(LogIndex(1), world.core(leader).last().index, usize::MAX);
@@ -401,7 +418,10 @@ fn r03_a_request_that_reaches_from_before_the_snapshot_to_beyond_it_is_taken() {
     world.inject(leader, follower, request);
     world.run_for(seconds(1) / 100);
     assert!(
-        matches!(world.injected_responses[..], [(_, Response::Append { success: true, last_log, .. })] if last_log == last.index),
+        matches!(
+            world.injected_responses[..],
+            [(_, Response::Append { success: true, last_log, .. })] if last_log == last.index
+        ),
         "{:?}",
         world.injected_responses
     );
@@ -409,36 +429,42 @@ fn r03_a_request_that_reaches_from_before_the_snapshot_to_beyond_it_is_taken() {
     world.assert_converges();
 }
 
-/// The snapshot ends within the log of the old leader, where that log has another term: nothing of it may stay behind.
+/// The snapshot ends inside the old leader's log, at an entry with a different term. The whole log must be discarded.
 #[test]
-fn p01_a_snapshot_that_ends_within_another_history_replaces_all_of_it() {
-    let mut world = compacting(3, 0);
+fn p01_snapshot_ending_inside_divergent_log_replaces_it() {
+    let mut world = compacting_cluster(3, 0);
     let old = world.leader();
-    let heir = other_than(&world, &[old]);
+    let successor = other_than(&world, &[old]);
     world.run_for(seconds(1));
     world.isolate(old);
     for _ in 0..40 {
         world.propose(old);
     }
     let tail = world.core(old).last();
-    world.wait_for("it is durable there", |world| world.servers[old].disk.log.last() == tail);
-    only_campaigns(&mut world, heir);
-    world.wait_for("another one leads", |world| world.leads(heir) && world.core(heir).is_ready());
-    commit(&mut world, heir, 15);
+    world.wait_for("the entries are durable", |world| world.servers[old].disk.log.last() == tail);
+    allow_only_candidate(&mut world, successor);
+    world.wait_for("a new leader is elected", |world| {
+        world.leads(successor) && world.core(successor).is_ready()
+    });
+    commit(&mut world, successor, 15);
     world.run_for(seconds(1));
-    let base = world.servers[heir].log.base;
-    let there = world.core(old).term_at(base.index);
-    assert!(there.is_some_and(|term| term != base.term), "{base} is within the old log: {there:?}");
+    let base = world.servers[successor].log.base;
+    let old_term = world.core(old).term_at(base.index);
+    assert!(
+        old_term.is_some_and(|term| term != base.term),
+        "{base} must conflict with the old log: {old_term:?}"
+    );
     world.network.heal();
-    let last = world.core(heir).last();
-    world.wait_for("the old leader has the new history", |world| world.servers[old].machine.last == last);
+    let last = world.core(successor).last();
+    world
+        .wait_for("the old leader has the new leader's log", |world| world.servers[old].machine.last == last);
     assert!(world.count("snapshots installed") >= 1 && world.count("snapshots sent") <= 2);
     world.assert_converges();
 }
 
-/// A snapshot is taken while a change of members is in the log and not committed; then that change is undone.
+/// A snapshot is taken while a membership change is in the log but uncommitted. The change is then truncated.
 #[test]
-fn p05_a_snapshot_names_the_configuration_at_its_last_entry() {
+fn p05_snapshot_records_configuration_at_its_last_entry() {
     for seed in 1..=5 {
         let mut options = Options::fault_free(3, 1);
         options.seed = seed;
@@ -457,21 +483,28 @@ fn p05_a_snapshot_names_the_configuration_at_its_last_entry() {
             world.propose(leader);
         }
         let last = world.core(leader).last().index;
-        world.wait_for("they are committed and not applied", |world| {
+        world.wait_for("the writes are committed but not applied", |world| {
             world.core(leader).commit_index() >= last && world.servers[leader].machine.last.index < last
         });
         let peer = world.servers[3].peer.clone();
         let add = ConfigurationChange::AddNonvoter { id: peer.id.clone(), address: peer.address };
         world.change_membership(leader, add);
-        assert!(world.core(leader).configuration().server(&peer.id).is_some(), "in force");
+        assert!(
+            world.core(leader).configuration().server(&peer.id).is_some(),
+            "the change must be in effect"
+        );
         world.wait_for("a snapshot is taken", |world| world.core(leader).snapshot().is_some());
-        let taken = world.core(leader).snapshot().expect("just seen").clone();
-        assert!(taken.configuration.server(&peer.id).is_none(), "not committed at {}", taken.last);
-        assert!(taken.configuration_index <= taken.last.index);
+        let snapshot_meta = world.core(leader).snapshot().expect("ensured by the preceding wait").clone();
+        assert!(
+            snapshot_meta.configuration.server(&peer.id).is_none(),
+            "not committed at {}",
+            snapshot_meta.last
+        );
+        assert!(snapshot_meta.configuration_index <= snapshot_meta.last.index);
         world.crash(leader);
         world.leader();
         world.start(leader);
-        world.wait_for("the change is undone", |world| {
+        world.wait_for("the change is truncated", |world| {
             world.core(leader).configuration().server(&peer.id).is_none()
         });
         world.assert_converges();

@@ -1,4 +1,4 @@
-//! What is on its way between a leader and its followers: lost, late, doubled, stalled.
+//! Replication streams between a leader and its followers, with lost, late, duplicated and stalled messages.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -10,68 +10,76 @@ use simulation::options::Options;
 use simulation::random::stream;
 use simulation::world::World;
 
-use crate::{changed, commit, eventful, is_vote, no_appends, only_campaigns, other_than, seconds};
+use crate::{
+    allow_only_candidate, change_completed, commit, drop_appends, is_vote, other_than, seconds, setup_done,
+};
 
 #[test]
-fn r05_neither_an_append_nor_a_heartbeat_moves_the_match_before_the_sync() {
+fn r05_match_index_advances_only_after_sync() {
     let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let slow = other_than(&world, &[leader]);
     world.run_for(seconds(1));
     let id = world.servers[slow].peer.id.clone();
-    let before = world.core(leader).follower(&id).map(|view| view.matched);
-    eventful();
+    let before = world.core(leader).follower(&id).map(|progress| progress.matched);
+    setup_done();
     world.stall(slow, seconds(3));
     let value = world.propose(leader);
     world.run_for(seconds(2));
     assert!(world.acknowledged(value), "the other follower is enough");
-    assert_eq!(world.core(leader).follower(&id).map(|view| view.matched), before);
+    assert_eq!(world.core(leader).follower(&id).map(|progress| progress.matched), before);
     world.crash(slow);
     world.assert_converges();
 }
 
-/// What a follower acknowledged is on its way when it loses its disk. Its next life has answered by the time it arrives.
+/// A follower loses its disk while its acknowledgements are in flight. They arrive after its new incarnation responds.
 #[test]
-fn r08_answers_of_an_earlier_life_prove_nothing() {
+fn r08_responses_from_previous_incarnation_are_ignored() {
     let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let follower = if leader == 2 { 1 } else { 2 };
     commit(&mut world, leader, 5);
     world.run_for(seconds(1));
     let id = world.servers[follower].peer.id.clone();
-    let known = |world: &World| world.core(leader).follower(&id).expect("it is a member");
-    let before = known(&world);
+    let follower_progress = |world: &World| world.core(leader).follower(&id).expect("the server is a member");
+    let before = follower_progress(&world);
     world.hold_responses = Some((follower, leader));
-    eventful();
+    setup_done();
     for _ in 0..4 {
         commit(&mut world, leader, 1);
     }
     let acknowledged = world.servers[follower].disk.log.last().index;
-    assert!(known(&world).matched == before.matched && acknowledged > before.matched.index);
+    assert!(follower_progress(&world).matched == before.matched && acknowledged > before.matched.index);
     world.wipe(follower);
     world.start(follower);
     world.filter =
         Some(Box::new(move |_, to, request| to != follower || !matches!(request, Request::Append { .. })));
     world.hold_responses = None;
-    world.wait_for("its next life has answered", |world| known(world).incarnation != before.incarnation);
-    let matched = known(&world).matched;
-    assert_eq!(matched.index, LogIndex(0), "of which nothing is known");
+    world.wait_for("the new incarnation responds", |world| {
+        follower_progress(world).incarnation != before.incarnation
+    });
+    let matched = follower_progress(&world).matched;
+    assert_eq!(matched.index, LogIndex(0), "nothing is known to match on the new incarnation");
     world.release();
     for _ in 0..20 {
         world.run_for(seconds(1) / 1000);
-        assert_eq!(known(&world).matched, matched, "what its former life held says nothing");
+        assert_eq!(
+            follower_progress(&world).matched,
+            matched,
+            "the previous incarnation's responses must be ignored"
+        );
     }
     world.assert_converges();
 }
 
 #[test]
-fn r09_a_stale_refusal_takes_nothing_back() {
+fn r09_stale_rejection_does_not_lower_match_index() {
     let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     commit(&mut world, leader, 10);
     world.run_for(seconds(1));
     let id = world.servers[other_than(&world, &[leader])].peer.id.clone();
-    let before = world.core(leader).follower(&id).map(|view| view.matched);
+    let before = world.core(leader).follower(&id).map(|progress| progress.matched);
     let term = world.core(leader).term();
     for sequence in 1..200 {
         let response = Response::Append {
@@ -83,28 +91,28 @@ fn r09_a_stale_refusal_takes_nothing_back() {
         };
         world.step(leader, Input::Response { from: id.clone(), sequence: Sequence(sequence), response });
     }
-    assert_eq!(world.core(leader).follower(&id).map(|view| view.matched), before);
+    assert_eq!(world.core(leader).follower(&id).map(|progress| progress.matched), before);
     world.assert_converges();
 }
 
-/// A refusal arrives for requests that are still on their way, and names less than is known to match.
+/// Requests in flight are rejected with a last index below the known match index.
 #[test]
-fn r09_a_refusal_that_names_less_than_matches_takes_nothing_back() {
+fn r09_rejection_below_match_index_does_not_lower_it() {
     let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     commit(&mut world, leader, 10);
     world.run_for(seconds(1));
     let follower = other_than(&world, &[leader]);
     let id = world.servers[follower].peer.id.clone();
-    let before = world.core(leader).follower(&id).map(|view| view.matched);
+    let before = world.core(leader).follower(&id).map(|progress| progress.matched);
     let term = world.core(leader).term();
-    no_appends(&mut world);
+    drop_appends(&mut world);
     world.propose(leader);
     let sent: Vec<Sequence> = {
         let sent = world.servers[leader].sent.iter();
         sent.filter(|(_, to)| **to == follower).map(|(sequence, _)| *sequence).collect()
     };
-    assert!(!sent.is_empty(), "something is on its way");
+    assert!(!sent.is_empty(), "expected requests in flight");
     for sequence in sent {
         let response = Response::Append {
             term,
@@ -114,14 +122,14 @@ fn r09_a_refusal_that_names_less_than_matches_takes_nothing_back() {
             incarnation: raft::Incarnation::BOOTSTRAP,
         };
         world.step(leader, Input::Response { from: id.clone(), sequence, response });
-        assert_eq!(world.core(leader).follower(&id).map(|view| view.matched), before);
+        assert_eq!(world.core(leader).follower(&id).map(|progress| progress.matched), before);
     }
     world.assert_converges();
 }
 
-/// What waits for the disk when a newer term comes was asked for in the older one: no success of that is said any more.
+/// An append from an older term is still waiting for the disk when a newer term begins. It must not be acknowledged.
 #[test]
-fn r18_what_waited_to_be_acknowledged_in_an_older_term_is_not_in_the_newer_one() {
+fn r18_pending_acknowledgement_is_dropped_on_term_change() {
     let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let follower = other_than(&world, &[leader]);
@@ -135,20 +143,20 @@ fn r18_what_waited_to_be_acknowledged_in_an_older_term_is_not_in_the_newer_one()
     let last = world.core(leader).last().index;
     let entries = world.core(leader).entries(last, last, usize::MAX);
     world.inject(leader, follower, Request::Append { term, prev, entries, commit: LogIndex(0) });
-    assert!(world.injected_responses.is_empty(), "its disk stands still");
+    assert!(world.injected_responses.is_empty(), "the stalled disk must delay the response");
     world.inject(rival, follower, Request::Heartbeat { term: term.next(), features: Features(0) });
     world.run_for(seconds(2));
     let acknowledged = world.injected_responses.iter().filter(
-        |(_, said)| matches!(said, Response::Append { success: true, term: said, .. } if *said == term),
+        |(_, response)| matches!(response, Response::Append { success: true, term: t, .. } if *t == term),
     );
     assert_eq!(acknowledged.count(), 0, "{:?}", world.injected_responses);
     world.assert_converges();
 }
 
-/// A disk fails for good under a leader with commands on their way: it says nothing more, another one leads, and nobody who
-/// waited is acknowledged by what comes later.
+/// A leader's disk fails permanently with commands in flight. It stops participating, another server is elected, and
+/// later commits do not acknowledge those commands.
 #[test]
-fn d01_d04_a_leader_whose_disk_fails_is_silent_and_another_leads() {
+fn d01_d04_leader_with_failed_disk_is_replaced() {
     for seed in 1..=4 {
         let mut world = World::new(Options { files: true, seed, ..Options::fault_free(3, 0) });
         let old = world.leader();
@@ -157,19 +165,24 @@ fn d01_d04_a_leader_whose_disk_fails_is_silent_and_another_leads() {
         world.servers[old].disk.files.as_mut().expect("real stores").fail_syncs(&mut random);
         let lost: Vec<u64> = (0..10).map(|_| world.propose(old)).collect();
         assert!(lost.iter().all(|value| !world.acknowledged(*value)));
-        world.wait_for("another one leads", |world| (0..3).any(|node| node != old && world.leads(node)));
+        world
+            .wait_for("a new leader is elected", |world| (0..3).any(|node| node != old && world.leads(node)));
         assert!(!world.leads(old) && world.servers[old].disk.failed);
         let new = world.leader();
         commit(&mut world, new, 3);
         world.run_for(seconds(5));
-        assert!(world.leads(new), "who cannot write campaigns no more");
-        assert!(world.workload.is_idle(), "everybody who waited is told: {:?}", world.workload.pending());
+        assert!(world.leads(new), "a server with a failed disk must not campaign");
+        assert!(
+            world.workload.is_idle(),
+            "every pending request must complete: {:?}",
+            world.workload.pending()
+        );
         world.assert_converges();
     }
 }
 
 #[test]
-fn r11_a_whole_window_of_lost_requests_is_made_good_without_a_new_command() {
+fn r11_lost_window_is_resent_without_new_command() {
     let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let follower = other_than(&world, &[leader]);
@@ -178,18 +191,18 @@ fn r11_a_whole_window_of_lost_requests_is_made_good_without_a_new_command() {
     commit(&mut world, leader, 40);
     let last = world.core(leader).last();
     world.filter = None;
-    world.wait_for("heartbeats bring it up to date", |world| world.servers[follower].machine.last == last);
+    world.wait_for("heartbeats trigger the catch-up", |world| world.servers[follower].machine.last == last);
     world.assert_converges();
 }
 
-/// A follower's disk stands still for longer than a leader's may: that deposes nobody.
+/// A follower's disk stalls for longer than the stall limit, which must not depose the leader.
 #[test]
-fn r12_a_follower_whose_disk_stood_still_is_brought_up_again() {
+fn r12_follower_catches_up_after_disk_stall() {
     let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let follower = other_than(&world, &[leader]);
     let (term, limit) = (world.core(leader).term(), world.options.config.disk_stall_limit);
-    eventful();
+    setup_done();
     world.stall(follower, limit * 3);
     let mut last = world.core(leader).last();
     for _ in 0..20 {
@@ -197,20 +210,23 @@ fn r12_a_follower_whose_disk_stood_still_is_brought_up_again() {
         last = world.core(leader).last();
         world.run_for(limit / 8);
     }
-    assert!(world.servers[follower].disk.log.last() < last, "it stands still");
-    assert!(world.leads(leader) && world.core(leader).term() == term, "a follower's disk deposes nobody");
-    world.wait_for("it has everything", |world| world.servers[follower].disk.log.last() == last);
+    assert!(world.servers[follower].disk.log.last() < last, "the disk must still be stalled");
+    assert!(
+        world.leads(leader) && world.core(leader).term() == term,
+        "a follower's disk stall must not depose the leader"
+    );
+    world.wait_for("the follower catches up", |world| world.servers[follower].disk.log.last() == last);
     assert!(world.leads(leader) && world.core(leader).term() == term);
     world.assert_converges();
 }
 
-/// Two servers lead in turn, each on its own log only: the third one votes for whoever asks, and gets no entry. In the end
-/// their logs have fifty terms each and none in common; five thousand entries take about a second here. Then the one that led
-/// last is elected once more, and looks for the place where the other's log agrees with its own from the end on.
+/// Two servers lead in turn without replicating; the third votes for either and receives no entries. Their logs end up
+/// with fifty disjoint terms each (five thousand entries take about a second here). The last leader is then re-elected
+/// and searches backwards for the point where the other's log matches its own.
 #[test]
-fn r14_many_conflicting_terms_are_found_in_as_many_rounds() {
+fn r14_conflict_search_takes_one_round_per_term() {
     const TERMS: u32 = 50;
-    const EACH: u64 = 100;
+    const ENTRIES_PER_TERM: u64 = 100;
     let mut world = World::fault_free(3, 0);
     let first = world.leader();
     let second = other_than(&world, &[first]);
@@ -225,29 +241,32 @@ fn r14_many_conflicting_terms_are_found_in_as_many_rounds() {
             Request::Append { .. } => false,
             _ => from == leader || !is_vote(request),
         }));
-        world.wait_for("it leads", |world| world.leads(leader));
-        world.propose_batch(leader, EACH);
+        world.wait_for("the server is elected", |world| world.leads(leader));
+        world.propose_batch(leader, ENTRIES_PER_TERM);
         let tail = world.core(leader).last();
-        world.wait_for("its entries are durable", |world| world.servers[leader].disk.log.last() == tail);
+        world.wait_for("the leader's entries are durable", |world| {
+            world.servers[leader].disk.log.last() == tail
+        });
     }
     let conflicting = world.core(first).last().index.0;
-    assert!(conflicting >= u64::from(TERMS) * EACH);
+    assert!(conflicting >= u64::from(TERMS) * ENTRIES_PER_TERM);
     let common = world.core(third).last().index;
-    let held = world.core(first).entries(common.next(), LogIndex(conflicting), usize::MAX);
-    let terms: BTreeSet<Term> = held.iter().map(|entry| entry.id.term).collect();
-    let terms = u32::try_from(terms.len()).expect("few");
+    let divergent = world.core(first).entries(common.next(), LogIndex(conflicting), usize::MAX);
+    let terms: BTreeSet<Term> = divergent.iter().map(|entry| entry.id.term).collect();
+    let terms = u32::try_from(terms.len()).expect("a small number");
     assert!(terms >= TERMS, "{terms} terms");
-    // Requests that look for the place begin before all earlier ones; the others bring what follows it.
-    let (rounds, others) = (Rc::new(Cell::new(0_u32)), Rc::new(Cell::new(0_u32)));
-    let (found, brought) = (Rc::clone(&rounds), Rc::clone(&others));
+    // A probe starts before all earlier requests. The other requests carry the entries after the match point.
+    let (probes, appends) = (Rc::new(Cell::new(0_u32)), Rc::new(Cell::new(0_u32)));
+    let (probes_in_filter, appends_in_filter) = (Rc::clone(&probes), Rc::clone(&appends));
     let mut lowest = LogIndex(u64::MAX);
-    eventful();
+    setup_done();
     world.filter = Some(Box::new(move |from, to, request| {
         if let Request::Append { prev, entries, .. } = request
             && (from, to) == (second, first)
         {
-            found.set(found.get() + u32::from(prev.index < lowest));
-            brought.set(brought.get() + u32::from(prev.index >= lowest && !entries.is_empty()));
+            probes_in_filter.set(probes_in_filter.get() + u32::from(prev.index < lowest));
+            appends_in_filter
+                .set(appends_in_filter.get() + u32::from(prev.index >= lowest && !entries.is_empty()));
             lowest = lowest.min(prev.index);
         }
         from == second || !is_vote(request)
@@ -255,17 +274,21 @@ fn r14_many_conflicting_terms_are_found_in_as_many_rounds() {
     world.crash(second);
     world.network.heal();
     world.start(second);
-    world.wait_for("it leads once more", |world| world.leads(second));
+    world.wait_for("the last leader is re-elected", |world| world.leads(second));
     let last = world.core(second).last();
-    world.wait_for("the conflict is gone", |world| world.servers[first].disk.log.last() == last);
-    assert!(rounds.get() <= terms + 2, "{} requests for {terms} terms", rounds.get());
-    let full = u32::try_from(conflicting).expect("few") / 1024 + 1;
-    assert!(others.get() <= full * 5 / 4, "{} requests for what {full} full ones hold", others.get());
+    world.wait_for("the conflict is resolved", |world| world.servers[first].disk.log.last() == last);
+    assert!(probes.get() <= terms + 2, "{} requests for {terms} terms", probes.get());
+    let full_batches = u32::try_from(conflicting).expect("a small number") / 1024 + 1;
+    assert!(
+        appends.get() <= full_batches * 5 / 4,
+        "{} requests for entries that fit in {full_batches}",
+        appends.get()
+    );
     world.assert_converges();
 }
 
 #[test]
-fn r16_what_was_acknowledged_survives_any_number_of_leaders() {
+fn r16_acknowledged_writes_survive_repeated_failovers() {
     let mut world = World::fault_free(5, 0);
     for round in 0..10 {
         let leader = world.leader();
@@ -284,41 +307,41 @@ fn r16_what_was_acknowledged_survives_any_number_of_leaders() {
 }
 
 #[test]
-fn r17_what_follows_a_larger_configuration_needs_the_larger_quorum() {
+fn r17_entries_after_promotion_need_larger_quorum() {
     let mut world = World::fault_free(1, 1);
     let peer = world.servers[1].peer.clone();
     let (id, address) = (peer.id.clone(), peer.address.clone());
     let request = world.change_membership(0, ConfigurationChange::AddNonvoter { id, address });
-    world.wait_for("it is known", |world| {
+    world.wait_for("the leader knows the non-voter's incarnation", |world| {
         world.workload.outcome(request).is_some()
-            && world.core(0).follower(&peer.id).is_some_and(|view| view.incarnation.is_some())
+            && world.core(0).follower(&peer.id).is_some_and(|progress| progress.incarnation.is_some())
     });
     world.isolate(1);
-    eventful();
+    setup_done();
     let request =
         world.change_membership(0, ConfigurationChange::AddVoter { id: peer.id, address: peer.address });
     let value = world.propose(0);
     world.run_for(seconds(1) / 5);
-    assert!(!world.acknowledged(value), "one of two");
+    assert!(!world.acknowledged(value), "one of two voters is not a quorum");
     world.network.heal();
-    world.wait_for("both have it", |world| world.workload.outcome(request).is_some());
+    world.wait_for("the promotion completes", |world| world.workload.outcome(request).is_some());
     world.assert_converges();
 }
 
 #[test]
-fn r18_a_write_that_ends_in_another_role_proves_nothing() {
+fn r18_write_completing_after_step_down_commits_nothing() {
     let mut world = World::fault_free(3, 0);
     let old = world.leader();
     world.stall(old, seconds(3));
     for _ in 0..5 {
         world.propose(old);
     }
-    no_appends(&mut world);
+    drop_appends(&mut world);
     world.isolate(old);
-    world.wait_for("another one leads", |world| (0..3).any(|node| node != old && world.leads(node)));
+    world.wait_for("a new leader is elected", |world| (0..3).any(|node| node != old && world.leads(node)));
     world.filter = None;
-    let new = (0..3).find(|node| *node != old && world.leads(*node)).expect("just seen");
-    world.wait_for("it can serve", |world| world.core(new).is_ready());
+    let new = (0..3).find(|node| *node != old && world.leads(*node)).expect("ensured by the preceding wait");
+    world.wait_for("the new leader is ready", |world| world.core(new).is_ready());
     commit(&mut world, new, 3);
     world.network.heal();
     world.run_for(seconds(5));
@@ -326,7 +349,7 @@ fn r18_a_write_that_ends_in_another_role_proves_nothing() {
 }
 
 #[test]
-fn r19_everybody_who_waits_at_a_deposed_leader_is_told_once() {
+fn r19_deposed_leader_completes_each_pending_request_once() {
     let mut world = World::fault_free(3, 1);
     let old = world.leader();
     world.isolate(old);
@@ -338,7 +361,7 @@ fn r19_everybody_who_waits_at_a_deposed_leader_is_told_once() {
     let change =
         world.change_membership(old, ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address });
     let transfer = world.transfer_leadership(old, None);
-    world.wait_for("it steps down", |world| !world.leads(old));
+    world.wait_for("the leader steps down", |world| !world.leads(old));
     assert_eq!(world.workload.outcome(change), Some(&Outcome::Refused(Refusal::LeadershipLost)));
     assert!(matches!(world.workload.outcome(transfer), Some(Outcome::Refused(_))));
     assert!(world.workload.is_idle(), "{:?}", world.workload.pending());
@@ -346,12 +369,12 @@ fn r19_everybody_who_waits_at_a_deposed_leader_is_told_once() {
 }
 
 #[test]
-fn r20_what_is_not_committed_is_bounded() {
+fn r20_uncommitted_bytes_are_bounded() {
     let mut options = Options::fault_free(3, 0);
     options.config.uncommitted_bytes_max = 2_000;
     let mut world = World::new(options);
     let leader = world.leader();
-    no_appends(&mut world);
+    drop_appends(&mut world);
     for _ in 0..500 {
         world.propose(leader);
     }
@@ -360,10 +383,10 @@ fn r20_what_is_not_committed_is_bounded() {
     world.assert_converges();
 }
 
-/// Leaders come and go while nothing can be committed, and each of them takes what it may: what is not committed stays
-/// bounded on every server, over all terms.
+/// Successive leaders accept as many proposals as they may while nothing can commit. The uncommitted bytes stay
+/// bounded on every server, across all terms.
 #[test]
-fn r20_what_is_not_committed_is_bounded_over_changes_of_leader() {
+fn r20_uncommitted_bytes_are_bounded_across_leader_changes() {
     let limit = 2_000;
     let mut options = Options::fault_free(3, 0);
     options.config.uncommitted_bytes_max = limit;
@@ -371,13 +394,13 @@ fn r20_what_is_not_committed_is_bounded_over_changes_of_leader() {
     let mut leader = world.leader();
     world.run_for(seconds(1));
     let third = other_than(&world, &[leader, other_than(&world, &[leader])]);
-    eventful();
+    setup_done();
     for _ in 0..8 {
-        // Its entries reach one other server, whose answers do not come back; the third one only votes.
-        let heir = other_than(&world, &[leader, third]);
-        world.hold_responses = Some((heir, leader));
+        // Entries reach one follower, whose responses are held back. The third server only votes.
+        let successor = other_than(&world, &[leader, third]);
+        world.hold_responses = Some((successor, leader));
         world.filter = Some(Box::new(move |from, to, request| match request {
-            Request::Append { .. } => (from, to) == (leader, heir),
+            Request::Append { .. } => (from, to) == (leader, successor),
             _ => true,
         }));
         for _ in 0..100 {
@@ -388,18 +411,18 @@ fn r20_what_is_not_committed_is_bounded_over_changes_of_leader() {
             let core = world.core(node);
             let entries = core.entries(core.commit_index().next(), core.last().index, usize::MAX);
             let bytes: usize = entries.iter().map(raft::core::Entry::size).sum();
-            // The last command that is taken, and the first entry of each term, may go beyond it.
+            // The last accepted command and the first entry of each term may exceed the limit.
             assert!(bytes <= limit * 3 / 2, "{node} holds {bytes} bytes in term {}", core.term());
         }
         world.crash(leader);
-        only_campaigns(&mut world, heir);
+        allow_only_candidate(&mut world, successor);
         world.filter = Some(Box::new(move |from, _, request| match request {
             Request::Append { .. } => false,
-            _ => from == heir || !is_vote(request),
+            _ => from == successor || !is_vote(request),
         }));
-        world.wait_for("the heir leads", |world| world.leads(heir));
+        world.wait_for("the successor is elected", |world| world.leads(successor));
         world.start(leader);
-        leader = heir;
+        leader = successor;
     }
     world.hold_responses = None;
     world.assert_converges();
@@ -408,17 +431,17 @@ fn r20_what_is_not_committed_is_bounded_over_changes_of_leader() {
 }
 
 #[test]
-fn r21_a_follower_that_stands_still_is_sent_a_window_and_no_more() {
+fn r21_stalled_follower_is_sent_at_most_one_window() {
     let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let slow = other_than(&world, &[leader]);
     world.run_for(seconds(1));
     world.stall(slow, seconds(3));
     let sent = Rc::new(Cell::new(0_usize));
-    let counted = Rc::clone(&sent);
+    let sent_in_filter = Rc::clone(&sent);
     world.filter = Some(Box::new(move |_, to, request| {
         if to == slow && matches!(request, Request::Append { .. }) {
-            counted.set(counted.get() + 1);
+            sent_in_filter.set(sent_in_filter.get() + 1);
         }
         true
     }));
@@ -431,7 +454,7 @@ fn r21_a_follower_that_stands_still_is_sent_a_window_and_no_more() {
 }
 
 #[test]
-fn r22_a_slow_state_machine_starves_no_heartbeat() {
+fn r22_slow_state_machine_does_not_delay_heartbeats() {
     let mut options = Options::fault_free(3, 0);
     options.apply_time = seconds(3);
     let mut world = World::new(options);
@@ -447,21 +470,21 @@ fn r22_a_slow_state_machine_starves_no_heartbeat() {
 }
 
 #[test]
-fn d03_a_leader_whose_disk_stands_still_makes_room() {
+fn d03_leader_with_stalled_disk_steps_down() {
     let mut world = World::fault_free(3, 0);
     let old = world.leader();
     let limit = world.options.config.disk_stall_limit;
     world.stall(old, limit * 4);
     world.propose(old);
     world.run_for(limit + world.options.config.election_timeout * 6);
-    assert!(!world.leads(old), "the watchdog on its oldest write");
-    assert!((0..3).any(|node| node != old && world.leads(node)), "another one leads meanwhile");
+    assert!(!world.leads(old), "the disk stall watchdog must depose the leader");
+    assert!((0..3).any(|node| node != old && world.leads(node)), "another server must be elected");
     world.assert_converges();
 }
 
-/// Nobody needs a leader that cannot write.
+/// A server that cannot write would be useless as a leader.
 #[test]
-fn d03_d04_a_server_whose_disk_stands_still_does_not_campaign() {
+fn d03_d04_server_with_stalled_disk_does_not_campaign() {
     let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let stalled = other_than(&world, &[leader]);
@@ -470,7 +493,7 @@ fn d03_d04_a_server_whose_disk_stands_still_does_not_campaign() {
     commit(&mut world, leader, 1);
     world.run_for(limit + world.options.config.election_timeout);
     let term = world.core(stalled).term();
-    eventful();
+    setup_done();
     world.isolate(stalled);
     for _ in 0..20 {
         world.run_for(world.options.config.election_timeout / 2);
@@ -479,39 +502,39 @@ fn d03_d04_a_server_whose_disk_stands_still_does_not_campaign() {
     world.assert_converges();
 }
 
-/// Three members without a vote, a voter that loses its own, and one of the three that has moved.
+/// There are three non-voters. A voter is demoted, and one of the non-voters changes its address.
 #[test]
-fn m10_learners_are_served_while_voters_and_an_address_change() {
+fn m10_nonvoters_replicate_through_demotion_and_address_change() {
     let mut world = World::fault_free(3, 3);
     let leader = world.leader();
     for node in 3..6 {
         let peer = world.servers[node].peer.clone();
         let add = ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address };
         let request = world.change_membership(leader, add);
-        world.wait_for("it is added", |world| world.workload.outcome(request).is_some());
+        world.wait_for("the server is added", |world| world.workload.outcome(request).is_some());
     }
-    eventful();
+    setup_done();
     world.crash(4);
     world.set_address(4, "elsewhere:7000");
     world.start(4);
-    let gone = other_than(&world, &[leader]);
-    let id = world.servers[gone].peer.id.clone();
+    let demoted = other_than(&world, &[leader]);
+    let id = world.servers[demoted].peer.id.clone();
     let moved = world.servers[4].peer.clone();
     for change in [
         ConfigurationChange::DemoteVoter { id: id.clone() },
         ConfigurationChange::AddNonvoter { id: moved.id.clone(), address: moved.address.clone() },
     ] {
         let request = world.change_membership(leader, change);
-        world.wait_for("the change commits", |world| changed(world, request));
+        world.wait_for("the change commits", |world| change_completed(world, request));
     }
     commit(&mut world, leader, 5);
     let last = world.core(leader).last();
-    world.wait_for("all six have everything", |world| {
+    world.wait_for("all six servers catch up", |world| {
         (0..6).all(|node| world.servers[node].machine.last == last)
     });
     let members = world.core(leader).configuration();
     assert_eq!(members.server(&id).map(|server| server.suffrage), Some(Suffrage::Nonvoter));
     assert_eq!(members.server(&moved.id).map(|server| &server.address), Some(&moved.address));
-    assert_eq!(members.servers().len(), 6, "who moves is no new member");
+    assert_eq!(members.servers().len(), 6, "a moved server must not be added twice");
     world.assert_converges();
 }
