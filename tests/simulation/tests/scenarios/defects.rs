@@ -175,6 +175,7 @@ pub(crate) const SCENARIO_DEFECTS: &[(&str, &[&str])] = &[
     ("membership::m13_m18_change_by_isolated_leader_is_undone", &["change-forgotten", "conflict-kept"]),
     ("membership::m18_truncation_restores_previous_configuration", &["configuration-survives-truncation"]),
     ("overrides::demoted_server_is_promoted_again_unless_cordoned", &["cordon-ignored", "orders-lost"]),
+    ("partial::e14_stale_hub_is_never_elected", &["vote-ignores-log"]),
     ("policies::in_place_upgrade_demotes_no_voter", &["restarted-take-over"]),
     ("policies::lost_zone_is_compensated_until_it_returns", &["lost-zone-forgotten"]),
     ("readiness::l12_deposed_leader_decisions_change_no_member", &["acts-without-quorum"]),

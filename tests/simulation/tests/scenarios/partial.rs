@@ -1,5 +1,5 @@
 //! Partial partitions, one-way or two-way (catalogue E14). If a server has two-way links with a majority (a hub), a
-//! leader is elected and keeps committing.
+//! leader is elected and keeps committing. The exception is a hub with a stale log, which must not be elected.
 
 use std::collections::BTreeSet;
 
@@ -9,6 +9,8 @@ use simulation::swarm::seed_count;
 use simulation::world::World;
 
 use rand::seq::SliceRandom;
+
+use crate::{commit, setup_done};
 
 type Cuts = BTreeSet<(usize, usize)>;
 
@@ -162,4 +164,56 @@ fn e14_five_servers_with_one_way_cuts() {
         }
     }
     check_all(5, hubs.into_iter().chain(others));
+}
+
+/// The leader of five is isolated, and three up-to-date followers can reach only the fourth, the hub, which lacks an
+/// acknowledged write. Only the hub reaches a majority, but electing it would lose that write, so the cluster must stay
+/// unavailable until an up-to-date voter reaches a majority.
+#[test]
+fn e14_stale_hub_is_never_elected() {
+    for pre_vote in [true, false] {
+        let mut options = Options::fault_free(5, 0);
+        options.config.pre_vote = pre_vote;
+        let timeout = options.config.election_timeout;
+        let mut world = World::new(options);
+        let old = world.leader();
+        let [hub, a, b, c] = [1, 2, 3, 4].map(|offset| (old + offset) % 5);
+        world.isolate(hub);
+        let value = world.propose(old);
+        let entry = world.core(old).last();
+        world.wait_for("the write is acknowledged and stored on all servers but the hub", |world| {
+            world.acknowledged(value)
+                && [a, b, c].iter().all(|node| world.servers[*node].disk.log.covers(entry))
+        });
+        assert!(world.core(hub).last() < entry, "the hub must lack the write");
+        setup_done();
+
+        world.network.heal();
+        world.isolate(old);
+        for (from, to) in [(a, b), (a, c), (b, c)] {
+            world.network.cut(from, to);
+        }
+        let has_new_leader =
+            |world: &World| (0..5).any(|node| world.leads(node) && world.core(node).term() > entry.term);
+        let mut attempts = Vec::new();
+        for _ in 0..100 {
+            attempts.extend((0..5).map(|node| world.propose(node)));
+            let elected = world.run_until(timeout, has_new_leader);
+            world.assert_no_failure();
+            assert!(!elected, "no server may be elected, pre-vote: {pre_vote}");
+        }
+        let acknowledged = attempts.iter().find(|attempt| world.acknowledged(**attempt));
+        assert_eq!(acknowledged, None, "no write may be acknowledged, pre-vote: {pre_vote}");
+
+        // With the hub, `a` and `b` now form a majority.
+        world.network.cuts.remove(&(a, b));
+        world.network.cuts.remove(&(b, a));
+        let is_ready = |world: &World, node: usize| world.leads(node) && world.core(node).is_ready();
+        world.wait_for("an up-to-date voter is elected", |world| is_ready(world, a) || is_ready(world, b));
+        let new = if is_ready(&world, a) { a } else { b };
+        commit(&mut world, new, 1);
+        let applied = &world.servers[new].machine.values;
+        assert!(applied.contains(&value), "the acknowledged write was lost, pre-vote: {pre_vote}");
+        world.assert_converges();
+    }
 }
