@@ -35,9 +35,9 @@ pub(crate) const SCENARIO_DEFECTS: &[(&str, &[&str])] = &[
     ("autopilot::a14_only_leader_configuration_defines_membership", &["answers-ignored", "stale-is-left"]),
     ("autopilot::a15_isolated_leader_removes_no_server", &["contact-ignored", "no-check-quorum"]),
     ("autopilot::a16_no_step_is_planned_during_joint_change", &["acts-while-changing"]),
-    ("autopilot::pause_or_clock_jump_does_not_count_as_probation", &["gaps-ignored"]),
+    ("autopilot::edge_cases::pause_or_clock_jump_does_not_count_as_probation", &["gaps-ignored"]),
     ("autopilot::dead_voter_removals_respect_cool_down", &["removal-cool-down-ignored"]),
-    ("autopilot::leader_is_never_demoted", &["leader-demoted"]),
+    ("autopilot::edge_cases::leader_is_never_demoted", &["leader-demoted"]),
     (
         "bounds::r20_uncommitted_bytes_are_bounded_across_terms",
         &["limit-forgotten-at-a-term-change", "uncommitted-never-freed"],
