@@ -339,16 +339,8 @@ fn every_defect_fails_its_scenarios() {
 /// Runs the policies' scenarios with the defect of this number (zero for none), and returns their output.
 fn run_policy_scenarios(defect: usize) -> String {
     let mut command = Command::new(std::env::var("CARGO").expect("cargo runs the tests"));
-    command.args([
-        "test",
-        "--release",
-        "-p",
-        "promoter-plugins",
-        "--test",
-        "scenarios",
-        "--",
-        "--include-ignored",
-    ]);
+    command.args(["test", "--release", "-p", "promoter-plugins", "--test", "main"]);
+    command.args(["scenarios::", "--", "--include-ignored"]);
     let output = command.env("DEFECT", defect.to_string()).env("RUST_BACKTRACE", "0").output();
     String::from_utf8_lossy(&output.expect("cargo runs").stdout).into_owned()
 }
