@@ -5,8 +5,6 @@ use std::path::{Path, PathBuf};
 
 use autopilot::{Config, Reason};
 
-const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/design/autopilot.md");
-
 fn reason_table() -> String {
     let rows = Reason::MEANINGS.iter().map(|(code, meaning)| format!("| `{code}` | {meaning} |\n"));
     format!("| code | meaning |\n|---|---|\n{}", rows.collect::<String>())
@@ -66,15 +64,20 @@ fn replace_section(text: &str, name: &str, section: &str) -> String {
 
 #[test]
 fn documentation_lists_every_reason_and_default() {
-    let text = std::fs::read_to_string(PATH).unwrap();
-    let sections = [("reasons", reason_table()), ("first", top_level_table()), ("others", group_table())];
+    check_page("reference/reasons.md", &[("reasons", reason_table())]);
+    check_page("design/autopilot.md", &[("first", top_level_table()), ("others", group_table())]);
+}
+
+fn check_page(page: &str, sections: &[(&str, String)]) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(page);
+    let text = std::fs::read_to_string(&path).unwrap();
     let expected =
         sections.iter().fold(text.clone(), |text, (name, section)| replace_section(&text, name, section));
     if std::env::var_os("UPDATE_DOCS").is_some() {
-        std::fs::write(PATH, expected).unwrap();
-        return;
+        std::fs::write(path, expected).unwrap();
+    } else {
+        assert_eq!(text, expected, "run `UPDATE_DOCS=1 cargo test -p autopilot documentation`");
     }
-    assert_eq!(text, expected, "run `UPDATE_DOCS=1 cargo test -p autopilot documentation`");
 }
 
 /// The contents of all files below `dir`.

@@ -149,11 +149,11 @@ fn every_metric_is_documented() {
         .collect();
     if std::env::var_os("UPDATE_DOCS").is_some() {
         let (before, rest) =
-            text.split_once("<!-- figures -->\n").expect("the metrics marker should be in the document");
+            text.split_once("<!-- metrics -->\n").expect("the metrics marker should be in the document");
         let (_, after) =
-            rest.split_once("<!-- /figures -->\n").expect("the metrics marker should be in the document");
-        let head = "| figure | kind | meaning |\n|---|---|---|\n";
-        let new = format!("{before}<!-- figures -->\n{head}{table}<!-- /figures -->\n{after}");
+            rest.split_once("<!-- /metrics -->\n").expect("the metrics marker should be in the document");
+        let head = "| metric | kind | meaning |\n|---|---|---|\n";
+        let new = format!("{before}<!-- metrics -->\n{head}{table}<!-- /metrics -->\n{after}");
         std::fs::write(path, new).unwrap();
         return;
     }
