@@ -21,7 +21,7 @@ use raft::Time;
 use raft::core::RequestId;
 use rand::RngExt;
 
-use crate::check::autopilot::Watch;
+use crate::check::autopilot::TaskChecks;
 use crate::random::{Random, between, chance, stream};
 pub use builtin_policies::BuiltinPolicies;
 pub use operators::Operators;
@@ -293,7 +293,7 @@ pub struct AutopilotTask {
     /// When the ledger was last stored, in true time.
     pub ledger_stored_at: Time,
     /// The checkers' state for this task.
-    pub watch: Watch,
+    pub checks: TaskChecks,
 }
 
 /// One server's gossip state. It is lost on a restart.

@@ -64,7 +64,7 @@ fn print_progress(progress: &Progress, seconds: f64) {
 }
 
 fn print_violation(violation: &Violation) {
-    println!("{} is violated: {}", violation.invariant, violation.sentence);
+    println!("{} is violated: {}", violation.invariant, violation.message);
     for (number, actions) in violation.path.iter().enumerate() {
         let actions: Vec<String> = actions.iter().map(|action| format!("{action:?}")).collect();
         println!("{:>4}. {}", number + 1, actions.join(", then "));
@@ -72,5 +72,5 @@ fn print_violation(violation: &Violation) {
     for (node, server) in violation.end.servers.iter().enumerate() {
         println!("{node}: {:?} in term {}, log {:?}", server.role, server.term, server.log);
     }
-    println!("committed: {:?}", violation.end.decided);
+    println!("committed: {:?}", violation.end.committed);
 }

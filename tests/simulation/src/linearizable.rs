@@ -1,13 +1,13 @@
-//! Judges whether a recorded history of clients is linearizable: whether there is one order of its operations that a
-//! single copy of the data could have gone through, and in which nothing that ended comes after what began later.
+//! Checks whether a history of client operations is linearizable: whether a single copy of the data could have executed
+//! them in some order that respects real time.
 //!
-//! The search is the one of Wing and Gong with the improvements of Lowe and of Horn and Kroening: every key is judged
-//! alone (linearizability is local), and what was tried before, as the set of operations already ordered and the value
-//! they lead to, is not tried again. `search` says what else keeps it short. It needs nothing but the standard library,
-//! so the simulator and the tests with real processes use the same.
+//! This is the search of Wing and Gong, with the improvements of Lowe and of Horn and Kroening: each key is checked
+//! separately (linearizability is local), and each combination of linearized operations and resulting value is visited
+//! once. `search` lists further optimizations. The module needs only the standard library, so the simulator and the
+//! tests with real processes share it.
 //!
-//! **Not here.** Reads that are allowed to be stale; the order in which one client's requests were sent (a client that
-//! waits for each answer has it in the times).
+//! **Not checked.** Reads that may be stale, and the order in which one client sent its requests. For a client that
+//! waits for each response, the timestamps imply that order.
 
 pub mod history;
 mod search;
@@ -19,43 +19,43 @@ mod tests;
 use std::collections::BTreeSet;
 use std::fmt;
 
-pub use history::{Action, Answer, End, Key, Operation, Value};
+pub use history::{Action, End, Key, Operation, Output, Value};
 pub use shorten::shorten;
 
-/// Steps after which a search is given up, unless the caller knows better: some seconds and some hundred megabytes.
+/// The default step limit of a search, which takes a few seconds and a few hundred megabytes to reach.
 pub const STEPS_MAX: u64 = 500_000;
 
-/// What became of a search.
+/// The result of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is an order that explains the whole history.
+    /// A valid order exists.
     Linearizable,
-    /// There is none.
+    /// No valid order exists.
     Violation(Violation),
-    /// Neither was shown within the given steps.
+    /// The search reached its step limit.
     Unknown {
-        /// The key whose history was too hard.
+        /// The key whose search reached the limit.
         key: Key,
     },
 }
 
-/// How far the best order came that was found.
+/// The longest partial linearization that was found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The key whose history has no order.
+    /// The key whose history is not linearizable.
     pub key: Key,
-    /// Answered operations that the longest order found explains.
-    pub explained: usize,
-    /// What the key holds after them.
+    /// The number of completed operations that it linearizes.
+    pub linearized: usize,
+    /// The key's value after them.
     pub value: Option<Value>,
-    /// The answered operations one of which had to come next; none can.
+    /// The completed operations of which one must come next, although none can.
     pub stuck: Vec<Operation>,
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { key, explained, value, stuck } = self;
-        write!(f, "key {key}: no order explains more than {explained} answered operations; ")?;
+        let Self { key, linearized, value, stuck } = self;
+        write!(f, "key {key}: at most {linearized} completed operations can be linearized; ")?;
         match value {
             Some(value) => write!(f, "after them the key holds {value}")?,
             None => f.write_str("after them the key is absent")?,
@@ -65,11 +65,11 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Judges a history. `steps` bounds the search of each key; [`STEPS_MAX`] suits most.
+/// Checks a history. `steps` limits the search of each key; [`STEPS_MAX`] suits most histories.
 ///
-/// Operations may stand in any order. A read without an answer is ignored, as it neither changes nor shows anything. An
-/// answer that the action cannot have (a read that is told `true`) is never explained, and neither is one that came
-/// before its question.
+/// The operations may be given in any order. A read without a response is ignored, because it neither changes nor shows
+/// anything. An output of the wrong kind (such as `true` for a read) is a violation, and so is a response that precedes
+/// its invocation.
 #[must_use]
 pub fn check(history: &[Operation], steps: u64) -> Verdict {
     let keys: BTreeSet<Key> = history.iter().map(|operation| operation.key).collect();
@@ -78,7 +78,7 @@ pub fn check(history: &[Operation], steps: u64) -> Verdict {
         let of_key: Vec<&Operation> = history.iter().filter(|operation| operation.key == key).collect();
         match search::search(key, &of_key, steps) {
             Verdict::Linearizable => {}
-            // A violation of another key says more than a search that was given up.
+            // Keep going: a violation on another key is more informative.
             unknown @ Verdict::Unknown { .. } => verdict = unknown,
             violation @ Verdict::Violation(_) => return violation,
         }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::linearizable::history::{after, explains};
-use crate::linearizable::{Action, Answer, Key, Value};
+use crate::linearizable::history::{apply, is_valid_output};
+use crate::linearizable::{Action, Key, Output, Value};
 
 /// The registers of one state machine. Empty registers are absent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,14 +30,14 @@ impl Registers {
     }
 
     /// Applies an action and returns the client's response.
-    pub fn apply(&mut self, key: Key, action: Action) -> Answer {
+    pub fn apply(&mut self, key: Key, action: Action) -> Output {
         let current = self.get(key);
-        match after(action, current) {
+        match apply(action, current) {
             Some(value) => self.0.insert(key, value),
             None => self.0.remove(&key),
         };
-        let possible = [Answer::Done, Answer::Found(current), Answer::Held(true), Answer::Held(false)];
-        let response = possible.into_iter().find(|candidate| explains(action, current, *candidate));
+        let possible = [Output::Done, Output::Found(current), Output::Swapped(true), Output::Swapped(false)];
+        let response = possible.into_iter().find(|candidate| is_valid_output(action, current, *candidate));
         response.expect("every action has a response")
     }
 }
@@ -98,12 +98,12 @@ mod tests {
     #[test]
     fn registers_apply_put_cas_and_delete() {
         let mut registers = Registers::default();
-        assert_eq!(registers.apply(1, Action::CompareAndSet(None, 2)), Answer::Held(true));
-        assert_eq!(registers.apply(1, Action::CompareAndSet(None, 3)), Answer::Held(false));
+        assert_eq!(registers.apply(1, Action::CompareAndSet(None, 2)), Output::Swapped(true));
+        assert_eq!(registers.apply(1, Action::CompareAndSet(None, 3)), Output::Swapped(false));
         assert_eq!(registers.get(1), Some(2));
-        assert_eq!(registers.apply(1, Action::Delete), Answer::Done);
+        assert_eq!(registers.apply(1, Action::Delete), Output::Done);
         assert_eq!(registers.get(1), None);
-        assert_eq!(registers.apply(1, Action::Put(4)), Answer::Done);
+        assert_eq!(registers.apply(1, Action::Put(4)), Output::Done);
         assert_eq!((registers.get(1), registers.get(2)), (Some(4), None));
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use raft::core::{Entry, EntryKind, SnapshotMeta};
 use raft::{Configuration, EntryId, LogIndex};
 
-use crate::linearizable::Answer;
+use crate::linearizable::Output;
 use crate::random::{fold, fold_number};
 use crate::register::{Registers, decode};
 
@@ -40,7 +40,7 @@ pub struct Snapshot {
 
 impl StateMachine {
     /// Applies the next entry. For a command, returns the client's response.
-    pub fn apply(&mut self, entry: &Entry) -> Option<Answer> {
+    pub fn apply(&mut self, entry: &Entry) -> Option<Output> {
         self.last = entry.id;
         self.hash = fold_number(self.hash, fingerprint(entry));
         match &entry.kind {

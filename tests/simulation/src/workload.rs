@@ -11,10 +11,10 @@ use raft::core::{Entry, Input, Outcome, Refusal, RequestId};
 use raft::{ConfigurationChange, EntryId, LogIndex, ServerId, Suffrage, Time};
 use rand::RngExt;
 
-use crate::check::clients::Fate;
+use crate::check::clients::CommandStatus;
 use crate::check::proposals;
 use crate::check::reads::Reads;
-use crate::linearizable::{Action, Answer, Key, Value};
+use crate::linearizable::{Action, Key, Output, Value};
 use crate::mutant::Mutant;
 use crate::random::{Random, chance, stream};
 use crate::register;
@@ -261,8 +261,8 @@ impl World {
         for value in &values {
             let (key, action) = self.workload.random_action(*value);
             commands.push((register::encode(*value, key, action, padding), Bytes::new()));
-            self.checks.clients.proposes(*value);
-            self.checks.linearizable.writes(node, *value, key, action, self.now);
+            self.checks.clients.record_proposal(*value);
+            self.checks.linearizable.record_write(node, *value, key, action, self.now);
         }
         self.submit(node, ClientRequest::Commands(values.clone()), |request| Input::Propose {
             request,
@@ -278,7 +278,7 @@ impl World {
 
     /// Sends a linearizable read to a server.
     pub fn read(&mut self, node: usize) -> RequestId {
-        let (min_index, key, began) = (self.checks.reads.floor(), self.workload.random_key(), self.now);
+        let (min_index, key, began) = (self.checks.reads.min_index(), self.workload.random_key(), self.now);
         if self.options.mutant == Some(Mutant::UnconfirmedReads) && self.servers[node].leads() {
             self.serve_read(node, key, began);
             return self.workload.next_request();
@@ -291,7 +291,7 @@ impl World {
 
     /// Sends a read that arrives after a delay.
     pub(crate) fn read_later(&mut self, node: usize, after: Duration) {
-        let (min_index, key, began) = (self.checks.reads.floor(), self.workload.random_key(), self.now);
+        let (min_index, key, began) = (self.checks.reads.min_index(), self.workload.random_key(), self.now);
         let request = self.workload.register_pending(node, ClientRequest::Read { min_index, key, began });
         let (generation, input) = (self.servers[node].generation, Box::new(Input::Read { request }));
         self.schedule(after, Event::ClientInput { node, generation, input });
@@ -353,7 +353,7 @@ impl World {
     pub(crate) fn resolve(&mut self, node: usize, before: CoreState, request: RequestId, outcome: Outcome) {
         self.cover(outcome_counter(&outcome));
         let pending = self.workload.pending.remove(&request);
-        self.checks.transfers.answered(request);
+        self.checks.transfers.record_response(request);
         let values = match &pending {
             Some((_, ClientRequest::Commands(values))) => values.clone(),
             _ => Vec::new(),
@@ -363,8 +363,12 @@ impl World {
                 self.on_proposed(node, request, *first, *count, pending, &values);
             }
             Outcome::Refused(refusal) => {
-                let fate = if *refusal == Refusal::LeadershipLost { Fate::Unknown } else { Fate::Refused };
-                values.iter().for_each(|value| self.record_fate(*value, fate));
+                let status = if *refusal == Refusal::LeadershipLost {
+                    CommandStatus::Unknown
+                } else {
+                    CommandStatus::Refused
+                };
+                values.iter().for_each(|value| self.record_status(*value, status));
             }
             Outcome::Read { index } | Outcome::LeaseRead { index, .. } => {
                 if !self.servers[node].leads() {
@@ -385,7 +389,7 @@ impl World {
             }
             Outcome::Changed { index } => {
                 if let Some(core) = &self.servers[node].core {
-                    let verdict = self.checks.changes.done(core, request, *index);
+                    let verdict = self.checks.changes.check_completed(core, request, *index);
                     self.check("changes", verdict);
                 }
             }
@@ -394,7 +398,7 @@ impl World {
                     self.store_backup(node, meta.clone(), backup);
                 }
             }
-            Outcome::Restored { last } => self.checks.commit.promises(*last),
+            Outcome::Restored { last } => self.checks.commit.record_restore_completed(*last),
             Outcome::Bootstrapped | Outcome::Transferred => {}
         }
         self.notify_autopilot(node, request, &outcome);
@@ -411,26 +415,26 @@ impl World {
         values: &[u64],
     ) {
         if let Some(core) = &self.servers[node].core {
-            let transferring = self.checks.transfers.hands_over(node);
+            let transferring = self.checks.transfers.is_transferring(node);
             let bytes_max = self.options.config.uncommitted_bytes_max;
-            let verdict = proposals::taken(core, (first, count), transferring, bytes_max);
+            let verdict = proposals::check_accepted(core, (first, count), transferring, bytes_max);
             self.check("proposals", verdict);
         }
         if let Some(pending) = pending {
             self.workload.pending.insert(request, pending);
         }
         if self.options.mutant == Some(Mutant::RefusalLies) && chance(&mut self.workload.random, 50) {
-            values.iter().for_each(|value| self.record_fate(*value, Fate::Refused));
+            values.iter().for_each(|value| self.record_status(*value, CommandStatus::Refused));
             self.workload.pending.remove(&request);
             return;
         }
         if self.options.mutant == Some(Mutant::EarlyAnswer) && chance(&mut self.workload.random, 50) {
-            values.iter().for_each(|value| self.record_fate(*value, Fate::Acknowledged));
+            values.iter().for_each(|value| self.record_status(*value, CommandStatus::Acknowledged));
             self.workload.pending.remove(&request);
             return;
         }
         let restored = self.servers[node].machine.restored;
-        values.iter().for_each(|value| self.checks.linearizable.logged(*value, restored));
+        values.iter().for_each(|value| self.checks.linearizable.record_append(*value, restored));
         for offset in 0..count {
             let value = values.get(usize::try_from(offset).unwrap_or(usize::MAX)).copied();
             let index = LogIndex(first.index.0 + offset);
@@ -442,15 +446,15 @@ impl World {
 
     fn check_read_confirmation(&mut self, node: usize, before: CoreState, request: RequestId) {
         let Some(core) = &self.servers[node].core else { return };
-        let verdict = self.checks.contact.confirmed((node, before), core, &self.servers, request);
+        let verdict = self.checks.contact.check_read((node, before), core, &self.servers, request);
         self.check("reads", verdict);
     }
 
     fn check_read(&mut self, node: usize, read: &PendingRead) {
         let id = self.servers[node].peer.id.clone();
-        let verdict = self.checks.reads.read(id.as_str(), read.min_index, read.index);
+        let verdict = self.checks.reads.check_index(id.as_str(), read.min_index, read.index);
         self.check("reads", verdict);
-        self.checks.reads.saw(read.index);
+        self.checks.reads.record_visible(read.index);
     }
 
     fn on_read_confirmed(&mut self, node: usize, read: PendingRead) {
@@ -484,46 +488,46 @@ impl World {
     fn serve_read(&mut self, node: usize, key: Key, began: Time) {
         let server = &self.servers[node];
         self.workload.last_read.insert(key, server.machine.registers.get(key));
-        self.checks.linearizable.read(node, key, began, &server.machine, self.now);
+        self.checks.linearizable.record_read(node, key, began, &server.machine, self.now);
         let (id, restored) = (server.peer.id.as_str(), server.machine.restored);
-        let verdict = Reads::served(id, restored, began, &self.checks.commit);
-        let same_cluster = self.checks.clusters.holds(id, &server.machine);
+        let verdict = Reads::check_history(id, restored, began, &self.checks.commit);
+        let same_cluster = self.checks.clusters.check_state(id, &server.machine);
         self.check("reads", verdict);
         self.check("clusters", same_cluster);
         self.cover("reads served");
     }
 
-    fn record_fate(&mut self, value: u64, fate: Fate) {
-        if fate == Fate::Refused {
-            self.checks.linearizable.refused(value);
+    fn record_status(&mut self, value: u64, status: CommandStatus) {
+        if status == CommandStatus::Refused {
+            self.checks.linearizable.record_refusal(value);
         }
-        let verdict = self.checks.clients.learns(value, fate);
+        let verdict = self.checks.clients.check_outcome(value, status);
         self.check("clients", verdict);
     }
 
     /// Responds to the client that is waiting for this applied entry, if any.
-    pub(crate) fn respond_to_proposal(&mut self, node: usize, entry: &Entry, response: Option<Answer>) {
+    pub(crate) fn respond_to_proposal(&mut self, node: usize, entry: &Entry, response: Option<Output>) {
         let Some(proposal) = self.servers[node].pending_proposals.remove(&entry.id.index) else { return };
         if proposal.term != entry.id.term {
             let message =
                 format!("the client waiting for {} was not notified that its entry was lost", entry.id.index);
             return self.check("clients", Err(message));
         }
-        self.checks.reads.saw(entry.id.index);
+        self.checks.reads.record_visible(entry.id.index);
         let operation = self.workload.pending.remove(&proposal.request);
         if let Some((_, ClientRequest::Barrier { key, began })) = operation {
             self.cover("reads by log");
             self.serve_read(node, key, began);
         }
         if let Some(value) = proposal.value {
-            self.record_fate(value, Fate::Acknowledged);
+            self.record_status(value, CommandStatus::Acknowledged);
             if let Some(response) = response {
-                self.cover(if response == Answer::Held(false) {
+                self.cover(if response == Output::Swapped(false) {
                     "compare-and-set mismatches"
                 } else {
                     "writes acknowledged"
                 });
-                self.checks.linearizable.answered(value, response, self.now);
+                self.checks.linearizable.record_response(value, response, self.now);
             }
         }
     }
@@ -546,7 +550,7 @@ impl World {
         for proposal in lost.into_values() {
             self.workload.pending.remove(&proposal.request);
             if let Some(value) = proposal.value {
-                self.record_fate(value, Fate::Unknown);
+                self.record_status(value, CommandStatus::Unknown);
             }
         }
     }
@@ -554,7 +558,7 @@ impl World {
     pub(crate) fn abandon_clients_of(&mut self, node: usize) {
         let lost = std::mem::take(&mut self.servers[node].pending_proposals);
         self.abandon_proposals(lost);
-        self.checks.transfers.dies(node);
+        self.checks.transfers.record_crash(node);
         let is_at_node = |pending: &(usize, ClientRequest)| pending.0 == node;
         let abandoned: Vec<RequestId> = self
             .workload
@@ -565,7 +569,7 @@ impl World {
             .collect();
         for request in abandoned {
             if let Some((_, ClientRequest::Commands(values))) = self.workload.pending.remove(&request) {
-                values.iter().for_each(|value| self.record_fate(*value, Fate::Unknown));
+                values.iter().for_each(|value| self.record_status(*value, CommandStatus::Unknown));
             }
         }
     }

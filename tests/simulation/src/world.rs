@@ -139,14 +139,14 @@ impl World {
             options.drift = 400_000;
         }
         let mut clocks = stream(options.seed, "clocks");
-        let clusters = Clusters::of(options.cluster, options.legacy_bootstrap);
+        let clusters = Clusters::new(options.cluster, options.legacy_bootstrap);
         let mut world = Self {
             now: Time::from_millis(1),
             network: Network::new(&options),
             checks: Checks { clusters, ..Checks::default() },
             specification: Trace::default(),
             regions: Regions::default(),
-            workload: Workload::new(options.seed, clusters.before_values()),
+            workload: Workload::new(options.seed, clusters.value_offset()),
             nemesis: Nemesis::new(options.seed),
             fleet: Fleet::new(options.seed),
             failure: None,
@@ -268,14 +268,14 @@ impl World {
     }
 
     pub(crate) fn report(&mut self) -> Report {
-        use crate::check::clients::Fate;
+        use crate::check::clients::CommandStatus;
         let clients = &self.checks.clients;
         for (name, count) in [
             ("elections won", self.checks.election_safety.elections()),
             ("entries committed", self.checks.commit.len()),
-            ("commands acknowledged", clients.count(Fate::Acknowledged)),
-            ("commands refused", clients.count(Fate::Refused)),
-            ("commands with unknown fate", clients.count(Fate::Unknown)),
+            ("commands acknowledged", clients.count(CommandStatus::Acknowledged)),
+            ("commands refused", clients.count(CommandStatus::Refused)),
+            ("commands with unknown fate", clients.count(CommandStatus::Unknown)),
         ] {
             self.coverage.insert(name, count);
         }

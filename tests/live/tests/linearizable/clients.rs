@@ -13,7 +13,7 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value as Json, json};
 use simulation::linearizable::{
-    Action, Answer, End, Key, Operation, STEPS_MAX, Value, Verdict, check, shorten,
+    Action, End, Key, Operation, Output, STEPS_MAX, Value, Verdict, check, shorten,
 };
 use ureq::http::{Request, Response};
 
@@ -181,9 +181,9 @@ impl Run {
             Verdict::Unknown { key } => panic!("the search of key {key} exceeded its step limit"),
         }
         let kinds = [
-            history.iter().filter(|o| matches!(o.end, End::Answered(_, Answer::Found(Some(_))))).count(),
-            history.iter().filter(|o| matches!(o.end, End::Answered(_, Answer::Held(true)))).count(),
-            history.iter().filter(|o| matches!(o.end, End::Answered(_, Answer::Done))).count(),
+            history.iter().filter(|o| matches!(o.end, End::Returned(_, Output::Found(Some(_))))).count(),
+            history.iter().filter(|o| matches!(o.end, End::Returned(_, Output::Swapped(true)))).count(),
+            history.iter().filter(|o| matches!(o.end, End::Returned(_, Output::Done))).count(),
         ];
         println!(
             "{} values read, {} successful compare-and-sets, {} writes and deletions",
@@ -356,12 +356,12 @@ impl<'a> Client<'a> {
                 // A successful transaction returns a list, never `false`.
                 let succeeded = response.body.trim() != "false";
                 assert!(succeeded || conditional, "an unconditional write returned false: {}", response.body);
-                let result = if conditional { Answer::Held(succeeded) } else { Answer::Done };
-                End::Answered(self.shared.now(), result)
+                let result = if conditional { Output::Swapped(succeeded) } else { Output::Done };
+                End::Returned(self.shared.now(), result)
             }
             Ok(response) if response.status == 409 => {
                 assert!(conditional, "an unconditional write was rolled back: {}", response.body);
-                End::Answered(self.shared.now(), Answer::Held(false))
+                End::Returned(self.shared.now(), Output::Swapped(false))
             }
             Ok(response) if response.not_applied => End::Refused,
             // Each request has its own connection, so nothing was sent.
@@ -445,7 +445,7 @@ impl<'a> Client<'a> {
     /// Records a read, with the index of the value.
     fn record_read(&mut self, key: Key, invoked: u64, mode: Mode, found: Option<(Value, u64)>) {
         let value = found.map(|(value, _)| value);
-        let end = End::Answered(self.shared.now(), Answer::Found(value));
+        let end = End::Returned(self.shared.now(), Output::Found(value));
         self.record(key, Action::Get, invoked, end, Some(mode));
         self.last_read.insert(key, (value, found.map_or(0, |(_, index)| index)));
     }

@@ -1,16 +1,19 @@
-//! What autopilot may do, judged from the outside: the checkers keep what each run was shown and count health, probation,
-//! grace and tolerance for themselves, by other means than the library's.
+//! Autopilot's invariants. The checkers record the inputs of each autopilot task, and compute health, probation, grace
+//! periods and failure tolerance independently of the library.
 //!
-//! [`decision`] and [`limits`] judge every round, [`orders`] what people were promised, [`policies`] what the ready-made
-//! policies promise, [`accepted`] every change that the
-//! engine took, [`goal`] where it all ends.
+//! * [`observations`] tracks the health of each member.
+//! * [`decision`] and [`limits`] check every round.
+//! * [`guarantees`] checks operator overrides, budgets, tombstones and stop approvals across failovers.
+//! * [`policies`] checks the built-in policies.
+//! * [`accepted`] checks every change that the engine accepts.
+//! * [`goal`] checks the final state.
 
 pub mod accepted;
 pub mod decision;
 pub mod goal;
+pub mod guarantees;
 pub mod limits;
-pub mod observed;
-pub mod orders;
+pub mod observations;
 pub mod policies;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,67 +24,71 @@ use raft::Time;
 
 use crate::control_plane::operators::{StoredLedger, WitnessReport};
 pub use limits::Flaps;
-pub use observed::Observed;
+pub use observations::Observations;
 
-/// What the checkers know of one run.
+/// The checkers' state for one autopilot task.
 #[derive(Clone, Debug, Default)]
-pub struct Watch {
-    /// What the run was shown.
-    pub observed: Observed,
-    /// Whether the application said in the last look whom it knows.
-    pub answered: bool,
-    /// The step that failed last, and until when it must not be tried again.
-    pub failed: Option<(Step, Time)>,
-    /// The largest configuration index on which it decided a step.
-    pub decided_on: LogIndex,
-    /// The removals of voters since the set of dead voters last changed.
-    pub pass: Pass,
-    /// When it took over a ledger, and how long each member had been healthy by then.
-    pub credit: Option<(Time, BTreeMap<ServerId, Duration>)>,
-    /// The largest number of voters that was seen all stable, which nobody has lowered since.
-    pub size: Option<usize>,
-    /// What was seen of the turns of each member.
+pub struct TaskChecks {
+    /// The health of the members, derived from the task's inputs.
+    pub observations: Observations,
+    /// Whether the application returned its known servers in the last round.
+    pub application_responded: bool,
+    /// The last failed step, and the end of its cool-down.
+    pub last_failure: Option<(Step, Time)>,
+    /// The highest configuration index on which the task has decided a step.
+    pub decided_index: LogIndex,
+    /// The voter removals since the set of dead voters last changed.
+    pub removal_pass: RemovalPass,
+    /// When the task inherited a ledger, and how long each member had been healthy by then.
+    pub inherited_health: Option<(Time, BTreeMap<ServerId, Duration>)>,
+    /// The largest number of voters that were all stable at once, capped by any later, lower voter count.
+    pub stable_size: Option<usize>,
+    /// The flap history of each member.
     pub flaps: BTreeMap<ServerId, Flaps>,
-    /// Until when nothing may be taken away.
+    /// The end of the suspension of removals and demotions.
     pub suspended_until: Time,
-    /// What others said in this round about those that are not called alive.
-    pub words: BTreeMap<ServerId, Vec<WitnessReport>>,
+    /// This round's witness reports about servers that the application does not report as alive.
+    pub witness_reports: BTreeMap<ServerId, Vec<WitnessReport>>,
 }
 
-impl Watch {
-    /// What an earlier leader left, at this moment of the clock. Whoever it saw healthy counts as seen, until a look shows
-    /// something else.
-    pub fn inherit(&mut self, kept: &StoredLedger, history: bool, now: Time) {
-        self.size = kept.size;
-        if history {
-            self.observed.expect(kept.healthy_for.keys(), now);
-            self.credit = Some((now, kept.healthy_for.clone()));
+impl TaskChecks {
+    /// Takes over an earlier leader's ledger. With `trust_history`, the members that it recorded as healthy count as
+    /// healthy until a round shows otherwise.
+    pub fn inherit(&mut self, stored: &StoredLedger, trust_history: bool, now: Time) {
+        self.stable_size = stored.size;
+        if trust_history {
+            self.observations.assume_healthy(stored.healthy_for.keys(), now);
+            self.inherited_health = Some((now, stored.healthy_for.clone()));
         }
     }
 
-    /// For how long this member was healthy in every look, those of earlier leaders included if nothing came between.
+    /// How long this member has been continuously healthy, including the time inherited from earlier leaders.
     #[must_use]
-    pub fn healthy_since(&self, id: &ServerId, now: Time) -> Option<Duration> {
-        let since = self.observed.members.get(id)?.healthy_since?;
-        let earlier = self.credit.as_ref().filter(|(at, _)| *at == since).and_then(|(_, all)| all.get(id));
-        Some(now.since(since) + earlier.copied().unwrap_or_default())
+    pub fn healthy_duration(&self, id: &ServerId, now: Time) -> Option<Duration> {
+        let since = self.observations.members.get(id)?.healthy_since?;
+        let inherited = self
+            .inherited_health
+            .as_ref()
+            .filter(|(at, _)| *at == since)
+            .and_then(|(_, durations)| durations.get(id));
+        Some(now.since(since) + inherited.copied().unwrap_or_default())
     }
 
-    /// The same for all who are.
+    /// [`Self::healthy_duration`] of every healthy member.
     #[must_use]
     pub fn healthy_for(&self, now: Time) -> BTreeMap<ServerId, Duration> {
-        let all = self.observed.members.keys();
-        all.filter_map(|id| Some((id.clone(), self.healthy_since(id, now)?))).collect()
+        let ids = self.observations.members.keys();
+        ids.filter_map(|id| Some((id.clone(), self.healthy_duration(id, now)?))).collect()
     }
 }
 
-/// One pass of removals: it begins with the first one, and ends when somebody else dies or gets a vote.
+/// A series of voter removals. It ends when the set of dead voters changes, or a server is promoted.
 #[derive(Clone, Debug, Default)]
-pub struct Pass {
-    /// How many voted at the start.
+pub struct RemovalPass {
+    /// The number of voters at the start.
     pub voters: usize,
-    /// The dead voters that were seen.
+    /// The dead voters.
     pub dead: BTreeSet<ServerId>,
-    /// How many voters it has removed.
+    /// The number of voters removed so far.
     pub removed: usize,
 }

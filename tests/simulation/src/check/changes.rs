@@ -1,5 +1,5 @@
-//! A5, C2: a change of members is refused if it expects another configuration than the one in force, and answered once it is committed
-//! and no longer joint.
+//! A5, C2: a membership change is refused if it expects a configuration other than the one in force. Otherwise it
+//! completes once it is committed and no longer joint.
 
 use std::collections::BTreeSet;
 
@@ -8,22 +8,22 @@ use raft::core::{Input, RaftCore, RequestId};
 
 use super::Verdict;
 
-/// Changes that must be refused.
+/// The changes that must be refused.
 #[derive(Debug, Default)]
 pub struct Changes {
-    /// They expect a configuration that was not in force when they were asked for.
+    /// Requests that expected a configuration that was not in force when they arrived.
     stale: BTreeSet<RequestId>,
 }
 
-/// Whether the configuration at this index is in force, or was and has the members of the one that is.
+/// Whether the configuration at this index is in force, or has the same members as the one that is.
 fn is_in_force(core: &RaftCore, expected: LogIndex) -> bool {
-    let (stands, members) = core.configuration_at(expected);
-    expected == core.configuration_index() || (stands == expected && members == core.configuration())
+    let (found_at, members) = core.configuration_at(expected);
+    expected == core.configuration_index() || (found_at == expected && members == core.configuration())
 }
 
 impl Changes {
-    /// A core is about to hear of a request: what it may answer depends on what is in force now.
-    pub fn asked(&mut self, core: &RaftCore, input: &Input) {
+    /// Records an input just before the core handles it, because the correct outcome depends on the configuration then.
+    pub fn record_input(&mut self, core: &RaftCore, input: &Input) {
         if let Input::Change { request, expected: Some(expected), .. }
         | Input::AddVoter { request, expected: Some(expected), .. }
         | Input::ChangeMembership { request, expected: Some(expected), .. } = input
@@ -33,21 +33,21 @@ impl Changes {
         }
     }
 
-    /// Judges a change that is answered as done.
+    /// Checks a change that is reported as complete.
     ///
     /// # Errors
-    /// It had to be refused, or it is not done yet.
-    pub fn done(&self, core: &RaftCore, request: RequestId, index: LogIndex) -> Verdict {
+    /// It should have been refused, or is not complete yet.
+    pub fn check_completed(&self, core: &RaftCore, request: RequestId, index: LogIndex) -> Verdict {
         let id = &core.me().id;
         if self.stale.contains(&request) {
-            return Err(format!("{id} makes a change that expects another configuration than its own"));
+            return Err(format!("{id} completes a change that expected a different configuration"));
         }
         if index > core.commit_index() {
-            return Err(format!("{id} says that its change at {index} is done, before it is committed"));
+            return Err(format!("{id} reports its change at {index} as complete before it is committed"));
         }
-        let (stands, configuration) = core.configuration_at(index);
-        if stands == index && configuration.is_joint() {
-            return Err(format!("{id} says that its change at {index} is done, which is joint"));
+        let (found_at, configuration) = core.configuration_at(index);
+        if found_at == index && configuration.is_joint() {
+            return Err(format!("{id} reports its change at {index} as complete while it is joint"));
         }
         Ok(())
     }

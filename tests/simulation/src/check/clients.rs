@@ -1,5 +1,5 @@
-//! C3: what was acknowledged is never lost, what was refused is never applied, nothing is applied twice.
-//! C2: every request of a client ends.
+//! C3: an acknowledged command is never lost, a refused one is never applied, and none is applied twice.
+//! C2: every client request completes.
 
 use std::collections::BTreeMap;
 
@@ -9,97 +9,101 @@ use super::Verdict;
 use super::commit::Commit;
 use crate::state_machine::StateMachine;
 
-/// What a client knows of its command.
+/// A command's status, as its client knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
-    /// It waits.
-    Open,
-    /// Certainly not applied.
+pub enum CommandStatus {
+    /// No response yet.
+    Pending,
+    /// Definitely not applied.
     Refused,
-    /// Certainly applied.
+    /// Definitely applied.
     Acknowledged,
-    /// It may be applied.
+    /// Possibly applied.
     Unknown,
 }
 
-/// Every command that a client ever sent.
+/// Every command that a client has sent.
 #[derive(Debug, Default)]
 pub struct Clients {
-    fates: BTreeMap<u64, Fate>,
-    /// Where each command stands, and in which history.
+    statuses: BTreeMap<u64, CommandStatus>,
+    /// The history and the index at which each command was applied.
     applied: BTreeMap<u64, (EntryId, LogIndex)>,
 }
 
 impl Clients {
-    /// A command is sent.
-    pub fn proposes(&mut self, value: u64) {
-        self.fates.insert(value, Fate::Open);
+    /// Records a proposed command.
+    pub fn record_proposal(&mut self, value: u64) {
+        self.statuses.insert(value, CommandStatus::Pending);
     }
 
-    /// Whether this command's client knows that it is applied.
+    /// Whether this command was acknowledged to its client.
     #[must_use]
     pub fn is_acknowledged(&self, value: u64) -> bool {
-        self.fates.get(&value) == Some(&Fate::Acknowledged)
+        self.statuses.get(&value) == Some(&CommandStatus::Acknowledged)
     }
 
-    /// How many commands ended like this.
+    /// The number of commands with this status.
     #[must_use]
-    pub fn count(&self, fate: Fate) -> u64 {
-        self.fates.values().filter(|known| **known == fate).count() as u64
+    pub fn count(&self, status: CommandStatus) -> u64 {
+        self.statuses.values().filter(|other| **other == status).count() as u64
     }
 
-    /// A client learns what became of its command.
+    /// Records and checks the outcome that a client receives.
     ///
     /// # Errors
-    /// It was told before, or it is told a lie.
-    pub fn learns(&mut self, value: u64, fate: Fate) -> Verdict {
-        let known = self.fates.insert(value, fate);
-        if known != Some(Fate::Open) {
-            return Err(format!("the client of command {value} was told {known:?}, and now {fate:?}"));
+    /// The client already had an outcome, or this one is false.
+    pub fn check_outcome(&mut self, value: u64, status: CommandStatus) -> Verdict {
+        let previous = self.statuses.insert(value, status);
+        if previous != Some(CommandStatus::Pending) {
+            return Err(format!(
+                "command {value} had status {previous:?}, and is now reported as {status:?}"
+            ));
         }
         let applied = self.applied.contains_key(&value);
-        match fate {
-            Fate::Refused if applied => Err(format!("command {value} was refused, but it is applied")),
-            Fate::Acknowledged if !applied => {
+        match status {
+            CommandStatus::Refused if applied => {
+                Err(format!("command {value} was refused, but it is applied"))
+            }
+            CommandStatus::Acknowledged if !applied => {
                 Err(format!("command {value} is acknowledged, but it is not applied"))
             }
             _ => Ok(()),
         }
     }
 
-    /// A server has applied a command.
+    /// Records and checks that a server applied a command.
     ///
     /// # Errors
-    /// It was refused, or it stands at two places.
-    pub fn applies(&mut self, value: u64, place: (EntryId, LogIndex)) -> Verdict {
-        if self.fates.get(&value) == Some(&Fate::Refused) {
-            return Err(format!("command {value} was refused, and is applied at {}", place.1));
+    /// The command was refused, or was applied at another position before.
+    pub fn check_applied(&mut self, value: u64, position: (EntryId, LogIndex)) -> Verdict {
+        if self.statuses.get(&value) == Some(&CommandStatus::Refused) {
+            return Err(format!("command {value} was refused, but is applied at {}", position.1));
         }
-        let first = *self.applied.entry(value).or_insert(place);
-        if first != place {
-            return Err(format!("command {value} is applied at {first:?} and at {place:?}"));
+        let first = *self.applied.entry(value).or_insert(position);
+        if first != position {
+            return Err(format!("command {value} is applied at {first:?} and at {position:?}"));
         }
         Ok(())
     }
 
-    /// At the end: everything acknowledged is in this state machine, but for what was acknowledged before a snapshot from outside
-    /// took the place of it all; that one counts then.
+    /// Checks at the end of a run that this state machine holds every acknowledged command. Commands from before a
+    /// restore are exempt, but the state machine must then be in the restored history.
     ///
     /// # Errors
-    /// The first command that is not.
-    pub fn all_kept(&self, who: &str, machine: &StateMachine, commit: &Commit) -> Verdict {
+    /// The first missing command.
+    pub fn check_none_lost(&self, id: &str, machine: &StateMachine, commit: &Commit) -> Verdict {
         if machine.restored != commit.history() {
             let other = commit.history();
-            return Err(format!("{who} is in the history of {}, not in that of {other}", machine.restored));
+            return Err(format!("{id} is in history {}, expected {other}", machine.restored));
         }
-        let held: std::collections::BTreeSet<u64> = machine.values.iter().copied().collect();
-        let acknowledged = self.fates.iter().filter(|(_, fate)| **fate == Fate::Acknowledged);
-        let ended = |value: &u64| {
+        let present: std::collections::BTreeSet<u64> = machine.values.iter().copied().collect();
+        let acknowledged = self.statuses.iter().filter(|(_, status)| **status == CommandStatus::Acknowledged);
+        let superseded = |value: &u64| {
             let applied = self.applied.get(value);
-            applied.is_some_and(|(history, _)| commit.ended(*history).is_some())
+            applied.is_some_and(|(history, _)| commit.replaced_at(*history).is_some())
         };
-        let mut lost = acknowledged.filter(|(value, _)| !held.contains(value) && !ended(value));
+        let mut lost = acknowledged.filter(|(value, _)| !present.contains(value) && !superseded(value));
         lost.next()
-            .map_or(Ok(()), |(value, _)| Err(format!("{who} does not hold the acknowledged command {value}")))
+            .map_or(Ok(()), |(value, _)| Err(format!("{id} has lost the acknowledged command {value}")))
     }
 }

@@ -1,7 +1,6 @@
-//! M16: what one cluster acknowledged is never on, or read from, a server of another one; and every cluster is founded with an id
-//! by which its servers can tell.
+//! M16: a server never stores or serves another cluster's data, and every cluster is bootstrapped with a cluster id.
 //!
-//! That both go on electing and committing is judged for each of them as for one that is alone (V1 to V7).
+//! Liveness (V1 to V7) is checked separately for each cluster.
 
 use raft::core::{EntryKind, Write};
 use raft::{Configuration, LogIndex};
@@ -9,51 +8,51 @@ use raft::{Configuration, LogIndex};
 use super::Verdict;
 use crate::state_machine::{StateMachine, value};
 
-/// How many values clients of one cluster may write.
-const VALUES: u64 = 1 << 32;
+/// The size of each cluster's range of client values.
+const VALUES_PER_CLUSTER: u64 = 1 << 32;
 
-/// Whose values these are.
+/// Identifies the data of one cluster.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clusters {
     cluster: u64,
-    /// Of an older version, which founds clusters without an id.
-    older: bool,
+    /// Whether the cluster runs an older version, which bootstraps without a cluster id.
+    legacy_bootstrap: bool,
 }
 
 impl Clusters {
-    /// What belongs to the cluster of this number.
+    /// The checker for the cluster with this number.
     #[must_use]
-    pub const fn of(cluster: u64, older: bool) -> Self {
-        Self { cluster, older }
+    pub const fn new(cluster: u64, legacy_bootstrap: bool) -> Self {
+        Self { cluster, legacy_bootstrap }
     }
 
-    /// The number before the first value that clients of this cluster write.
+    /// The start of this cluster's range of values. Its clients write the values above it.
     #[must_use]
-    pub const fn before_values(self) -> u64 {
-        self.cluster * VALUES
+    pub const fn value_offset(self) -> u64 {
+        self.cluster * VALUES_PER_CLUSTER
     }
 
-    fn owns(self, who: &str, value: u64) -> Verdict {
-        if value / VALUES == self.cluster {
+    fn check_value(self, id: &str, value: u64) -> Verdict {
+        if value / VALUES_PER_CLUSTER == self.cluster {
             return Ok(());
         }
         Err(format!(
-            "{who} of cluster {} holds {value}, which cluster {} wrote",
+            "{id} of cluster {} holds {value}, which cluster {} wrote",
             self.cluster,
-            value / VALUES
+            value / VALUES_PER_CLUSTER
         ))
     }
 
-    /// Judges what a server is about to write.
+    /// Checks a write that a server is about to persist.
     ///
     /// # Errors
-    /// A command of another cluster, or a log that begins without an id.
-    pub fn writes(self, who: &str, write: &Write) -> Verdict {
+    /// It contains another cluster's command, or starts a log without a cluster id.
+    pub fn check_write(self, id: &str, write: &Write) -> Verdict {
         for entry in &write.entries {
             match &entry.kind {
-                EntryKind::Command => self.owns(who, value(entry))?,
+                EntryKind::Command => self.check_value(id, value(entry))?,
                 EntryKind::Configuration(configuration) if entry.id.index == LogIndex(1) => {
-                    self.founds(who, configuration)?;
+                    self.check_bootstrap(id, configuration)?;
                 }
                 EntryKind::Configuration(_) | EntryKind::Noop | EntryKind::Barrier => {}
             }
@@ -61,18 +60,18 @@ impl Clusters {
         Ok(())
     }
 
-    fn founds(self, who: &str, configuration: &Configuration) -> Verdict {
-        if configuration.cluster().is_some() || self.older {
+    fn check_bootstrap(self, id: &str, configuration: &Configuration) -> Verdict {
+        if configuration.cluster().is_some() || self.legacy_bootstrap {
             return Ok(());
         }
-        Err(format!("{who} begins a log that does not say of which cluster it is"))
+        Err(format!("{id} starts a log without a cluster id"))
     }
 
-    /// Judges a state that a server stores, or that a client reads.
+    /// Checks a state that a server stores or a client reads.
     ///
     /// # Errors
-    /// It holds something that another cluster wrote.
-    pub fn holds(self, who: &str, machine: &StateMachine) -> Verdict {
-        machine.values.iter().try_for_each(|value| self.owns(who, *value))
+    /// It contains a value that another cluster wrote.
+    pub fn check_state(self, id: &str, machine: &StateMachine) -> Verdict {
+        machine.values.iter().try_for_each(|value| self.check_value(id, *value))
     }
 }

@@ -1,5 +1,5 @@
-//! S8: the committed list only grows, and nobody's differs. S9: what is committed is durable on a quorum, while
-//! joint on one of each set of voters, and the last entry of what a leader commits is of its own term.
+//! S8: the committed log only grows, and is the same on all servers. S9: a committed entry is durable on a quorum (of
+//! both sets of voters, if joint), and the last entry that a leader commits is from its own term.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,41 +11,42 @@ use super::{Step, Verdict};
 
 /// Every committed entry.
 ///
-/// A snapshot from outside begins a history of its own, named by its entry; the first history is named zero. It counts once an
-/// entry after it is committed. From then on nothing new is committed in the one before.
+/// Restoring a backup starts a new *history*, identified by the entry id of its snapshot; the initial history has the
+/// zero id. A history is *decided* once an entry after its snapshot is committed. From then on, nothing more is
+/// committed in the previous one.
 #[derive(Debug)]
 pub struct Commit {
-    /// In the order in which they were committed.
-    list: Vec<Committed>,
-    /// The term of the leader that committed it; never falls along the list.
-    by: Vec<Term>,
-    /// Where in the list each index of each history stands.
-    places: BTreeMap<(EntryId, LogIndex), usize>,
-    /// Which history each snapshot from outside would end.
+    /// The entries in commit order.
+    entries: Vec<Committed>,
+    /// For each entry, the term of the leader that committed it. Never decreases.
+    commit_terms: Vec<Term>,
+    /// The position in `entries` of each index of each history.
+    positions: BTreeMap<(EntryId, LogIndex), usize>,
+    /// For each restore, the history that it would replace.
     restores: BTreeMap<EntryId, EntryId>,
-    /// Snapshots from outside that somebody was told to be the state of the cluster.
-    promised: BTreeSet<EntryId>,
-    /// The histories that counted one after the other, and since when.
+    /// The restores that were reported as complete.
+    acknowledged_restores: BTreeSet<EntryId>,
+    /// The decided histories in order, with the time at which each was decided.
     histories: Vec<(EntryId, Time)>,
 }
 
-/// A committed entry, and in which history.
+/// A committed entry and its history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Committed {
     /// The entry.
     pub id: EntryId,
-    /// The snapshot from outside with which its history began.
+    /// The history in which it was committed.
     pub history: EntryId,
 }
 
 impl Default for Commit {
     fn default() -> Self {
         Self {
-            list: Vec::new(),
-            by: Vec::new(),
-            places: BTreeMap::new(),
+            entries: Vec::new(),
+            commit_terms: Vec::new(),
+            positions: BTreeMap::new(),
             restores: BTreeMap::new(),
-            promised: BTreeSet::new(),
+            acknowledged_restores: BTreeSet::new(),
             histories: vec![(EntryId::default(), Time::ZERO)],
         }
     }
@@ -55,64 +56,64 @@ impl Commit {
     /// The newest committed entry.
     #[must_use]
     pub fn last(&self) -> Option<EntryId> {
-        self.list.last().map(|last| last.id)
+        self.entries.last().map(|last| last.id)
     }
 
-    /// The newest entry that was committed by a leader of an earlier term than this.
+    /// The newest entry that a leader committed in a term before this one.
     #[must_use]
     pub fn before(&self, term: Term) -> Option<Committed> {
-        let count = self.by.partition_point(|by| *by < term);
-        count.checked_sub(1).map(|last| self.list[last])
+        let count = self.commit_terms.partition_point(|commit_term| *commit_term < term);
+        count.checked_sub(1).map(|last| self.entries[last])
     }
 
-    /// How many are committed.
+    /// The number of committed entries.
     #[must_use]
     pub fn len(&self) -> u64 {
-        self.list.len() as u64
+        self.entries.len() as u64
     }
 
     /// Whether nothing is committed yet.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.list.is_empty()
+        self.entries.is_empty()
     }
 
-    /// A snapshot from outside may become the state of the cluster.
-    pub fn restores(&mut self, history: EntryId, before: EntryId) {
+    /// Records the start of a restore, which would replace the history `before`.
+    pub fn record_restore(&mut self, history: EntryId, before: EntryId) {
         self.restores.insert(history, before);
     }
 
-    /// Somebody is told that this snapshot from outside is the state of the cluster.
-    pub fn promises(&mut self, history: EntryId) {
-        self.promised.insert(history);
+    /// Records that a restore was reported as complete.
+    pub fn record_restore_completed(&mut self, history: EntryId) {
+        self.acknowledged_restores.insert(history);
     }
 
-    /// The history that counts now.
+    /// The current history.
     #[must_use]
     pub fn history(&self) -> EntryId {
         self.histories.last().map_or_else(EntryId::default, |(history, _)| *history)
     }
 
-    /// Whether a history counts, or did before another one took its place.
+    /// Whether this is the current history or an earlier one.
     #[must_use]
     pub fn is_decided(&self, history: EntryId) -> bool {
         self.histories.iter().any(|(known, _)| *known == history)
     }
 
-    /// Whether a snapshot from outside was begun that is not, or not yet, the state of the cluster.
+    /// Whether a restore was started that is not, or not yet, decided.
     #[must_use]
     pub fn has_undecided(&self) -> bool {
         self.restores.keys().any(|history| !self.is_decided(*history))
     }
 
-    /// Since when a history counts no more; `None` for the present one.
+    /// When a history was replaced; `None` for the current one.
     #[must_use]
-    pub fn ended(&self, history: EntryId) -> Option<Time> {
+    pub fn replaced_at(&self, history: EntryId) -> Option<Time> {
         let at = self.histories.iter().position(|(known, _)| *known == history)?;
         self.histories.get(at + 1).map(|(_, since)| *since)
     }
 
-    /// Whether whoever is in a history has an entry of another one behind it: a snapshot from outside took its place.
+    /// Whether `history` descends from a restore that replaced the entry `other`.
     #[must_use]
     pub fn supersedes(&self, history: EntryId, other: Committed) -> bool {
         let mut at = history;
@@ -125,105 +126,123 @@ impl Commit {
         false
     }
 
-    /// Judges one step.
+    /// Checks one step.
     ///
     /// # Errors
-    /// A server commits another entry than was committed before, or too early.
-    pub fn stepped(&mut self, step: &Step<'_>) -> Verdict {
+    /// A server commits a conflicting entry, or commits too early.
+    pub fn check_step(&mut self, step: &Step<'_>) -> Verdict {
         let core = step.core();
-        let known = self.len();
+        let committed_before = self.len();
         let log = &step.server().log;
         let history = step.server().machine.restored;
         for index in step.before.commit.0.max(log.base.index.0) + 1..=core.commit_index().0 {
             let Some(term) = log.term_at(LogIndex(index)) else {
-                return Err(format!("{} commits {index}, which it does not hold", core.me().id));
+                return Err(format!("{} commits {index}, which is not in its log", core.me().id));
             };
             let id = EntryId { term, index: LogIndex(index) };
-            match self.places.get(&(history, id.index)).map(|place| self.list[*place].id) {
+            match self.positions.get(&(history, id.index)).map(|position| self.entries[*position].id) {
                 Some(first) if first != id => {
                     return Err(format!("{} commits {id}, but {first} was committed", core.me().id));
                 }
                 Some(_) => {}
                 None => {
-                    self.comes_next(Committed { id, history }, step.now)
-                        .map_err(|sentence| format!("{} commits {id}, but {sentence}", core.me().id))?;
+                    self.append(Committed { id, history }, step.now)
+                        .map_err(|message| format!("{} commits {id}, but {message}", core.me().id))?;
                 }
             }
         }
         for (through, in_force) in &step.commits {
-            let count = self.places.get(&(history, *through)).map_or(0, |place| place + 1);
-            if count as u64 > known {
-                self.newly_committed(step, count, core.configuration_at(*in_force).1)?;
+            let count = self.positions.get(&(history, *through)).map_or(0, |position| position + 1);
+            if count as u64 > committed_before {
+                self.check_newly_committed(step, count, core.configuration_at(*in_force).1)?;
             }
         }
-        if let Some(early) = self.promised.iter().find(|history| !self.is_decided(**history)) {
-            return Err(format!("{} says that {early} is restored, which no quorum has", core.me().id));
+        if let Some(undecided) = self.acknowledged_restores.iter().find(|history| !self.is_decided(**history))
+        {
+            return Err(format!(
+                "{} reports restore {undecided} as complete before a quorum has it",
+                core.me().id
+            ));
         }
-        if self.by.len() < self.list.len() {
-            return Err(format!("{} commits through {} without a word", core.me().id, core.commit_index()));
+        if self.commit_terms.len() < self.entries.len() {
+            return Err(format!(
+                "{} commits through {} without a commit effect",
+                core.me().id,
+                core.commit_index()
+            ));
         }
         Ok(())
     }
 
-    /// An entry is committed that was not before.
-    fn comes_next(&mut self, next: Committed, now: Time) -> Verdict {
-        let present = self.history();
-        let last = self.list.last().map_or(LogIndex::ZERO, |last| last.id.index);
-        if next.history != present {
-            let follows = self.restores.get(&next.history) == Some(&present);
+    /// Appends a newly committed entry, which must directly follow the last one.
+    fn append(&mut self, next: Committed, now: Time) -> Verdict {
+        let current = self.history();
+        let last = self.entries.last().map_or(LogIndex::ZERO, |last| last.id.index);
+        if next.history != current {
+            let follows = self.restores.get(&next.history) == Some(&current);
             if !follows || self.is_decided(next.history) {
-                return Err(format!("the history of {} is over, that of {present} counts", next.history));
+                return Err(format!("history {} cannot follow the current history {current}", next.history));
             }
             if next.history.index <= last {
-                return Err(format!("{} is not above the committed {last}", next.history));
+                return Err(format!("restore {} is not above the committed index {last}", next.history));
             }
             self.histories.push((next.history, now));
         }
-        let base = if next.history == present { last } else { next.history.index };
+        let base = if next.history == current { last } else { next.history.index };
         if next.id.index != base.next() {
-            return Err(format!("the list ends at {base}"));
+            return Err(format!("the committed log ends at {base}"));
         }
-        self.places.insert((next.history, next.id.index), self.list.len());
-        self.list.push(next);
+        self.positions.insert((next.history, next.id.index), self.entries.len());
+        self.entries.push(next);
         Ok(())
     }
 
-    fn newly_committed(&mut self, step: &Step<'_>, count: usize, configuration: &Configuration) -> Verdict {
+    fn check_newly_committed(
+        &mut self,
+        step: &Step<'_>,
+        count: usize,
+        configuration: &Configuration,
+    ) -> Verdict {
         let core = step.core();
-        let Committed { id: last, history } = self.list[count - 1];
+        let Committed { id: last, history } = self.entries[count - 1];
         // A leader that commits its own removal has stepped down when the step ends.
         let term = match (core.role(), step.before.role) {
             (Role::Leader, _) => core.term(),
             (_, Role::Leader) => step.before.term,
-            _ => return Err(format!("{} commits {last} first, but does not lead", core.me().id)),
+            _ => {
+                return Err(format!("{} is the first to commit {last}, but is not the leader", core.me().id));
+            }
         };
-        self.by.resize(count, term);
+        self.commit_terms.resize(count, term);
         if last.term != term {
-            return Err(format!("{} commits {last} by counting in term {term} (figure 8)", core.me().id));
+            return Err(format!(
+                "{} commits {last} by counting replicas in term {term} (figure 8)",
+                core.me().id
+            ));
         }
-        // Answers of another life than the one that the configuration names count for nothing.
+        // Only the incarnation in the configuration counts.
         let durable = |id: &raft::ServerId| {
-            let named = configuration.voter_or_member(id).map(|server| server.incarnation);
+            let incarnation = configuration.voter_or_member(id).map(|server| server.incarnation);
             step.servers.iter().any(|server| {
                 let disk = &server.disk;
-                let stored = disk
+                let in_snapshot = disk
                     .newest_snapshot()
                     .is_some_and(|snapshot| snapshot.meta.last >= last && snapshot.state.restored == history);
-                let present =
-                    Some(disk.hard_state.incarnation) == named && (stored || disk.log.contains(last));
-                // One whose disk is gone may have acknowledged it before.
-                let before = server
+                let on_current_disk = Some(disk.hard_state.incarnation) == incarnation
+                    && (in_snapshot || disk.log.contains(last));
+                // A server may have acknowledged the entry before it lost its disk.
+                let on_lost_disk = server
                     .lost_disks
                     .iter()
-                    .any(|past| Some(past.incarnation) == named && past.contained(last));
-                server.peer.id == *id && (present || before)
+                    .any(|lost| Some(lost.incarnation) == incarnation && lost.contained(last));
+                server.peer.id == *id && (on_current_disk || on_lost_disk)
             })
         };
         if !is_quorum(configuration, durable) {
             let holders = configuration.all_servers().filter(|server| durable(&server.id));
             let holders: Vec<&str> = holders.map(|server| server.id.as_str()).collect();
             return Err(format!(
-                "{} commits {last}, which is durable on {holders:?} only, under {configuration:?}",
+                "{} commits {last}, which is durable only on {holders:?}, in {configuration:?}",
                 core.me().id,
             ));
         }

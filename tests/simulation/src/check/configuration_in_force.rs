@@ -1,14 +1,15 @@
-//! M4, M5: the configuration in force is the last one in snapshot and log, recomputed from scratch: from what the server holds in
-//! memory, also right after a start, and from what is durable once all its writes are done. So is the log itself (S5, S12).
+//! M4, M5: the configuration in force is the last one in the snapshot and log. The checker recomputes it from the
+//! server's memory (also right after a start), and from its disk once all writes are complete. The log on disk must
+//! then match the one in memory too (S5, S12).
 
 use super::{Step, Verdict};
 use crate::server::SimServer;
 
-/// Judges one step.
+/// Checks one step.
 ///
 /// # Errors
-/// The core acts on another configuration.
-pub fn stepped(step: &Step<'_>) -> Verdict {
+/// The core uses a different configuration.
+pub fn check_step(step: &Step<'_>) -> Verdict {
     let (core, server) = (step.core(), step.server());
     if core.last() == step.before.last && core.commit_index() == step.before.commit {
         return Ok(());
@@ -17,7 +18,7 @@ pub fn stepped(step: &Step<'_>) -> Verdict {
     let (index, configuration) = server.log.configuration(core.checkpoint().or(core.snapshot()));
     if (index, &configuration) != (core.configuration_index(), core.configuration()) {
         return Err(format!(
-            "{} acts on the configuration at {}, its log has {configuration:?} at {index}",
+            "{} uses the configuration at {}, but its log has {configuration:?} at {index}",
             core.me().id,
             core.configuration_index()
         ));
@@ -25,20 +26,21 @@ pub fn stepped(step: &Step<'_>) -> Verdict {
     Ok(())
 }
 
-/// Judges what is durable when a write ends.
+/// Checks the disk after a write completes.
 ///
 /// # Errors
-/// No write is under way, and the core acts on another log or another configuration than its disk holds.
-pub fn durable(server: &SimServer) -> Verdict {
+/// No write is pending, and the core's log or configuration differs from the disk's.
+pub fn check_disk(server: &SimServer) -> Verdict {
     let (Some(core), disk) = (&server.core, &server.disk) else { return Ok(()) };
     if !disk.queue.is_empty() {
         return Ok(());
     }
     let id = &core.me().id;
-    let kept = || disk.log.entries.iter().map(|entry| entry.id);
-    if disk.log.base != server.log.base || !kept().eq(server.log.entries.iter().map(|entry| entry.id)) {
+    let durable_ids = || disk.log.entries.iter().map(|entry| entry.id);
+    if disk.log.base != server.log.base || !durable_ids().eq(server.log.entries.iter().map(|entry| entry.id))
+    {
         return Err(format!(
-            "{id} holds {}..{}, its disk {}..{}",
+            "{id} has the log {}..{}, but its disk has {}..{}",
             server.log.base,
             core.last(),
             disk.log.base,
@@ -48,7 +50,7 @@ pub fn durable(server: &SimServer) -> Verdict {
     let (index, configuration) = disk.log.configuration(core.checkpoint().or(core.snapshot()));
     if (index, &configuration) != (core.configuration_index(), core.configuration()) {
         return Err(format!(
-            "{id} acts on the configuration at {}, its disk has {configuration:?} at {index}",
+            "{id} uses the configuration at {}, but its disk has {configuration:?} at {index}",
             core.configuration_index()
         ));
     }

@@ -1,6 +1,9 @@
-//! L8: a leader confirms no read before it has committed an entry of its own term. E14: a leader that no quorum of voters has answered steps down in time. L05: an answer proves contact at the moment when
-//! its request left, not when it came. So a read is confirmed by answers of a quorum to what left after the read came, and
-//! a lease lasts from when what a quorum answered left.
+//! A leader's contact with a quorum.
+//!
+//! * L8: a leader confirms no read before it has committed an entry of its own term.
+//! * E14: a leader steps down in time if no quorum of voters responds.
+//! * L05: a response proves contact at the time its request was sent, not when it arrives. So a read is confirmed only
+//!   by requests sent after the read arrived, and a lease starts when the requests behind it were sent.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,151 +15,156 @@ use super::membership::is_quorum;
 use super::{Step, Verdict};
 use crate::server::{CoreState, SimServer};
 
-/// When which request left, and whose answers came.
+/// Tracks when requests were sent, and which received a response.
 #[derive(Debug, Default)]
 pub struct Contact {
-    asked: BTreeMap<(usize, u64, Sequence), (usize, Sent)>,
-    /// For each leader and follower, when the newest answered request left.
-    heard: BTreeMap<(usize, usize), Sent>,
+    /// The receiver and send time of each pending request, by sender, process generation and sequence number.
+    pending: BTreeMap<(usize, u64, Sequence), (usize, SendTime)>,
+    /// For each leader and follower, the send time of the newest request that received a response.
+    last_contact: BTreeMap<(usize, usize), SendTime>,
     /// For each sender and receiver, the longest response time, by the sender's clock.
     slowest: BTreeMap<(usize, usize), Duration>,
-    /// When each read came to the server that is asked.
+    /// When each read arrived at its server.
     reads: BTreeMap<RequestId, Time>,
-    /// When a follower's request for a read index came to its leader.
+    /// When each follower's read index request arrived at the leader.
     read_indexes: BTreeMap<ReplyToken, Time>,
-    /// Since when each server leads with its present configuration: members count as heard then.
-    /// By its clock.
+    /// The term and configuration index of each leader, and the local time since which it has had both. All members
+    /// count as contacted at that time.
     since: BTreeMap<usize, (Term, LogIndex, Time)>,
 }
 
-/// When a request left.
+/// When a request was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Sent {
+pub struct SendTime {
     /// In true time.
     pub at: Time,
-    /// By its sender's clock.
-    pub shown: Time,
+    /// By the sender's clock.
+    pub local: Time,
 }
 
 impl Contact {
-    /// A request leaves.
-    pub fn asks(&mut self, node: usize, epoch: u64, sequence: Sequence, to: usize, sent: Sent) {
-        self.asked.insert((node, epoch, sequence), (to, sent));
+    /// Records a sent request.
+    pub fn record_request(
+        &mut self,
+        node: usize,
+        generation: u64,
+        sequence: Sequence,
+        to: usize,
+        sent: SendTime,
+    ) {
+        self.pending.insert((node, generation, sequence), (to, sent));
     }
 
-    /// A read comes to a server.
-    pub fn reads(&mut self, request: RequestId, now: Time) {
+    /// Records the arrival of a read.
+    pub fn record_read(&mut self, request: RequestId, now: Time) {
         self.reads.insert(request, now);
     }
 
-    /// Judges a read that a leader says is confirmed.
+    /// Checks a read that a server reports as confirmed.
     ///
     /// # Errors
-    /// No quorum has answered anything that left after the read came.
-    pub fn confirmed(
+    /// No quorum has responded to a request sent after the read arrived.
+    pub fn check_read(
         &mut self,
         (node, before): (usize, CoreState),
         core: &RaftCore,
         servers: &[SimServer],
         request: RequestId,
     ) -> Verdict {
-        let came = self.reads.remove(&request);
-        // Where it does not lead, its leader confirmed the read, and was judged when it said so.
-        let came = came.filter(|_| core.role() == Role::Leader);
-        came.map_or(Ok(()), |came| self.confirmed_since((node, before), core, servers, came))
+        let arrived = self.reads.remove(&request);
+        // A follower's read is checked when its leader sends the read index.
+        let arrived = arrived.filter(|_| core.role() == Role::Leader);
+        arrived.map_or(Ok(()), |arrived| self.check_confirmation((node, before), core, servers, arrived))
     }
 
-    /// A follower asks a server for a read index.
-    pub fn read_index(&mut self, reply: ReplyToken, now: Time) {
+    /// Records the arrival of a follower's read index request.
+    pub fn record_read_index_request(&mut self, reply: ReplyToken, now: Time) {
         self.read_indexes.insert(reply, now);
     }
 
-    /// Judges a leader that gives a follower a read index.
+    /// Checks a read index that a leader sends to a follower.
     ///
     /// # Errors
-    /// As for its own clients.
-    pub fn gives_read_index(
+    /// As for [`Self::check_read`].
+    pub fn check_read_index(
         &mut self,
         (node, before): (usize, CoreState),
         core: &RaftCore,
         servers: &[SimServer],
         reply: ReplyToken,
     ) -> Verdict {
-        let came = self.read_indexes.remove(&reply);
-        came.map_or(Ok(()), |came| self.confirmed_since((node, before), core, servers, came))
+        let arrived = self.read_indexes.remove(&reply);
+        arrived.map_or(Ok(()), |arrived| self.check_confirmation((node, before), core, servers, arrived))
     }
 
-    fn confirmed_since(
+    fn check_confirmation(
         &self,
-        asked: (usize, CoreState),
+        leader: (usize, CoreState),
         core: &RaftCore,
         servers: &[SimServer],
-        came: Time,
+        arrived: Time,
     ) -> Verdict {
-        // L8: what earlier leaders committed may not be known before.
-        if servers[asked.0].log.term_at(core.commit_index()) != Some(core.term()) {
+        // L8: until it commits in its own term, a leader may not know all that earlier leaders committed.
+        if servers[leader.0].log.term_at(core.commit_index()) != Some(core.term()) {
             let id = &core.me().id;
-            return Err(format!(
-                "{id} confirms a read in term {}, before it committed anything",
-                core.term()
-            ));
+            return Err(format!("{id} confirms a read before committing an entry of term {}", core.term()));
         }
-        if self.answered_by_quorum(asked, core, servers, |sent| sent.at >= came) {
+        if self.quorum_responded(leader, core, servers, |sent| sent.at >= arrived) {
             return Ok(());
         }
-        let sentence = "confirms a read, though no quorum answered anything that left after it came";
-        Err(format!("{} {sentence}: {:?}", core.me().id, core.configuration()))
+        let problem = "confirms a read, but no quorum has responded to a request sent after it arrived";
+        Err(format!("{} {problem}: {:?}", core.me().id, core.configuration()))
     }
 
-    /// Judges a lease that a leader says ends then, by its clock.
+    /// Checks a lease that ends at `until` by the leader's clock.
     ///
     /// # Errors
-    /// What a quorum has answered left too long before.
-    pub fn leased(
+    /// The requests that a quorum responded to were sent more than `duration` before that.
+    pub fn check_lease(
         &self,
-        asked: (usize, CoreState),
+        leader: (usize, CoreState),
         core: &RaftCore,
         servers: &[SimServer],
         until: Time,
-        lasts: Duration,
+        duration: Duration,
     ) -> Verdict {
-        if self.answered_by_quorum(asked, core, servers, |sent| sent.shown + lasts >= until) {
+        if self.quorum_responded(leader, core, servers, |sent| sent.local + duration >= until) {
             return Ok(());
         }
-        let sentence = "holds a lease until then, but what a quorum answered left too long before";
-        Err(format!("{} {sentence}: {until}, {:?}", core.me().id, core.configuration()))
+        let problem = "holds a lease that outlasts its last quorum contact";
+        Err(format!("{} {problem}: until {until}, {:?}", core.me().id, core.configuration()))
     }
 
-    /// By the configuration in force, or the one that was when the step began: a step that ends one change can confirm a
-    /// read by it and then begin the next change.
-    fn answered_by_quorum(
+    /// Whether a quorum has responded to a request that is `recent_enough`. The configuration from before the step also
+    /// counts: one step can complete a change, confirm a read under it, and start the next change.
+    fn quorum_responded(
         &self,
         (node, before): (usize, CoreState),
         core: &RaftCore,
         servers: &[SimServer],
-        enough: impl Fn(Sent) -> bool,
+        recent_enough: impl Fn(SendTime) -> bool,
     ) -> bool {
-        let answered = |id: &ServerId| {
+        let responded = |id: &ServerId| {
             let other = servers.iter().position(|server| server.peer.id == *id);
-            let heard = other.and_then(|other| self.heard.get(&(node, other)));
-            *id == core.me().id || heard.is_some_and(|sent| enough(*sent))
+            let last_contact = other.and_then(|other| self.last_contact.get(&(node, other)));
+            *id == core.me().id || last_contact.is_some_and(|sent| recent_enough(*sent))
         };
         let (_, earlier) = core.configuration_at(before.configuration);
-        is_quorum(core.configuration(), answered) || is_quorum(earlier, answered)
+        is_quorum(core.configuration(), responded) || is_quorum(earlier, responded)
     }
 
-    /// The sender does not wait for it any more.
-    pub fn gives_up(&mut self, node: usize, epoch: u64, sequence: Sequence) {
-        self.asked.remove(&(node, epoch, sequence));
+    /// Forgets a request whose sender has stopped waiting.
+    pub fn forget_request(&mut self, node: usize, generation: u64, sequence: Sequence) {
+        self.pending.remove(&(node, generation, sequence));
     }
 
-    /// An answer arrives.
-    pub fn answered(&mut self, node: usize, epoch: u64, sequence: Sequence, shown: Time) {
-        if let Some((to, sent)) = self.asked.remove(&(node, epoch, sequence)) {
-            let newest = self.heard.entry((node, to)).or_insert(sent);
+    /// Records the arrival of a response.
+    pub fn record_response(&mut self, node: usize, generation: u64, sequence: Sequence, local: Time) {
+        if let Some((to, sent)) = self.pending.remove(&(node, generation, sequence)) {
+            let newest = self.last_contact.entry((node, to)).or_insert(sent);
             *newest = sent.max(*newest);
             let slowest = self.slowest.entry((node, to)).or_default();
-            *slowest = shown.since(sent.shown).max(*slowest);
+            *slowest = local.since(sent.local).max(*slowest);
         }
     }
 
@@ -166,36 +174,44 @@ impl Contact {
         self.slowest.range((node, 0)..=(node, usize::MAX)).map(|(_, time)| *time).max().unwrap_or_default()
     }
 
-    /// Judges one step by the clock of its server; `bound` is how long a leader may go without a quorum, apart from one round
-    /// trip of at most `distance`.
+    /// Checks one step by its server's clock. A leader may go without quorum contact for `bound`, plus one round trip
+    /// of at most `round_trip_max`.
     ///
     /// # Errors
-    /// It leads on its own.
-    pub fn stepped(&mut self, step: &Step<'_>, shown: Time, bound: Duration, distance: Duration) -> Verdict {
-        let (core, node, now) = (step.core(), step.node, shown);
+    /// The server has led for longer without a quorum.
+    pub fn check_step(
+        &mut self,
+        step: &Step<'_>,
+        local: Time,
+        bound: Duration,
+        round_trip_max: Duration,
+    ) -> Verdict {
+        let (core, node, now) = (step.core(), step.node, local);
         if core.role() != Role::Leader {
             self.since.remove(&node);
             return Ok(());
         }
-        let is = (core.term(), core.configuration_index());
-        let since = self.since.entry(node).or_insert((is.0, is.1, now));
-        if (since.0, since.1) != is {
-            *since = (is.0, is.1, now);
+        let current = (core.term(), core.configuration_index());
+        let since = self.since.entry(node).or_insert((current.0, current.1, now));
+        if (since.0, since.1) != current {
+            *since = (current.0, current.1, now);
         }
-        let began = since.2;
+        let leading_since = since.2;
         let recent = |id: &ServerId| {
             let other = step.servers.iter().position(|server| server.peer.id == *id);
-            let heard = other.and_then(|other| self.heard.get(&(node, other))).map(|sent| sent.shown);
+            let last_contact =
+                other.and_then(|other| self.last_contact.get(&(node, other))).map(|sent| sent.local);
             let round_trip =
                 other.and_then(|other| self.slowest.get(&(node, other))).copied().unwrap_or_default();
             *id == core.me().id
-                || now.since(heard.unwrap_or(began).max(began)) <= bound + round_trip.min(distance)
+                || now.since(last_contact.unwrap_or(leading_since).max(leading_since))
+                    <= bound + round_trip.min(round_trip_max)
         };
         if is_quorum(core.configuration(), recent) {
             return Ok(());
         }
         Err(format!(
-            "{} leads on, though no quorum of {:?} answered anything sent in the last {bound:?}",
+            "{} still leads, but no quorum of {:?} has responded to a request of the last {bound:?}",
             core.me().id,
             core.configuration()
         ))

@@ -1,5 +1,4 @@
-//! S1: a term has at most one leader, ever. M7: it was elected by a quorum of voters, while joint of both
-//! sets.
+//! S1: a term has at most one leader. M7: a quorum of voters elected it (of both sets, if joint).
 
 use std::collections::BTreeMap;
 
@@ -9,7 +8,7 @@ use super::membership::is_quorum;
 use super::one_vote::OneVote;
 use super::{Step, Verdict};
 
-/// Who led in each term.
+/// The leader of each term.
 #[derive(Debug, Default)]
 pub struct ElectionSafety {
     leaders: BTreeMap<Term, usize>,
@@ -22,12 +21,12 @@ impl ElectionSafety {
         self.leaders.len() as u64
     }
 
-    /// Judges one step.
+    /// Checks one step.
     ///
     /// # Errors
-    /// A second leader of a term, or a leader without a quorum of votes.
-    pub fn stepped(&mut self, step: &Step<'_>, votes: &OneVote) -> Verdict {
-        if !step.begins_to_lead() {
+    /// A term has a second leader, or a leader lacks a quorum of votes.
+    pub fn check_step(&mut self, step: &Step<'_>, votes: &OneVote) -> Verdict {
+        if !step.became_leader() {
             return Ok(());
         }
         let (core, node) = (step.core(), step.node);
@@ -36,16 +35,17 @@ impl ElectionSafety {
             let other = &step.servers[first].peer.id;
             return Err(format!("{other} and {} both lead in term {}", core.me().id, core.term()));
         }
-        // Where nobody else is asked, the vote for itself is seen on the disk only.
-        let own = &step.server().disk.hard_state;
-        let own = own.term == core.term() && own.voted_for.as_ref() == Some(&core.me().id);
-        let granted =
-            |id: &ServerId| votes.has(id, core.term(), &core.me().id) || (own && *id == core.me().id);
+        // A sole voter sends no vote requests, so its own vote appears only on its disk.
+        let durable = &step.server().disk.hard_state;
+        let voted_for_self = durable.term == core.term() && durable.voted_for.as_ref() == Some(&core.me().id);
+        let granted = |id: &ServerId| {
+            votes.has(id, core.term(), &core.me().id) || (voted_for_self && *id == core.me().id)
+        };
         if !is_quorum(core.configuration(), granted) {
             let voters = core.configuration().all_servers().filter(|server| granted(&server.id));
             let voters: Vec<&str> = voters.map(|server| server.id.as_str()).collect();
             return Err(format!(
-                "{} leads in term {} with the votes of {voters:?} only, under {:?}",
+                "{} leads in term {} with only the votes of {voters:?}, in {:?}",
                 core.me().id,
                 core.term(),
                 core.configuration()

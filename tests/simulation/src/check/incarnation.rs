@@ -1,5 +1,5 @@
-//! M11: a vote is given only by the life that the candidate's configuration names, and not by one that has lost the past for
-//! which it is named (decision 13). Only a founder that never held anything may take part in founding a cluster.
+//! M11: only the incarnation in the candidate's configuration votes for it, and not after losing its data (decision
+//! 13). A bootstrap member that lost its data may vote only in the election that bootstraps the cluster.
 
 use std::collections::BTreeMap;
 
@@ -8,34 +8,36 @@ use raft::{Configuration, EntryId, Term};
 use super::Verdict;
 use crate::server::SimServer;
 
-/// The one entry of a cluster that was just founded.
-const FOUNDING: EntryId = EntryId::new(1, 1);
+/// The only entry of a newly bootstrapped cluster.
+const BOOTSTRAP_ENTRY: EntryId = EntryId::new(1, 1);
 
-/// Under which configuration each candidate asks in each term, and where its log ends.
+/// The configuration and last log entry of each candidate in each term.
 #[derive(Debug, Default)]
 pub struct Incarnations {
     campaigns: BTreeMap<(usize, Term), (Configuration, EntryId)>,
 }
 
 impl Incarnations {
-    /// A candidate asks for votes.
-    pub fn campaigns(&mut self, node: usize, term: Term, configuration: &Configuration, last: EntryId) {
+    /// Records that a candidate requests votes.
+    pub fn record_campaign(&mut self, node: usize, term: Term, configuration: &Configuration, last: EntryId) {
         self.campaigns.insert((node, term), (configuration.clone(), last));
     }
 
-    /// A vote leaves its voter.
+    /// Checks a vote as it is sent.
     ///
     /// # Errors
-    /// The candidate means another life of the voter, or this one has lost what the one that is meant had promised.
-    pub fn votes(&self, voter: &SimServer, candidate: usize, term: Term) -> Verdict {
+    /// The candidate expects another incarnation of the voter, or this one has lost its data.
+    pub fn check_vote(&self, voter: &SimServer, candidate: usize, term: Term) -> Verdict {
         let Some((configuration, last)) = self.campaigns.get(&(candidate, term)) else { return Ok(()) };
-        let (id, life) = (&voter.peer.id, voter.disk.hard_state.incarnation);
-        let named = configuration.voter_or_member(id).map(|server| server.incarnation);
-        if named != Some(life) {
-            return Err(format!("{id} votes in term {term} as {life:?}, the candidate means {named:?}"));
+        let (id, actual) = (&voter.peer.id, voter.disk.hard_state.incarnation);
+        let expected = configuration.voter_or_member(id).map(|server| server.incarnation);
+        if expected != Some(actual) {
+            return Err(format!(
+                "{id} votes in term {term} as {actual:?}, but the candidate expects {expected:?}"
+            ));
         }
-        if life.is_bootstrap() && voter.wiped && *last != FOUNDING {
-            return Err(format!("{id} votes in term {term} as a founder, though it has lost what it held"));
+        if actual.is_bootstrap() && voter.wiped && *last != BOOTSTRAP_ENTRY {
+            return Err(format!("{id} votes in term {term} as a bootstrap member, but has lost its data"));
         }
         Ok(())
     }

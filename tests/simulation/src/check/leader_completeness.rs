@@ -1,31 +1,31 @@
-//! S6: whoever leads holds every entry that was committed in an earlier term.
+//! S6: a leader holds every entry that was committed in an earlier term.
 
 use raft::core::Role;
 
 use super::commit::Commit;
 use super::{Step, Verdict};
 
-/// Judges one step: a server that begins to lead, and a commit while another leads in a newer term.
+/// Checks a server that has just become leader, and all leaders whenever a commit index advances.
 ///
 /// # Errors
-/// A leader that lacks a committed entry.
-pub fn stepped(step: &Step<'_>, commit: &Commit) -> Verdict {
-    let moved = step.core().commit_index() > step.before.commit;
+/// A leader lacks a committed entry.
+pub fn check_step(step: &Step<'_>, commit: &Commit) -> Verdict {
+    let commit_advanced = step.core().commit_index() > step.before.commit;
     for (node, server) in step.servers.iter().enumerate() {
         let Some(core) = &server.core else { continue };
-        let newly = node == step.node && step.begins_to_lead();
-        if core.role() != Role::Leader || !(newly || moved) {
+        let just_elected = node == step.node && step.became_leader();
+        if core.role() != Role::Leader || !(just_elected || commit_advanced) {
             continue;
         }
-        // A deposed candidate may yet win an old term; it need not hold what newer terms committed.
+        // A deposed candidate may still win an old term; it need not hold entries committed in newer terms.
         let Some(last) = commit.before(core.term()) else { continue };
         let history = server.machine.restored;
-        let holds = if history == last.history {
+        let is_complete = if history == last.history {
             server.log.covers(last.id)
         } else {
             commit.supersedes(history, last)
         };
-        if !holds {
+        if !is_complete {
             return Err(format!(
                 "{} leads in term {} without the committed entry {}; its log ends at {}",
                 server.peer.id,

@@ -1,6 +1,6 @@
-//! L4: a lease is void before a leader is ready, while leadership is handed over and, once somebody was told to campaign, for the
-//! rest of the term, and while the disk stands still. Whoever does not lead, has just started or whose disk failed has none.
-//! That it ends early enough by clocks that drift is judged as `leases`, that it is not used after a pause as `reads`.
+//! L4: a server has no lease before it commits in its term, during a leadership transfer, for the rest of a term in
+//! which it sent TimeoutNow, or while its disk is stalled. Nor does a non-leader, a newly started server or one whose
+//! disk has failed. `leases` checks expiry under clock drift, and `reads` that no lease is used after a pause.
 
 use std::collections::BTreeSet;
 
@@ -9,37 +9,39 @@ use raft::{Config, Term, Time};
 
 use super::{Step, Verdict};
 
-/// Who told somebody to campaign, and in which term.
+/// The servers that have sent TimeoutNow, and in which terms.
 #[derive(Debug, Default)]
 pub struct LeaseVoid {
-    told: BTreeSet<(usize, Term)>,
+    timeout_now_sent: BTreeSet<(usize, Term)>,
 }
 
 impl LeaseVoid {
-    /// TimeoutNow leaves a server.
-    pub fn tells(&mut self, node: usize, term: Term) {
-        self.told.insert((node, term));
+    /// Records that a server sends TimeoutNow.
+    pub fn record_timeout_now(&mut self, node: usize, term: Term) {
+        self.timeout_now_sent.insert((node, term));
     }
 
-    /// Judges one step, by the clock of its server.
+    /// Checks one step by its server's clock.
     ///
     /// # Errors
-    /// It holds a lease that is void.
-    pub fn stepped(&self, step: &Step<'_>, shown: Time, hands_over: bool, config: &Config) -> Verdict {
+    /// The server holds a lease that should be void.
+    pub fn check_step(&self, step: &Step<'_>, local: Time, transferring: bool, config: &Config) -> Verdict {
         let (core, server) = (step.core(), step.server());
-        if core.lease().is_none_or(|until| until <= shown) {
+        if core.lease().is_none_or(|until| until <= local) {
             return Ok(());
         }
-        let stalled = |(_, asked): &(_, Time)| shown.since(*asked) > config.disk_stall_limit;
-        let why = match () {
-            () if core.role() != Role::Leader => "does not lead",
-            () if server.log.term_at(core.commit_index()) != Some(core.term()) => "has committed nothing",
-            () if hands_over => "hands leadership over",
-            () if self.told.contains(&(step.node, core.term())) => "told another to campaign",
+        let stalled = |(_, issued): &(_, Time)| local.since(*issued) > config.disk_stall_limit;
+        let reason = match () {
+            () if core.role() != Role::Leader => "is not the leader",
+            () if server.log.term_at(core.commit_index()) != Some(core.term()) => {
+                "has not committed in this term"
+            }
+            () if transferring => "is transferring leadership",
+            () if self.timeout_now_sent.contains(&(step.node, core.term())) => "has sent TimeoutNow",
             () if server.disk.failed => "has a failed disk",
-            () if server.unconfirmed_writes.front().is_some_and(stalled) => "has a disk that stands still",
+            () if server.unconfirmed_writes.front().is_some_and(stalled) => "has a stalled disk",
             () => return Ok(()),
         };
-        Err(format!("{} holds a lease in term {}, though it {why}", core.me().id, core.term()))
+        Err(format!("{} holds a lease in term {}, but it {reason}", core.me().id, core.term()))
     }
 }

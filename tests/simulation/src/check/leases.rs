@@ -1,5 +1,5 @@
-//! L1: in true time at most one server holds a valid lease. L2: while one holds it, nobody leads in a newer term or commits
-//! anything new. Clocks are as fast and slow as the configuration allows.
+//! L1: in true time, at most one server holds a valid lease. L2: while it does, no other server leads a newer term or
+//! commits new entries. Clocks drift as far as the configuration allows.
 
 use raft::Time;
 use raft::core::{RaftCore, Role};
@@ -8,41 +8,41 @@ use super::commit::Commit;
 use super::{Step, Verdict};
 use crate::server::SimServer;
 
-/// Whether a server believes now, by its own clock, that nobody else can lead.
+/// Whether a server holds a valid lease now, by its own clock.
 #[must_use]
 pub fn holds(server: &SimServer, now: Time) -> bool {
     let until = server.core.as_ref().and_then(RaftCore::lease);
     until.is_some_and(|until| server.clock.local(now) < until)
 }
 
-/// Judges one step, given how many entries were committed before it.
+/// Checks one step, given how many entries were committed before it.
 ///
 /// # Errors
-/// A second lease, or a leader or a commit beside a lease.
-pub fn stepped(step: &Step<'_>, committed_before: u64, commit: &Commit) -> Verdict {
+/// While one server holds a lease, another holds one too, leads a newer term, or commits.
+pub fn check_step(step: &Step<'_>, committed_before: u64, commit: &Commit) -> Verdict {
     let (core, server) = (step.core(), step.server());
-    let (own, leads) = (holds(server, step.now), core.role() == Role::Leader);
+    let (has_lease, leads) = (holds(server, step.now), core.role() == Role::Leader);
     let commits = commit.len() > committed_before;
-    if !(own || leads || commits) {
+    if !(has_lease || leads || commits) {
         return Ok(());
     }
     for other in step.servers.iter().filter(|other| other.peer != server.peer) {
-        let Some(theirs) = &other.core else { continue };
-        let held = holds(other, step.now);
-        // A candidate of an older term may yet win it: it can commit nothing, and has no lease.
-        let (holder, does, who) = match () {
-            () if own && held => (other, "holds a lease", core),
-            () if held && commits => (other, "commits", core),
-            () if held && leads && core.term() > theirs.term() => (other, "leads", core),
-            () if own && theirs.role() == Role::Leader && theirs.term() > core.term() => {
-                (server, "leads", theirs)
+        let Some(other_core) = &other.core else { continue };
+        let other_has_lease = holds(other, step.now);
+        // A candidate may still win an older term, but it can neither commit nor get a lease.
+        let (holder, action, offender) = match () {
+            () if has_lease && other_has_lease => (other, "holds a lease", core),
+            () if other_has_lease && commits => (other, "commits", core),
+            () if other_has_lease && leads && core.term() > other_core.term() => (other, "leads", core),
+            () if has_lease && other_core.role() == Role::Leader && other_core.term() > core.term() => {
+                (server, "leads", other_core)
             }
             () => continue,
         };
         return Err(format!(
-            "{} {does} in term {}, while {} holds a lease",
-            who.me().id,
-            who.term(),
+            "{} {action} in term {}, while {} holds a lease",
+            offender.me().id,
+            offender.term(),
             holder.peer.id
         ));
     }

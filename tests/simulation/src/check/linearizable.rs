@@ -1,105 +1,105 @@
-//! C1: what clients saw of the registers, writes and reads together, is linearizable.
+//! C1: the clients' history of register reads and writes is linearizable.
 //!
-//! The history is recorded during the run and judged at its end by [`crate::linearizable`]. A snapshot from outside cuts it:
-//! what was answered out of the state before and what was answered out of the state after are judged each for itself, the
-//! second beginning with what was restored. That nothing of the first began after the cut is judged as `reads` and `commit`.
+//! The history is recorded during the run and checked at the end by [`crate::linearizable`]. A restore splits it: the
+//! operations on the states before and after are checked separately, the latter starting from the restored values.
+//! `reads` and `commit` check that no operation on the old state starts after the restore.
 
 use std::collections::BTreeMap;
 
 use raft::{EntryId, Time};
 
-use crate::linearizable::{self, Action, Answer, End, Key, Operation, Value, check, shorten};
+use crate::linearizable::{self, Action, End, Key, Operation, Output, Value, check, shorten};
 use crate::register::Registers;
 use crate::state_machine::StateMachine;
 
-/// Steps of the search for each key; histories of a run need some hundreds.
-const STEPS: u64 = 20_000;
+/// The search's step limit per key. A typical run needs a few hundred steps.
+const SEARCH_STEPS_MAX: u64 = 20_000;
 
-/// Everything that clients did with the registers.
+/// All client operations on the registers.
 #[derive(Debug, Default)]
 pub struct Linearizable {
-    /// Each operation with the snapshot from outside on whose state it worked.
+    /// Each operation, with the restore whose state it ran on.
     history: Vec<(EntryId, Operation)>,
     by_value: BTreeMap<Value, usize>,
-    /// What the registers hold when a history begins.
+    /// For each restore, writes that produce its initial register values.
     restored: BTreeMap<EntryId, Vec<Operation>>,
 }
 
 impl Linearizable {
-    /// A snapshot from outside that holds these registers may become the state of the cluster.
-    pub fn restores(&mut self, restored: EntryId, registers: &Registers) {
-        let done = End::Answered(1, Answer::Done);
+    /// Records the start of a restore with these register values.
+    pub fn record_restore(&mut self, restored: EntryId, registers: &Registers) {
+        let done = End::Returned(1, Output::Done);
         let put =
             |(key, value)| Operation { client: 0, key, action: Action::Put(value), invoked: 0, end: done };
         self.restored.insert(restored, registers.iter().map(put).collect());
     }
 
-    /// A client asks a server to write. Nothing is known of the outcome until it is told.
-    pub fn writes(&mut self, node: usize, value: Value, key: Key, action: Action, now: Time) {
+    /// Records the invocation of a write. Its outcome is unknown until a response arrives.
+    pub fn record_write(&mut self, node: usize, value: Value, key: Key, action: Action, now: Time) {
         self.by_value.insert(value, self.history.len());
         self.push(EntryId::default(), node, key, action, now, End::Unknown);
     }
 
-    /// What the client wrote is in a log that began with this snapshot from outside.
-    pub fn logged(&mut self, value: Value, restored: EntryId) {
+    /// Records that the write of this value was appended to a log that starts with this restore.
+    pub fn record_append(&mut self, value: Value, restored: EntryId) {
         if let Some(at) = self.by_value.get(&value) {
             self.history[*at].0 = restored;
         }
     }
 
-    /// The client that wrote this value is told that certainly nothing happened.
-    pub fn refused(&mut self, value: Value) {
-        self.ends(value, End::Refused);
+    /// Records that the write of this value definitely failed.
+    pub fn record_refusal(&mut self, value: Value) {
+        self.set_end(value, End::Refused);
     }
 
-    /// The client that wrote this value has its answer.
-    pub fn answered(&mut self, value: Value, answer: Answer, now: Time) {
-        self.ends(value, End::Answered(now.as_nanos(), answer));
+    /// Records the response to the write of this value.
+    pub fn record_response(&mut self, value: Value, output: Output, now: Time) {
+        self.set_end(value, End::Returned(now.as_nanos(), output));
     }
 
-    /// A client has read a register of a machine.
-    pub fn read(&mut self, node: usize, key: Key, began: Time, machine: &StateMachine, now: Time) {
-        let found = Answer::Found(machine.registers.get(key));
-        self.push(machine.restored, node, key, Action::Get, began, End::Answered(now.as_nanos(), found));
+    /// Records a completed read.
+    pub fn record_read(&mut self, node: usize, key: Key, invoked: Time, machine: &StateMachine, now: Time) {
+        let found = Output::Found(machine.registers.get(key));
+        self.push(machine.restored, node, key, Action::Get, invoked, End::Returned(now.as_nanos(), found));
     }
 
-    /// Judges the whole history, part by part. False if the search had to be given up.
+    /// Checks the history, restore by restore. Returns false if a search exceeded its step limit.
     ///
     /// # Errors
-    /// It is not linearizable; the sentence holds a shortened history.
+    /// The history is not linearizable. The message includes a shortened history.
     pub fn judged(&self) -> Result<bool, String> {
         let mut parts: BTreeMap<EntryId, Vec<Operation>> = BTreeMap::new();
         for (restored, operation) in &self.history {
-            let begins = || self.restored.get(restored).cloned().unwrap_or_default();
-            parts.entry(*restored).or_insert_with(begins).push(operation.clone());
+            let initial_writes = || self.restored.get(restored).cloned().unwrap_or_default();
+            parts.entry(*restored).or_insert_with(initial_writes).push(operation.clone());
         }
-        let mut searched = true;
+        let mut complete = true;
         for part in parts.into_values() {
-            match check(&part, STEPS) {
+            match check(&part, SEARCH_STEPS_MAX) {
                 linearizable::Verdict::Linearizable => {}
-                linearizable::Verdict::Unknown { .. } => searched = false,
-                linearizable::Verdict::Violation(violation) => return Err(told(&part, &violation)),
+                linearizable::Verdict::Unknown { .. } => complete = false,
+                linearizable::Verdict::Violation(violation) => return Err(describe(&part, &violation)),
             }
         }
-        Ok(searched)
+        Ok(complete)
     }
 
-    fn push(&mut self, restored: EntryId, node: usize, key: Key, action: Action, began: Time, end: End) {
-        // Clients are anonymous; what helps a reader is the server that was asked.
+    fn push(&mut self, restored: EntryId, node: usize, key: Key, action: Action, invoked: Time, end: End) {
+        // Clients are anonymous, so the history shows the server that received the request instead.
         let client = u32::try_from(node).unwrap_or(u32::MAX);
-        let operation = Operation { client, key, action, invoked: began.as_nanos(), end };
+        let operation = Operation { client, key, action, invoked: invoked.as_nanos(), end };
         self.history.push((restored, operation));
     }
 
-    fn ends(&mut self, value: Value, end: End) {
+    fn set_end(&mut self, value: Value, end: End) {
         if let Some(at) = self.by_value.get(&value) {
             self.history[*at].1.end = end;
         }
     }
 }
 
-fn told(part: &[Operation], violation: &linearizable::Violation) -> String {
-    let short = shorten(part, STEPS);
-    let shown: Vec<String> = short.iter().map(|operation| format!("\n  {operation}")).collect();
-    format!("{violation}; the shortened history:{}", shown.concat())
+fn describe(part: &[Operation], violation: &linearizable::Violation) -> String {
+    let short = shorten(part, SEARCH_STEPS_MAX);
+    let lines: Vec<String> = short.iter().map(|operation| format!("\n  {operation}")).collect();
+    format!("{violation}; the shortened history:{}", lines.concat())
 }

@@ -1,4 +1,4 @@
-//! S5: entries with the same term and index are the same, and so is everything before them.
+//! S5: entries with the same term and index are identical, and so are all entries before them.
 
 use std::collections::BTreeMap;
 
@@ -8,19 +8,19 @@ use raft::core::Write;
 use super::{Step, Verdict};
 use crate::state_machine::fingerprint;
 
-/// For every entry ever written: what it holds and which entry stands before it. Equal for all who write it, so by
-/// induction the prefixes are equal.
+/// The fingerprint and predecessor of every entry ever written. If these agree on all servers, then by induction so do
+/// the prefixes.
 #[derive(Debug, Default)]
 pub struct LogMatching {
     entries: BTreeMap<EntryId, (u64, EntryId)>,
 }
 
 impl LogMatching {
-    /// Judges a write.
+    /// Checks a write.
     ///
     /// # Errors
-    /// An entry that differs from another server's under the same id.
-    pub fn writes(&mut self, step: &Step<'_>, write: &Write) -> Verdict {
+    /// An entry differs from an earlier one with the same id.
+    pub fn check_write(&mut self, step: &Step<'_>, write: &Write) -> Verdict {
         let Some(first) = write.entries.first() else { return Ok(()) };
         let log = &step.server().log;
         let before = first.id.index.previous();
@@ -29,13 +29,13 @@ impl LogMatching {
             None => EntryId { term: log.term_at(before).unwrap_or_default(), index: before },
         };
         for entry in &write.entries {
-            let here = (fingerprint(entry), previous);
-            let known = *self.entries.entry(entry.id).or_insert(here);
-            if known != here {
+            let actual = (fingerprint(entry), previous);
+            let expected = *self.entries.entry(entry.id).or_insert(actual);
+            if expected != actual {
                 let id = &step.server().peer.id;
                 return Err(format!(
-                    "{id} holds entry {} after {previous}; elsewhere it is another or follows {}",
-                    entry.id, known.1
+                    "{id} writes {} after {previous}, but another log has a different entry or predecessor ({})",
+                    entry.id, expected.1
                 ));
             }
             previous = entry.id;

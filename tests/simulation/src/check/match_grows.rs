@@ -1,4 +1,4 @@
-//! R09, S16: what a leader knows to be durable at a follower does not shrink while it leads.
+//! R09, S16: a follower's match index never decreases within a leader's term.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,53 +8,59 @@ use raft::{EntryId, Incarnation, LogIndex, Term};
 use super::commit::Commit;
 use super::{Step, Verdict};
 
-/// The newest match index of each leader and follower.
+/// Tracks what each leader believes about each follower.
 #[derive(Debug, Default)]
 pub struct MatchGrows {
-    known: BTreeMap<(usize, usize), (Term, EntryId, Option<Incarnation>)>,
-    /// The lives of each follower that each leader has taken for over, and in which term.
-    over: BTreeMap<(usize, usize), (Term, BTreeSet<Incarnation>)>,
+    /// The leader's term, and the follower's match and incarnation, at the last check.
+    last_view: BTreeMap<(usize, usize), (Term, EntryId, Option<Incarnation>)>,
+    /// The follower's incarnations that the leader has seen replaced, and in which term.
+    replaced: BTreeMap<(usize, usize), (Term, BTreeSet<Incarnation>)>,
 }
 
 impl MatchGrows {
-    /// Judges one step.
+    /// Checks one step.
     ///
     /// # Errors
-    /// A match index fell.
-    pub fn stepped(&mut self, step: &Step<'_>, commit: &Commit) -> Verdict {
+    /// A match index decreased, or the leader went back to a replaced incarnation.
+    pub fn check_step(&mut self, step: &Step<'_>, commit: &Commit) -> Verdict {
         let (core, node) = (step.core(), step.node);
         if core.role() != Role::Leader {
             return Ok(());
         }
         for (other, server) in step.servers.iter().enumerate() {
             let Some(view) = core.follower(&server.peer.id) else {
-                self.known.remove(&(node, other));
+                self.last_view.remove(&(node, other));
                 continue;
             };
-            let known = self.known.insert((node, other), (core.term(), view.matched, view.incarnation));
-            if let Some((term, _, Some(life))) = known
+            let last_view =
+                self.last_view.insert((node, other), (core.term(), view.matched, view.incarnation));
+            if let Some((term, _, Some(previous))) = last_view
                 && term == core.term()
-                && view.incarnation != Some(life)
+                && view.incarnation != Some(previous)
             {
-                let (of, over) = self.over.entry((node, other)).or_insert((term, BTreeSet::new()));
-                if *of != term {
-                    (*of, *over) = (term, BTreeSet::new());
+                let (replaced_term, replaced) =
+                    self.replaced.entry((node, other)).or_insert((term, BTreeSet::new()));
+                if *replaced_term != term {
+                    (*replaced_term, *replaced) = (term, BTreeSet::new());
                 }
-                over.insert(life);
-                if view.incarnation.is_none_or(|now| over.contains(&now)) {
-                    let (me, now) = (&core.me().id, view.incarnation);
-                    return Err(format!("{me} takes {} for {now:?} again, after {life:?}", server.peer.id));
+                replaced.insert(previous);
+                if view.incarnation.is_none_or(|current| replaced.contains(&current)) {
+                    let (me, current) = (&core.me().id, view.incarnation);
+                    return Err(format!(
+                        "{me} reverts {} from incarnation {previous:?} to {current:?}",
+                        server.peer.id
+                    ));
                 }
             }
-            if let Some((term, matched, incarnation)) = known
+            if let Some((term, matched, incarnation)) = last_view
                 && term == core.term()
                 && incarnation == view.incarnation
                 && matched.index > view.matched.index
-                // Whoever finds out that a restore left it behind takes back what it acknowledged.
+                // A follower that finds itself on an abandoned restore withdraws its acknowledgements.
                 && !(view.matched.index == LogIndex::ZERO && commit.has_undecided())
             {
                 return Err(format!(
-                    "{} knew that {} holds {matched}, and now believes {}",
+                    "{} lowers the match of {} from {matched} to {}",
                     core.me().id,
                     server.peer.id,
                     view.matched

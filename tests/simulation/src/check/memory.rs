@@ -1,23 +1,23 @@
-//! R1: the entries in a server's memory hold no more bytes than the limits allow together: those on the log and on what is not
-//! committed, and one request more, for what is taken while there is room may go beyond it.
+//! R1: the entries in a server's memory stay within the limits on the log and on uncommitted data, plus one request,
+//! because a request accepted just below a limit may exceed it.
 
 use raft::Config;
 
 use super::{Step, Verdict};
 
-/// The largest command of the clients, several of which come at once, and entries of the core's own.
-const BATCH: usize = 4096;
+/// An allowance for a batch of the largest client commands, and for the core's own entries.
+const BATCH_BYTES: usize = 4096;
 
-/// Judges one step.
+/// Checks one step.
 ///
 /// # Errors
-/// The log is larger.
-pub fn stepped(step: &Step<'_>, config: &Config) -> Verdict {
+/// The log in memory exceeds the limit.
+pub fn check_step(step: &Step<'_>, config: &Config) -> Verdict {
     let core = step.core();
-    let most = config.log_bytes_max + config.uncommitted_bytes_max + config.append_bytes_max + BATCH;
-    if core.log_bytes() > most {
+    let limit = config.log_bytes_max + config.uncommitted_bytes_max + config.append_bytes_max + BATCH_BYTES;
+    if core.log_bytes() > limit {
         let bytes = core.log_bytes();
-        return Err(format!("{} holds {bytes} bytes of entries, where {most} are the most", core.me().id));
+        return Err(format!("{} holds {bytes} bytes of entries, above the limit of {limit}", core.me().id));
     }
     Ok(())
 }

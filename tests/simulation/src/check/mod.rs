@@ -1,8 +1,8 @@
-//! The invariants, one file each, named in the fault catalogue's section 3 (S safety, M membership, L reads, C clients,
-//! V liveness).
+//! The invariant checkers, one per file. Their ids are those of `tests/simulation/README.md`: S safety, M membership,
+//! L leases and reads, C clients, V liveness, R resources.
 //!
-//! Each checker keeps what it has seen over the whole run, crashes included, and is told of every event by
-//! [`crate::world::World`]. It returns the sentence that says what is wrong.
+//! [`crate::world::World`] reports every event to the checkers, which keep their state for the whole run, across
+//! crashes. A `record_*` method only updates that state; a `check_*` function also returns a [`Verdict`].
 
 pub mod acks_durable;
 pub mod autopilot;
@@ -41,27 +41,34 @@ use raft::{LogIndex, Time};
 
 use crate::server::{CoreState, SimServer};
 
-/// What a checker finds: nothing, or a sentence.
+/// The result of a check. The error describes the violation.
 pub type Verdict = Result<(), String>;
 
-/// One step of one server's core, after its effects were taken in.
+/// A [`Verdict`] whose error also names the checker.
+pub type NamedVerdict = Result<(), (&'static str, String)>;
+
+fn named(checker: &'static str, verdict: Verdict) -> NamedVerdict {
+    verdict.map_err(|message| (checker, message))
+}
+
+/// One step of one server's core, after its effects were performed.
 #[derive(Debug)]
 pub struct Step<'a> {
-    /// Which server.
+    /// The server's number.
     pub node: usize,
     /// True time.
     pub now: Time,
-    /// What it showed before.
+    /// The core's state before the step.
     pub before: CoreState,
-    /// How far it committed, one after the other, and where the configuration stood that was in force each time.
+    /// Each new commit index in order, with the index of the configuration in force at that point.
     pub commits: Vec<(LogIndex, LogIndex)>,
     /// All servers.
     pub servers: &'a [SimServer],
 }
 
 impl<'a> Step<'a> {
-    /// What the effects of a step say about its commits: a leader may commit a joint configuration and append the next
-    /// one at once, and what it committed is judged by the one that was in force then.
+    /// Extracts a step's commits from its effects. A leader may commit a joint configuration and append the next one in
+    /// the same step, so each commit is checked against the configuration that was in force at that point.
     #[must_use]
     pub fn commits_of(before: CoreState, effects: &[Effect]) -> Vec<(LogIndex, LogIndex)> {
         let mut in_force = before.configuration;
@@ -76,7 +83,7 @@ impl<'a> Step<'a> {
         commits
     }
 
-    /// The server that made the step.
+    /// The server that took the step.
     #[must_use]
     pub fn server(&self) -> &'a SimServer {
         &self.servers[self.node]
@@ -85,22 +92,22 @@ impl<'a> Step<'a> {
     /// Its core.
     ///
     /// # Panics
-    /// Never: only a running server makes steps.
+    /// Never: only a running server takes steps.
     #[must_use]
     pub fn core(&self) -> &'a RaftCore {
         self.server().core.as_ref().expect("a server that steps is up")
     }
 
-    /// Whether the server leads now and did not lead in this term before.
+    /// Whether the server became leader in this step.
     #[must_use]
-    pub fn begins_to_lead(&self) -> bool {
+    pub fn became_leader(&self) -> bool {
         use raft::core::Role::Leader;
         let core = self.core();
         core.role() == Leader && (self.before.role != Leader || self.before.term != core.term())
     }
 }
 
-/// All checkers that judge every step.
+/// The checkers that keep state.
 #[derive(Debug, Default)]
 pub struct Checks {
     /// S1.
@@ -123,7 +130,7 @@ pub struct Checks {
     pub contact: contact::Contact,
     /// L01, L02.
     pub transfers: transfer::Transfers,
-    /// Changes of members.
+    /// A5, C2.
     pub changes: changes::Changes,
     /// M16.
     pub clusters: clusters::Clusters,
@@ -136,34 +143,32 @@ pub struct Checks {
 }
 
 impl Checks {
-    /// Judges one step. Returns the checker's name with its sentence.
+    /// Checks one step.
     ///
     /// # Errors
-    /// The first invariant that is broken.
-    pub fn stepped(&mut self, step: &Step<'_>) -> Result<(), (&'static str, String)> {
-        let named = |name, verdict: Verdict| verdict.map_err(|sentence| (name, sentence));
+    /// The first violated invariant.
+    pub fn check_step(&mut self, step: &Step<'_>) -> NamedVerdict {
         let commit_before = self.commit.len();
-        named("monotonic", monotonic::stepped(step))?;
-        named("election_safety", self.election_safety.stepped(step, &self.one_vote))?;
-        named("commit", self.commit.stepped(step))?;
-        named("leader_completeness", leader_completeness::stepped(step, &self.commit))?;
-        named("membership", membership::stepped(step, &self.commit))?;
-        named("leases", leases::stepped(step, commit_before, &self.commit))?;
-        named("configuration_in_force", configuration_in_force::stepped(step))?;
-        named("progress", progress::stepped(step))?;
-        named("match_grows", self.match_grows.stepped(step, &self.commit))
+        named("monotonic", monotonic::check_step(step))?;
+        named("election_safety", self.election_safety.check_step(step, &self.one_vote))?;
+        named("commit", self.commit.check_step(step))?;
+        named("leader_completeness", leader_completeness::check_step(step, &self.commit))?;
+        named("membership", membership::check_step(step, &self.commit))?;
+        named("leases", leases::check_step(step, commit_before, &self.commit))?;
+        named("configuration_in_force", configuration_in_force::check_step(step))?;
+        named("progress", progress::check_step(step))?;
+        named("match_grows", self.match_grows.check_step(step, &self.commit))
     }
 
-    /// Judges a write that a core has just asked for, before it is taken in.
+    /// Checks a write that a core has just issued, before it is applied to the server's log.
     ///
     /// # Errors
-    /// The first invariant that is broken.
-    pub fn writes(&mut self, step: &Step<'_>, write: &Write) -> Result<(), (&'static str, String)> {
-        let named = |name, verdict: Verdict| verdict.map_err(|sentence| (name, sentence));
-        named("monotonic", monotonic::writes(step, write))?;
-        named("names", names::writes(step.core().me().id.as_str(), write))?;
-        named("log_matching", self.log_matching.writes(step, write))?;
-        named("membership", membership::writes(step, write))?;
-        named("clusters", self.clusters.writes(step.core().me().id.as_str(), write))
+    /// The first violated invariant.
+    pub fn check_write(&mut self, step: &Step<'_>, write: &Write) -> NamedVerdict {
+        named("monotonic", monotonic::check_write(step, write))?;
+        named("names", names::check_write(step.core().me().id.as_str(), write))?;
+        named("log_matching", self.log_matching.check_write(step, write))?;
+        named("membership", membership::check_write(step, write))?;
+        named("clusters", self.clusters.check_write(step.core().me().id.as_str(), write))
     }
 }

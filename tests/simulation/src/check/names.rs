@@ -1,5 +1,5 @@
-//! M9: ids and addresses are unique in every configuration. That whoever is dialled is who is meant is played by the simulator: a
-//! request goes only to a server with that id at that address.
+//! M9: ids and addresses are unique in every configuration. The simulated network stands in for the transport's
+//! identity check: it delivers a request only to a server with the expected id at that address.
 
 use std::collections::BTreeSet;
 
@@ -8,16 +8,16 @@ use raft::core::{EntryKind, Write};
 
 use super::Verdict;
 
-/// Judges a write, before it is taken in.
+/// Checks a write before it is applied to the server's log.
 ///
 /// # Errors
-/// A configuration in which two servers share an id or an address.
-pub fn writes(who: &str, write: &Write) -> Verdict {
+/// Two servers in a configuration share an id or an address.
+pub fn check_write(id: &str, write: &Write) -> Verdict {
     for entry in &write.entries {
         if let EntryKind::Configuration(configuration) = &entry.kind
             && !are_unique(configuration)
         {
-            return Err(format!("{who} writes {configuration:?}, in which a name stands twice"));
+            return Err(format!("{id} writes {configuration:?}, which has a duplicate id or address"));
         }
     }
     Ok(())

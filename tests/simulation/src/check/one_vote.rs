@@ -1,5 +1,5 @@
-//! S2: a server votes for one candidate a term, over restarts, judged by what it sent; S3: durably so. One whose disk was lost or
-//! came back older remembers nothing of it, and may vote once more.
+//! S2: a server sends a vote for at most one candidate per term, across restarts. S3: the vote is durable first. A
+//! server whose disk was lost or replaced by an older copy has forgotten its vote, and may vote once more.
 
 use std::collections::BTreeMap;
 
@@ -8,34 +8,35 @@ use raft::{ServerId, Term};
 use super::Verdict;
 use crate::server::SimServer;
 
-/// Who voted for whom.
+/// All votes sent.
 #[derive(Debug, Default)]
 pub struct OneVote {
+    /// The candidate, by voter and term, and then by the number of disks that the voter had lost.
     votes: BTreeMap<(ServerId, Term), BTreeMap<usize, ServerId>>,
 }
 
 impl OneVote {
-    /// Whether this vote was given.
+    /// Whether `voter` has voted for `candidate` in this term.
     #[must_use]
     pub fn has(&self, voter: &ServerId, term: Term, candidate: &ServerId) -> bool {
-        let given = self.votes.get(&(voter.clone(), term));
-        given.is_some_and(|given| given.values().any(|to| to == candidate))
+        let cast = self.votes.get(&(voter.clone(), term));
+        cast.is_some_and(|cast| cast.values().any(|to| to == candidate))
     }
 
-    /// A vote leaves its voter, or a candidate asks others for theirs and so has voted for itself.
+    /// Checks a vote as it is sent. A vote request counts as the candidate's vote for itself.
     ///
     /// # Errors
-    /// A second candidate in one term, or a vote that a crash would undo.
-    pub fn votes(&mut self, server: &SimServer, term: Term, candidate: &ServerId) -> Verdict {
+    /// The server already voted for another candidate in this term, or the vote is not durable.
+    pub fn check_vote(&mut self, server: &SimServer, term: Term, candidate: &ServerId) -> Verdict {
         let (voter, durable) = (&server.peer.id, &server.disk.hard_state);
-        let given = self.votes.entry((voter.clone(), term)).or_default();
-        let first = given.entry(server.lost_disks.len()).or_insert_with(|| candidate.clone());
+        let cast = self.votes.entry((voter.clone(), term)).or_default();
+        let first = cast.entry(server.lost_disks.len()).or_insert_with(|| candidate.clone());
         if first != candidate {
             return Err(format!("{voter} votes for {first} and for {candidate} in term {term}"));
         }
-        let kept =
+        let is_durable =
             durable.term > term || (durable.term == term && durable.voted_for.as_ref() == Some(candidate));
-        if !kept {
+        if !is_durable {
             return Err(format!(
                 "{voter} votes for {candidate} in term {term}, but its disk holds {durable:?}"
             ));

@@ -1,4 +1,4 @@
-//! D01: a server whose disk failed asks for nothing and promises nothing. That it confirms no read it may still say.
+//! D01: a server whose disk has failed sends no requests and acknowledges nothing. It may still refuse a read.
 
 use std::fmt::Debug;
 
@@ -7,25 +7,29 @@ use raft::core::{Request, Response};
 use super::Verdict;
 use crate::server::SimServer;
 
-/// Judges a request when it leaves.
+/// Checks a request as it is sent.
 ///
 /// # Errors
-/// The disk of the server that asks has failed.
-pub fn asks(server: &SimServer, request: &Request) -> Verdict {
-    says(server, request)
+/// The sender's disk has failed.
+pub fn check_request(server: &SimServer, request: &Request) -> Verdict {
+    check_message(server, request)
 }
 
-/// Judges an answer when it leaves.
+/// Checks a response as it is sent.
 ///
 /// # Errors
-/// The disk of the server that answers has failed, and it does more than refuse a read.
-pub fn answers(server: &SimServer, response: &Response) -> Verdict {
-    if matches!(response, Response::ReadIndex { index: None, .. }) { Ok(()) } else { says(server, response) }
+/// The sender's disk has failed, and the response is not the refusal of a read.
+pub fn check_response(server: &SimServer, response: &Response) -> Verdict {
+    if matches!(response, Response::ReadIndex { index: None, .. }) {
+        Ok(())
+    } else {
+        check_message(server, response)
+    }
 }
 
-fn says(server: &SimServer, what: &impl Debug) -> Verdict {
+fn check_message(server: &SimServer, message: &impl Debug) -> Verdict {
     if server.disk.failed {
-        return Err(format!("the disk of {} has failed, and it says {what:?}", server.peer.id));
+        return Err(format!("{} sends {message:?}, but its disk has failed", server.peer.id));
     }
     Ok(())
 }

@@ -5,47 +5,49 @@ use raft::{EntryId, LogIndex, Time};
 use super::Verdict;
 use super::commit::Commit;
 
-/// The newest index that a client saw applied, by an acknowledgement or by a read.
+/// The highest index that a client has seen applied, through an acknowledgement or a read.
 #[derive(Debug, Default)]
 pub struct Reads {
     newest: LogIndex,
 }
 
 impl Reads {
-    /// What a read that begins now must see.
+    /// The lowest index at which a read that starts now may be served.
     #[must_use]
-    pub const fn floor(&self) -> LogIndex {
+    pub const fn min_index(&self) -> LogIndex {
         self.newest
     }
 
-    /// A client saw this index applied.
-    pub fn saw(&mut self, index: LogIndex) {
+    /// Records that a client saw this index applied.
+    pub fn record_visible(&mut self, index: LogIndex) {
         self.newest = self.newest.max(index);
     }
 
-    /// A read that was asked for then is answered from a state of this history.
+    /// Checks the history of the state that serves a read.
     ///
     /// # Errors
-    /// No quorum has that state, or a snapshot from outside had taken its place before.
-    pub fn served(who: &str, history: EntryId, began: Time, commit: &Commit) -> Verdict {
+    /// No quorum has that state, or a restore replaced it before the read began.
+    pub fn check_history(id: &str, history: EntryId, began: Time, commit: &Commit) -> Verdict {
         if !commit.is_decided(history) {
-            return Err(format!("{who} serves a read from the restore {history}, which no quorum has"));
+            return Err(format!("{id} serves a read from the restore {history}, which no quorum has"));
         }
-        match commit.ended(history) {
-            Some(ended) if ended < began => {
-                Err(format!("{who} serves a read from the history of {history}, which was over at {ended}"))
+        match commit.replaced_at(history) {
+            Some(replaced_at) if replaced_at < began => {
+                Err(format!("{id} serves a read from history {history}, which was replaced at {replaced_at}"))
             }
             _ => Ok(()),
         }
     }
 
-    /// A read was confirmed.
+    /// Checks the index of a confirmed read.
     ///
     /// # Errors
-    /// It misses what was acknowledged before it began.
-    pub fn read(&mut self, who: &str, floor: LogIndex, index: LogIndex) -> Verdict {
-        if index < floor {
-            return Err(format!("{who} serves a read at {index}, but {floor} was seen before it began"));
+    /// The read misses something that was acknowledged before it began.
+    pub fn check_index(&mut self, id: &str, min_index: LogIndex, index: LogIndex) -> Verdict {
+        if index < min_index {
+            return Err(format!(
+                "{id} serves a read at {index}, but a client saw {min_index} before it began"
+            ));
         }
         Ok(())
     }

@@ -1,6 +1,10 @@
-//! S15: a request of an older term changes nothing. E10, M10: a pre-vote moves no term and is granted only where a vote
-//! would be; nobody leaves a leader that it hears for a candidate (E13, E19), and TimeoutNow is obeyed only if it comes
-//! from the leader of the present term (E18). R03: what is committed is no conflict.
+//! Requests that must not disrupt a server.
+//!
+//! * S15: a request from an older term changes nothing.
+//! * E10, M10: a pre-vote changes no term, and is granted only if a vote would be.
+//! * E13, E19: a server in contact with its leader ignores other candidates.
+//! * E18: only the leader of the current term can send an effective TimeoutNow.
+//! * R03: committed entries never conflict.
 
 use std::cmp::Ordering;
 
@@ -9,19 +13,19 @@ use raft::{EntryId, LogIndex, ServerId, Term, Time};
 
 use super::Verdict;
 
-/// A request, and what its receiver showed before.
+/// A request, and its receiver's state before handling it.
 #[derive(Debug)]
-pub struct Asked {
+pub struct IncomingRequest {
     from: ServerId,
     request: Request,
     reply: ReplyToken,
-    shown: Shown,
+    before: ReceiverState,
     commit: LogIndex,
-    hears_another: bool,
+    has_other_live_leader: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Shown {
+struct ReceiverState {
     term: Term,
     voted_for: Option<ServerId>,
     role: Role,
@@ -29,7 +33,7 @@ struct Shown {
     last: EntryId,
 }
 
-impl Shown {
+impl ReceiverState {
     fn of(core: &RaftCore) -> Self {
         Self {
             term: core.term(),
@@ -41,9 +45,9 @@ impl Shown {
     }
 }
 
-impl Asked {
-    /// Notes a request that a core is about to get; `None` for other inputs, and where a timer that is due could change
-    /// the same things.
+impl IncomingRequest {
+    /// Captures a request that a core is about to handle. Returns `None` for other inputs, and if a timer is due, which
+    /// could cause the same changes.
     #[must_use]
     pub fn of(
         core: &RaftCore,
@@ -56,75 +60,80 @@ impl Asked {
             return None;
         }
         let fresh = core.leader_contact().is_some_and(|contact| now.since(contact) < election_timeout);
-        let other = core.leader().is_some_and(|leader| leader.id != from.id);
+        let is_other_leader = core.leader().is_some_and(|leader| leader.id != from.id);
         Some(Self {
             from: from.id.clone(),
             request: request.clone(),
             reply: *reply,
-            shown: Shown::of(core),
+            before: ReceiverState::of(core),
             commit: core.commit_index(),
-            hears_another: core.role() == Role::Leader || (fresh && other),
+            has_other_live_leader: core.role() == Role::Leader || (fresh && is_other_leader),
         })
     }
 
-    /// Whether a snapshot from outside is what is committed here, and others went on without it: they have another entry at its
-    /// index, or one of a newer term before.
-    fn is_left_behind(core: &RaftCore, prev: EntryId, entries: &[Entry]) -> bool {
+    /// Whether this server's log starts with a restore that the leader went on without: the leader has a different
+    /// entry at that index, or one of a newer term before it.
+    fn is_on_abandoned_restore(core: &RaftCore, prev: EntryId, entries: &[Entry]) -> bool {
         let Some(base) = core.snapshot().map(|meta| meta.last) else { return false };
-        let other = |id: EntryId| match id.index.cmp(&base.index) {
+        let conflicts = |id: EntryId| match id.index.cmp(&base.index) {
             Ordering::Less => id.term > base.term,
             Ordering::Equal => id.term != base.term,
             Ordering::Greater => false,
         };
         core.first_index() == base.index.next()
-            && entries.iter().map(|entry| entry.id).chain([prev]).any(other)
+            && entries.iter().map(|entry| entry.id).chain([prev]).any(conflicts)
     }
 
-    /// Judges what the core did.
+    /// Checks how the core handled the request.
     ///
     /// # Errors
-    /// It was moved by what must not move it.
-    pub fn judge(&self, core: &RaftCore, effects: &[Effect]) -> Verdict {
-        let (me, from, now) = (&core.me().id, &self.from, Shown::of(core));
-        let before = self.shown.term;
-        let answer = effects.iter().find_map(|effect| match effect {
+    /// The request had an effect that it must not have.
+    pub fn check_handled(&self, core: &RaftCore, effects: &[Effect]) -> Verdict {
+        let (me, from, after) = (&core.me().id, &self.from, ReceiverState::of(core));
+        let term_before = self.before.term;
+        let response = effects.iter().find_map(|effect| match effect {
             Effect::Respond { reply, response } if *reply == self.reply => Some(response),
             _ => None,
         });
-        let anew = effects.iter().any(|effect| matches!(effect, Effect::Notify(Event::StartedOver { .. })));
-        let older = self.request.term().is_some_and(|term| term < before);
-        if older && now != self.shown {
-            return Err(format!("{me} is moved by a request of {from} in an older term: {:?}", self.request));
+        let started_over =
+            effects.iter().any(|effect| matches!(effect, Effect::Notify(Event::StartedOver { .. })));
+        let is_stale = self.request.term().is_some_and(|term| term < term_before);
+        if is_stale && after != self.before {
+            return Err(format!("{me} changes state on a stale request from {from}: {:?}", self.request));
         }
-        match (&self.request, answer) {
-            // Whoever is shown that it has lost something begins anew, and gives up what it was about to do.
+        match (&self.request, response) {
+            // A server that learns that it has lost data starts a new incarnation, and abandons its campaign.
             (Request::PreVote { .. }, _)
-                if (now.term, now.role) != (before, if anew { Role::Follower } else { self.shown.role }) =>
+                if (after.term, after.role)
+                    != (term_before, if started_over { Role::Follower } else { self.before.role }) =>
             {
-                Err(format!("a pre-vote of {from} moves {me} from term {before} to {}", now.term))
+                Err(format!("a pre-vote from {from} disrupts {me} (term {term_before} to {})", after.term))
             }
             (Request::PreVote { last, .. }, Some(Response::PreVote { granted: true, .. }))
-                if *last < self.shown.last =>
+                if *last < self.before.last =>
             {
                 Err(format!(
                     "{me} ends at {} and grants a pre-vote to {from}, which ends at {last}",
-                    now.last
+                    after.last
                 ))
             }
-            (Request::Vote { transfer: false, .. }, _) if self.hears_another && now.term > before => {
-                Err(format!("{me} leaves the leader of term {before}, which it hears, for {from}"))
+            (Request::Vote { transfer: false, .. }, _)
+                if self.has_other_live_leader && after.term > term_before =>
+            {
+                Err(format!("{me} abandons the live leader of term {term_before} for {from}"))
             }
-            (Request::TimeoutNow { term }, _) if now.term > before => {
-                let rightful = self.shown.leader.as_ref() == Some(from) && term.is_none_or(|t| t == before);
-                let sentence = || format!("{me} campaigns in term {} because {from} says so", now.term);
-                if rightful { Ok(()) } else { Err(sentence()) }
+            (Request::TimeoutNow { term }, _) if after.term > term_before => {
+                let from_leader =
+                    self.before.leader.as_ref() == Some(from) && term.is_none_or(|t| t == term_before);
+                let message = || format!("{me} obeys a stale TimeoutNow from {from}, in term {}", after.term);
+                if from_leader { Ok(()) } else { Err(message()) }
             }
             (Request::Append { term, prev, entries, .. }, Some(Response::Append { success: false, .. }))
-                if *term >= before
+                if *term >= term_before
                     && prev.index <= self.commit
-                    && !Self::is_left_behind(core, *prev, entries) =>
+                    && !Self::is_on_abandoned_restore(core, *prev, entries) =>
             {
-                Err(format!("{me} has committed {} and refuses what follows {prev}", self.commit))
+                Err(format!("{me} has committed {}, but rejects the entries after {prev}", self.commit))
             }
             _ => Ok(()),
         }

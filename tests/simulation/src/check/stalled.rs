@@ -1,26 +1,26 @@
-//! D03: a leader whose oldest write has not ended for longer than the limit gives up leadership, and nobody campaigns while its
-//! disk stands still.
+//! D03: a leader steps down once its oldest write has been pending for longer than the limit, and no server campaigns
+//! while its disk is stalled.
 
 use raft::core::Role;
 use raft::{Config, Time};
 
 use super::{Step, Verdict};
 
-/// Judges one step by the clock of its server. A leader looks at its disk once a heartbeat interval.
+/// Checks one step by its server's clock. A leader checks its disk once per heartbeat interval.
 ///
 /// # Errors
-/// It leads on, or campaigns.
-pub fn stepped(step: &Step<'_>, shown: Time, config: &Config) -> Verdict {
+/// The server still leads, or starts a campaign.
+pub fn check_step(step: &Step<'_>, local: Time, config: &Config) -> Verdict {
     let (core, before) = (step.core(), step.before);
-    let Some((_, asked)) = step.server().unconfirmed_writes.front() else { return Ok(()) };
-    let (id, stands) = (&core.me().id, shown.since(*asked));
+    let Some((_, issued)) = step.server().unconfirmed_writes.front() else { return Ok(()) };
+    let (id, stalled_for) = (&core.me().id, local.since(*issued));
     let limit = config.disk_stall_limit;
-    if core.role() == Role::Leader && stands > limit + config.heartbeat_interval {
-        return Err(format!("{id} leads on, though its disk stands still for {stands:?}"));
+    if core.role() == Role::Leader && stalled_for > limit + config.heartbeat_interval {
+        return Err(format!("{id} still leads, but its disk has been stalled for {stalled_for:?}"));
     }
-    let begins = before.role != Role::Candidate || core.term() > before.term;
-    if core.role() == Role::Candidate && begins && stands > limit {
-        return Err(format!("{id} campaigns, though its disk stands still for {stands:?}"));
+    let is_new_campaign = before.role != Role::Candidate || core.term() > before.term;
+    if core.role() == Role::Candidate && is_new_campaign && stalled_for > limit {
+        return Err(format!("{id} campaigns, but its disk has been stalled for {stalled_for:?}"));
     }
     Ok(())
 }

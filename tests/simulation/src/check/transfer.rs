@@ -1,5 +1,5 @@
-//! L01, L02: leadership is handed to a voter that holds everything, and whoever asked for it is answered in time. That nothing is
-//! appended meanwhile is judged as `proposals`, that the lease is void as `lease_void`.
+//! L01, L02: leadership is transferred only to an up-to-date voter, and the caller gets a response in time.
+//! `proposals` checks that nothing is appended meanwhile, and `lease_void` that the lease is void.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,75 +9,75 @@ use raft::core::{Peer, RaftCore, RequestId, Role};
 
 use super::Verdict;
 
-/// The transfers of which nobody was told the end yet.
+/// The leadership transfers that have no response yet.
 #[derive(Debug, Default)]
 pub struct Transfers {
-    /// At which server each was asked for, and when by its clock.
-    under_way: BTreeMap<RequestId, (usize, Time)>,
+    /// The server that received each request, and its local time then.
+    pending: BTreeMap<RequestId, (usize, Time)>,
 }
 
 impl Transfers {
-    /// A server hears that it is to hand leadership over.
-    pub fn asked(&mut self, request: RequestId, node: usize, shown: Time) {
-        self.under_way.insert(request, (node, shown));
+    /// Records a transfer request.
+    pub fn record_request(&mut self, request: RequestId, node: usize, local: Time) {
+        self.pending.insert(request, (node, local));
     }
 
-    /// A request is answered, of whatever kind it was.
-    pub fn answered(&mut self, request: RequestId) {
-        self.under_way.remove(&request);
+    /// Records the response to a request of any kind.
+    pub fn record_response(&mut self, request: RequestId) {
+        self.pending.remove(&request);
     }
 
-    /// A server dies, and with it whatever was asked there.
-    pub fn dies(&mut self, node: usize) {
-        self.under_way.retain(|_, (at, _)| *at != node);
+    /// Forgets the requests at a server that has crashed.
+    pub fn record_crash(&mut self, node: usize) {
+        self.pending.retain(|_, (server, _)| *server != node);
     }
 
-    /// Whether a server is handing leadership over.
+    /// Whether a server is transferring leadership.
     #[must_use]
-    pub fn hands_over(&self, node: usize) -> bool {
-        self.under_way.values().any(|(at, _)| *at == node)
+    pub fn is_transferring(&self, node: usize) -> bool {
+        self.pending.values().any(|(server, _)| *server == node)
     }
 
-    /// Judges a server that has just looked at its timers, by its own clock: one that stood still may answer late, but not after it
-    /// has looked at them again.
+    /// Checks a server that has just handled a tick, by its own clock. A paused server may respond late, but no later
+    /// than its next tick.
     ///
     /// # Errors
-    /// A caller has waited for the end of a transfer for more than one and a half election timeouts and four times `step`, the
-    /// longest sync and round trip.
-    pub fn ticked(
+    /// A caller has waited for more than one and a half election timeouts plus four times `step`, the longest sync and
+    /// round trip.
+    pub fn check_deadline(
         &self,
         node: usize,
         core: &RaftCore,
-        shown: Time,
+        local: Time,
         election_timeout: Duration,
         step: Duration,
     ) -> Verdict {
         let bound = election_timeout * 3 / 2 + step * 4;
-        let late = |(at, asked): &&(usize, Time)| *at == node && shown.since(*asked) > bound;
-        self.under_way.values().find(late).map_or(Ok(()), |(_, asked)| {
-            let waited = shown.since(*asked);
+        let late = |(server, requested): &&(usize, Time)| *server == node && local.since(*requested) > bound;
+        self.pending.values().find(late).map_or(Ok(()), |(_, requested)| {
+            let waited = local.since(*requested);
             Err(format!(
-                "{} was told to hand over {waited:?} ago, and has not said how it went",
+                "{} has not responded to a leadership transfer requested {waited:?} ago",
                 core.me().id
             ))
         })
     }
 }
 
-/// Judges TimeoutNow when it leaves. A leader that has just lost its vote hands over to the best there is; nobody hands over to a
-/// server that is being left.
+/// Checks a TimeoutNow as it is sent. A leader that has just lost its vote picks the best target available, even if it
+/// is behind. An outgoing voter is never a valid target.
 ///
 /// # Errors
-/// The target may not lead, or lacks entries.
-pub fn tells(core: &RaftCore, to: &Peer) -> Verdict {
+/// The target is not a voter, or lacks entries.
+pub fn check_timeout_now(core: &RaftCore, to: &Peer) -> Verdict {
     let me = &core.me().id;
     if !core.configuration().voters().any(|server| server.id == to.id) {
-        return Err(format!("{me} hands over to {}, which has no vote", to.id));
+        return Err(format!("{me} transfers leadership to {}, which is not a voter", to.id));
     }
     let matched = core.follower(&to.id).map(|view| view.matched);
     if core.role() == Role::Leader && matched != Some(core.last()) {
         return Err(format!(
-            "{me} ends at {} and hands over to {}, which holds {matched:?}",
+            "{me} ends at {}, but transfers leadership to {}, which holds {matched:?}",
             core.last(),
             to.id
         ));

@@ -1,6 +1,7 @@
-//! Availability, judged by what the simulator knows about disks, links and processes, not by what autopilot observes.
+//! Availability, checked against the actual state of disks, links and processes rather than autopilot's observations.
 //!
-//! The time bounds assume the default configuration and intervals, and an application that detects a dead server in 5 s.
+//! The time bounds assume the default configuration and intervals, and an application that detects a dead server
+//! within 5 s.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +14,8 @@ use crate::conditions::Conditions;
 /// The longest time without a committed write after a single failure, on fast disks and links: five of the longest
 /// election timeouts.
 const ELECTION: Duration = Duration::from_secs(4);
-/// The syncs and round trips that add to it: two for each of a pending write, two rounds of voting, and the first commits.
+/// The syncs and round trips that add to it: two for each of a pending write, two rounds of voting, and the first
+/// commits.
 pub const ELECTION_STEPS: u32 = 8;
 /// The time in which autopilot must notice a failure while clients write.
 pub const DETECTION: Duration = Duration::from_secs(10);
@@ -22,7 +24,7 @@ pub const RECOVERY: Duration = Duration::from_secs(60);
 
 /// The longest time without a committed write after a single failure.
 #[must_use]
-pub fn election(conditions: &Conditions) -> Duration {
+pub fn election_bound(conditions: &Conditions) -> Duration {
     ELECTION + conditions.slowest_step() * ELECTION_STEPS
 }
 
@@ -52,8 +54,8 @@ impl Streak {
 ///
 /// # Errors
 /// The outage is longer.
-pub fn writes_continue(outage: Duration, needs_detection: bool, conditions: &Conditions) -> Verdict {
-    let bound = election(conditions) + if needs_detection { DETECTION } else { Duration::ZERO };
+pub fn check_write_outage(outage: Duration, needs_detection: bool, conditions: &Conditions) -> Verdict {
+    let bound = election_bound(conditions) + if needs_detection { DETECTION } else { Duration::ZERO };
     if outage > bound { Err(format!("no write has committed for {outage:?}")) } else { Ok(()) }
 }
 
@@ -61,7 +63,7 @@ pub fn writes_continue(outage: Duration, needs_detection: bool, conditions: &Con
 ///
 /// # Errors
 /// It has been too high for longer.
-pub fn report_is_true(
+pub fn check_reported_tolerance(
     overstated: Duration,
     reported: usize,
     actual: usize,

@@ -1,57 +1,57 @@
-//! What clients did, as they saw it.
+//! Client operations, as the clients observed them.
 
 use std::fmt;
 
-/// Names a register.
+/// The key of a register.
 pub type Key = u32;
 
-/// What is written. Checks are sharpest when every write of a history has a value of its own.
+/// A written value. The check is most sensitive if every write in a history has a unique value.
 pub type Value = u64;
 
-/// What a client asked for.
+/// What a client requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Action {
-    /// Write.
+    /// Writes the value.
     Put(Value),
-    /// Read.
+    /// Reads the value.
     Get,
-    /// Write if the key holds this; `None` for an absent key.
+    /// Writes the second value if the key holds the first; `None` expects an absent key.
     CompareAndSet(Option<Value>, Value),
-    /// Make the key absent.
+    /// Deletes the key.
     Delete,
 }
 
-/// What a client was told.
+/// What an operation returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// The write or deletion happened.
+pub enum Output {
+    /// The write or deletion succeeded.
     Done,
-    /// What the read found.
+    /// The value that was read.
     Found(Option<Value>),
-    /// Whether the condition held, and so the write happened.
-    Held(bool),
+    /// Whether the compare-and-set wrote its value.
+    Swapped(bool),
 }
 
 /// How an operation ended for its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// With an answer at this time.
-    Answered(u64, Answer),
-    /// With an error that promises that nothing was and nothing will be changed.
+    /// It returned this output at this time.
+    Returned(u64, Output),
+    /// It failed with an error that guarantees that it has no effect.
     Refused,
-    /// Not, or with an error that promises nothing: it may take effect at any later time, once, or never.
+    /// It never returned, or failed without that guarantee. It may take effect once at any later time, or never.
     Unknown,
 }
 
-/// One operation of one client. Times are of one clock that never goes back, in any unit; what ends at the very time at
-/// which another begins counts as concurrent with it.
+/// One operation of one client. All times come from one monotonic clock, in any unit. An operation that returns at the
+/// exact time at which another is invoked is concurrent with it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Whose. Only shown.
+    /// The client, for display only.
     pub client: u32,
-    /// On which key.
+    /// The key.
     pub key: Key,
-    /// What was asked for.
+    /// The request.
     pub action: Action,
     /// When it was sent.
     pub invoked: u64,
@@ -60,20 +60,20 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// When its client had the answer; `None` without one.
+    /// When it returned; `None` if it did not.
     #[must_use]
-    pub const fn answered(&self) -> Option<u64> {
+    pub const fn returned_at(&self) -> Option<u64> {
         match self.end {
-            End::Answered(at, _) => Some(at),
+            End::Returned(at, _) => Some(at),
             End::Refused | End::Unknown => None,
         }
     }
 
-    /// Whether it certainly changed nothing: reads, conditions that did not hold, and what was refused.
+    /// Whether it definitely changed nothing: a read, a failed compare-and-set or a refused operation.
     #[must_use]
     pub const fn changes_nothing(&self) -> bool {
         matches!(self.action, Action::Get)
-            || matches!(self.end, End::Refused | End::Answered(_, Answer::Held(false)))
+            || matches!(self.end, End::Refused | End::Returned(_, Output::Swapped(false)))
     }
 }
 
@@ -81,29 +81,29 @@ impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { client, key, invoked, .. } = self;
         write!(f, "{invoked}..")?;
-        if let Some(at) = self.answered() {
+        if let Some(at) = self.returned_at() {
             write!(f, "{at}")?;
         }
         write!(f, " client {client} key {key} ")?;
         match self.action {
             Action::Put(value) => write!(f, "put {value}")?,
             Action::Get => write!(f, "get")?,
-            Action::CompareAndSet(expected, value) => write!(f, "cas {} to {value}", Shown(expected))?,
+            Action::CompareAndSet(expected, value) => write!(f, "cas {} to {value}", DisplayValue(expected))?,
             Action::Delete => write!(f, "delete")?,
         }
         match self.end {
-            End::Answered(_, Answer::Done) => f.write_str(": done"),
-            End::Answered(_, Answer::Found(value)) => write!(f, ": {}", Shown(value)),
-            End::Answered(_, Answer::Held(held)) => write!(f, ": {held}"),
+            End::Returned(_, Output::Done) => f.write_str(": done"),
+            End::Returned(_, Output::Found(value)) => write!(f, ": {}", DisplayValue(value)),
+            End::Returned(_, Output::Swapped(swapped)) => write!(f, ": {swapped}"),
             End::Refused => f.write_str(": refused"),
             End::Unknown => f.write_str(": unknown"),
         }
     }
 }
 
-struct Shown(Option<Value>);
+struct DisplayValue(Option<Value>);
 
-impl fmt::Display for Shown {
+impl fmt::Display for DisplayValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(value) => write!(f, "{value}"),
@@ -112,30 +112,30 @@ impl fmt::Display for Shown {
     }
 }
 
-/// What a key holds after an action.
+/// A key's value after an action.
 #[must_use]
-pub fn after(action: Action, held: Option<Value>) -> Option<Value> {
+pub fn apply(action: Action, current: Option<Value>) -> Option<Value> {
     match action {
         Action::Put(value) => Some(value),
-        Action::Get => held,
+        Action::Get => current,
         Action::CompareAndSet(expected, value) => {
-            if held == expected {
+            if current == expected {
                 Some(value)
             } else {
-                held
+                current
             }
         }
         Action::Delete => None,
     }
 }
 
-/// Whether an action on a key that holds this is answered so.
+/// Whether an action on a key with the `current` value returns this output.
 #[must_use]
-pub fn explains(action: Action, held: Option<Value>, answer: Answer) -> bool {
-    match (action, answer) {
-        (Action::Put(_) | Action::Delete, Answer::Done) => true,
-        (Action::Get, Answer::Found(found)) => found == held,
-        (Action::CompareAndSet(expected, _), Answer::Held(said)) => said == (held == expected),
-        (_, Answer::Done | Answer::Found(_) | Answer::Held(_)) => false,
+pub fn is_valid_output(action: Action, current: Option<Value>, output: Output) -> bool {
+    match (action, output) {
+        (Action::Put(_) | Action::Delete, Output::Done) => true,
+        (Action::Get, Output::Found(found)) => found == current,
+        (Action::CompareAndSet(expected, _), Output::Swapped(swapped)) => swapped == (current == expected),
+        (_, Output::Done | Output::Found(_) | Output::Swapped(_)) => false,
     }
 }

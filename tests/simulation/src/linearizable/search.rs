@@ -1,118 +1,120 @@
-//! The search for an order, for one key.
+//! The search for a linearization of one key's history.
 //!
-//! An order is built from the front. What may come next is every operation that began before the first end among those
-//! left; operations of unknown outcome may come at any time after they began, or never. Four things keep it short, none
-//! of which can miss an order:
+//! The order is built from the front. The candidates for the next position are the operations invoked before the
+//! earliest return among those remaining. An operation with an unknown outcome may come at any time after its
+//! invocation, or never. Four optimizations prune the search without missing a valid order:
 //!
-//! - reads, and conditions that did not hold, are taken at once when they fit: wherever an order has them, it can have
-//!   them here;
-//! - of equal actions only the one that ends first is tried: two of them can change places;
-//! - values that no answer and no condition mentions are one value: nobody can tell them apart;
-//! - a set of ordered operations with the value they lead to is looked at once.
+//! - Reads and failed compare-and-sets are linearized as soon as they are valid, because any order that has them later
+//!   can also have them here.
+//! - Of equal actions, only the one that returns first is tried, because they can swap places.
+//! - Values that no output or condition mentions are merged, because no client can tell them apart.
+//! - Each combination of linearized operations and resulting value is visited once.
 
 use std::collections::BTreeSet;
 
-use super::history::{Action, Answer, End, Key, Operation, Value, after, explains};
+use super::history::{Action, End, Key, Operation, Output, Value, apply, is_valid_output};
 use super::{Verdict, Violation};
 
-/// An operation that must or may be ordered.
+/// An operation that must or may be linearized.
 #[derive(Clone, Copy, Debug)]
 struct Step {
     action: Action,
     invoked: u64,
-    /// When it ended, and with what; `None` for an unknown outcome.
-    answered: Option<(u64, Answer)>,
-    /// Which of the given operations it is.
+    /// Its return time and output; `None` for an unknown outcome.
+    returned: Option<(u64, Output)>,
+    /// Its position in the original history.
     original: usize,
 }
 
-/// How far an order has come.
+/// A partial linearization.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
-    /// The operations already ordered, one bit each.
-    ordered: Vec<u64>,
-    held: Option<Value>,
-    /// The first operation that must be ordered and is not.
-    first: usize,
+struct Partial {
+    /// A bit set of the linearized operations.
+    linearized: Vec<u64>,
+    current: Option<Value>,
+    /// The first completed operation that is not linearized yet.
+    first_pending: usize,
 }
 
-impl Place {
+impl Partial {
     fn has(&self, step: usize) -> bool {
-        self.ordered[step / 64] >> (step % 64) & 1 == 1
+        self.linearized[step / 64] >> (step % 64) & 1 == 1
     }
 
-    /// The operations before `end` that are not ordered, from `first` on.
-    fn open(&self, end: usize) -> impl Iterator<Item = usize> {
-        let mut next = self.first;
+    /// The operations from `first_pending` to `end` that are not linearized yet.
+    fn pending(&self, end: usize) -> impl Iterator<Item = usize> {
+        let mut next = self.first_pending;
         std::iter::from_fn(move || {
             while next < end {
-                match (self.ordered[next / 64] >> (next % 64)).trailing_ones() {
+                match (self.linearized[next / 64] >> (next % 64)).trailing_ones() {
                     0 => {
                         next += 1;
                         return Some(next - 1);
                     }
-                    ordered => next += ordered as usize,
+                    skipped => next += skipped as usize,
                 }
             }
             None
         })
     }
 
-    fn with(&self, step: usize, held: Option<Value>) -> Self {
+    fn with(&self, step: usize, current: Option<Value>) -> Self {
         let mut next = self.clone();
-        next.take(step, held);
+        next.push(step, current);
         next
     }
 
-    fn take(&mut self, step: usize, held: Option<Value>) {
-        self.ordered[step / 64] |= 1 << (step % 64);
-        self.held = held;
+    fn push(&mut self, step: usize, current: Option<Value>) {
+        self.linearized[step / 64] |= 1 << (step % 64);
+        self.current = current;
     }
 }
 
 struct Search {
-    /// First those that must be ordered, then those that may, both by the time of their beginning.
+    /// The completed operations, then those with an unknown outcome, each in order of invocation.
     steps: Vec<Step>,
-    must: usize,
+    /// The number of completed operations, all of which must be linearized.
+    completed: usize,
 }
 
 pub(super) fn search(key: Key, operations: &[&Operation], steps: u64) -> Verdict {
     let search = Search::new(operations);
-    let mut seen = BTreeSet::new();
-    let start = Place { ordered: vec![0; search.steps.len().div_ceil(64)], held: None, first: 0 };
-    // With each place the write that led to it.
-    let mut places = vec![(start.clone(), None)];
+    let mut visited = BTreeSet::new();
+    let start =
+        Partial { linearized: vec![0; search.steps.len().div_ceil(64)], current: None, first_pending: 0 };
+    // Each partial linearization is paired with its last write.
+    let mut stack = vec![(start.clone(), None)];
     let mut best = (start, None);
-    while let Some((mut place, wrote)) = places.pop() {
-        search.take_what_fits(&mut place);
-        if place.first == search.must {
+    while let Some((mut partial, last_write)) = stack.pop() {
+        search.linearize_reads(&mut partial);
+        if partial.first_pending == search.completed {
             return Verdict::Linearizable;
         }
-        if seen.len() as u64 >= steps {
+        if visited.len() as u64 >= steps {
             return Verdict::Unknown { key };
         }
-        if !seen.insert(place.clone()) {
+        if !visited.insert(partial.clone()) {
             continue;
         }
-        if search.explained(&place) > search.explained(&best.0) {
-            best = (place.clone(), wrote);
+        if search.linearized_count(&partial) > search.linearized_count(&best.0) {
+            best = (partial.clone(), last_write);
         }
-        // The last one is looked at first: those that must come before those that may.
-        for step in search.next(&place).into_iter().rev() {
-            let held = after(search.steps[step].action, place.held);
-            places.push((place.with(step, held), Some(step)));
+        // The stack pops in reverse, so completed operations are tried before those with an unknown outcome.
+        for step in search.next(&partial).into_iter().rev() {
+            let current = apply(search.steps[step].action, partial.current);
+            stack.push((partial.with(step, current), Some(step)));
         }
     }
     Verdict::Violation(search.violation(key, &best.0, best.1, operations))
 }
 
 impl Search {
-    /// Values that nobody mentions become one: the smallest that nobody mentions.
+    /// Merges all values that are never mentioned into the smallest such value.
     fn new(operations: &[&Operation]) -> Self {
-        let told_apart = mentioned(operations);
-        let other = (0..).zip(&told_apart).find(|(n, known)| n != *known);
-        let other = other.map_or(told_apart.len() as u64, |(n, _)| n);
-        let merge = |value| if told_apart.contains(&value) { value } else { other };
+        let distinguishable = mentioned(operations);
+        let merged = (0..).zip(&distinguishable).find(|(n, value)| n != *value);
+        let merged = merged.map_or(distinguishable.len() as u64, |(n, _)| n);
+        let merge = |value| if distinguishable.contains(&value) { value } else { merged };
         let mut steps: Vec<Step> = operations
             .iter()
             .enumerate()
@@ -122,85 +124,87 @@ impl Search {
                     Action::CompareAndSet(expected, value) => Action::CompareAndSet(expected, merge(value)),
                     Action::Get | Action::Delete => operation.action,
                 };
-                let answered = match operation.end {
-                    End::Answered(at, answer) => Some((at, answer)),
+                let returned = match operation.end {
+                    End::Returned(at, output) => Some((at, output)),
                     End::Unknown if action != Action::Get => None,
                     End::Unknown | End::Refused => return None,
                 };
-                Some(Step { action, invoked: operation.invoked, answered, original })
+                Some(Step { action, invoked: operation.invoked, returned, original })
             })
             .collect();
-        steps.sort_by_key(|step| (step.answered.is_none(), step.invoked));
-        let must = steps.iter().take_while(|step| step.answered.is_some()).count();
-        Self { steps, must }
+        steps.sort_by_key(|step| (step.returned.is_none(), step.invoked));
+        let completed = steps.iter().take_while(|step| step.returned.is_some()).count();
+        Self { steps, completed }
     }
 
-    fn explained(&self, place: &Place) -> usize {
-        let words = self.must / 64;
-        let whole: u32 = place.ordered[..words].iter().map(|word| word.count_ones()).sum();
-        whole as usize + (words * 64..self.must).filter(|step| place.has(*step)).count()
+    fn linearized_count(&self, partial: &Partial) -> usize {
+        let words = self.completed / 64;
+        let whole: u32 = partial.linearized[..words].iter().map(|word| word.count_ones()).sum();
+        whole as usize + (words * 64..self.completed).filter(|step| partial.has(*step)).count()
     }
 
-    /// The time before which everything that may come next began.
-    fn horizon(&self, place: &Place) -> u64 {
+    /// The latest invocation time of an operation that may come next.
+    fn horizon(&self, partial: &Partial) -> u64 {
         let mut horizon = u64::MAX;
-        for step in place.open(self.must) {
-            let Step { invoked, answered, .. } = self.steps[step];
+        for step in partial.pending(self.completed) {
+            let Step { invoked, returned, .. } = self.steps[step];
             if invoked > horizon {
                 break;
             }
-            horizon = answered.map_or(horizon, |(at, _)| horizon.min(at));
+            horizon = returned.map_or(horizon, |(at, _)| horizon.min(at));
         }
         horizon
     }
 
-    /// Those that must be ordered and may come next.
-    fn answered_next(&self, place: &Place) -> Vec<usize> {
-        let horizon = self.horizon(place);
-        let began = |step: &usize| self.steps[*step].invoked <= horizon;
-        place.open(self.must).take_while(began).collect()
+    /// The completed operations that may come next.
+    fn completed_candidates(&self, partial: &Partial) -> Vec<usize> {
+        let horizon = self.horizon(partial);
+        let is_invoked = |step: &usize| self.steps[*step].invoked <= horizon;
+        partial.pending(self.completed).take_while(is_invoked).collect()
     }
 
-    /// Orders whatever fits and can never change anything, again and again: each one may let the next begin. A write
-    /// of what the key holds already is not among them: later it may change something.
-    fn take_what_fits(&self, place: &mut Place) {
+    /// Linearizes all valid operations that change nothing, repeatedly, since each may let another come next. A write
+    /// of the current value is not one of them, because at a later position it may change something.
+    fn linearize_reads(&self, partial: &mut Partial) {
         loop {
-            let mut taken = false;
-            for step in self.answered_next(place) {
-                let Step { action, answered, .. } = self.steps[step];
-                let Some((_, answer)) = answered else { continue };
-                let reads = matches!((action, answer), (Action::Get, _) | (_, Answer::Held(false)));
-                if reads && explains(action, place.held, answer) {
-                    place.take(step, place.held);
-                    taken = true;
+            let mut progressed = false;
+            for step in self.completed_candidates(partial) {
+                let Step { action, returned, .. } = self.steps[step];
+                let Some((_, output)) = returned else { continue };
+                let is_read_only = matches!((action, output), (Action::Get, _) | (_, Output::Swapped(false)));
+                if is_read_only && is_valid_output(action, partial.current, output) {
+                    partial.push(step, partial.current);
+                    progressed = true;
                 }
             }
-            while place.first < self.must && place.has(place.first) {
-                place.first += 1;
+            while partial.first_pending < self.completed && partial.has(partial.first_pending) {
+                partial.first_pending += 1;
             }
-            if !taken {
+            if !progressed {
                 return;
             }
         }
     }
 
-    /// What writes and may come next; of what has no answer only what would change something now.
-    fn next(&self, place: &Place) -> Vec<usize> {
-        let horizon = self.horizon(place);
-        let mut answered = self.answered_next(place);
-        answered.sort_by_key(|step| self.steps[*step].answered.map(|(at, _)| at));
-        let unknown = (self.must..self.steps.len())
+    /// The writes that may come next. One with an unknown outcome is included only if it changes the current value.
+    fn next(&self, partial: &Partial) -> Vec<usize> {
+        let horizon = self.horizon(partial);
+        let mut returned = self.completed_candidates(partial);
+        returned.sort_by_key(|step| self.steps[*step].returned.map(|(at, _)| at));
+        let unknown = (self.completed..self.steps.len())
             .take_while(|step| self.steps[*step].invoked <= horizon)
-            .filter(|step| !place.has(*step));
+            .filter(|step| !partial.has(*step));
         let mut tried = BTreeSet::new();
         let mut found = Vec::new();
-        for step in answered.into_iter().chain(unknown) {
-            let Step { action, answered, .. } = self.steps[step];
-            let fits = match answered {
-                Some((_, answer)) => action != Action::Get && explains(action, place.held, answer),
-                None => after(action, place.held) != place.held,
+        for step in returned.into_iter().chain(unknown) {
+            let Step { action, returned, .. } = self.steps[step];
+            let is_valid = match returned {
+                Some((_, output)) => {
+                    action != Action::Get && is_valid_output(action, partial.current, output)
+                }
+                None => apply(action, partial.current) != partial.current,
             };
-            if fits && tried.insert(action) {
+            if is_valid && tried.insert(action) {
                 found.push(step);
             }
         }
@@ -210,31 +214,31 @@ impl Search {
     fn violation(
         &self,
         key: Key,
-        best: &Place,
-        wrote: Option<usize>,
+        best: &Partial,
+        last_write: Option<usize>,
         operations: &[&Operation],
     ) -> Violation {
-        let stuck = self.answered_next(best);
+        let stuck = self.completed_candidates(best);
         let original = |step: usize| operations[self.steps[step].original];
-        // As it was written, not as it was merged.
-        let value = wrote.and_then(|step| match original(step).action {
+        // Report the original value, not the merged one.
+        let value = last_write.and_then(|step| match original(step).action {
             Action::Put(value) | Action::CompareAndSet(_, value) => Some(value),
             Action::Get | Action::Delete => None,
         });
         Violation {
             key,
-            explained: self.explained(best),
+            linearized: self.linearized_count(best),
             value,
             stuck: stuck.into_iter().map(|step| original(step).clone()).collect(),
         }
     }
 }
 
-/// The values that some answer or condition names.
+/// The values that some output or condition mentions.
 fn mentioned(operations: &[&Operation]) -> BTreeSet<Value> {
     let found = operations.iter().filter_map(|operation| match operation.end {
-        End::Answered(_, Answer::Found(value)) => value,
-        End::Answered(..) | End::Refused | End::Unknown => None,
+        End::Returned(_, Output::Found(value)) => value,
+        End::Returned(..) | End::Refused | End::Unknown => None,
     });
     let expected = operations.iter().filter_map(|operation| match operation.action {
         Action::CompareAndSet(expected, _) => expected,

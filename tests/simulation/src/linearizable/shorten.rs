@@ -1,36 +1,38 @@
-//! Makes a wrong history short enough to read.
+//! Shortens a non-linearizable history until it is readable.
 
-use super::history::{Action, Answer, End, Operation};
+use super::history::{Action, End, Operation, Output};
 use super::{Verdict, check};
 
-/// A shorter history that is wrong for the same reason, or the given one if it is not wrong: of the key that is wrong,
-/// up to the first answer that has no explanation, without operations that are not needed.
+/// A shorter history with the same violation, or the given one if it has none. The result covers only the violating
+/// key, ends at the first invalid output, and omits unnecessary operations.
 ///
-/// Sound because each cut leaves a linearizable history linearizable: cutting off the end (what had not ended by then is
-/// of unknown outcome), leaving out what changes nothing, and leaving out a write whose value no answer and no condition
-/// mentions, as long as no condition is said to have failed.
+/// This is sound because each reduction keeps a linearizable history linearizable: truncating it (operations in
+/// progress get an unknown outcome), removing an operation that changes nothing, and removing a write whose value no
+/// output or condition mentions, provided that no compare-and-set failed.
 #[must_use]
 pub fn shorten(history: &[Operation], steps: u64) -> Vec<Operation> {
     let Verdict::Violation(violation) = check(history, steps) else { return history.to_vec() };
-    let wrong = |history: &[Operation]| matches!(check(history, steps), Verdict::Violation(_));
+    let violates = |history: &[Operation]| matches!(check(history, steps), Verdict::Violation(_));
     let mut short: Vec<Operation> =
         history.iter().filter(|operation| operation.key == violation.key).cloned().collect();
-    let mut ends: Vec<u64> = short.iter().filter_map(Operation::answered).collect();
+    let mut ends: Vec<u64> = short.iter().filter_map(Operation::returned_at).collect();
     ends.sort_unstable();
-    // The more is cut off, the less can be wrong: a binary search finds the first answer that is.
-    let enough = ends.partition_point(|end| !wrong(&until(&short, *end)));
-    if let Some(cut) = ends.get(enough).map(|end| until(&short, *end)).filter(|cut| wrong(cut)) {
-        short = cut;
+    // Truncating never adds a violation, so a binary search finds the first invalid output.
+    let first_invalid = ends.partition_point(|end| !violates(&truncate(&short, *end)));
+    if let Some(truncated) =
+        ends.get(first_invalid).map(|end| truncate(&short, *end)).filter(|truncated| violates(truncated))
+    {
+        short = truncated;
     }
     short.sort_by_key(|operation| operation.invoked);
-    let mut before = usize::MAX;
-    while short.len() < before {
-        before = short.len();
-        for at in (0..before).rev() {
-            if may_go(&short, at) {
+    let mut previous_len = usize::MAX;
+    while short.len() < previous_len {
+        previous_len = short.len();
+        for at in (0..previous_len).rev() {
+            if is_removable(&short, at) {
                 let mut without = short.clone();
                 without.remove(at);
-                if wrong(&without) {
+                if violates(&without) {
                     short = without;
                 }
             }
@@ -39,28 +41,28 @@ pub fn shorten(history: &[Operation], steps: u64) -> Vec<Operation> {
     short
 }
 
-/// Whether the history stays linearizable without this operation, if it is.
-fn may_go(history: &[Operation], at: usize) -> bool {
-    let writes = match history[at].action {
+/// Whether removing this operation keeps a linearizable history linearizable.
+fn is_removable(history: &[Operation], at: usize) -> bool {
+    let written = match history[at].action {
         _ if history[at].changes_nothing() => return true,
         Action::Put(value) | Action::CompareAndSet(_, value) => Some(value),
         Action::Get | Action::Delete => None,
     };
     !history.iter().any(|operation| match (operation.action, operation.end) {
-        (_, End::Answered(_, Answer::Held(false))) => true,
-        (Action::CompareAndSet(expected, _), _) => expected == writes,
-        (_, End::Answered(_, Answer::Found(found))) => found == writes,
+        (_, End::Returned(_, Output::Swapped(false))) => true,
+        (Action::CompareAndSet(expected, _), _) => expected == written,
+        (_, End::Returned(_, Output::Found(found))) => found == written,
         _ => false,
     })
 }
 
-/// What had happened by a time.
-fn until(history: &[Operation], time: u64) -> Vec<Operation> {
-    let begun = history.iter().filter(|operation| operation.invoked <= time);
-    begun
+/// The history as of this time.
+fn truncate(history: &[Operation], time: u64) -> Vec<Operation> {
+    let invoked = history.iter().filter(|operation| operation.invoked <= time);
+    invoked
         .map(|operation| {
-            let late = operation.answered().is_some_and(|at| at > time);
-            Operation { end: if late { End::Unknown } else { operation.end }, ..operation.clone() }
+            let in_progress = operation.returned_at().is_some_and(|at| at > time);
+            Operation { end: if in_progress { End::Unknown } else { operation.end }, ..operation.clone() }
         })
         .collect()
 }

@@ -1,4 +1,4 @@
-//! The checker on histories whose verdict is known: by their name, by how they were made, or by trying every order.
+//! Tests the checker on histories whose verdict is known: named anomalies, generated histories and brute force.
 
 mod anomalies;
 mod generated;
@@ -7,29 +7,29 @@ mod naive;
 use super::*;
 
 use Action::{CompareAndSet, Delete, Get, Put};
-use Answer::{Done, Found, Held};
+use Output::{Done, Found, Swapped};
 
 /// One operation on key 0.
 fn op(client: u32, action: Action, invoked: u64, end: End) -> Operation {
     Operation { client, key: 0, action, invoked, end }
 }
 
-/// One that was answered.
-fn did(client: u32, action: Action, times: std::ops::RangeInclusive<u64>, answer: Answer) -> Operation {
-    op(client, action, *times.start(), End::Answered(*times.end(), answer))
+/// An operation on key 0 that returned.
+fn returned(client: u32, action: Action, times: std::ops::RangeInclusive<u64>, output: Output) -> Operation {
+    op(client, action, *times.start(), End::Returned(*times.end(), output))
 }
 
-fn accepted(history: &[Operation]) {
-    assert_eq!(check(history, STEPS_MAX), Verdict::Linearizable, "{}", shown(history));
+fn assert_linearizable(history: &[Operation]) {
+    assert_eq!(check(history, STEPS_MAX), Verdict::Linearizable, "{}", format_history(history));
 }
 
-fn refused(history: &[Operation]) -> Violation {
+fn assert_violation(history: &[Operation]) -> Violation {
     match check(history, STEPS_MAX) {
         Verdict::Violation(violation) => violation,
-        verdict => panic!("{verdict:?}: {}", shown(history)),
+        verdict => panic!("{verdict:?}: {}", format_history(history)),
     }
 }
 
-fn shown(history: &[Operation]) -> String {
+fn format_history(history: &[Operation]) -> String {
     history.iter().map(|operation| format!("\n  {operation}")).collect()
 }

@@ -27,7 +27,7 @@ pub(super) struct Observer {
 
 impl Operator {
     fn election_time(&self) -> Duration {
-        truth::election(&self.world.options.conditions)
+        truth::election_bound(&self.world.options.conditions)
     }
 
     pub(super) fn set_writing(&mut self, writing: bool) {
@@ -81,7 +81,10 @@ impl Operator {
             false => "routines: ms without writes, at most",
         };
         self.world.record_max(name, outage);
-        self.check("truth_writes", truth::writes_continue(outage, detecting, &self.world.options.conditions));
+        self.check(
+            "truth_writes",
+            truth::check_write_outage(outage, detecting, &self.world.options.conditions),
+        );
     }
 
     fn check_report(&mut self) {
@@ -90,7 +93,8 @@ impl Operator {
         let actual = self.tolerance().unwrap_or(0);
         let overstated = self.observer.overstated.record(self.world.now, reported > actual);
         self.world.record_max("routines: ms of overstated tolerance, at most", overstated);
-        let verdict = truth::report_is_true(overstated, reported, actual, &self.world.options.conditions);
+        let verdict =
+            truth::check_reported_tolerance(overstated, reported, actual, &self.world.options.conditions);
         self.check("truth_tolerance", verdict);
     }
 

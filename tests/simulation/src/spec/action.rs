@@ -1,50 +1,50 @@
-//! The actions: when each may happen, and what it does.
+//! The actions of the specification: the precondition and the effect of each.
 
 use raft::Term;
 
-use super::needs::{
-    DURABLE_TERM, FENCED, NO_OWN_COMMIT, UNSETTLED, has_committed, is_settled, may_append, may_campaign,
-    may_change, may_commit, may_vote, need,
+use super::preconditions::{
+    CHANGE_IN_PROGRESS, DURABLE_TERM, NO_OWN_COMMIT, RESTORE_ON_DISK, has_committed_in_term,
+    is_change_complete, may_append, may_campaign, may_change, may_commit, may_vote, require,
 };
-use super::{Content, Entry, Led, Members, Node, Past, Prefix, Role, Rules, Server, State, last};
+use super::{Content, Entry, Histories, Members, Node, Prefix, Role, Rules, SentLog, Server, State, last};
 
-pub use super::needs::Refusal;
+pub use super::preconditions::Refusal;
 
 /// One step of the specification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// An empty server is given the first configuration.
+    /// An empty server receives the initial configuration.
     Bootstrap {
-        /// Which server.
+        /// The server.
         node: Node,
         /// The configuration.
         members: Members,
     },
-    /// A server begins a campaign: the next term, and a vote for itself.
+    /// A server starts a campaign: it increments its term and votes for itself.
     Timeout {
-        /// Which server.
+        /// The server.
         node: Node,
     },
-    /// A candidate asks for votes, and its own vote counts. Its requests may also leave after it met a leader.
+    /// A candidate requests votes, and its own vote counts. Its requests may also be sent after it has found a leader.
     RequestVote {
-        /// Which candidate.
+        /// The candidate.
         node: Node,
     },
-    /// A server hears of a newer term.
+    /// A server learns of a newer term.
     UpdateTerm {
-        /// Which server.
+        /// The server.
         node: Node,
         /// The term.
         term: Term,
     },
-    /// A server says something that names its term.
-    Speak {
-        /// Which server.
+    /// A server sends any message that carries its term.
+    SendTerm {
+        /// The server.
         node: Node,
         /// The term.
         term: Term,
     },
-    /// A server takes in a request for its vote, and grants it.
+    /// A server receives a vote request and grants it.
     HandleVote {
         /// The voter.
         node: Node,
@@ -56,126 +56,126 @@ pub enum Action {
         /// The voter.
         node: Node,
     },
-    /// A candidate has a majority of votes.
+    /// A candidate wins a majority of the votes.
     BecomeLeader {
-        /// Which candidate.
+        /// The candidate.
         node: Node,
     },
-    /// A leader or candidate gives up.
+    /// A leader or candidate becomes a follower.
     StepDown {
-        /// Which server.
+        /// The server.
         node: Node,
     },
-    /// A leader appends anything but a configuration.
+    /// A leader appends an entry that is not a configuration.
     ClientRequest {
-        /// Which leader.
+        /// The leader.
         node: Node,
-        /// What tells it from other entries.
+        /// A fingerprint that distinguishes the entry from others.
         content: u64,
     },
-    /// A leader appends a configuration: one server more or less, or a joint one.
+    /// A leader appends a configuration that adds or removes one server, or a joint one.
     ChangeConfiguration {
-        /// Which leader.
+        /// The leader.
         node: Node,
         /// The configuration.
         members: Members,
     },
     /// A leader leaves a joint configuration.
     LeaveJoint {
-        /// Which leader.
+        /// The leader.
         node: Node,
     },
-    /// A leader sends what its log holds and what is committed.
+    /// A leader sends its log and its commit index.
     AppendEntries {
-        /// Which leader.
+        /// The leader.
         node: Node,
     },
-    /// A server takes in a request to append.
+    /// A server handles an append request.
     HandleAppend {
-        /// Which server.
+        /// The server.
         node: Node,
         /// The leader's term.
         term: Term,
-        /// How many entries come before the request's first.
+        /// The index before the request's first entry.
         after: usize,
-        /// How many entries there are up to its last.
+        /// The index of the request's last entry.
         through: usize,
-        /// The commit index that the server takes from it.
+        /// The server's resulting commit index.
         commit: usize,
     },
-    /// A founder takes the first entry as another founder wrote it, and gives up what followed its own.
-    JoinFounder {
-        /// Which server.
+    /// A bootstrap member adopts another one's copy of the first entry, and discards the entries after its own.
+    AdoptBootstrapEntry {
+        /// The server.
         node: Node,
     },
-    /// A server acknowledges that it holds this much of the leader's log durably.
+    /// A server acknowledges that a prefix of the leader's log is durable.
     Acknowledge {
-        /// Which server.
+        /// The server.
         node: Node,
-        /// How many entries.
+        /// The length of the prefix.
         through: usize,
     },
-    /// A leader commits by counting.
+    /// A leader commits by counting replicas.
     AdvanceCommit {
-        /// Which leader.
+        /// The leader.
         node: Node,
-        /// The commit index.
+        /// The new commit index.
         to: usize,
     },
-    /// Changes reach the disk.
+    /// Changes become durable.
     Sync {
-        /// Whose.
+        /// The server.
         node: Node,
-        /// How many.
+        /// The number of changes.
         changes: usize,
     },
-    /// A snapshot of decided entries is durable, or one from outside.
+    /// A snapshot of committed entries or of a restore becomes durable.
     StoreSnapshot {
-        /// Where.
+        /// The server.
         node: Node,
         /// The term and the index of its last entry.
         end: (Term, usize),
     },
-    /// A leader begins to store a snapshot from outside, which is to be the state of the cluster.
+    /// A leader starts to store the snapshot of a restore.
     BeginRestore {
-        /// Which leader.
+        /// The leader.
         node: Node,
-        /// Where it is to stand: above the log.
+        /// The snapshot's index, which is above the log.
         through: usize,
     },
-    /// It is durable, and becomes the leader's state.
-    TakeRestore {
-        /// Which leader.
+    /// The restore's snapshot is durable, and replaces the leader's log.
+    CompleteRestore {
+        /// The leader.
         node: Node,
     },
-    /// It is not on the disk, and never will be.
-    DropRestore {
-        /// Which server.
+    /// The restore's snapshot is not on the disk, and never will be.
+    AbortRestore {
+        /// The server.
         node: Node,
     },
-    /// A leader's snapshot that was not taken is not on the disk any more.
+    /// A received snapshot that was not installed is deleted from the disk.
     DropSnapshot {
-        /// Where.
+        /// The server.
         node: Node,
         /// The term and the index of its last entry.
         end: (Term, usize),
     },
-    /// A server takes a leader's snapshot, which is durable already, in place of its log's beginning.
+    /// A server replaces a prefix of its log with a leader's snapshot, which is already durable.
     InstallSnapshot {
-        /// Which server.
+        /// The server.
         node: Node,
         /// The leader's term.
         term: Term,
-        /// How many entries it holds.
+        /// The index of the snapshot's last entry.
         through: usize,
     },
-    /// A server crashes and starts again.
+    /// A server crashes and restarts.
     Restart {
-        /// Which server.
+        /// The server.
         node: Node,
-        /// How many of the changes that were not durable are on its disk all the same.
+        /// How many unsynced changes survived the crash.
         kept: usize,
-        /// How far its disk says that its log was committed.
+        /// The commit index stored on its disk.
         commit: usize,
     },
 }
@@ -189,7 +189,7 @@ impl Action {
             | Self::Timeout { node }
             | Self::RequestVote { node }
             | Self::UpdateTerm { node, .. }
-            | Self::Speak { node, .. }
+            | Self::SendTerm { node, .. }
             | Self::HandleVote { node, .. }
             | Self::SendVote { node }
             | Self::BecomeLeader { node }
@@ -199,200 +199,230 @@ impl Action {
             | Self::LeaveJoint { node }
             | Self::AppendEntries { node }
             | Self::HandleAppend { node, .. }
-            | Self::JoinFounder { node }
+            | Self::AdoptBootstrapEntry { node }
             | Self::Acknowledge { node, .. }
             | Self::AdvanceCommit { node, .. }
             | Self::Sync { node, .. }
             | Self::StoreSnapshot { node, .. }
             | Self::BeginRestore { node, .. }
-            | Self::TakeRestore { node }
-            | Self::DropRestore { node }
+            | Self::CompleteRestore { node }
+            | Self::AbortRestore { node }
             | Self::DropSnapshot { node, .. }
             | Self::InstallSnapshot { node, .. }
             | Self::Restart { node, .. } => node,
         }
     }
 
-    /// Whether it may happen.
+    /// Checks the action's precondition.
     ///
     /// # Errors
-    /// The rule that forbids it.
+    /// The rule that forbids the action.
     #[allow(clippy::too_many_lines, reason = "one rule for each action")]
     pub fn enabled(self, state: &State, rules: Rules) -> Result<(), Refusal> {
         let server = &state.servers[self.node()];
         match self {
             Self::Bootstrap { members, .. } => {
-                need(
+                require(
                     server.log.is_empty() && server.term == Term(0),
                     "only an empty server is bootstrapped",
                 )?;
-                need(
-                    state.first.is_none_or(|first| first == members),
-                    "all start with the same configuration",
+                require(
+                    state.initial_members.is_none_or(|initial| initial == members),
+                    "all servers are bootstrapped with the same configuration",
                 )
             }
             Self::Timeout { node } => {
-                need(server.role != Role::Leader, "a leader does not campaign")?;
-                need(server.restoring.is_none() && server.left.1 == 0, FENCED)?;
-                need(may_campaign(server, node), "only voters campaign")
+                require(server.role != Role::Leader, "a leader does not campaign")?;
+                require(server.restoring.is_none() && server.abandoned_restore.1 == 0, RESTORE_ON_DISK)?;
+                require(may_campaign(server, node), "only voters campaign")
             }
             Self::RequestVote { node } => {
                 let own = (server.term, Some(node));
-                need(state.durable_vote(node) == own, "its term and its vote for itself are durable first")
+                require(
+                    state.durable_vote(node) == own,
+                    "a candidate's term and own vote must be durable first",
+                )
             }
             Self::UpdateTerm { term, .. } => {
-                need(term > server.term, "terms only grow")?;
-                need(state.sent.terms.contains(&term), "nobody ever spoke in that term")
+                require(term > server.term, "terms only grow")?;
+                require(state.messages.terms.contains(&term), "no message has carried that term")
             }
-            Self::Speak { node, term } => {
-                need(term <= server.term, "nobody speaks in a term that it never entered")?;
-                need(state.durable_vote(node).0 >= term, DURABLE_TERM)
+            Self::SendTerm { node, term } => {
+                require(term <= server.term, "a server cannot send a term that it has not reached")?;
+                require(state.durable_vote(node).0 >= term, DURABLE_TERM)
             }
             Self::HandleVote { candidate, .. } => may_vote(state, server, candidate, rules),
             Self::SendVote { node } => {
-                need(server.voted_for.is_some(), "a vote is for somebody")?;
+                require(server.voted_for.is_some(), "the server has not voted")?;
                 let vote = (server.term, server.voted_for);
-                need(state.durable_vote(node) == vote, "a vote is durable before it is sent")
+                require(state.durable_vote(node) == vote, "a vote must be durable before it is sent")
             }
             Self::BecomeLeader { node } => {
-                need(server.role == Role::Candidate, "only a candidate becomes leader")?;
-                let has = |voter| state.sent.votes.contains(&(server.term, voter, node));
+                require(server.role == Role::Candidate, "only a candidate becomes leader")?;
+                let voted = |voter| state.messages.votes.contains(&(server.term, voter, node));
                 let (_, members) = server.members();
-                need(members.agreed(rules, has), "it takes votes of a majority of every electorate")
-            }
-            Self::StepDown { .. } => need(server.role != Role::Follower, "it follows already"),
-            Self::ClientRequest { .. } => {
-                need(server.role == Role::Leader, "only a leader appends")?;
-                need(
-                    server.restoring.is_none(),
-                    "nothing is appended while a snapshot from outside is stored",
+                require(
+                    members.has_quorum(rules, voted),
+                    "a leader needs votes from a majority of every set of voters",
                 )
+            }
+            Self::StepDown { .. } => {
+                require(server.role != Role::Follower, "the server is already a follower")
+            }
+            Self::ClientRequest { .. } => {
+                require(server.role == Role::Leader, "only a leader appends")?;
+                require(server.restoring.is_none(), "nothing is appended during a restore")
             }
             Self::ChangeConfiguration { members, .. } => may_change(server, members, rules),
             Self::LeaveJoint { .. } => {
                 let (index, members) = server.members();
-                need(server.role == Role::Leader, "only a leader changes members")?;
-                need(members.is_joint(), "the configuration is not joint")?;
-                need(index <= server.commit, "a joint configuration is left after it is committed")?;
-                need(has_committed(server) || !rules.own_term_before_change, NO_OWN_COMMIT)
+                require(server.role == Role::Leader, "only a leader changes the membership")?;
+                require(members.is_joint(), "the configuration is not joint")?;
+                require(index <= server.commit, "a joint configuration must be committed before it is left")?;
+                require(has_committed_in_term(server) || !rules.own_term_before_change, NO_OWN_COMMIT)
             }
             Self::AppendEntries { node } => {
-                need(server.role == Role::Leader, "only a leader sends entries")?;
-                let led = state.sent.led.get(&server.term);
-                need(led.is_none_or(|led| led.leader == node), "a term has one leader")?;
-                need(state.durable_vote(node).0 >= server.term, DURABLE_TERM)
+                require(server.role == Role::Leader, "only a leader sends entries")?;
+                let sent = state.messages.appends.get(&server.term);
+                require(sent.is_none_or(|sent| sent.leader == node), "a term has one leader")?;
+                require(state.durable_vote(node).0 >= server.term, DURABLE_TERM)
             }
             Self::HandleAppend { term, after, through, commit, .. } => {
-                need(server.restoring.is_none(), FENCED)?;
+                require(server.restoring.is_none(), RESTORE_ON_DISK)?;
                 may_append(state, server, term, after, through, commit)
             }
-            Self::JoinFounder { .. } => {
-                need(server.commit == 0 && server.role != Role::Leader, "it is past founding a cluster")?;
+            Self::AdoptBootstrapEntry { .. } => {
+                require(server.commit == 0 && server.role != Role::Leader, "the server is past bootstrap")?;
                 let second = server.log.get(1);
-                need(second.is_none() || state.decided.get(1) != second, "it gives up what is decided")
+                require(
+                    second.is_none() || state.committed.get(1) != second,
+                    "a committed entry would be discarded",
+                )
             }
             Self::Acknowledge { node, through } => {
-                let Some(led) = state.sent.led.get(&server.term) else {
+                let Some(sent) = state.messages.appends.get(&server.term) else {
                     return Err("its term has no leader");
                 };
-                // What is not newer than what it has left is not counted on.
-                let uncounted = |at: usize| led.log.get(at).is_some_and(|entry| entry.term <= server.left.0);
+                // Entries that are not newer than an abandoned restore do not have to be durable yet.
+                let uncounted = |at: usize| {
+                    sent.log.get(at).is_some_and(|entry| entry.term <= server.abandoned_restore.0)
+                };
                 let equal = through.checked_sub(1).is_none_or(|at| {
                     let own = if uncounted(at) { &server.log[..] } else { state.durable_log(node) };
-                    own.get(at).is_some() && led.log.get(at) == own.get(at)
+                    own.get(at).is_some() && sent.log.get(at) == own.get(at)
                 });
-                need(equal, "entries are durable before they are acknowledged, and equal to the leader's")?;
-                need(server.restoring.is_none(), FENCED)?;
-                need(state.durable_vote(node).0 >= server.term, DURABLE_TERM)
+                require(equal, "acknowledged entries must be durable and match the leader's")?;
+                require(server.restoring.is_none(), RESTORE_ON_DISK)?;
+                require(state.durable_vote(node).0 >= server.term, DURABLE_TERM)
             }
             Self::AdvanceCommit { node, to } => may_commit(state, node, to, rules),
             Self::Sync { changes, .. } => {
                 let pending = server.disk.as_ref().map_or(0, |disk| disk.unsynced.len());
-                need(changes <= pending, "nothing is made durable that did not change")
+                require(changes <= pending, "more changes are synced than are pending")
             }
             Self::StoreSnapshot { end, .. } => {
-                let known = state.past().ending_in(end).is_some();
-                need(known, "a snapshot holds committed entries only, or is from outside")
+                let is_valid = state.histories().ending_in(end).is_some();
+                require(is_valid, "a snapshot must hold only committed entries, or be a restore")
             }
             Self::BeginRestore { through, .. } => {
-                need(server.role == Role::Leader, "only a leader restores")?;
-                need(has_committed(server), NO_OWN_COMMIT)?;
-                need(is_settled(server), UNSETTLED)?;
-                need(server.restoring.is_none(), "one restore at a time")?;
-                need(through > server.log.len(), "a snapshot from outside stands above the log")
+                require(server.role == Role::Leader, "only a leader restores")?;
+                require(has_committed_in_term(server), NO_OWN_COMMIT)?;
+                require(is_change_complete(server), CHANGE_IN_PROGRESS)?;
+                require(server.restoring.is_none(), "another restore is in progress")?;
+                require(through > server.log.len(), "a restore's index must be above the log")
             }
-            Self::TakeRestore { .. } => {
+            Self::CompleteRestore { .. } => {
                 let end = server.restoring.map(|through| (server.term, through));
                 let stored = server
                     .disk
                     .as_ref()
-                    .is_none_or(|disk| disk.outside.iter().any(|outside| outside.outside == end));
-                need(
+                    .is_none_or(|disk| disk.pending_snapshots.iter().any(|snapshot| snapshot.restore == end));
+                require(
                     server.role == Role::Leader && end.is_some(),
-                    "its leader is storing none in this term",
+                    "the server is not a leader with a restore in progress",
                 )?;
-                need(stored, "a snapshot is durable before it replaces the log")
+                require(stored, "a snapshot must be durable before it replaces the log")
             }
-            Self::DropRestore { .. } => need(server.restoring.is_some(), "nothing is being restored"),
+            Self::AbortRestore { .. } => require(server.restoring.is_some(), "no restore is in progress"),
             Self::DropSnapshot { end, .. } => {
-                let taken = server.disk.as_ref().is_some_and(|disk| state.past().end(disk.snapshot) == end);
-                need(!taken, "what a server's state rests on stays")
+                let installed =
+                    server.disk.as_ref().is_some_and(|disk| state.histories().end(disk.snapshot) == end);
+                require(!installed, "the installed snapshot must not be deleted")
             }
             Self::InstallSnapshot { term, through, .. } => {
-                let Some(led) = state.sent.led.get(&term) else { return Err("nobody sent that snapshot") };
-                need(term == server.term && server.role != Role::Leader, "it follows its term's leader")?;
-                need(server.restoring.is_none(), FENCED)?;
-                need(through <= led.commit, "a leader sends what it knows to be committed")?;
-                need(through > server.commit || server.gives_up_for(led), "an older one changes nothing")?;
-                let stored =
-                    server.disk.as_ref().is_none_or(|disk| disk.has(state.past(), last(&led.log[..through])));
-                need(stored, "a snapshot is durable before it replaces the log")
+                let Some(sent) = state.messages.appends.get(&term) else {
+                    return Err("no leader sent that snapshot");
+                };
+                require(
+                    term == server.term && server.role != Role::Leader,
+                    "the server must be a follower in the leader's term",
+                )?;
+                require(server.restoring.is_none(), RESTORE_ON_DISK)?;
+                require(through <= sent.commit, "a snapshot must not exceed the leader's commit index")?;
+                require(
+                    through > server.commit || server.must_abandon_restore(sent),
+                    "an older snapshot must be ignored",
+                )?;
+                let stored = server
+                    .disk
+                    .as_ref()
+                    .is_none_or(|disk| disk.has_snapshot(state.histories(), last(&sent.log[..through])));
+                require(stored, "a snapshot must be durable before it replaces the log")
             }
             Self::Restart { kept, .. } => {
                 let pending = server.disk.as_ref().map_or(0, |disk| disk.unsynced.len());
-                need(kept <= pending, "a crash keeps no more than there was")
+                require(kept <= pending, "more changes survive the crash than were pending")
             }
         }
     }
 
-    /// Lets it happen. Call [`Action::enabled`] first.
+    /// Applies the action. Call [`Action::enabled`] first.
     #[allow(clippy::too_many_lines, reason = "one rule for each action")]
     pub fn apply(self, state: &mut State) {
-        let State { first, servers, sent, decided, decided_in, outside, contradicted, .. } = state;
+        let State {
+            initial_members,
+            servers,
+            messages,
+            committed,
+            commit_terms,
+            restores,
+            commit_conflict,
+            ..
+        } = state;
         let server = &mut servers[self.node()];
         if let Self::BeginRestore { through, .. } = self {
-            outside.insert((server.term, through), server.history_with_outside(through));
+            restores.insert((server.term, through), server.log_with_restore(through));
         }
-        let past = Past { decided, outside };
+        let histories = Histories { committed, restores };
         match self {
             Self::Bootstrap { members, .. } => {
                 server.vote(Term(1), None);
                 server.append(Entry { term: Term(1), content: Content::Members(members) });
-                sent.terms.insert(Term(1));
-                *first = Some(members);
+                messages.terms.insert(Term(1));
+                *initial_members = Some(members);
             }
             Self::Timeout { node } => {
                 server.role = Role::Candidate;
-                server.asked_with = last(&server.log);
+                server.campaign_last = last(&server.log);
                 server.vote(Term(server.term.0 + 1), Some(node));
             }
             Self::RequestVote { node } => {
-                sent.terms.insert(server.term);
-                sent.campaigns.insert((server.term, node), server.asked_with);
-                sent.votes.insert((server.term, node, node));
+                messages.terms.insert(server.term);
+                messages.vote_requests.insert((server.term, node), server.campaign_last);
+                messages.votes.insert((server.term, node, node));
             }
             Self::UpdateTerm { term, .. } => {
                 server.role = Role::Follower;
                 server.vote(term, None);
             }
-            Self::Speak { term, .. } => _ = sent.terms.insert(term),
+            Self::SendTerm { term, .. } => _ = messages.terms.insert(term),
             Self::HandleVote { candidate, .. } => {
                 if server.voted_for.is_none() {
                     server.vote(server.term, Some(candidate));
                 }
             }
             Self::SendVote { node } => {
-                sent.votes.extend(server.voted_for.map(|candidate| (server.term, node, candidate)));
+                messages.votes.extend(server.voted_for.map(|candidate| (server.term, node, candidate)));
             }
             Self::BecomeLeader { .. } => server.role = Role::Leader,
             Self::StepDown { .. } => server.role = Role::Follower,
@@ -403,85 +433,90 @@ impl Action {
                 server.append(Entry { term: server.term, content: Content::Members(members) });
             }
             Self::LeaveJoint { .. } => {
-                let members = Members { leaving: super::Nodes::default(), ..server.members().1 };
+                let members = Members { outgoing: super::Nodes::default(), ..server.members().1 };
                 server.append(Entry { term: server.term, content: Content::Members(members) });
             }
             Self::AppendEntries { node } => {
-                let led =
-                    sent.led.entry(server.term).or_insert_with(|| Led { leader: node, ..Led::default() });
-                if led.leader == node {
-                    led.log.extend_from_slice(&server.log[led.log.len()..]);
-                    led.commit = led.commit.max(server.commit);
+                let sent = messages
+                    .appends
+                    .entry(server.term)
+                    .or_insert_with(|| SentLog { leader: node, ..SentLog::default() });
+                if sent.leader == node {
+                    sent.log.extend_from_slice(&server.log[sent.log.len()..]);
+                    sent.commit = sent.commit.max(server.commit);
                 }
             }
             Self::HandleAppend { term, after, through, commit, .. } => {
                 server.role = Role::Follower;
-                if let Some(led) = sent.led.get(&term) {
-                    take_entries(server, &led.log[after..through], after);
+                if let Some(sent) = messages.appends.get(&term) {
+                    append_entries(server, &sent.log[after..through], after);
                 }
-                server.note_departure();
+                server.update_abandoned_restore();
                 server.commit = server.commit.max(commit);
             }
-            Self::JoinFounder { .. } => {
+            Self::AdoptBootstrapEntry { .. } => {
                 let first = server.log.first().copied();
                 server.truncate(0);
                 first.into_iter().for_each(|entry| server.append(entry));
             }
             Self::Acknowledge { node, through } => {
-                let held = sent.held.entry((server.term, node)).or_default();
-                *held = through.max(*held);
+                let acknowledged = messages.acknowledged.entry((server.term, node)).or_default();
+                *acknowledged = through.max(*acknowledged);
             }
             Self::AdvanceCommit { to, .. } => {
-                let known = to.min(decided.len());
-                *contradicted |= server.log[..known] != decided[..known];
-                decided.extend_from_slice(&server.log[known..to]);
-                decided_in.resize(decided.len(), server.term);
+                let common = to.min(committed.len());
+                *commit_conflict |= server.log[..common] != committed[..common];
+                committed.extend_from_slice(&server.log[common..to]);
+                commit_terms.resize(committed.len(), server.term);
                 server.commit = to;
             }
             Self::Sync { changes, .. } => {
                 if let Some(disk) = &mut server.disk {
-                    (0..changes).for_each(|_| _ = disk.sync_one(past));
+                    (0..changes).for_each(|_| _ = disk.sync_one(histories));
                 }
             }
             Self::StoreSnapshot { end, .. } => {
-                let Some((prefix, disk)) = past.ending_in(end).zip(server.disk.as_mut()) else { return };
-                disk.store(past, prefix, server.commit);
+                let Some((prefix, disk)) = histories.ending_in(end).zip(server.disk.as_mut()) else { return };
+                disk.store(histories, prefix, server.commit);
             }
             Self::InstallSnapshot { term, through, .. } => {
                 server.role = Role::Follower;
-                let Some(led) = sent.led.get(&term) else { return };
-                if let Some(prefix) = past.ending_in(last(&led.log[..through])) {
-                    server.install(prefix, past);
+                let Some(sent) = messages.appends.get(&term) else { return };
+                if let Some(prefix) = histories.ending_in(last(&sent.log[..through])) {
+                    server.install(prefix, histories);
                 }
             }
             Self::BeginRestore { through, .. } => server.restoring = Some(through),
-            Self::TakeRestore { .. } => {
+            Self::CompleteRestore { .. } => {
                 let Some(through) = server.restoring.take() else { return };
-                let prefix = Prefix { through, outside: Some((server.term, through)) };
+                let prefix = Prefix { through, restore: Some((server.term, through)) };
                 if let Some(disk) = &mut server.disk {
-                    disk.take(past, past.end(prefix));
+                    disk.install(histories, histories.end(prefix));
                 }
-                server.replace(prefix, past);
+                server.replace(prefix, histories);
                 server.commit = through;
             }
-            Self::DropRestore { .. } => {
+            Self::AbortRestore { .. } => {
                 let Some(through) = server.restoring.take() else { return };
                 if let Some(disk) = &mut server.disk {
-                    disk.outside.retain(|other| other.outside.is_none_or(|(_, end)| end != through));
+                    disk.pending_snapshots
+                        .retain(|other| other.restore.is_none_or(|(_, end)| end != through));
                 }
             }
             Self::DropSnapshot { end, .. } => {
                 if let Some(disk) = &mut server.disk {
-                    disk.outside.retain(|other| past.end(*other) != end);
+                    disk.pending_snapshots.retain(|other| histories.end(*other) != end);
                 }
             }
-            Self::Restart { kept, commit, .. } => *contradicted |= !server.restart(past, kept, commit),
+            Self::Restart { kept, commit, .. } => {
+                *commit_conflict |= !server.restart(histories, kept, commit);
+            }
         }
     }
 }
 
-/// Appends what is not there, and removes entries only where the terms differ (Raft paper, figure 2).
-fn take_entries(server: &mut Server, entries: &[Entry], after: usize) {
+/// Appends the missing entries, and truncates only where the terms differ (Raft paper, figure 2).
+fn append_entries(server: &mut Server, entries: &[Entry], after: usize) {
     for (offset, entry) in entries.iter().enumerate() {
         let at = after + offset;
         match server.log.get(at) {

@@ -1,31 +1,31 @@
-//! Bounded exhaustive search: every interleaving of a small cluster, breadth first, every state looked at once.
+//! Bounded model checking: a breadth-first search of every interleaving of a small cluster.
 //!
-//! **What is left out, and why nothing is lost by it.**
+//! **Omitted without loss of coverage.**
 //!
-//! - *Restarts.* Every change is durable at once, so a restarted server has lost its role and what it was counting, and nothing
-//!   else; a server that simply does nothing any more is the same to all others.
-//! - *Commit indices of followers.* A follower commits what its leader committed and what it holds of that leader's log; that
-//!   both are equal is judged as log matching in every state. Whoever becomes leader is taken to know everything to be
-//!   committed that its log holds, which may be more than it was told: so it may do more, never less.
-//! - *Requests that begin in the middle of a log.* Whoever can take such a request in can also take in the one from the first
-//!   entry to the same end, with the same result, as long as log matching holds, which is judged.
-//! - *Messages that can do nothing any more.* Votes for a campaign that is over, entries of a term that everybody has left,
-//!   acknowledgements to a leader that is none any more or of what is committed. Everything else may arrive late, twice,
-//!   in any order or never: a leader's requests outlive its leadership.
-//! - *Whom* a server voted for, once the vote is counted as sent: a candidate's votes are a set.
-//! - *Snapshots.* Logs are whole here; installing a snapshot is taking over a prefix.
-//! - *Commands.* Two entries of the same term at the same index are the same, whatever they hold.
+//! - *Restarts.* Every change is durable at once, so a restart loses only the server's role and its counts. To the
+//!   other servers, that is the same as a server that stops acting.
+//! - *Followers' commit indexes.* A follower commits the part of its leader's committed log that it holds, and log
+//!   matching, checked in every state, makes both equal. A new leader is assumed to know every committed entry in its
+//!   log. That may be more than it was sent, so it can do more, never less.
+//! - *Append requests that start in the middle of a log.* While log matching holds, a server that accepts one would
+//!   also accept the request from the first entry to the same end, with the same result.
+//! - *Messages that can no longer have an effect.* These are votes for a finished campaign, entries of a term that all
+//!   servers have left, and acknowledgements to a former leader or of committed entries. Any other message may arrive
+//!   late, twice, in any order or never, so a leader's requests outlive its leadership.
+//! - *Which candidate a server voted for*, once the vote is sent: each candidate keeps its set of votes.
+//! - *Snapshots.* Logs are never compacted, and installing a snapshot equals adopting a prefix.
+//! - *Commands.* Two entries with the same term and index are equal, whatever they contain.
 //!
-//! **What is lost.** Whatever needs more servers, terms, entries or changes than the bounds; crashes that undo what was not
-//! durable, which [`trace`](super::trace) and the simulator cover; learners.
+//! **Not covered.** Anything that needs more servers, terms, entries or changes than the bounds allow; crashes that
+//! lose unsynced data, which [`trace`](super::trace) and the simulator cover; learners.
 //!
-//! **How.** A state is written down as a few bytes (`code.rs`), for the order of the servers' numbers that makes them least, so
-//! that states which differ in the names of servers only are one. Of visited states a 64-bit hash is kept, with the hash
-//! of the state from which it was reached: among ten million states the odds that two share a hash are 1 in 370,000.
-#![allow(clippy::disallowed_types, reason = "a map of hashes whose order nobody sees")]
+//! **Method.** A state is encoded in a few bytes (`encoding.rs`), under the permutation of server numbers that gives
+//! the smallest encoding, so that symmetric states are visited once. The search keeps only a 64-bit hash of each
+//! visited state and of its parent. Among ten million states, the odds of a collision are 1 in 370,000.
+#![allow(clippy::disallowed_types, reason = "the map of hashes is never iterated")]
 
-mod code;
-mod moves;
+mod encoding;
+mod transitions;
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -34,80 +34,80 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::{Action, Content, Entry, Members, Nodes, Rules, Server, State, invariants};
 use crate::random::fold;
-use code::Code;
+use encoding::{Encoder, Encoding};
 
-/// How far the search goes.
+/// The bounds of a search.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// Servers there are, at most 6.
+    /// The number of servers, at most 6.
     pub servers: usize,
-    /// Changes of members in the whole run, the end of a joint configuration not counted.
+    /// The maximum number of membership changes. Leaving a joint configuration does not count.
     pub changes: u8,
-    /// The last term.
+    /// The highest term.
     pub terms: u64,
-    /// Entries in a log, the first configuration counted.
+    /// The maximum log length, including the initial configuration.
     pub log: usize,
-    /// Whether changes through a joint configuration are made, too.
+    /// Whether joint changes are explored too.
     pub joint: bool,
-    /// The rules.
+    /// The rules in force.
     pub rules: Rules,
-    /// Give up beyond so many states.
+    /// The search stops after this many states.
     pub states: u64,
-    /// Threads.
+    /// The number of threads.
     pub threads: usize,
 }
 
-/// A state, with the changes of members that were made on the way to it.
+/// A state, with the number of membership changes that led to it.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct SearchState {
     /// The state.
     pub state: State,
-    /// Changes so far.
+    /// The membership changes so far.
     pub changes: u8,
 }
 
-/// How far a search has come.
+/// The progress of a search.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Progress {
-    /// Steps from the beginning.
+    /// The distance from the initial states.
     pub depth: usize,
-    /// Different states seen.
+    /// The distinct states visited.
     pub states: u64,
-    /// Steps tried.
+    /// The transitions tried.
     pub steps: u64,
-    /// States of this depth.
+    /// The states at this depth.
     pub frontier: usize,
 }
 
-/// What breaks, and how to get there.
+/// A violated invariant, with a counterexample.
 #[derive(Clone, Debug)]
 pub struct Violation {
-    /// Which invariant.
+    /// The invariant's name.
     pub invariant: &'static str,
-    /// What is wrong.
-    pub sentence: String,
-    /// The shortest way there, each step with what it consists of.
+    /// A description of the violation.
+    pub message: String,
+    /// The shortest path to it, as the actions of each transition.
     pub path: Vec<Vec<Action>>,
-    /// The state in which it ends.
+    /// The violating state.
     pub end: State,
 }
 
-/// What a search came to.
+/// The result of a search.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// How far it came.
+    /// The final progress.
     pub progress: Progress,
-    /// Whether every state within the bounds was seen.
+    /// Whether every state within the bounds was visited.
     pub exhausted: bool,
-    /// What breaks, if anything.
+    /// The violation found, if any.
     pub violation: Option<Violation>,
 }
 
-/// Hashes are their own hash.
+/// A hasher for keys that are already hashes.
 #[derive(Debug, Default)]
-struct Same(u64);
+struct IdentityHasher(u64);
 
-impl Hasher for Same {
+impl Hasher for IdentityHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -123,7 +123,7 @@ impl Hasher for Same {
 
 const SHARDS: usize = 64;
 
-type Shard = Mutex<HashMap<u64, u64, BuildHasherDefault<Same>>>;
+type Shard = Mutex<HashMap<u64, u64, BuildHasherDefault<IdentityHasher>>>;
 
 struct Visited(Vec<Shard>);
 
@@ -132,113 +132,118 @@ impl Visited {
         &self.0[(hash >> 32) as usize % SHARDS]
     }
 
-    /// Notes a state and where it came from; false if it is known.
-    fn is_new(&self, hash: u64, from: u64) -> bool {
-        let mut shard = self.shard(hash).lock().expect("nobody panics while holding it");
-        let known = shard.len();
-        shard.entry(hash).or_insert(from);
-        shard.len() > known
+    /// Records a state and its parent. Returns false if it was already visited.
+    fn insert(&self, hash: u64, parent: u64) -> bool {
+        let mut shard = self.shard(hash).lock().expect("the lock is not poisoned");
+        let len_before = shard.len();
+        shard.entry(hash).or_insert(parent);
+        shard.len() > len_before
     }
 
-    fn from(&self, hash: u64) -> u64 {
-        self.shard(hash).lock().expect("nobody panics while holding it")[&hash]
+    fn parent(&self, hash: u64) -> u64 {
+        self.shard(hash).lock().expect("the lock is not poisoned")[&hash]
     }
 }
 
-/// Mixes well in all bits: shards and table positions are taken from them.
-fn hash_of(code: &[u8]) -> u64 {
-    let mut hash = fold(0x5bd1_e995, code);
+/// Mixes all bits well, because both the shard and the table position are derived from the hash.
+fn hash_of(encoded: &[u8]) -> u64 {
+    let mut hash = fold(0x5bd1_e995, encoded);
     for _ in 0..2 {
         hash = (hash ^ (hash >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93);
     }
     hash ^ (hash >> 32)
 }
 
-struct Found {
-    code: Code,
+struct FoundViolation {
+    encoded: Encoding,
     invariant: &'static str,
-    sentence: String,
+    message: String,
 }
 
 #[derive(Default)]
 struct Layer {
-    next: Vec<Code>,
+    next: Vec<Encoding>,
     steps: u64,
-    found: Option<Found>,
+    found: Option<FoundViolation>,
 }
 
-/// A cluster of which the first servers are the members, just begun.
-fn beginning(servers: usize, members: usize) -> State {
+/// A newly bootstrapped cluster whose members are the first `members` servers.
+fn initial_state(servers: usize, members: usize) -> State {
     let first = Members::of(Nodes::of(0..members));
     let entry = Entry { term: raft::Term(0), content: Content::Members(first) };
     let member = Server { log: vec![entry], ..Server::default() };
     let servers = (0..servers).map(|node| if node < members { member.clone() } else { Server::default() });
-    let decided = vec![entry];
-    State { servers: servers.collect(), decided_in: vec![raft::Term(0)], decided, ..State::default() }
+    let committed = vec![entry];
+    State { servers: servers.collect(), commit_terms: vec![raft::Term(0)], committed, ..State::default() }
 }
 
-/// The states with which a search begins: every number of members.
-fn beginnings(bounds: &Bounds) -> Vec<Place> {
+/// The initial states, one for each number of members.
+fn initial_states(bounds: &Bounds) -> Vec<SearchState> {
     (1..=bounds.servers)
-        .map(|members| Place { state: beginning(bounds.servers, members), changes: 0 })
+        .map(|members| SearchState { state: initial_state(bounds.servers, members), changes: 0 })
         .collect()
 }
 
-/// Looks at every state within the bounds, or at all until one breaks an invariant. The first configuration may have any
-/// number of members.
+/// Visits every state within the bounds, stopping at the first violation. The initial configuration may have any number
+/// of members.
 ///
 /// # Panics
-/// Only if a thread does.
+/// If a search thread panics.
 #[must_use]
 pub fn explore(bounds: &Bounds, progress: impl Fn(&Progress)) -> Outcome {
-    explore_from(&beginnings(bounds), bounds, progress)
+    explore_from(&initial_states(bounds), bounds, progress)
 }
 
-/// The same for what can be reached from these states.
+/// Like [`explore`], but starts from these states.
 ///
 /// # Panics
-/// Only if a thread does.
+/// If a search thread panics.
 #[must_use]
-pub fn explore_from(beginnings: &[Place], bounds: &Bounds, progress: impl Fn(&Progress)) -> Outcome {
+pub fn explore_from(
+    initial_states: &[SearchState],
+    bounds: &Bounds,
+    progress: impl Fn(&Progress),
+) -> Outcome {
     let visited = Visited((0..SHARDS).map(|_| Shard::default()).collect());
-    let coder = code::Coder::new(bounds.servers);
-    let mut frontier: Vec<Code> = beginnings.iter().map(|place| coder.encode(place)).collect();
-    for code in &frontier {
-        visited.is_new(hash_of(code), 0);
+    let encoder = Encoder::new(bounds.servers);
+    let mut frontier: Vec<Encoding> =
+        initial_states.iter().map(|search_state| encoder.encode(search_state)).collect();
+    for encoded in &frontier {
+        visited.insert(hash_of(encoded), 0);
     }
-    let mut so_far = Progress { states: frontier.len() as u64, ..Progress::default() };
+    let mut current = Progress { states: frontier.len() as u64, ..Progress::default() };
     loop {
-        so_far.frontier = frontier.len();
-        progress(&so_far);
-        if frontier.is_empty() || so_far.states > bounds.states {
-            return Outcome { progress: so_far, exhausted: frontier.is_empty(), violation: None };
+        current.frontier = frontier.len();
+        progress(&current);
+        if frontier.is_empty() || current.states > bounds.states {
+            return Outcome { progress: current, exhausted: frontier.is_empty(), violation: None };
         }
-        let layer = search_layer(bounds, &coder, &visited, &frontier);
-        so_far.depth += 1;
-        so_far.steps += layer.steps;
-        so_far.states += layer.next.len() as u64;
+        let layer = search_layer(bounds, &encoder, &visited, &frontier);
+        current.depth += 1;
+        current.steps += layer.steps;
+        current.states += layer.next.len() as u64;
         if let Some(found) = layer.found {
-            let violation = Some(retrace(beginnings, bounds, &coder, &visited, &found));
-            return Outcome { progress: so_far, exhausted: false, violation };
+            let violation = Some(counterexample(initial_states, bounds, &encoder, &visited, &found));
+            return Outcome { progress: current, exhausted: false, violation };
         }
         frontier = layer.next;
     }
 }
 
-/// How many states a thread takes at once.
-const PORTION: usize = 512;
+/// How many states a thread claims at once.
+const CHUNK_SIZE: usize = 512;
 
-fn search_layer(bounds: &Bounds, coder: &code::Coder, visited: &Visited, frontier: &[Code]) -> Layer {
-    let taken = AtomicUsize::new(0);
+fn search_layer(bounds: &Bounds, encoder: &Encoder, visited: &Visited, frontier: &[Encoding]) -> Layer {
+    let next_chunk = AtomicUsize::new(0);
     let search = || {
         let mut layer = Layer::default();
         loop {
-            let from = taken.fetch_add(PORTION, Ordering::Relaxed);
-            if from >= frontier.len() || layer.found.is_some() {
+            let start = next_chunk.fetch_add(CHUNK_SIZE, Ordering::Relaxed);
+            if start >= frontier.len() || layer.found.is_some() {
                 return layer;
             }
-            for code in &frontier[from..frontier.len().min(from + PORTION)] {
-                search_from(bounds, coder, visited, code, &mut layer);
+            for encoded in &frontier[start..frontier.len().min(start + CHUNK_SIZE)] {
+                expand(bounds, encoder, visited, encoded, &mut layer);
             }
         }
     };
@@ -254,55 +259,58 @@ fn search_layer(bounds: &Bounds, coder: &code::Coder, visited: &Visited, frontie
     })
 }
 
-fn search_from(bounds: &Bounds, coder: &code::Coder, visited: &Visited, code: &Code, layer: &mut Layer) {
-    let place = coder.decode(code);
-    let from = hash_of(code);
-    moves::all(&place, bounds, |_, next| {
+fn expand(bounds: &Bounds, encoder: &Encoder, visited: &Visited, encoded: &Encoding, layer: &mut Layer) {
+    let search_state = encoder.decode(encoded);
+    let parent = hash_of(encoded);
+    transitions::for_each(&search_state, bounds, |_, next| {
         layer.steps += 1;
-        let code = coder.encode(&next);
-        if !visited.is_new(hash_of(&code), from) {
+        let encoded = encoder.encode(&next);
+        if !visited.insert(hash_of(&encoded), parent) {
             return;
         }
-        if let Some((invariant, sentence)) = invariants::broken(&next.state, bounds.rules)
+        if let Some((invariant, message)) = invariants::first_violation(&next.state, bounds.rules)
             && layer.found.is_none()
         {
-            layer.found = Some(Found { code: code.clone(), invariant, sentence });
+            layer.found = Some(FoundViolation { encoded: encoded.clone(), invariant, message });
         }
-        layer.next.push(code);
+        layer.next.push(encoded);
     });
 }
 
-/// Walks from a beginning to a state that was found, with the same names for the same servers all the way.
-fn retrace(
-    beginnings: &[Place],
+/// Reconstructs the path from an initial state to a violation, with consistent server numbers throughout.
+fn counterexample(
+    initial_states: &[SearchState],
     bounds: &Bounds,
-    coder: &code::Coder,
+    encoder: &Encoder,
     visited: &Visited,
-    found: &Found,
+    found: &FoundViolation,
 ) -> Violation {
-    let mut hashes = vec![hash_of(&found.code)];
-    while let Some(last) = hashes.last().copied().map(|hash| visited.from(hash)).filter(|from| *from != 0) {
+    let mut hashes = vec![hash_of(&found.encoded)];
+    while let Some(last) =
+        hashes.last().copied().map(|hash| visited.parent(hash)).filter(|parent| *parent != 0)
+    {
         hashes.push(last);
     }
     let first = hashes.pop();
-    let begins = |place: &&Place| first == Some(hash_of(&coder.encode(place)));
-    let mut place = beginnings.iter().find(begins).expect("every way begins at a beginning").clone();
+    let is_start = |search_state: &&SearchState| first == Some(hash_of(&encoder.encode(search_state)));
+    let mut search_state =
+        initial_states.iter().find(is_start).expect("every path starts at an initial state").clone();
     let mut path = Vec::new();
     for hash in hashes.into_iter().rev() {
         let mut found = None;
-        moves::all(&place, bounds, |actions, next| {
-            if found.is_none() && hash_of(&coder.encode(&next)) == hash {
+        transitions::for_each(&search_state, bounds, |actions, next| {
+            if found.is_none() && hash_of(&encoder.encode(&next)) == hash {
                 found = Some((actions.to_vec(), next));
             }
         });
-        let (actions, next) = found.expect("the step was made before");
+        let (actions, next) = found.expect("the search took this transition before");
         path.push(actions);
-        // What the search forgets must be forgotten here, too.
-        place = coder.tidied(&next);
+        // Drop the same irrelevant state as the search did.
+        search_state = encoder.normalize(&next);
     }
-    let (invariant, sentence) = invariants::broken(&place.state, bounds.rules)
-        .unwrap_or_else(|| (found.invariant, found.sentence.clone()));
-    Violation { invariant, sentence, path, end: place.state }
+    let (invariant, message) = invariants::first_violation(&search_state.state, bounds.rules)
+        .unwrap_or_else(|| (found.invariant, found.message.clone()));
+    Violation { invariant, message, path, end: search_state.state }
 }
 
 #[cfg(test)]

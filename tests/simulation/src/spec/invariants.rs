@@ -1,30 +1,30 @@
-//! What must hold in every state of the specification, whatever happened before.
+//! The invariants that hold in every state of the specification.
 
 use super::{Content, Entry, Members, Role, Rules, State};
 
-/// The first invariant that is broken: its name, and what is wrong. Those that only restate a rule are not asked for once that
-/// rule is switched off: what counts then is the harm that it does.
+/// The name and description of the first violated invariant. An invariant that only restates a rule is skipped while
+/// that rule is disabled, so that the search goes on to find the harm that results.
 #[must_use]
-pub fn broken(state: &State, rules: Rules) -> Option<(&'static str, String)> {
-    let found = |name, sentence: Option<String>| sentence.map(|sentence| (name, sentence));
-    found("election safety", election_safety(state))
-        .or_else(|| found("log matching", log_matching(state)))
-        .or_else(|| found("leader completeness", leader_completeness(state)))
-        .or_else(|| found("state machine safety", state_machine_safety(state)))
-        .or_else(|| found("M1", one_uncommitted_change(state, rules)))
-        .or_else(|| found("M2", neighbours_share_a_server(state, rules)))
-        .or_else(|| found("M3", own_entry_before_a_change(state, rules)))
+pub fn first_violation(state: &State, rules: Rules) -> Option<(&'static str, String)> {
+    let named = |name, message: Option<String>| message.map(|message| (name, message));
+    named("election safety", election_safety(state))
+        .or_else(|| named("log matching", log_matching(state)))
+        .or_else(|| named("leader completeness", leader_completeness(state)))
+        .or_else(|| named("state machine safety", state_machine_safety(state)))
+        .or_else(|| named("M1", one_uncommitted_change(state, rules)))
+        .or_else(|| named("M2", consecutive_quorums_intersect(state, rules)))
+        .or_else(|| named("M3", own_term_entry_before_change(state, rules)))
 }
 
-/// What may break when a server becomes leader.
+/// Checks the invariants that electing a leader can violate.
 #[must_use]
-pub fn of_a_leader(state: &State) -> Option<String> {
+pub fn after_election(state: &State) -> Option<String> {
     election_safety(state).or_else(|| leader_completeness(state))
 }
 
-/// What may break when entries are committed.
+/// Checks the invariants that committing entries can violate.
 #[must_use]
-pub fn of_a_commit(state: &State) -> Option<String> {
+pub fn after_commit(state: &State) -> Option<String> {
     state_machine_safety(state)
 }
 
@@ -34,20 +34,28 @@ fn election_safety(state: &State) -> Option<String> {
     leaders().find_map(|(node, server)| {
         let other = leaders().find(|(other, second)| *other != node && second.term == server.term);
         let other = other.map(|(other, _)| other);
-        let said = state.sent.led.get(&server.term).map(|led| led.leader).filter(|leader| *leader != node);
-        other.or(said).map(|other| format!("{node} and {other} both lead in term {}", server.term))
+        let sender =
+            state.messages.appends.get(&server.term).map(|sent| sent.leader).filter(|leader| *leader != node);
+        other.or(sender).map(|other| format!("{node} and {other} both lead in term {}", server.term))
     })
 }
 
 /// Entries with the same index and term have the same content and the same entries before them.
 fn log_matching(state: &State) -> Option<String> {
-    let logs =
-        || state.servers.iter().map(|server| &server.log).chain(state.sent.led.values().map(|led| &led.log));
+    let logs = || {
+        state
+            .servers
+            .iter()
+            .map(|server| &server.log)
+            .chain(state.messages.appends.values().map(|sent| &sent.log))
+    };
     for (number, a) in logs().enumerate() {
         for b in logs().skip(number + 1) {
             let same = a.iter().zip(b).rposition(|(a, b)| a.term == b.term).map_or(0, |at| at + 1);
             if a[..same] != b[..same] {
-                return Some(format!("two logs are equal in term at {same}, and differ: {a:?} and {b:?}"));
+                return Some(format!(
+                    "two logs have the same term at index {same}, but differ: {a:?} and {b:?}"
+                ));
             }
         }
     }
@@ -59,9 +67,9 @@ fn leader_completeness(state: &State) -> Option<String> {
     state.servers.iter().enumerate().filter(|(_, server)| server.role == Role::Leader).find_map(
         |(node, server)| {
             let earlier =
-                state.decided_in.iter().rposition(|term| *term < server.term).map_or(0, |at| at + 1);
-            let lacks = (0..earlier).find(|at| server.log.get(*at) != state.decided.get(*at))?;
-            let index = lacks + 1;
+                state.commit_terms.iter().rposition(|term| *term < server.term).map_or(0, |at| at + 1);
+            let missing = (0..earlier).find(|at| server.log.get(*at) != state.committed.get(*at))?;
+            let index = missing + 1;
             Some(format!("{node} leads in term {} without the entry committed at {index}", server.term))
         },
     )
@@ -69,7 +77,7 @@ fn leader_completeness(state: &State) -> Option<String> {
 
 /// What is committed at an index never changes.
 fn state_machine_safety(state: &State) -> Option<String> {
-    state.contradicted.then(|| "two different entries were committed at one index".to_owned())
+    state.commit_conflict.then(|| "two different entries were committed at one index".to_owned())
 }
 
 fn configurations(log: &[Entry]) -> impl Iterator<Item = (usize, Members)> {
@@ -79,56 +87,61 @@ fn configurations(log: &[Entry]) -> impl Iterator<Item = (usize, Members)> {
     })
 }
 
-/// M1: no log holds two configurations that are not committed.
+/// M1: no log holds two uncommitted configurations.
 fn one_uncommitted_change(state: &State, rules: Rules) -> Option<String> {
-    let two =
-        |log: &[Entry]| configurations(log).filter(|(index, _)| *index > state.decided.len()).count() > 1;
-    let node =
-        state.servers.iter().position(|server| two(&server.log)).filter(|_| rules.one_change_at_a_time)?;
-    Some(format!("the log of {node} holds two configurations that are not committed"))
+    let has_two =
+        |log: &[Entry]| configurations(log).filter(|(index, _)| *index > state.committed.len()).count() > 1;
+    let node = state
+        .servers
+        .iter()
+        .position(|server| has_two(&server.log))
+        .filter(|_| rules.one_change_at_a_time)?;
+    Some(format!("the log of {node} holds two uncommitted configurations"))
 }
 
-/// M2: configurations next to each other in a log share a server in any two majorities.
-fn neighbours_share_a_server(state: &State, rules: Rules) -> Option<String> {
+/// M2: any two quorums of consecutive configurations intersect.
+fn consecutive_quorums_intersect(state: &State, rules: Rules) -> Option<String> {
     if !rules.joint_needs_both || !rules.one_server_at_a_time {
         return None;
     }
     state.servers.iter().enumerate().find_map(|(node, server)| {
-        let neighbours = configurations(&server.log).zip(configurations(&server.log).skip(1));
-        let (index, _) =
-            neighbours.map(|((_, a), (index, b))| (index, can_part(a, b))).find(|(_, part)| *part)?;
-        Some(format!("the configuration at {index} of {node} and the one before it can decide apart"))
+        let pairs = configurations(&server.log).zip(configurations(&server.log).skip(1));
+        let (index, _) = pairs
+            .map(|((_, a), (index, b))| (index, have_disjoint_quorums(a, b)))
+            .find(|(_, disjoint)| *disjoint)?;
+        Some(format!("the configuration at {index} of {node} and its predecessor have disjoint quorums"))
     })
 }
 
-/// Whether a majority of one configuration and a majority of another need not share a server.
+/// Whether some quorum of `a` and some quorum of `b` are disjoint.
 #[must_use]
-pub fn can_part(a: Members, b: Members) -> bool {
-    let everyone = a.voters.0 | a.leaving.0 | b.voters.0 | b.leaving.0;
+pub fn have_disjoint_quorums(a: Members, b: Members) -> bool {
+    let all_voters = a.voters.0 | a.outgoing.0 | b.voters.0 | b.outgoing.0;
     let rules = Rules::default();
-    let mut side = everyone;
+    let mut subset = all_voters;
     loop {
-        let (one, other) = (super::Nodes(side), super::Nodes(everyone & !side));
-        if a.agreed(rules, |node| one.contains(node)) && b.agreed(rules, |node| other.contains(node)) {
+        let (one, other) = (super::Nodes(subset), super::Nodes(all_voters & !subset));
+        if a.has_quorum(rules, |node| one.contains(node)) && b.has_quorum(rules, |node| other.contains(node))
+        {
             return true;
         }
-        if side == 0 {
+        if subset == 0 {
             return false;
         }
-        side = (side - 1) & everyone;
+        subset = (subset - 1) & all_voters;
     }
 }
 
-/// M3: a configuration comes after an entry of its own term.
-fn own_entry_before_a_change(state: &State, rules: Rules) -> Option<String> {
+/// M3: a configuration follows an entry of its own term.
+fn own_term_entry_before_change(state: &State, rules: Rules) -> Option<String> {
     if !rules.own_term_before_change {
         return None;
     }
     state.servers.iter().enumerate().find_map(|(node, server)| {
-        let early = |(index, _): &(usize, Members)| {
+        let is_first_of_term = |(index, _): &(usize, Members)| {
             *index > 1 && server.log[index - 2].term != server.log[index - 1].term
         };
-        let (index, _) = configurations(&server.log).find(early)?;
+        let (index, _) = configurations(&server.log).find(is_first_of_term)?;
         Some(format!("the configuration at {index} of {node} is the first entry of its term"))
     })
 }

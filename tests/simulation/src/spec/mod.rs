@@ -1,33 +1,33 @@
-//! The executable specification: Raft as plain state and named actions, slow and obvious.
+//! The executable specification: Raft as plain state and named actions, written for clarity rather than speed.
 //!
-//! **What.** [`State`] is all servers together with everything that was ever said. [`Action`] is what may happen next; each is
-//! a rule of the Raft paper (figure 2, section 6) or of the dissertation (chapters 3 and 4), written down once more, with
-//! sets and counting and without any code of `raft::core`.
+//! **Model.** [`State`] holds all servers and every message ever sent. An [`Action`] is a possible next step. Each one
+//! restates a rule of the Raft paper (figure 2, section 6) or the dissertation (chapters 3 and 4) with sets and
+//! counting, and shares no code with `raft::core`.
 //!
-//! **Two uses.** [`trace`] maps every event of a simulated run to actions and refuses what the rules do not allow;
-//! [`explore`] walks through all interleavings of a small cluster and looks at [`invariants`] in every state.
+//! **Uses.** [`trace`] maps every event of a simulated run to actions, and rejects those that the rules forbid.
+//! [`explore`] searches all interleavings of a small cluster, and checks the [`invariants`] in every state.
 //!
-//! **The log is whole.** A server's log begins at index 1 and is never shortened at the front: a snapshot is a prefix of what
-//! is [decided](State::decided), and installing one is taking over that prefix. Compaction changes nothing here.
+//! **No compaction.** A log always starts at index 1. A snapshot is a prefix of the [committed](State::committed)
+//! entries, and installing one adopts that prefix.
 //!
-//! **A snapshot from outside** is an entry that says what the state is from now on, whatever came before. No request to append
-//! carries it, only a snapshot does, and there may be [nothing](NOTHING) in front of it where indexes are left out. Its leader
-//! knows it to be committed at once, though it is decided like any other entry: with one after it that a majority holds. Whoever
-//! has it and follows a leader without it gives it up for that leader's snapshot, which may end before it.
+//! **Restores.** Restoring a backup is modelled as an entry that replaces the whole state. Only snapshots carry it,
+//! never append requests, and [`GAP`] entries fill the indexes skipped before it. The restoring leader treats it as
+//! committed at once, but it is globally committed only when a majority holds an entry after it. A server that has it
+//! and follows a leader without it abandons it for that leader's snapshot, which may end at a lower index.
 //!
-//! **What was said stays said.** Messages may be lost, late, doubled and in any order, so the specification only keeps which
-//! messages were ever sent, and a server may take in any of them at any time. A leader only ever appends within its term,
-//! so the longest log that it sent stands for all its requests, and the largest acknowledged index for all
-//! acknowledgements of a follower in a term.
+//! **Messages are never removed.** They may be lost, delayed, duplicated and reordered, so the specification records
+//! only which were ever sent, and a server may receive any of them at any time. A leader only appends within its term,
+//! so the longest log that it sent represents all its requests. Likewise, the highest acknowledged index represents all
+//! of a follower's acknowledgements in a term.
 //!
-//! **Not here.** Time, and with it pre-vote, check-quorum, leases and reads: they decide when a server acts, not what it may do.
-//! To the specification they are steps in which nothing changes.
+//! **Not modelled.** Time, and therefore pre-vote, check-quorum, leases and reads. They decide when a server acts, not
+//! what it may do, so they are stuttering steps here.
 
 pub mod action;
 pub mod explore;
+mod incarnations;
 pub mod invariants;
-mod lives;
-mod needs;
+mod preconditions;
 pub mod trace;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -36,7 +36,7 @@ use raft::Term;
 
 pub use action::Action;
 
-/// A server, by its number.
+/// A server's number.
 pub type Node = usize;
 
 /// A set of servers, numbered below 64.
@@ -56,45 +56,45 @@ impl Nodes {
         nodes.into_iter().fold(Self::default(), Self::with)
     }
 
-    /// These and one more.
+    /// This set with `node` added.
     #[must_use]
     pub const fn with(self, node: Node) -> Self {
         Self(self.0 | 1 << node)
     }
 
-    /// These without one.
+    /// This set with `node` removed.
     #[must_use]
     pub const fn without(self, node: Node) -> Self {
         Self(self.0 & !(1 << node))
     }
 
-    /// Whether a server is among them.
+    /// Whether the set contains `node`.
     #[must_use]
     pub const fn contains(self, node: Node) -> bool {
         self.0 & (1 << node) != 0
     }
 
-    /// Whether there is none.
+    /// Whether the set is empty.
     #[must_use]
     pub const fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    /// How many there are.
+    /// The number of servers.
     #[must_use]
     pub const fn len(self) -> usize {
         self.0.count_ones() as usize
     }
 
-    /// All of them, in order.
+    /// The servers in ascending order.
     pub fn iter(self) -> impl Iterator<Item = Node> {
         let end = 64 - self.0.leading_zeros() as usize;
         (0..end).filter(move |node| self.contains(*node))
     }
 
-    /// Those that are in exactly one of two sets.
+    /// The servers that are in exactly one of the two sets.
     #[must_use]
-    pub const fn difference(self, other: Self) -> Self {
+    pub const fn symmetric_difference(self, other: Self) -> Self {
         Self(self.0 ^ other.0)
     }
 }
@@ -102,11 +102,11 @@ impl Nodes {
 /// A configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Members {
-    /// Who votes; while joint, who will.
+    /// The voters; in a joint configuration, the new ones.
     pub voters: Nodes,
-    /// While joint, who voted before; empty otherwise.
-    pub leaving: Nodes,
-    /// Who gets the log and never counts.
+    /// The old voters of a joint configuration; otherwise empty.
+    pub outgoing: Nodes,
+    /// The non-voters.
     pub learners: Nodes,
 }
 
@@ -120,115 +120,117 @@ impl Members {
     /// Whether two sets of voters must agree.
     #[must_use]
     pub const fn is_joint(self) -> bool {
-        !self.leaving.is_empty()
+        !self.outgoing.is_empty()
     }
 
     /// Whether a server votes in either set.
     #[must_use]
     pub const fn is_voter(self, node: Node) -> bool {
-        self.voters.contains(node) || self.leaving.contains(node)
+        self.voters.contains(node) || self.outgoing.contains(node)
     }
 
-    /// Whether those who satisfy a condition are a majority of the voters and, while joint, of those who are leaving
+    /// Whether the servers that satisfy `predicate` are a majority of the voters and, if joint, of the outgoing voters
     /// (Raft paper, section 6).
     #[must_use]
-    pub fn agreed(self, rules: Rules, holds: impl Fn(Node) -> bool) -> bool {
-        let majority_of = |set: Nodes| set.iter().filter(|node| holds(*node)).count() * 2 > set.len();
-        majority_of(self.voters) && (!self.is_joint() || !rules.joint_needs_both || majority_of(self.leaving))
+    pub fn has_quorum(self, rules: Rules, predicate: impl Fn(Node) -> bool) -> bool {
+        let majority_of = |set: Nodes| set.iter().filter(|node| predicate(*node)).count() * 2 > set.len();
+        majority_of(self.voters)
+            && (!self.is_joint() || !rules.joint_needs_both || majority_of(self.outgoing))
     }
 }
 
-/// What an entry holds.
+/// The content of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Content {
-    /// Anything but a configuration; the number tells different ones apart.
+    /// Anything but a configuration, identified by a fingerprint.
     Plain(u64),
     /// A configuration, in force as soon as it is in the log.
     Members(Members),
 }
 
-/// One entry. Its index is its place in the log, from one.
+/// A log entry. Its index is its position in the log, starting at one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Entry {
-    /// The term of the leader that made it.
+    /// The term of the leader that created it.
     pub term: Term,
-    /// What it holds.
+    /// The content.
     pub content: Content,
 }
 
-/// A server's part in its term.
+/// A server's role in its term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
-    /// Follows or waits.
+    /// Follows a leader, or waits for one.
     #[default]
     Follower,
-    /// Asks for votes.
+    /// Requests votes.
     Candidate,
     /// Leads.
     Leader,
 }
 
-/// One change of what a server must not forget.
+/// A change to a server's persistent state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Term and vote.
+    /// Sets the term and vote.
     Vote(Term, Option<Node>),
-    /// Keep this many entries.
+    /// Truncates the log to this length.
     Truncate(usize),
-    /// Add an entry.
+    /// Appends an entry.
     Append(Entry),
-    /// The log is what a snapshot stands for.
+    /// Replaces the log with a snapshot's entries.
     Replace(Prefix),
 }
 
-/// What stands at the indexes that a snapshot from outside leaves out.
-pub const NOTHING: Content = Content::Plain(0x006e_6f74);
-/// A snapshot from outside.
-pub const OUTSIDE: Content = Content::Plain(0x6f75_7473);
+/// The content of the indexes that a restore skips.
+pub const GAP: Content = Content::Plain(0x006e_6f74);
+/// The content of a restore's entry.
+pub const RESTORE: Content = Content::Plain(0x6f75_7473);
 
-/// What a snapshot stands for.
+/// The log prefix that a snapshot represents.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Prefix {
-    /// How many entries.
+    /// The number of entries.
     pub through: usize,
-    /// Term and index of the snapshot from outside that ends them, where they are not decided.
-    pub outside: Option<(Term, usize)>,
+    /// The term and index of the restore that ends the prefix, unless the prefix is globally committed.
+    pub restore: Option<(Term, usize)>,
 }
 
-/// Every history that a snapshot may stand for.
+/// All logs of which a snapshot can be a prefix.
 #[derive(Clone, Copy, Debug)]
-pub struct Past<'a> {
-    /// What was committed.
-    pub decided: &'a [Entry],
-    /// What was before each snapshot from outside, with it.
-    pub outside: &'a BTreeMap<(Term, usize), Vec<Entry>>,
+pub struct Histories<'a> {
+    /// The committed entries.
+    pub committed: &'a [Entry],
+    /// The log up to and including each restore.
+    pub restores: &'a BTreeMap<(Term, usize), Vec<Entry>>,
 }
 
-impl<'a> Past<'a> {
-    /// The entries that a snapshot stands for.
+impl<'a> Histories<'a> {
+    /// The entries that a snapshot represents.
     #[must_use]
     pub fn entries(self, prefix: Prefix) -> &'a [Entry] {
-        let of = prefix.outside.and_then(|key| self.outside.get(&key)).map_or(self.decided, Vec::as_slice);
-        &of[..prefix.through]
+        let log =
+            prefix.restore.and_then(|key| self.restores.get(&key)).map_or(self.committed, Vec::as_slice);
+        &log[..prefix.through]
     }
 
-    /// Term and index of the last of them: of two snapshots the one of the newer term is newer, wherever it ends.
+    /// The term and index of a snapshot's last entry. Snapshots are ordered by term first, whatever their index.
     #[must_use]
     pub fn end(self, prefix: Prefix) -> (Term, usize) {
         last(self.entries(prefix))
     }
 
-    /// What a snapshot stands for that ends in this entry; `None` if nobody can have taken it.
+    /// The prefix that ends in this entry; `None` if no server can have taken such a snapshot.
     #[must_use]
     pub fn ending_in(self, end: (Term, usize)) -> Option<Prefix> {
-        let decided = self.decided.get(..end.1).filter(|decided| last(decided) == end);
-        let outside = self.outside.get(&end).map(|_| end);
-        (decided.is_some() || outside.is_some())
-            .then_some(Prefix { through: end.1, outside: outside.filter(|_| decided.is_none()) })
+        let committed = self.committed.get(..end.1).filter(|committed| last(committed) == end);
+        let restore = self.restores.get(&end).map(|_| end);
+        (committed.is_some() || restore.is_some())
+            .then_some(Prefix { through: end.1, restore: restore.filter(|_| committed.is_none()) })
     }
 }
 
-/// What a crash leaves.
+/// A server's disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Disk {
     /// The durable term.
@@ -237,75 +239,79 @@ pub struct Disk {
     pub voted_for: Option<Node>,
     /// The durable log.
     pub log: Vec<Entry>,
-    /// What the newest durable snapshot stands for.
+    /// The newest installed snapshot that is durable.
     pub snapshot: Prefix,
-    /// Durable snapshots that are not the server's state: being restored, not taken yet, or refused and not removed yet. The
-    /// newest would be its state after a restart, unless the log refutes it.
-    pub outside: Vec<Prefix>,
-    /// Changes that are not durable yet. A crash keeps the first few of them, or all or none.
+    /// Durable snapshots that are not installed: being restored, just received, or refused and not deleted yet. A
+    /// restart would install the newest, unless the log supersedes it.
+    pub pending_snapshots: Vec<Prefix>,
+    /// Changes that are not durable yet. A crash keeps any prefix of them.
     pub unsynced: VecDeque<Change>,
 }
 
 impl Disk {
-    /// The log that a restart finds: the durable one, unless it contradicts the newest snapshot (Raft paper, figure 13).
+    /// The log that a restart recovers: the durable one, unless it conflicts with the newest snapshot (Raft paper,
+    /// figure 13).
     #[must_use]
-    pub fn recovered<'a>(&'a self, past: Past<'a>) -> &'a [Entry] {
-        let stored = past.entries(self.newest(past));
-        let fits = stored.is_empty() || self.log.get(stored.len() - 1) == stored.last();
-        if fits { &self.log } else { stored }
+    pub fn recovered<'a>(&'a self, histories: Histories<'a>) -> &'a [Entry] {
+        let stored = histories.entries(self.newest(histories));
+        let matches_snapshot = stored.is_empty() || self.log.get(stored.len() - 1) == stored.last();
+        if matches_snapshot { &self.log } else { stored }
     }
 
-    /// The newest snapshot.
+    /// The newest snapshot that a restart would use.
     #[must_use]
-    pub fn newest(&self, past: Past<'_>) -> Prefix {
-        let others = self.outside.iter().copied().filter(|other| !self.refutes(past.end(*other)));
-        let newest = others.max_by_key(|other| past.end(*other));
-        newest.filter(|other| past.end(*other) > past.end(self.snapshot)).unwrap_or(self.snapshot)
+    pub fn newest(&self, histories: Histories<'_>) -> Prefix {
+        let others =
+            self.pending_snapshots.iter().copied().filter(|other| !self.supersedes(histories.end(*other)));
+        let newest = others.max_by_key(|other| histories.end(*other));
+        newest.filter(|other| histories.end(*other) > histories.end(self.snapshot)).unwrap_or(self.snapshot)
     }
 
-    /// Whether the log goes on, up to where a snapshot ends, with an entry of a newer term: whoever sent it led no more.
-    fn refutes(&self, (term, through): (Term, usize)) -> bool {
+    /// Whether the log has an entry of a newer term at or before a snapshot's end, so that its sender was deposed.
+    fn supersedes(&self, (term, through): (Term, usize)) -> bool {
         self.log[..through.min(self.log.len())].last().is_some_and(|entry| entry.term > term)
     }
 
-    /// Whether a snapshot is there that ends there, or a newer one.
+    /// Whether a snapshot with this end, or a newer one, is stored.
     #[must_use]
-    pub fn has(&self, past: Past<'_>, end: (Term, usize)) -> bool {
-        self.outside.iter().chain([&self.snapshot]).any(|stored| past.end(*stored) >= end)
+    pub fn has_snapshot(&self, histories: Histories<'_>, end: (Term, usize)) -> bool {
+        self.pending_snapshots.iter().chain([&self.snapshot]).any(|stored| histories.end(*stored) >= end)
     }
 
-    /// A snapshot is durable. One of what the server knows to be committed is its own, or as good.
-    pub fn store(&mut self, past: Past<'_>, prefix: Prefix, commit: usize) {
-        let own = prefix.outside.is_none() && prefix.through <= commit;
-        if own && past.end(prefix) > past.end(self.snapshot) {
+    /// Stores a snapshot. One within the server's commit index counts as installed at once.
+    pub fn store(&mut self, histories: Histories<'_>, prefix: Prefix, commit: usize) {
+        let is_committed = prefix.restore.is_none() && prefix.through <= commit;
+        if is_committed && histories.end(prefix) > histories.end(self.snapshot) {
             self.snapshot = prefix;
-        } else if !own && !self.outside.contains(&prefix) {
-            self.outside.push(prefix);
+        } else if !is_committed && !self.pending_snapshots.contains(&prefix) {
+            self.pending_snapshots.push(prefix);
         }
     }
 
-    /// A snapshot becomes the server's state.
-    pub fn take(&mut self, past: Past<'_>, end: (Term, usize)) {
-        let Some(at) = self.outside.iter().position(|other| past.end(*other) == end) else { return };
-        let taken = self.outside.swap_remove(at);
-        if end > past.end(self.snapshot) {
-            self.snapshot = taken;
+    /// Installs a pending snapshot.
+    pub fn install(&mut self, histories: Histories<'_>, end: (Term, usize)) {
+        let Some(at) = self.pending_snapshots.iter().position(|other| histories.end(*other) == end) else {
+            return;
+        };
+        let snapshot = self.pending_snapshots.swap_remove(at);
+        if end > histories.end(self.snapshot) {
+            self.snapshot = snapshot;
         }
     }
 
-    /// The term that a restart finds: nothing is in the log or in a snapshot of a term that was not entered.
+    /// The term that a restart recovers, which is at least that of the log and of the newest snapshot.
     #[must_use]
-    pub fn recovered_term(&self, past: Past<'_>) -> Term {
-        self.term.max(last(&self.log).0).max(past.end(self.newest(past)).0)
+    pub fn recovered_term(&self, histories: Histories<'_>) -> Term {
+        self.term.max(last(&self.log).0).max(histories.end(self.newest(histories)).0)
     }
 
-    /// Makes the oldest change durable. False if there is none.
-    pub fn sync_one(&mut self, past: Past<'_>) -> bool {
+    /// Makes the oldest unsynced change durable. Returns false if there is none.
+    pub fn sync_one(&mut self, histories: Histories<'_>) -> bool {
         match self.unsynced.pop_front() {
             Some(Change::Vote(term, vote)) => (self.term, self.voted_for) = (term, vote),
             Some(Change::Truncate(keep)) => self.log.truncate(keep),
             Some(Change::Append(entry)) => self.log.push(entry),
-            Some(Change::Replace(with)) => self.log = past.entries(with).to_vec(),
+            Some(Change::Replace(prefix)) => self.log = histories.entries(prefix).to_vec(),
             None => return false,
         }
         true
@@ -315,34 +321,34 @@ impl Disk {
 /// One server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Server {
-    /// The highest term it knows.
+    /// The current term.
     pub term: Term,
-    /// Whom it voted for in that term.
+    /// Its vote in that term.
     pub voted_for: Option<Node>,
     /// Its log.
     pub log: Vec<Entry>,
-    /// How many entries it knows to be committed.
+    /// Its commit index.
     pub commit: usize,
     /// Its role.
     pub role: Role,
-    /// Where its log ended when it began its last campaign.
-    pub asked_with: (Term, usize),
-    /// Where the snapshot from outside stands that it is storing, or has not removed yet: a restart may find it.
+    /// The end of its log when it started its last campaign.
+    pub campaign_last: (Term, usize),
+    /// The index of the restore that it is storing or has not deleted yet, which a restart may find.
     pub restoring: Option<usize>,
-    /// The end of the snapshot from outside that it has left for a leader's history, until its log ends in something newer: what it
-    /// acknowledged before that one, it may not have again yet.
-    pub left: (Term, usize),
-    /// What a crash leaves; `None` where every change is durable at once.
+    /// The end of the restore that it abandoned for a leader's history, until its log ends in something newer. Until
+    /// then it may lack entries that it acknowledged before the restore.
+    pub abandoned_restore: (Term, usize),
+    /// Its disk; `None` if every change is durable at once.
     pub disk: Option<Disk>,
 }
 
-/// Term and index of a log's last entry: what candidates are compared by (Raft paper, section 5.4.1).
+/// The term and index of a log's last entry, by which candidates are compared (Raft paper, section 5.4.1).
 #[must_use]
 pub fn last(log: &[Entry]) -> (Term, usize) {
     (log.last().map_or(Term(0), |entry| entry.term), log.len())
 }
 
-/// The newest configuration in a log, and how many entries there are up to and including it.
+/// The index and members of the newest configuration in a log.
 #[must_use]
 pub fn newest_members(log: &[Entry]) -> (usize, Members) {
     let found = log.iter().enumerate().rev().find_map(|(at, entry)| match entry.content {
@@ -353,45 +359,46 @@ pub fn newest_members(log: &[Entry]) -> (usize, Members) {
 }
 
 impl Server {
-    /// It starts again, with so many changes that were not durable; its disk says that its log was committed so far. Whether
-    /// that is true.
-    fn restart(&mut self, past: Past<'_>, kept: usize, commit: usize) -> bool {
+    /// Restarts the server, with `kept` unsynced changes surviving and `commit` as the commit index on its disk.
+    /// Returns whether the entries up to that index are in fact committed.
+    fn restart(&mut self, histories: Histories<'_>, kept: usize, commit: usize) -> bool {
         (self.role, self.restoring, self.commit) = (Role::Follower, None, 0);
-        self.left = <(Term, usize)>::default();
+        self.abandoned_restore = <(Term, usize)>::default();
         let Some(disk) = &mut self.disk else { return true };
-        (0..kept).for_each(|_| _ = disk.sync_one(past));
+        (0..kept).for_each(|_| _ = disk.sync_one(histories));
         disk.unsynced.clear();
-        (disk.snapshot, disk.outside) = (disk.newest(past), Vec::new());
-        self.term = disk.recovered_term(past);
+        (disk.snapshot, disk.pending_snapshots) = (disk.newest(histories), Vec::new());
+        self.term = disk.recovered_term(histories);
         self.voted_for = disk.voted_for.filter(|_| self.term == disk.term);
-        let (snapshot, recovered) = (disk.snapshot, disk.recovered(past).to_vec());
+        let (snapshot, recovered) = (disk.snapshot, disk.recovered(histories).to_vec());
         self.commit = snapshot.through;
         if recovered == disk.log {
             self.log = recovered;
         } else {
-            // What the snapshot contradicts is removed again.
-            self.replace(snapshot, past);
+            // Discard the log that conflicts with the snapshot.
+            self.replace(snapshot, histories);
         }
         let stored = snapshot.through;
         self.commit = stored.max(commit.min(self.log.len()));
-        self.commit == stored || past.decided.get(stored..self.commit) == Some(&self.log[stored..self.commit])
+        self.commit == stored
+            || histories.committed.get(stored..self.commit) == Some(&self.log[stored..self.commit])
     }
 
-    /// What is before a snapshot from outside that it begins to store, with it.
-    fn history_with_outside(&self, through: usize) -> Vec<Entry> {
+    /// The log up to and including a restore at this index.
+    fn log_with_restore(&self, through: usize) -> Vec<Entry> {
         let mut history = self.log.clone();
-        history.resize(through - 1, Entry { term: self.term, content: NOTHING });
-        history.push(Entry { term: self.term, content: OUTSIDE });
+        history.resize(through - 1, Entry { term: self.term, content: GAP });
+        history.push(Entry { term: self.term, content: RESTORE });
         history
     }
 
-    /// The configuration in force, which is the last one in the log, and its index.
+    /// The index and members of the configuration in force, which is the last one in the log.
     #[must_use]
     pub fn members(&self) -> (usize, Members) {
         newest_members(&self.log)
     }
 
-    fn note(&mut self, change: Change) {
+    fn record_change(&mut self, change: Change) {
         if let Some(disk) = &mut self.disk {
             disk.unsynced.push_back(change);
         }
@@ -399,107 +406,107 @@ impl Server {
 
     pub(crate) fn vote(&mut self, term: Term, voted_for: Option<Node>) {
         (self.term, self.voted_for) = (term, voted_for);
-        self.note(Change::Vote(term, voted_for));
+        self.record_change(Change::Vote(term, voted_for));
     }
 
     pub(crate) fn truncate(&mut self, keep: usize) {
         self.log.truncate(keep);
-        self.note(Change::Truncate(keep));
+        self.record_change(Change::Truncate(keep));
     }
 
-    /// Forgets what it left, once its log ends in something newer.
-    pub(crate) fn note_departure(&mut self) {
-        if last(&self.log) >= self.left {
-            self.left = <(Term, usize)>::default();
+    /// Forgets the abandoned restore once the log has caught up with it.
+    pub(crate) fn update_abandoned_restore(&mut self) {
+        if last(&self.log) >= self.abandoned_restore {
+            self.abandoned_restore = <(Term, usize)>::default();
         }
     }
 
     pub(crate) fn append(&mut self, entry: Entry) {
         self.log.push(entry);
-        self.note(Change::Append(entry));
+        self.record_change(Change::Append(entry));
     }
 
-    /// What a candidate's log must not be older than.
-    pub(crate) fn floor(&self) -> (Term, usize) {
-        last(&self.log).max(self.left)
+    /// The oldest last entry that a candidate may have to get this server's vote.
+    pub(crate) fn vote_floor(&self) -> (Term, usize) {
+        last(&self.log).max(self.abandoned_restore)
     }
 
-    /// Whether a leader's log shows that the snapshot from outside, with which ends what is known to be committed here, is of a
-    /// history that is over: it has another entry there, or one of a newer term before.
-    fn gives_up_for(&self, led: &Led) -> bool {
-        let Some(at) = self.commit.checked_sub(1).filter(|at| self.log[*at].content == OUTSIDE) else {
+    /// Whether this server's committed log ends in a restore that the leader went on without: the leader has a
+    /// different entry at that index, or one of a newer term before it.
+    fn must_abandon_restore(&self, sent: &SentLog) -> bool {
+        let Some(at) = self.commit.checked_sub(1).filter(|at| self.log[*at].content == RESTORE) else {
             return false;
         };
-        led.log.get(at).map_or(last(&led.log).0 > self.log[at].term, |theirs| *theirs != self.log[at])
+        sent.log.get(at).map_or(last(&sent.log).0 > self.log[at].term, |entry| *entry != self.log[at])
     }
 
-    /// It takes a leader's snapshot in place of its log's beginning; or, if that ends before, of everything. A snapshot from outside
-    /// that it leaves so stays on the disk, where a restart finds it unless the log refutes it.
-    fn install(&mut self, snapshot: Prefix, past: Past<'_>) {
-        let (through, end) = (snapshot.through, past.end(snapshot));
-        let leaves = through <= self.commit;
-        if leaves {
-            self.left = last(&self.log[..self.commit]).max(self.left);
+    /// Replaces a prefix of the log with a leader's snapshot, or the whole log if that abandons a restore. An abandoned
+    /// restore stays on the disk, where a restart finds it unless the log supersedes it.
+    fn install(&mut self, snapshot: Prefix, histories: Histories<'_>) {
+        let (through, end) = (snapshot.through, histories.end(snapshot));
+        let abandons_restore = through <= self.commit;
+        if abandons_restore {
+            self.abandoned_restore = last(&self.log[..self.commit]).max(self.abandoned_restore);
         }
-        if leaves || self.log.get(through - 1) != past.entries(snapshot).last() {
-            self.replace(snapshot, past);
+        if abandons_restore || self.log.get(through - 1) != histories.entries(snapshot).last() {
+            self.replace(snapshot, histories);
         }
         self.commit = through;
-        self.note_departure();
+        self.update_abandoned_restore();
         let Some(disk) = &mut self.disk else { return };
-        if leaves {
-            let left = std::mem::replace(&mut disk.snapshot, snapshot);
-            disk.outside.retain(|other| *other != snapshot);
-            disk.outside.push(left);
+        if abandons_restore {
+            let abandoned = std::mem::replace(&mut disk.snapshot, snapshot);
+            disk.pending_snapshots.retain(|other| *other != snapshot);
+            disk.pending_snapshots.push(abandoned);
         } else {
-            disk.take(past, end);
+            disk.install(histories, end);
         }
     }
 
-    pub(crate) fn replace(&mut self, with: Prefix, past: Past<'_>) {
-        self.log = past.entries(with).to_vec();
-        self.note(Change::Replace(with));
+    pub(crate) fn replace(&mut self, prefix: Prefix, histories: Histories<'_>) {
+        self.log = histories.entries(prefix).to_vec();
+        self.record_change(Change::Replace(prefix));
     }
 }
 
-/// What a leader said in its term: all its requests to append are parts of this.
+/// Everything that a leader sent in its term. Each of its append requests is a slice of this log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Led {
-    /// Who led.
+pub struct SentLog {
+    /// The leader.
     pub leader: Node,
     /// The longest log that it sent.
     pub log: Vec<Entry>,
-    /// The largest commit index that it sent.
+    /// The highest commit index that it sent.
     pub commit: usize,
 }
 
 /// Every message that was ever sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Sent {
-    /// Terms that any message named as its sender's.
+pub struct Messages {
+    /// The terms that any message has carried as its sender's.
     pub terms: BTreeSet<Term>,
-    /// Requests for votes: term and candidate; the end of the candidate's log.
-    pub campaigns: BTreeMap<(Term, Node), (Term, usize)>,
-    /// Votes: term, voter, candidate. A candidate's vote for itself is one, too.
+    /// Vote requests: the end of the candidate's log, by term and candidate.
+    pub vote_requests: BTreeMap<(Term, Node), (Term, usize)>,
+    /// Votes, as term, voter and candidate. They include each candidate's vote for itself.
     pub votes: BTreeSet<(Term, Node, Node)>,
-    /// Requests to append, and snapshots, by term.
-    pub led: BTreeMap<Term, Led>,
-    /// Acknowledgements: term and follower; how much of that term's leader's log it holds durably.
-    pub held: BTreeMap<(Term, Node), usize>,
+    /// Append requests and snapshots, by term.
+    pub appends: BTreeMap<Term, SentLog>,
+    /// Acknowledgements: the highest acknowledged index, by term and follower.
+    pub acknowledged: BTreeMap<(Term, Node), usize>,
 }
 
-/// The rules that can be switched off, to see that something notices.
+/// The rules that can be disabled, to show that the search then finds a violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rules {
-    /// By counting, a leader commits entries of its own term only (Raft paper, section 5.4.2).
+    /// A leader commits only entries of its own term by counting replicas (Raft paper, section 5.4.2).
     pub own_term_commit: bool,
-    /// A leader changes members only after it committed an entry of its own term (Ongaro, raft-dev 2015).
+    /// A leader changes the membership only after committing an entry of its own term (Ongaro, raft-dev 2015).
     pub own_term_before_change: bool,
     /// While joint, majorities of both sets of voters are needed (Raft paper, section 6).
     pub joint_needs_both: bool,
     /// A change waits until the one before it is committed (dissertation, section 4.1).
     pub one_change_at_a_time: bool,
-    /// Without a joint configuration one vote changes hands at most (dissertation, section 4.1).
+    /// A change that is not joint adds or removes at most one voter (dissertation, section 4.1).
     pub one_server_at_a_time: bool,
     /// A voter refuses a candidate whose log is older than its own (Raft paper, section 5.4.1).
     pub newer_log_wins: bool,
@@ -529,7 +536,7 @@ impl Rules {
         "newer-log-wins",
     ];
 
-    /// These without one of them; `None` if no rule has that name.
+    /// These rules with one disabled; `None` if no rule has that name.
     #[must_use]
     pub fn without(mut self, name: &str) -> Option<Self> {
         let rule = match name {
@@ -546,45 +553,45 @@ impl Rules {
     }
 }
 
-/// Everything.
+/// The state of the whole system.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
     /// All servers.
     pub servers: Vec<Server>,
     /// All messages.
-    pub sent: Sent,
-    /// What any server ever committed, in order. Not part of Raft: it is what the invariants speak of.
-    pub decided: Vec<Entry>,
-    /// In which leader's term each of them was committed.
-    pub decided_in: Vec<Term>,
-    /// What was before each snapshot from outside, with it, by the term and index of that.
-    pub outside: BTreeMap<(Term, usize), Vec<Entry>>,
-    /// A committed entry was different from the one decided before: state machine safety is broken.
-    pub contradicted: bool,
-    /// The first configuration, once a server was given one.
-    pub first: Option<Members>,
+    pub messages: Messages,
+    /// Every entry that any server has committed, in order. A history variable for the invariants, not part of Raft.
+    pub committed: Vec<Entry>,
+    /// The term of the leader that committed each of them.
+    pub commit_terms: Vec<Term>,
+    /// The log up to and including each restore, by the restore's term and index.
+    pub restores: BTreeMap<(Term, usize), Vec<Entry>>,
+    /// Whether two different entries were committed at one index, which violates state machine safety.
+    pub commit_conflict: bool,
+    /// The initial configuration, once a server is bootstrapped.
+    pub initial_members: Option<Members>,
 }
 
 impl State {
-    /// Every history that a snapshot may stand for.
+    /// All logs of which a snapshot can be a prefix.
     #[must_use]
-    pub fn past(&self) -> Past<'_> {
-        Past { decided: &self.decided, outside: &self.outside }
+    pub fn histories(&self) -> Histories<'_> {
+        Histories { committed: &self.committed, restores: &self.restores }
     }
 
-    /// The log of which a server can be sure after a crash.
+    /// The log that a server is sure to recover after a crash.
     #[must_use]
     pub fn durable_log(&self, node: Node) -> &[Entry] {
         let server = &self.servers[node];
-        server.disk.as_ref().map_or(&server.log, |disk| disk.recovered(self.past()))
+        server.disk.as_ref().map_or(&server.log, |disk| disk.recovered(self.histories()))
     }
 
-    /// The term and vote of which a server can be sure after a crash.
+    /// The term and vote that a server is sure to recover after a crash.
     #[must_use]
     pub fn durable_vote(&self, node: Node) -> (Term, Option<Node>) {
         let server = &self.servers[node];
         let Some(disk) = &server.disk else { return (server.term, server.voted_for) };
-        let term = disk.recovered_term(self.past());
+        let term = disk.recovered_term(self.histories());
         (term, disk.voted_for.filter(|_| term == disk.term))
     }
 }

@@ -1,15 +1,15 @@
-//! Checks a run of the simulator against the specification: every event of every server is a step of it, or one in which
-//! nothing changes.
+//! Checks that a simulated run refines the specification: every event of every server is a step of the specification,
+//! or changes nothing in it.
 //!
-//! **How.** The checker keeps a [`State`] of its own beside the cores. What a core was given, what it did in answer and what
-//! reached its disk are mapped to [`Action`]s; each must be [enabled](Action::enabled), and afterwards the core must show
-//! what the specification holds: term, vote, leadership, log, commit index, configuration. A core may always do less than
-//! it may, so a message that it ignores is a message that was lost.
+//! **Method.** The checker keeps its own [`State`] beside the cores. Each core's inputs, effects and completed writes
+//! are mapped to [`Action`]s, which must be [enabled](Action::enabled). Afterwards the core must match the
+//! specification in term, vote, leadership, log, commit index and configuration. A core may always do less than is
+//! allowed, so an ignored message counts as lost.
 //!
-//! **Whose word counts.** Votes and acknowledgements are counted by what was sent, not by what a core says that it received;
-//! what is durable, by the completed writes.
+//! **The cores are not trusted.** Votes and acknowledgements are counted from the messages sent, not from what a core
+//! claims to have received, and durability from the completed writes.
 
-mod heard;
+mod input;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,49 +19,49 @@ use raft::core::{
 };
 use raft::{EntryId, LogIndex, Term};
 
-use self::heard::{Heard, Part, entries_of, heard, part_of};
-use super::lives::{Lives, ROOM, number_of};
+use self::input::{AppendRequest, SpecInput, append_request_of, entries_of, translate};
+use super::incarnations::{Incarnations, NODES_MAX, number_of};
 use super::newest_members;
 use super::{Action, Change, Content, Disk, Entry, Node, Role, Rules, Server, State, invariants, last};
 use crate::check::Verdict;
 use crate::disk::Disk as RealDisk;
 use crate::server::ReceivedRequest;
 
-/// The checker.
+/// The refinement checker.
 #[derive(Debug, Default)]
 pub struct Trace {
     state: State,
-    /// Who is who.
-    lives: Lives,
-    /// The disks that the operator has copied, and of which life.
+    /// The mapping between servers and the specification's nodes.
+    incarnations: Incarnations,
+    /// The disks that an operator has copied, with the node of each.
     copies: BTreeMap<usize, (Node, Disk)>,
-    /// For every server the writes under way, each with the number of changes in it.
+    /// Each server's pending writes, with the number of changes in each.
     writes: BTreeMap<usize, VecDeque<(WriteId, usize)>>,
-    off: bool,
+    disabled: bool,
 }
 
 fn index(id: EntryId) -> usize {
     usize::try_from(id.index.0).unwrap_or(usize::MAX)
 }
 
-const fn pair(id: EntryId) -> (Term, usize) {
+const fn term_and_index(id: EntryId) -> (Term, usize) {
     (id.term, id.index.0 as usize)
 }
 
-/// One step of a core, after it was made.
+/// A completed step of a core.
 #[derive(Debug)]
-pub struct Made<'a> {
-    /// Whose.
+pub struct CoreStep<'a> {
+    /// The server's number.
     pub node: usize,
     /// The core.
     pub core: &'a RaftCore,
-    /// What it asked for, in order.
+    /// The step's effects, in order.
     pub effects: &'a [Effect],
-    /// What it had been asked and not answered before.
+    /// The requests that the server had received and not yet responded to.
     pub received: &'a BTreeMap<ReplyToken, ReceivedRequest>,
 }
 
-impl Made<'_> {
+impl CoreStep<'_> {
     fn write(&self) -> Option<&Write> {
         self.effects.iter().find_map(|effect| match effect {
             Effect::Persist(write) => Some(write),
@@ -71,63 +71,63 @@ impl Made<'_> {
 }
 
 impl Trace {
-    /// Stops checking: somebody says what no server would, which only directed scenarios do.
+    /// Stops checking, for runs that the specification does not model, such as scenarios with forged messages.
     pub const fn stop(&mut self) {
-        self.off = true;
+        self.disabled = true;
     }
 
-    /// Whether it still checks.
+    /// Whether the checker is still enabled.
     #[must_use]
-    pub const fn is_on(&self) -> bool {
-        !self.off
+    pub const fn is_enabled(&self) -> bool {
+        !self.disabled
     }
 
-    /// Who a server is now.
-    fn present(&mut self, server: usize) -> Node {
+    /// The server's current node. Creates the nodes on first use, and stops checking if they are used up.
+    fn current_node(&mut self, server: usize) -> Node {
         if self.state.servers.is_empty() {
             let blank = Server { disk: Some(Disk::default()), ..Server::default() };
-            self.state.servers.resize(ROOM, blank);
+            self.state.servers.resize(NODES_MAX, blank);
         }
-        self.off |= self.lives.is_full();
-        self.lives.present(server)
+        self.disabled |= self.incarnations.is_full();
+        self.incarnations.current(server)
     }
 
-    /// A server's disk is empty.
-    pub fn wiped(&mut self, server: usize) {
-        if !self.off {
-            self.present(server);
-            let node = self.lives.begins(server);
+    /// Records that a server's disk was wiped.
+    pub fn record_wipe(&mut self, server: usize) {
+        if !self.disabled {
+            self.current_node(server);
+            let node = self.incarnations.record_wipe(server);
             self.state.servers[node] = Server { disk: Some(Disk::default()), ..Server::default() };
             self.writes.remove(&server);
             self.copies.remove(&server);
         }
     }
 
-    /// Somebody copies a server's disk: what is durable, and whatever of the rest a crash has kept.
-    pub fn copied(&mut self, server: usize) {
-        let node = self.present(server);
+    /// Records a copy of a server's disk: its durable data, and any unsynced data that survived a crash.
+    pub fn record_disk_copy(&mut self, server: usize) {
+        let node = self.current_node(server);
         if let Some(disk) = &self.state.servers[node].disk {
             self.copies.insert(server, (node, disk.clone()));
         }
     }
 
-    /// A server's disk is the one that was copied. What it said meanwhile stays said.
-    pub fn put_back(&mut self, server: usize) {
-        let node = self.present(server);
+    /// Records that a server's disk was replaced with its copy. The messages that it sent meanwhile still count.
+    pub fn record_disk_rollback(&mut self, server: usize) {
+        let node = self.current_node(server);
         match self.copies.remove(&server) {
-            Some((of, disk)) if of == node => {
+            Some((copied_node, disk)) if copied_node == node => {
                 self.state.servers[node] = Server { disk: Some(disk), ..Server::default() };
                 self.writes.remove(&server);
             }
-            // The copy is of a life that is over, or nobody knows what is in it.
-            Some(_) | None => self.off = true,
+            // The copy is of an earlier incarnation, or its contents are unknown.
+            Some(_) | None => self.disabled = true,
         }
     }
 
-    /// A server goes on as another one: with what it holds, and without anything that it has said.
-    fn becomes(&mut self, (was, now): (Node, Node)) {
-        if was != now {
-            self.state.servers[now] = self.state.servers[was].clone();
+    /// Continues a server as another node, with the same state but none of the messages that it sent.
+    fn switch_node(&mut self, (old, new): (Node, Node)) {
+        if old != new {
+            self.state.servers[new] = self.state.servers[old].clone();
         }
     }
 
@@ -136,87 +136,89 @@ impl Trace {
         action.enabled(&self.state, rules).map_err(|rule| {
             let server = &self.state.servers[action.node()];
             let (term, role, end) = (server.term, server.role, server.log.len());
-            format!("s{}, {role:?} in term {term} with {end} entries, does {action:?}: {rule}", action.node())
+            format!("s{} ({role:?} in term {term}, {end} entries) may not {action:?}: {rule}", action.node())
         })?;
         action.apply(&mut self.state);
-        let harm = match action {
-            Action::BecomeLeader { .. } => invariants::of_a_leader(&self.state),
-            Action::AdvanceCommit { .. } | Action::Restart { .. } => invariants::of_a_commit(&self.state),
+        let violation = match action {
+            Action::BecomeLeader { .. } => invariants::after_election(&self.state),
+            Action::AdvanceCommit { .. } | Action::Restart { .. } => invariants::after_commit(&self.state),
             _ => None,
         };
-        harm.map_or(Ok(()), Err)
+        violation.map_or(Ok(()), Err)
     }
 
-    /// Judges one step of a core.
+    /// Checks one step of a core.
     ///
     /// # Errors
-    /// What the specification does not allow.
-    pub fn stepped(&mut self, input: Option<&Input>, made: &Made<'_>) -> Verdict {
-        if self.off {
+    /// The specification does not allow it.
+    pub fn check_step(&mut self, input: Option<&Input>, step: &CoreStep<'_>) -> Verdict {
+        if self.disabled {
             return Ok(());
         }
-        self.present(made.node);
-        for effect in made.effects {
+        self.current_node(step.node);
+        for effect in step.effects {
             if let Effect::Notify(Event::StartedOver { incarnation }) = effect {
-                let lives = self.lives.starts_over(made.node, *incarnation);
-                self.becomes(lives);
+                let nodes = self.incarnations.record_start_over(step.node, *incarnation);
+                self.switch_node(nodes);
             }
         }
-        let node = self.present(made.node);
-        let heard = input.map_or(Heard::Nothing, |input| heard(input, &mut self.lives));
-        let written = made.write().map_or_else(Vec::new, |write| entries_of(&write.entries, &mut self.lives));
-        let first = made.write().and_then(|write| write.entries.first()).map_or(0, |entry| index(entry.id));
-        let mut step = Step { trace: self, made, node, written, first };
-        step.takes_in(&heard)?;
-        for effect in made.effects {
-            step.does(effect)?;
+        let node = self.current_node(step.node);
+        let input = input.map_or(SpecInput::Ignored, |input| translate(input, &mut self.incarnations));
+        let written =
+            step.write().map_or_else(Vec::new, |write| entries_of(&write.entries, &mut self.incarnations));
+        let first_index =
+            step.write().and_then(|write| write.entries.first()).map_or(0, |entry| index(entry.id));
+        let mut mapper = StepMapper { trace: self, step, node, written, first_index };
+        mapper.map_input(&input)?;
+        for effect in step.effects {
+            mapper.map_effect(effect)?;
         }
-        step.appends(usize::MAX)?;
-        step.shows_what_is_specified()?;
-        self.notes_term_and_vote(made, node);
-        self.notes_the_write(made, node)
+        mapper.map_appends(usize::MAX)?;
+        mapper.check_state()?;
+        self.record_hard_state(step, node);
+        self.record_write(step, node)
     }
 
-    /// Whoever writes its term and vote makes them durable, also those that a snapshot told it at a restart.
-    fn notes_term_and_vote(&mut self, made: &Made<'_>, node: Node) {
-        if made.write().is_none_or(|write| write.hard_state.is_none()) {
+    /// Writing the hard state persists the current term and vote, even if a restart recovered the term from a snapshot.
+    fn record_hard_state(&mut self, step: &CoreStep<'_>, node: Node) {
+        if step.write().is_none_or(|write| write.hard_state.is_none()) {
             return;
         }
         let server = &mut self.state.servers[node];
-        let now = (server.term, server.voted_for);
+        let current = (server.term, server.voted_for);
         let Some(disk) = &server.disk else { return };
-        let noted = disk.unsynced.iter().rev().find_map(|change| match change {
+        let recorded = disk.unsynced.iter().rev().find_map(|change| match change {
             Change::Vote(term, vote) => Some((*term, *vote)),
             _ => None,
         });
-        if noted.unwrap_or((disk.term, disk.voted_for)) != now {
-            server.vote(now.0, now.1);
+        if recorded.unwrap_or((disk.term, disk.voted_for)) != current {
+            server.vote(current.0, current.1);
         }
     }
 
-    fn notes_the_write(&mut self, made: &Made<'_>, node: Node) -> Verdict {
-        let writes = self.writes.entry(made.node).or_default();
-        let noted: usize = writes.iter().map(|(_, changes)| changes).sum();
+    fn record_write(&mut self, step: &CoreStep<'_>, node: Node) -> Verdict {
+        let writes = self.writes.entry(step.node).or_default();
+        let recorded: usize = writes.iter().map(|(_, changes)| changes).sum();
         let pending = self.state.servers[node].disk.as_ref().map_or(0, |disk| disk.unsynced.len());
-        match made.write() {
-            Some(write) => writes.push_back((write.id, pending - noted)),
-            None if pending > noted => {
-                return Err(format!("s{} changes term, vote or log and writes nothing", made.node));
+        match step.write() {
+            Some(write) => writes.push_back((write.id, pending - recorded)),
+            None if pending > recorded => {
+                return Err(format!("s{} changes its term, vote or log without a write", step.node));
             }
             None => {}
         }
         Ok(())
     }
 
-    /// Writes are durable.
+    /// Checks a disk after its writes up to `through` have become durable.
     ///
     /// # Errors
-    /// The disk holds something else than the specification.
-    pub fn synced(&mut self, server: usize, through: WriteId, real: &RealDisk) -> Verdict {
-        if self.off {
+    /// The disk differs from the specification.
+    pub fn check_sync(&mut self, server: usize, through: WriteId, real: &RealDisk) -> Verdict {
+        if self.disabled {
             return Ok(());
         }
-        let node = self.present(server);
+        let node = self.current_node(server);
         let mut changes = 0;
         let writes = self.writes.entry(server).or_default();
         while let Some((id, count)) = writes.front()
@@ -228,126 +230,136 @@ impl Trace {
         self.act(Action::Sync { node, changes })?;
         let Some(disk) = &self.state.servers[node].disk else { return Ok(()) };
         let vote = real.hard_state.voted_for.as_ref().map(number_of);
-        let holds = (real.hard_state.term, vote, pair(real.log.last()));
-        let voted_for = disk.voted_for.map(|node| self.lives.owner(node));
-        let specified = (disk.term, voted_for, last(&disk.log));
-        if holds == specified {
+        let actual = (real.hard_state.term, vote, term_and_index(real.log.last()));
+        let voted_for = disk.voted_for.map(|node| self.incarnations.owner(node));
+        let expected = (disk.term, voted_for, last(&disk.log));
+        if actual == expected {
             return Ok(());
         }
-        Err(format!(
-            "the disk of s{node} holds {holds:?} (term, vote, end of the log), specified is {specified:?}"
-        ))
+        Err(format!("the disk of s{node} has (term, vote, last entry) {actual:?}, expected {expected:?}"))
     }
 
-    /// A snapshot is durable.
+    /// Checks a snapshot that has become durable.
     ///
     /// # Errors
-    /// It is not one of decided entries with the configuration among them.
-    pub fn stored(&mut self, server: usize, meta: &SnapshotMeta) -> Verdict {
-        if self.off {
+    /// It is not a prefix of the committed log or of a restore, or has the wrong configuration.
+    pub fn check_snapshot(&mut self, server: usize, meta: &SnapshotMeta) -> Verdict {
+        if self.disabled {
             return Ok(());
         }
-        let node = self.present(server);
-        let end = pair(meta.last);
+        let node = self.current_node(server);
+        let end = term_and_index(meta.last);
         self.act(Action::StoreSnapshot { node, end })?;
-        let members = self.lives.members(&meta.configuration);
-        let past = self.state.past();
-        let decided = past.ending_in(end).map_or(&[][..], |prefix| past.entries(prefix));
-        let named = (usize::try_from(meta.configuration_index.0).unwrap_or(0), members);
-        if named != newest_members(decided) {
-            return Err(format!("a snapshot of s{node} names {named:?}, not {:?}", newest_members(decided)));
+        let members = self.incarnations.members(&meta.configuration);
+        let histories = self.state.histories();
+        let committed = histories.ending_in(end).map_or(&[][..], |prefix| histories.entries(prefix));
+        let actual = (usize::try_from(meta.configuration_index.0).unwrap_or(0), members);
+        if actual != newest_members(committed) {
+            return Err(format!(
+                "a snapshot of s{node} has the configuration {actual:?}, expected {:?}",
+                newest_members(committed)
+            ));
         }
         Ok(())
     }
 
-    /// A snapshot from outside is not on a server's disk, and never will be.
+    /// Checks that a restore is aborted: its snapshot is not on the server's disk, and never will be.
     ///
     /// # Errors
-    /// None was on its way there.
-    pub fn drops(&mut self, server: usize) -> Verdict {
-        if self.off {
+    /// No restore was in progress.
+    pub fn check_restore_aborted(&mut self, server: usize) -> Verdict {
+        if self.disabled {
             return Ok(());
         }
-        let node = self.present(server);
-        self.act(Action::DropRestore { node })
+        let node = self.current_node(server);
+        self.act(Action::AbortRestore { node })
     }
 
-    /// A leader's snapshot that was not taken is not on a server's disk any more.
+    /// Checks the deletion of a received snapshot that was not installed.
     ///
     /// # Errors
-    /// The server's state rests on it.
-    pub fn drops_snapshot(&mut self, server: usize, last: EntryId) -> Verdict {
-        if self.off {
+    /// The snapshot is installed.
+    pub fn check_snapshot_deleted(&mut self, server: usize, last: EntryId) -> Verdict {
+        if self.disabled {
             return Ok(());
         }
-        let node = self.present(server);
-        self.act(Action::DropSnapshot { node, end: pair(last) })
+        let node = self.current_node(server);
+        self.act(Action::DropSnapshot { node, end: term_and_index(last) })
     }
 
-    /// A server starts from what its disk holds.
+    /// Checks a server that restarts from its disk.
     ///
     /// # Errors
-    /// That is not what was durable and the beginning of what was not.
-    pub fn restarts(&mut self, server: usize, found: &Persisted) -> Verdict {
-        if self.off {
+    /// It recovers something other than its durable state plus a prefix of its unsynced changes.
+    pub fn check_restart(&mut self, server: usize, persisted: &Persisted) -> Verdict {
+        if self.disabled {
             return Ok(());
         }
-        self.present(server);
-        let lives = self.lives.finds(server, found.hard_state.incarnation);
-        self.becomes(lives);
-        let node = lives.1;
+        self.current_node(server);
+        let nodes = self.incarnations.record_restart(server, persisted.hard_state.incarnation);
+        self.switch_node(nodes);
+        let node = nodes.1;
         self.writes.remove(&server);
-        let stored = found.snapshot.as_ref().map_or_else(Default::default, |meta| pair(meta.last));
-        if let Some(meta) = &found.snapshot {
-            self.stored(server, meta)?;
+        let snapshot_end =
+            persisted.snapshot.as_ref().map_or_else(Default::default, |meta| term_and_index(meta.last));
+        if let Some(meta) = &persisted.snapshot {
+            self.check_snapshot(server, meta)?;
         }
-        let entries = entries_of(&found.entries, &mut self.lives);
+        let entries = entries_of(&persisted.entries, &mut self.incarnations);
         let Some(disk) = &self.state.servers[node].disk else { return Ok(()) };
         let mut image = disk.clone();
         let mut kept = 0;
-        while !is_what_was_found(&image, found, &entries, &self.lives) {
-            if !image.sync_one(self.state.past()) {
-                let end =
-                    entries.last().map_or(found.base.index.0, |_| found.base.index.0 + entries.len() as u64);
+        while !matches_persisted(&image, persisted, &entries, &self.incarnations) {
+            if !image.sync_one(self.state.histories()) {
+                let end = entries
+                    .last()
+                    .map_or(persisted.base.index.0, |_| persisted.base.index.0 + entries.len() as u64);
                 return Err(format!(
-                    "s{node} finds {:?} and a log that ends at {end}, which is nothing that it wrote",
-                    found.hard_state
+                    "s{node} recovers {:?} and a log that ends at {end}, which it never wrote",
+                    persisted.hard_state
                 ));
             }
             kept += 1;
         }
-        let durable = self.state.past().end(image.newest(self.state.past()));
-        if durable > stored {
-            return Err(format!("s{node} finds the snapshot at {stored:?}, durable was {durable:?}"));
+        let durable = self.state.histories().end(image.newest(self.state.histories()));
+        if durable > snapshot_end {
+            return Err(format!(
+                "s{node} recovers the snapshot at {snapshot_end:?}, but {durable:?} was durable"
+            ));
         }
-        let commit = usize::try_from(found.commit.0).unwrap_or(usize::MAX);
+        let commit = usize::try_from(persisted.commit.0).unwrap_or(usize::MAX);
         self.act(Action::Restart { node, kept, commit })
     }
 }
 
-fn is_what_was_found(disk: &Disk, found: &Persisted, entries: &[Entry], lives: &Lives) -> bool {
-    let vote = found.hard_state.voted_for.as_ref().map(number_of);
-    let base = index(found.base);
-    disk.term == found.hard_state.term
-        && disk.voted_for.map(|node| lives.owner(node)) == vote
+fn matches_persisted(
+    disk: &Disk,
+    persisted: &Persisted,
+    entries: &[Entry],
+    incarnations: &Incarnations,
+) -> bool {
+    let vote = persisted.hard_state.voted_for.as_ref().map(number_of);
+    let base = index(persisted.base);
+    disk.term == persisted.hard_state.term
+        && disk.voted_for.map(|node| incarnations.owner(node)) == vote
         && disk.log.len() == base + entries.len()
-        && last(&disk.log[..base]) == pair(found.base)
+        && last(&disk.log[..base]) == term_and_index(persisted.base)
         && disk.log[base..] == *entries
 }
 
-/// One step of a core while it is being explained.
-struct Step<'t, 'm> {
+/// Maps one step of a core to actions.
+struct StepMapper<'t, 'm> {
     trace: &'t mut Trace,
-    made: &'m Made<'m>,
-    /// Who it is now.
+    step: &'m CoreStep<'m>,
+    /// The server's current node.
     node: Node,
     /// The entries of the step's write.
     written: Vec<Entry>,
     /// The index of the first of them.
-    first: usize,
+    first_index: usize,
 }
 
-impl Step<'_, '_> {
+impl StepMapper<'_, '_> {
     fn spec(&self) -> &Server {
         &self.trace.state.servers[self.node]
     }
@@ -356,36 +368,44 @@ impl Step<'_, '_> {
         self.trace.act(action)
     }
 
-    /// Takes in the message, if the core did.
-    fn takes_in(&mut self, heard: &Heard) -> Verdict {
+    /// Maps the step's input, unless the core ignored it.
+    fn map_input(&mut self, input: &SpecInput) -> Verdict {
         let node = self.node;
-        if let Some(term) = heard.term().filter(|term| *term > self.spec().term) {
-            let adopts = |effect: &Effect| matches!(effect, Effect::Notify(Event::Role { role: RealRole::Follower, term: to }) if *to == term);
-            if self.made.effects.iter().any(adopts) {
+        if let Some(term) = input.term().filter(|term| *term > self.spec().term) {
+            let adopts = |effect: &Effect| match effect {
+                Effect::Notify(Event::Role { role: RealRole::Follower, term: new }) => *new == term,
+                _ => false,
+            };
+            if self.step.effects.iter().any(adopts) {
                 self.act(Action::UpdateTerm { node, term })?;
             }
         }
-        match heard {
-            Heard::Nothing | Heard::Term(_) => Ok(()),
-            Heard::Bootstrap(members) => {
-                let takes = self.spec().log.is_empty() && self.made.core.last().index.0 == 1;
-                if takes { self.act(Action::Bootstrap { node, members: *members }) } else { Ok(()) }
+        match input {
+            SpecInput::Ignored | SpecInput::Term(_) => Ok(()),
+            SpecInput::Bootstrap(members) => {
+                let accepted = self.spec().log.is_empty() && self.step.core.last().index.0 == 1;
+                if accepted { self.act(Action::Bootstrap { node, members: *members }) } else { Ok(()) }
             }
-            Heard::Vote { voter, term } => {
-                // A server without a past says so of itself as the founder does; whom its vote counts for is another question.
-                let Trace { state, lives, .. } = &*self.trace;
-                let server = lives.owner(*voter);
-                let mut votes = state.sent.votes.range((*term, 0, 0)..=(*term, ROOM, ROOM));
-                if votes.any(|(_, by, whom)| lives.owner(*by) == server && *whom == node) {
+            SpecInput::Vote { voter, term } => {
+                // A wiped server reports the bootstrap incarnation, so any node of that server may have sent the vote.
+                // Which node the vote counts for is checked when the candidate becomes leader.
+                let Trace { state, incarnations, .. } = &*self.trace;
+                let server = incarnations.owner(*voter);
+                let mut votes = state.messages.votes.range((*term, 0, 0)..=(*term, NODES_MAX, NODES_MAX));
+                if votes
+                    .any(|(_, sender, candidate)| incarnations.owner(*sender) == server && *candidate == node)
+                {
                     return Ok(());
                 }
-                Err(format!("s{node} receives a vote of s{voter} in term {term} that was never sent"))
+                Err(format!("s{node} receives a vote from s{voter} in term {term} that was never sent"))
             }
-            Heard::Campaign { candidate, term, last } => self.takes_in_campaign(*candidate, *term, *last),
-            Heard::Append(part) => self.takes_in_entries(part),
-            Heard::Snapshot { term, last } => {
+            SpecInput::VoteRequest { candidate, term, last } => {
+                self.map_vote_request(*candidate, *term, *last)
+            }
+            SpecInput::Append(append) => self.map_append_request(append),
+            SpecInput::Snapshot { term, last } => {
                 let restores = |effect: &Effect| matches!(effect, Effect::Restore { .. });
-                if !self.made.effects.iter().any(restores) {
+                if !self.step.effects.iter().any(restores) {
                     return Ok(());
                 }
                 self.act(Action::InstallSnapshot { node, term: *term, through: last.1 })
@@ -393,70 +413,72 @@ impl Step<'_, '_> {
         }
     }
 
-    fn takes_in_campaign(&mut self, server: usize, term: Term, last: (Term, usize)) -> Verdict {
+    fn map_vote_request(&mut self, server: usize, term: Term, last: (Term, usize)) -> Verdict {
         let node = self.node;
-        let Trace { state, lives, .. } = &*self.trace;
-        let mut asked = state.sent.campaigns.range((term, 0)..=(term, ROOM));
+        let Trace { state, incarnations, .. } = &*self.trace;
+        let mut requests = state.messages.vote_requests.range((term, 0)..=(term, NODES_MAX));
         let Some(((_, candidate), _)) =
-            asked.find(|((_, candidate), with)| lives.owner(*candidate) == server && **with == last)
+            requests.find(|((_, candidate), end)| incarnations.owner(*candidate) == server && **end == last)
         else {
-            return Err(format!("s{node} is asked for a vote by s{server} in term {term}, who never asked"));
+            return Err(format!(
+                "s{node} receives a vote request from s{server} in term {term} that was never sent"
+            ));
         };
         let candidate = *candidate;
-        let hard_state = self.made.core.hard_state();
+        let hard_state = self.step.core.hard_state();
         let grants = hard_state.term == term
             && hard_state.voted_for.as_ref().map(number_of) == Some(server)
             && (self.spec().term, self.spec().voted_for) == (term, None);
         if grants { self.act(Action::HandleVote { node, candidate }) } else { Ok(()) }
     }
 
-    fn takes_in_entries(&mut self, part: &Part) -> Verdict {
+    fn map_append_request(&mut self, append: &AppendRequest) -> Verdict {
         let node = self.node;
-        if !self.was_sent(part) {
-            return Err(format!("s{node} is asked to append {part:?}, which nobody sent"));
+        if !self.was_sent(append) {
+            return Err(format!("s{node} receives {append:?}, which was never sent"));
         }
-        let commit = self.made.effects.iter().find_map(|effect| match effect {
+        let commit = self.step.effects.iter().find_map(|effect| match effect {
             Effect::Commit { through } => usize::try_from(through.0).ok(),
             _ => None,
         });
-        let changes = self.made.write().is_some_and(|w| w.truncate_from.is_some() || !w.entries.is_empty());
-        let follows = self.spec().term == part.term && self.spec().role != Role::Leader;
+        let changes = self.step.write().is_some_and(|w| w.truncate_from.is_some() || !w.entries.is_empty());
+        let follows = self.spec().term == append.term && self.spec().role != Role::Leader;
         if !follows || (commit.is_none() && !changes) {
             return Ok(());
         }
         let commit = commit.unwrap_or_else(|| self.spec().commit);
-        let after = part.after.1;
-        let anew = self.made.write().is_some_and(|write| write.truncate_from == Some(LogIndex(1)));
-        if anew && self.spec().log.first() == part.entries.first() {
-            self.act(Action::JoinFounder { node })?;
+        let after = append.after.1;
+        let rewrites_log = self.step.write().is_some_and(|write| write.truncate_from == Some(LogIndex(1)));
+        if rewrites_log && self.spec().log.first() == append.entries.first() {
+            self.act(Action::AdoptBootstrapEntry { node })?;
         }
-        // A server without memory for more commits what it holds of the message: it might have come that short.
-        let held = usize::try_from(self.made.core.last().index.0).unwrap_or(usize::MAX);
-        let through = part.through().min(held).max(after);
-        self.act(Action::HandleAppend { node, term: part.term, after, through, commit })
+        // A server at its memory limit accepts only a prefix of the request, as if the request had been that short.
+        let log_len = usize::try_from(self.step.core.last().index.0).unwrap_or(usize::MAX);
+        let through = append.through().min(log_len).max(after);
+        self.act(Action::HandleAppend { node, term: append.term, after, through, commit })
     }
 
-    fn was_sent(&self, part: &Part) -> bool {
-        let Some(led) = self.trace.state.sent.led.get(&part.term) else { return false };
-        let (after, through) = (part.after.1, part.through());
-        self.trace.lives.owner(led.leader) == part.leader
-            && through <= led.log.len()
-            && part.commit <= led.commit
-            && last(&led.log[..after]) == part.after
-            && led.log[after..through] == part.entries
+    fn was_sent(&self, append: &AppendRequest) -> bool {
+        let Some(sent) = self.trace.state.messages.appends.get(&append.term) else { return false };
+        let (after, through) = (append.after.1, append.through());
+        self.trace.incarnations.owner(sent.leader) == append.leader
+            && through <= sent.log.len()
+            && append.commit <= sent.commit
+            && last(&sent.log[..after]) == append.after
+            && sent.log[after..through] == append.entries
     }
 
-    /// Explains one effect.
-    fn does(&mut self, effect: &Effect) -> Verdict {
+    /// Maps one effect.
+    fn map_effect(&mut self, effect: &Effect) -> Verdict {
         let node = self.node;
         match effect {
-            Effect::Notify(Event::Role { role, term }) => self.turns(*role, *term),
+            Effect::Notify(Event::Role { role, term }) => self.map_role_change(*role, *term),
             Effect::Notify(Event::Configuration { index }) => {
-                self.appends(usize::try_from(index.0).unwrap_or(usize::MAX))
+                self.map_appends(usize::try_from(index.0).unwrap_or(usize::MAX))
             }
             Effect::Commit { through } => {
                 let to = usize::try_from(through.0).unwrap_or(usize::MAX);
-                self.appends(to)?;
+                self.map_appends(to)?;
                 if self.spec().commit == to { Ok(()) } else { self.act(Action::AdvanceCommit { node, to }) }
             }
             Effect::Resolve { outcome: Outcome::RestoreBegun { meta }, .. } => {
@@ -465,59 +487,61 @@ impl Step<'_, '_> {
             Effect::Restore { meta }
                 if self.spec().role == Role::Leader && self.spec().restoring == Some(index(meta.last)) =>
             {
-                self.act(Action::TakeRestore { node })
+                self.act(Action::CompleteRestore { node })
             }
-            Effect::Send { request, .. } => self.sends(request),
-            Effect::Respond { reply, response } => match self.made.received.get(reply) {
-                Some(received) => self.answers(received, response),
+            Effect::Send { request, .. } => self.map_request(request),
+            Effect::Respond { reply, response } => match self.step.received.get(reply) {
+                Some(received) => self.map_response(received, response),
                 None => Ok(()),
             },
             _ => Ok(()),
         }
     }
 
-    fn turns(&mut self, role: RealRole, term: Term) -> Verdict {
+    fn map_role_change(&mut self, role: RealRole, term: Term) -> Verdict {
         let node = self.node;
-        let (known, was) = (self.spec().term, self.spec().role);
+        let (spec_term, spec_role) = (self.spec().term, self.spec().role);
         match role {
             RealRole::Leader => {
-                let own = (known, node, node);
-                if !self.trace.state.sent.votes.contains(&own) {
+                let own_vote = (spec_term, node, node);
+                if !self.trace.state.messages.votes.contains(&own_vote) {
                     self.act(Action::RequestVote { node })?;
                 }
                 self.act(Action::BecomeLeader { node })
             }
-            RealRole::Candidate if term > known => self.act(Action::Timeout { node }),
-            RealRole::Follower if term > known => self.act(Action::UpdateTerm { node, term }),
-            RealRole::Follower if was != Role::Follower => {
-                self.appends(usize::MAX)?;
+            RealRole::Candidate if term > spec_term => self.act(Action::Timeout { node }),
+            RealRole::Follower if term > spec_term => self.act(Action::UpdateTerm { node, term }),
+            RealRole::Follower if spec_role != Role::Follower => {
+                self.map_appends(usize::MAX)?;
                 self.act(Action::StepDown { node })
             }
-            // Asking for pre-votes changes nothing.
+            // Requesting pre-votes changes nothing.
             RealRole::Candidate | RealRole::Follower => Ok(()),
         }
     }
 
-    /// A leader appends what it writes in this step, up to an index.
-    fn appends(&mut self, through: usize) -> Verdict {
+    /// Maps the entries that a leader writes in this step, up to an index.
+    fn map_appends(&mut self, through: usize) -> Verdict {
         let node = self.node;
         while self.spec().role == Role::Leader {
             let next = self.spec().log.len() + 1;
-            let entry = next.checked_sub(self.first).and_then(|at| self.written.get(at)).copied();
-            let Some(entry) = entry.filter(|_| self.first > 0 && next <= through) else { return Ok(()) };
+            let entry = next.checked_sub(self.first_index).and_then(|at| self.written.get(at)).copied();
+            let Some(entry) = entry.filter(|_| self.first_index > 0 && next <= through) else {
+                return Ok(());
+            };
             if entry.term != self.spec().term {
                 return Err(format!(
-                    "s{node} appends an entry of term {} in {}",
+                    "s{node} appends an entry of term {} while in term {}",
                     entry.term,
                     self.spec().term
                 ));
             }
-            let (_, present) = self.spec().members();
+            let (_, current) = self.spec().members();
             self.act(match entry.content {
                 Content::Plain(content) => Action::ClientRequest { node, content },
-                Content::Members(members) if present.is_joint() && !members.is_joint() => {
-                    if members.voters != present.voters {
-                        return Err(format!("s{node} leaves {present:?} for {members:?}"));
+                Content::Members(members) if current.is_joint() && !members.is_joint() => {
+                    if members.voters != current.voters {
+                        return Err(format!("s{node} leaves the joint {current:?} for {members:?}"));
                     }
                     Action::LeaveJoint { node }
                 }
@@ -527,53 +551,56 @@ impl Step<'_, '_> {
         Ok(())
     }
 
-    fn sends(&mut self, request: &Request) -> Verdict {
+    fn map_request(&mut self, request: &Request) -> Verdict {
         let node = self.node;
         match request {
             Request::PreVote { .. } => return Ok(()),
             Request::Vote { term, last, .. } => {
-                let asks = (*term, pair(*last));
-                if asks != (self.spec().term, self.spec().asked_with) {
-                    return Err(format!("s{node} asks for votes with {asks:?}: {:?}", self.spec()));
+                let actual = (*term, term_and_index(*last));
+                if actual != (self.spec().term, self.spec().campaign_last) {
+                    return Err(format!(
+                        "s{node} requests votes with the wrong (term, last entry) {actual:?}: {:?}",
+                        self.spec()
+                    ));
                 }
                 return self.act(Action::RequestVote { node });
             }
             Request::Append { .. } | Request::InstallSnapshot { .. } => {
-                self.appends(usize::MAX)?;
+                self.map_appends(usize::MAX)?;
                 self.act(Action::AppendEntries { node })?;
             }
             Request::Heartbeat { .. } | Request::TimeoutNow { .. } | Request::ReadIndex => {}
         }
-        let server = self.trace.lives.owner(node);
-        if let Some(part) = part_of(server, request, &mut self.trace.lives)
-            && !self.was_sent(&part)
+        let server = self.trace.incarnations.owner(node);
+        if let Some(append) = append_request_of(server, request, &mut self.trace.incarnations)
+            && !self.was_sent(&append)
         {
-            return Err(format!("s{node} sends {part:?}, which its log does not hold"));
+            return Err(format!("s{node} sends {append:?}, which is not in its log"));
         }
-        self.speaks(request.term())
+        self.map_term(request.term())
     }
 
-    fn speaks(&mut self, term: Option<Term>) -> Verdict {
+    fn map_term(&mut self, term: Option<Term>) -> Verdict {
         let node = self.node;
         match term {
             None => Ok(()),
-            Some(term) if term == self.spec().term => self.act(Action::Speak { node, term }),
-            Some(term) => Err(format!("s{node} speaks in term {term}, but is in {}", self.spec().term)),
+            Some(term) if term == self.spec().term => self.act(Action::SendTerm { node, term }),
+            Some(term) => Err(format!("s{node} sends term {term}, but is in term {}", self.spec().term)),
         }
     }
 
-    fn answers(&mut self, received: &ReceivedRequest, response: &Response) -> Verdict {
+    fn map_response(&mut self, received: &ReceivedRequest, response: &Response) -> Verdict {
         let node = self.node;
         if let Response::PreVote { term, .. } | Response::ReadIndex { term, .. } = response {
-            // These may be of the term that is just over: they promise nothing that the specification knows of.
-            return self.act(Action::Speak { node, term: *term });
+            // These may carry the term that has just ended: they promise nothing that the specification models.
+            return self.act(Action::SendTerm { node, term: *term });
         }
-        self.speaks(response.term())?;
+        self.map_term(response.term())?;
         match (&received.request, response) {
             (Request::Vote { .. }, Response::Vote { granted: true, .. }) => {
-                let voted_for = self.spec().voted_for.map(|node| self.trace.lives.owner(node));
+                let voted_for = self.spec().voted_for.map(|node| self.trace.incarnations.owner(node));
                 if voted_for != Some(received.from) {
-                    return Err(format!("s{node} grants s{} a vote that it did not give", received.from));
+                    return Err(format!("s{node} grants s{} a vote that it did not record", received.from));
                 }
                 self.act(Action::SendVote { node })
             }
@@ -587,31 +614,38 @@ impl Step<'_, '_> {
         }
     }
 
-    /// The core shows what the specification holds.
-    fn shows_what_is_specified(&mut self) -> Verdict {
-        let members = self.trace.lives.members(self.made.core.configuration());
-        let (core, spec, node) = (self.made.core, self.spec(), self.node);
+    /// Checks that the core's state matches the specification's.
+    fn check_state(&mut self) -> Verdict {
+        let members = self.trace.incarnations.members(self.step.core.configuration());
+        let (core, spec, node) = (self.step.core, self.spec(), self.node);
         let vote = core.hard_state().voted_for.as_ref().map(number_of);
-        let shown =
-            (core.term(), vote, core.role() == RealRole::Leader, pair(core.last()), core.commit_index().0);
-        let voted_for = spec.voted_for.map(|node| self.trace.lives.owner(node));
-        let specified =
-            (spec.term, voted_for, spec.role == Role::Leader, last(&spec.log), spec.commit as u64);
-        if shown != specified {
+        let actual = (
+            core.term(),
+            vote,
+            core.role() == RealRole::Leader,
+            term_and_index(core.last()),
+            core.commit_index().0,
+        );
+        let voted_for = spec.voted_for.map(|node| self.trace.incarnations.owner(node));
+        let expected = (spec.term, voted_for, spec.role == Role::Leader, last(&spec.log), spec.commit as u64);
+        if actual != expected {
             return Err(format!(
-                "s{node} shows {shown:?} (term, vote, leads, end of the log, commit), specified is {specified:?}"
+                "s{node} has (term, vote, is leader, last entry, commit) {actual:?}, expected {expected:?}"
             ));
         }
         let in_force = (core.configuration_index().0, members);
-        let (at, specified) = spec.members();
-        if in_force != (at as u64, specified) {
-            return Err(format!("s{node} uses {in_force:?}, specified is {:?}", (at, specified)));
+        let (at, expected) = spec.members();
+        if in_force != (at as u64, expected) {
+            return Err(format!(
+                "s{node} uses the configuration {in_force:?}, expected {:?}",
+                (at, expected)
+            ));
         }
-        let from = self.first.max(1) - 1;
+        let from = self.first_index.max(1) - 1;
         if !self.written.is_empty() && spec.log.get(from..) != Some(&self.written[..]) {
             return Err(format!(
-                "s{node} writes entries from {} that are not the specified ones",
-                self.first
+                "s{node} writes entries from {} that differ from the specification's",
+                self.first_index
             ));
         }
         Ok(())

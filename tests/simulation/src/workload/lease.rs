@@ -20,7 +20,7 @@ impl World {
 
     fn new_read(&mut self) -> ClientRequest {
         ClientRequest::Read {
-            min_index: self.checks.reads.floor(),
+            min_index: self.checks.reads.min_index(),
             key: self.workload.random_key(),
             began: self.now,
         }
@@ -60,7 +60,7 @@ impl World {
         let Some(core) = &self.servers[node].core else { return };
         let drift = self.options.config.clock_drift_permille;
         let duration = self.options.config.election_timeout * (1000 - drift) / (1000 + drift);
-        let verdict = self.checks.contact.leased((node, before), core, &self.servers, until, duration);
+        let verdict = self.checks.contact.check_lease((node, before), core, &self.servers, until, duration);
         self.check("leases", verdict);
     }
 

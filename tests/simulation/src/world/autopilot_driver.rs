@@ -11,16 +11,16 @@ use autopilot::core::{
 use autopilot::core::{Inputs, Performed, Round};
 use autopilot::health::ServerStats;
 use autopilot::overrides::Actor;
-use autopilot::plan::{Plan, PlannedStep, Verdict as Decided};
+use autopilot::plan::{Plan, PlannedStep, Verdict as PlanVerdict};
 use autopilot::{Capabilities, ClusterError, Overrides, Reason, ServerId, State, Step};
 use raft::core::{Outcome, RaftCore, Refusal, RequestId, Role};
 use raft::{ConfigurationChange, LogIndex, Time};
 
 use super::engine::cluster_error;
 use super::{Event, World};
-use crate::check::autopilot::accepted::Engine;
-use crate::check::autopilot::policies::Seen;
-use crate::check::autopilot::{Watch, decision, limits};
+use crate::check::autopilot::accepted::EngineState;
+use crate::check::autopilot::policies::PolicyView;
+use crate::check::autopilot::{TaskChecks, decision, limits};
 use crate::control_plane::{AutopilotTask, ControlEvent, QueryResults, Stage};
 use crate::mutant::Mutant;
 use crate::random::{between, chance, fold_number};
@@ -153,7 +153,7 @@ impl World {
             ledger_loaded: false,
             ledger_due: false,
             ledger_stored_at: Time::ZERO,
-            watch: Watch::default(),
+            checks: TaskChecks::default(),
         };
         self.fleet.tasks.insert(node, task);
         self.schedule_control(Duration::ZERO, ControlEvent::FirstRound { node, task_id });
@@ -263,7 +263,7 @@ impl World {
             config.clone().map(|config| self.collect_witnesses(node, &config)).unwrap_or_default();
         let (latencies, links) = (self.latencies(node), self.links(node));
         let task = self.fleet.tasks.get_mut(&node)?;
-        task.watch.answered = known.is_ok();
+        task.checks.application_responded = known.is_ok();
         task.overrides.expire(at);
         task.conditions.observe(at, &view, Vec::new());
         let (overrides, loads_ledger) = (task.overrides.clone(), !task.ledger_loaded);
@@ -341,22 +341,25 @@ impl World {
         let mutant = self.options.mutant;
         let promoter = settings.policy.promoter();
         let Some(task) = self.fleet.tasks.get_mut(&node) else { return };
-        let watch = &mut task.watch;
-        let previous_round_at = watch.observed.looked_at;
-        watch.observed.look(inputs);
-        limits::suspend(watch, inputs, previous_round_at);
-        limits::take_in(watch, inputs, &round.state);
-        let mut verdict = decision::decided(watch, inputs, round);
-        verdict = verdict.and_then(|()| limits::decided(watch, inputs, round));
+        let checks = &mut task.checks;
+        let previous_round_at = checks.observations.last_round_at;
+        checks.observations.record(inputs);
+        limits::update_suspension(checks, inputs, previous_round_at);
+        limits::record_state(checks, inputs, &round.state);
+        let mut verdict = decision::check_round(checks, inputs, round);
+        verdict = verdict.and_then(|()| limits::check_round(checks, inputs, round));
         if task.rounds.is_multiple_of(4) || round.plan.step.is_some() {
-            verdict = verdict
-                .and_then(|()| Mutant::with_enabled(mutant, || decision::repeats(inputs, round, &*promoter)));
+            verdict = verdict.and_then(|()| {
+                Mutant::with_enabled(mutant, || decision::check_determinism(inputs, round, &*promoter))
+            });
         }
         if task.rounds % 16 == 5 {
             // In an upgrade, half of the servers are promoted, and the other half are demoted and then removed.
             let steps_per_server = if settings.policy.builtin().is_some() { 2 } else { 1 };
             verdict = verdict.and_then(|()| {
-                Mutant::with_enabled(mutant, || decision::comes_to_rest(inputs, &*promoter, steps_per_server))
+                Mutant::with_enabled(mutant, || {
+                    decision::check_convergence(inputs, &*promoter, steps_per_server)
+                })
             });
         }
         // The policy checker assumes that the highest version is the target, which is not true in a rollback.
@@ -364,12 +367,14 @@ impl World {
         let builtin = builtin
             .filter(|builtin| builtin.upgrades().is_none_or(|upgrade| upgrade.target_version.is_none()));
         if let (Some(planned), Some(builtin)) = (&round.plan.step, builtin) {
-            let (state, overrides, min_quorum) = (&round.state, &inputs.hand, settings.config.min_quorum);
-            let view = Seen { policies: &builtin.policies, state, hand: overrides, min_quorum };
-            verdict = verdict.and_then(|()| view.judge(planned).map_err(|message| ("policies", message)));
+            let (state, overrides, min_quorum) =
+                (&round.state, inputs.overrides(), settings.config.min_quorum);
+            let view = PolicyView { policies: &builtin.policies, state, overrides, min_quorum };
+            verdict =
+                verdict.and_then(|()| view.check_step(planned).map_err(|message| ("policies", message)));
         }
         let mut new_refusals = Vec::new();
-        let refused = round.plan.decisions.iter().filter(|d| d.verdict == Decided::Refused);
+        let refused = round.plan.decisions.iter().filter(|d| d.verdict == PlanVerdict::Refused);
         let refused = refused.map(|d| (d.server.clone(), d.action, d.reason.code()));
         let refused: BTreeSet<_> = refused.collect();
         new_refusals.extend(refused.difference(&task.refusals).map(|(_, _, code)| *code));
@@ -398,10 +403,12 @@ impl World {
             return self.finish_change(node, Some(&step), &refused);
         }
         let mut changes = step.changes();
-        let before =
-            self.servers[node].core.as_ref().map(|core| (Engine::of(core), core.configuration().clone()));
+        let before = self.servers[node]
+            .core
+            .as_ref()
+            .map(|core| (EngineState::of(core), core.configuration().clone()));
         let Some((engine, configuration)) = before else { return };
-        let transferring = self.checks.transfers.hands_over(node);
+        let transferring = self.checks.transfers.is_transferring(node);
         let request = match (changes.len(), changes.pop()) {
             (1, Some(change)) => self.change_expecting(node, change, expected),
             (_, Some(last)) => {
@@ -414,12 +421,15 @@ impl World {
                 self.transfer_leadership(node, to)
             }
         };
-        let accepted = self.servers[node].core.as_ref().is_some_and(|core| engine.moved(core));
+        let accepted = self.servers[node].core.as_ref().is_some_and(|core| engine.has_accepted_change(core));
         if accepted {
-            self.check("accepted", engine.takes(&plan, local, settings.update_interval, transferring));
+            self.check(
+                "accepted",
+                engine.check_accepted(&plan, local, settings.update_interval, transferring),
+            );
             self.count_misjudgements(node, &step);
             if let Some(task) = self.fleet.tasks.get_mut(&node) {
-                decision::changed(&mut task.watch, &step, &configuration);
+                decision::record_change(&mut task.checks, &step, &configuration);
             }
         }
         self.await_change(node, task_id, request, Some(step));
@@ -506,8 +516,8 @@ impl World {
             )
         );
         match failure {
-            None => task.watch.failed = None,
-            Some(_) if backs_off => task.watch.failed = Some((step.clone(), local + cool_down)),
+            None => task.checks.last_failure = None,
+            Some(_) if backs_off => task.checks.last_failure = Some((step.clone(), local + cool_down)),
             Some(_) => {}
         }
         self.count_step(failure.as_ref(), step);

@@ -125,7 +125,7 @@ impl World {
         let mut last_verdict = Ok(());
         let converged = self.run_until(limit, |world| {
             let Some(leader) = liveness::ready_leader(&world.servers) else { return false };
-            last_verdict = liveness::converged(&world.servers, leader, &world.broken);
+            last_verdict = liveness::check_converged(&world.servers, leader, &world.broken);
             last_verdict.is_ok() && world.workload.is_idle()
         });
         self.record_max_since("ms until convergence after healing, at most", began);
@@ -142,8 +142,11 @@ impl World {
         }
         let leader = liveness::ready_leader(&self.servers).unwrap_or(0);
         let server = &self.servers[leader];
-        let verdict =
-            self.checks.clients.all_kept(server.peer.id.as_str(), &server.machine, &self.checks.commit);
+        let verdict = self.checks.clients.check_none_lost(
+            server.peer.id.as_str(),
+            &server.machine,
+            &self.checks.commit,
+        );
         self.check("clients", verdict);
         if self.options.check_stability {
             self.check_stability();
@@ -161,7 +164,7 @@ impl World {
         let mut last_verdict = Ok(());
         let converged = self.run_until(limit, |world| {
             let Some(leader) = liveness::ready_leader(&world.servers) else { return false };
-            last_verdict = liveness::converged(&world.servers, leader, &world.broken);
+            last_verdict = liveness::check_converged(&world.servers, leader, &world.broken);
             last_verdict.is_ok()
         });
         if !converged {

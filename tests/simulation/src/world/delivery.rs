@@ -41,7 +41,7 @@ impl World {
         let from = self.servers[received.from].peer.clone();
         let (request, expected_peer) = (received.request.clone(), received.expected_peer);
         if request == Request::ReadIndex {
-            self.checks.contact.read_index(reply, self.now);
+            self.checks.contact.record_read_index_request(reply, self.now);
         }
         self.report_cluster_id(node, &received);
         self.servers[node].received.insert(reply, received);
@@ -56,7 +56,7 @@ impl World {
         self.check_snapshot(node, &snapshot);
         match self.servers[node].disk.store_snapshot(snapshot) {
             Ok(Some(meta)) => {
-                let verdict = self.specification.stored(node, &meta);
+                let verdict = self.specification.check_snapshot(node, &meta);
                 self.check("specification", verdict);
             }
             Ok(None) => {
@@ -70,8 +70,8 @@ impl World {
 
     pub(super) fn check_snapshot(&mut self, node: usize, snapshot: &Snapshot) {
         let id = self.servers[node].peer.id.as_str();
-        let verdict = self.checks.state_machine_safety.stored(id, snapshot);
-        let same_cluster = self.checks.clusters.holds(id, &snapshot.state);
+        let verdict = self.checks.state_machine_safety.check_snapshot(id, snapshot);
+        let same_cluster = self.checks.clusters.check_state(id, &snapshot.state);
         self.check("state_machine_safety", verdict);
         self.check("clusters", same_cluster);
     }
@@ -87,7 +87,12 @@ impl World {
         if !self.is_current(node, generation) {
             return self.cover("responses to an earlier process generation");
         }
-        self.checks.contact.answered(node, generation, sequence, self.servers[node].clock.local(self.now));
+        self.checks.contact.record_response(
+            node,
+            generation,
+            sequence,
+            self.servers[node].clock.local(self.now),
+        );
         if self.servers[node].sent.remove(&sequence).is_none() {
             self.cover("responses after a timeout");
         }
@@ -107,7 +112,7 @@ impl World {
             return;
         }
         if let Some(to) = self.servers[node].sent.remove(&sequence) {
-            self.checks.contact.gives_up(node, generation, sequence);
+            self.checks.contact.forget_request(node, generation, sequence);
             let to = self.servers[to].peer.id.clone();
             self.step(node, Input::SendFailed { to, sequence });
         }

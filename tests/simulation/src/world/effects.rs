@@ -9,7 +9,7 @@ use raft::core::{
 };
 
 use super::{Event, World};
-use crate::check::contact::Sent;
+use crate::check::contact::SendTime;
 use crate::check::{Step, acks_durable, poisoned, transfer};
 use crate::mutant::Mutant;
 use crate::random::{between, chance};
@@ -39,7 +39,7 @@ impl World {
 
     fn persist(&mut self, node: usize, before: CoreState, write: Write) {
         let step = Step { node, now: self.now, before, commits: Vec::new(), servers: &self.servers };
-        let verdict = self.checks.writes(&step, &write);
+        let verdict = self.checks.check_write(&step, &write);
         if let Err((checker, message)) = verdict {
             self.check(checker, Err(message));
             if self.failure.is_some() {
@@ -115,8 +115,8 @@ impl World {
         }
         self.check_outgoing_request(node, to, &request);
         let generation = self.servers[node].generation;
-        let sent = Sent { at: self.now, shown: self.servers[node].clock.local(self.now) };
-        self.checks.contact.asks(node, generation, sequence, target, sent);
+        let sent = SendTime { at: self.now, local: self.servers[node].clock.local(self.now) };
+        self.checks.contact.record_request(node, generation, sequence, target, sent);
         let snapshot = self.snapshot_for(node, &request);
         let target_works = self.servers[target].is_up() && !self.broken.contains(&target);
         if snapshot.is_some() && target_works {
@@ -167,18 +167,18 @@ impl World {
     fn check_outgoing_request(&mut self, node: usize, to: &Peer, request: &Request) {
         if let Request::Vote { term, .. } = request {
             let server = &self.servers[node];
-            let verdict = self.checks.one_vote.votes(server, *term, &server.peer.id);
+            let verdict = self.checks.one_vote.check_vote(server, *term, &server.peer.id);
             if let Some(core) = &server.core {
-                self.checks.incarnation.campaigns(node, *term, core.configuration(), core.last());
+                self.checks.incarnation.record_campaign(node, *term, core.configuration(), core.last());
             }
             self.check("one_vote", verdict);
         }
         if let (Request::TimeoutNow { .. }, Some(core)) = (request, &self.servers[node].core) {
-            let verdict = transfer::tells(core, to);
-            self.checks.lease_void.tells(node, core.term());
+            let verdict = transfer::check_timeout_now(core, to);
+            self.checks.lease_void.record_timeout_now(node, core.term());
             self.check("transfer", verdict);
         }
-        self.check("poisoned", poisoned::asks(&self.servers[node], request));
+        self.check("poisoned", poisoned::check_request(&self.servers[node], request));
     }
 
     /// Handles a request to an address where its receiver no longer is. Another server there refuses it; otherwise it
@@ -234,8 +234,8 @@ impl World {
             self.record_announced_term(node, term);
         }
         let server = &self.servers[node];
-        let poison_verdict = poisoned::answers(server, &response);
-        let verdict = acks_durable::answers(server, before.term, &received, &response);
+        let poison_verdict = poisoned::check_response(server, &response);
+        let verdict = acks_durable::check_response(server, before.term, &received, &response);
         self.check("poisoned", poison_verdict);
         self.check("acks_durable", verdict);
         if self.respond_to_neighbour(node, &received, &response) {
@@ -246,15 +246,15 @@ impl World {
         {
             let server = &self.servers[node];
             let candidate = &self.servers[received.from].peer.id;
-            let verdict = self.checks.one_vote.votes(server, *term, candidate);
-            let incarnation_verdict = self.checks.incarnation.votes(server, received.from, *term);
+            let verdict = self.checks.one_vote.check_vote(server, *term, candidate);
+            let incarnation_verdict = self.checks.incarnation.check_vote(server, received.from, *term);
             self.check("one_vote", verdict);
             self.check("incarnation", incarnation_verdict);
         }
         if let (Response::ReadIndex { index: Some(_), .. }, Some(core)) =
             (&response, &self.servers[node].core)
         {
-            let verdict = self.checks.contact.gives_read_index((node, before), core, &self.servers, reply);
+            let verdict = self.checks.contact.check_read_index((node, before), core, &self.servers, reply);
             self.check("reads", verdict);
         }
         let response = self.forge(response);
@@ -348,11 +348,11 @@ impl World {
             response = response.or(server.machine.apply(entry));
         }
         server.machine.last = entry.id;
-        let verdict = self.checks.state_machine_safety.reached(server.peer.id.as_str(), &server.machine);
+        let verdict = self.checks.state_machine_safety.check_state(server.peer.id.as_str(), &server.machine);
         self.check("state_machine_safety", verdict);
         if entry.kind == EntryKind::Command {
             let position = (self.servers[node].machine.restored, entry.id.index);
-            let verdict = self.checks.clients.applies(value(entry), position);
+            let verdict = self.checks.clients.check_applied(value(entry), position);
             self.check("clients", verdict);
         }
         self.record_state(node);
@@ -413,7 +413,7 @@ impl World {
         self.servers[node].disk.snapshot_in_progress = None;
         match self.servers[node].disk.store_snapshot(snapshot) {
             Ok(Some(meta)) => {
-                let verdict = self.specification.stored(node, &meta);
+                let verdict = self.specification.check_snapshot(node, &meta);
                 self.check("specification", verdict);
                 self.report_stored(node, meta);
             }

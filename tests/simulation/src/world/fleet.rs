@@ -597,14 +597,17 @@ impl World {
             if settings.policy.builtin().is_some() && std::mem::replace(&mut checked_round, round) == round {
                 return false;
             }
-            verdict = goal::reached(&settings, &world.fleet, &world.servers, leader, task);
+            verdict = goal::check_reached(&settings, &world.fleet, &world.servers, leader, task);
             if verdict.is_ok()
                 && let Some(view) = world.policy_view(task)
             {
                 // The empty state before a new leader's first round would pass every check.
                 let upgraded = !view.state.is_empty() && world.is_upgraded(&view);
-                verdict =
-                    if upgraded { view.at_rest() } else { Err("the upgrade has not finished".to_owned()) };
+                verdict = if upgraded {
+                    view.check_converged()
+                } else {
+                    Err("the upgrade has not finished".to_owned())
+                };
             }
             verdict.is_ok()
         });

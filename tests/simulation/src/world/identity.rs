@@ -33,7 +33,7 @@ impl World {
             && old_disk.log.last() == EntryId::default()
             && old_disk.newest_snapshot().is_none();
         self.servers[node].wiped |= !blank;
-        self.specification.wiped(node);
+        self.specification.record_wipe(node);
         self.swap_disk(node, empty);
     }
 
@@ -43,7 +43,7 @@ impl World {
         if self.servers[node].is_up() && self.servers[node].disk.files.is_some() {
             return None;
         }
-        self.specification.copied(node);
+        self.specification.record_disk_copy(node);
         Some(self.servers[node].disk.copy())
     }
 
@@ -52,7 +52,7 @@ impl World {
         self.crash(node);
         self.trace(|| format!("the disk of {} is rolled back", self.servers[node].peer.id));
         self.cover("disks rolled back");
-        self.specification.put_back(node);
+        self.specification.record_disk_rollback(node);
         self.swap_disk(node, copy);
     }
 

@@ -15,7 +15,7 @@ use raft::Time;
 use rand::RngExt;
 
 use super::World;
-use crate::check::autopilot::{decision, orders};
+use crate::check::autopilot::{decision, guarantees};
 use crate::check::liveness;
 use crate::control_plane::operators::{
     Guarantee, GuaranteeKind, SKEW, StoredLedger, WitnessLie, WitnessReport,
@@ -264,8 +264,8 @@ impl World {
             term: task.run.term(),
             configuration: task.state.configuration_index,
             guarantees: self.fleet.operators.guarantees.len(),
-            healthy_for: task.watch.healthy_for(local),
-            size: task.watch.size,
+            healthy_for: task.checks.healthy_for(local),
+            size: task.checks.stable_size,
         };
         self.cover("ledgers: stored");
         if let Some(task) = self.fleet.tasks.get_mut(&node) {
@@ -293,7 +293,7 @@ impl World {
         let Some(task) = self.fleet.tasks.get_mut(&node) else { return };
         task.ledger_loaded = true;
         let Some((stored, age)) = ledger else { return };
-        let has_history = orders::has_history(&stored, inputs, age);
+        let has_history = guarantees::has_history(&stored, inputs, age);
         let counter = match Mutant::with_enabled(mutant, || stored.ledger.import(inputs, age)) {
             Ok(Takeover { memory, hand: overrides, refused }) => {
                 (inputs.memory, inputs.hand) = (memory, overrides.clone());
@@ -303,7 +303,7 @@ impl World {
             }
             Err(_) => "ledgers: refused",
         };
-        task.watch.inherit(&stored, has_history, inputs.now);
+        task.checks.inherit(&stored, has_history, inputs.now);
         if !has_history {
             self.fleet.operators.lift(|kind| {
                 matches!(
@@ -358,7 +358,7 @@ impl World {
                 self.servers.iter().find(|server| *server.id() == id).map(|server| server.generation);
             let restarted =
                 generation > self.fleet.operators.approved_generations.get(&id).copied().flatten();
-            if !(restarted && self.fleet.tasks[&leader].watch.observed.is_healthy(&id)) {
+            if !(restarted && self.fleet.tasks[&leader].checks.observations.is_healthy(&id)) {
                 self.check(
                     "a_safe_to_stop",
                     Err(format!("the hold of {id} ends before it is back and healthy")),
@@ -398,7 +398,8 @@ impl World {
             task.overrides.leaving.insert(server.clone(), local + Overrides::LEAVING);
         }
         let drained = task.overrides.drained.contains_key(server);
-        let verdict = orders::may_stop(&task.watch.observed, inputs, server, &approved, drained);
+        let verdict =
+            guarantees::check_stop_approval(&task.checks.observations, inputs, server, &approved, drained);
         self.check("a_safe_to_stop", verdict);
         self.trace(|| format!("{} {summary}", self.servers[leader].id()));
         let incarnation = inputs.known.servers.get(server).and_then(|known| known.incarnation);
@@ -492,7 +493,7 @@ impl World {
             counted.insert(self.servers[node].id().clone(), Witnesses { dead, alive: 0 });
         }
         if let Some(task) = self.fleet.tasks.get_mut(&node) {
-            task.watch.words = reports;
+            task.checks.witness_reports = reports;
         }
         counted
     }
@@ -526,7 +527,8 @@ impl World {
         let binding = self.binding_guarantees(node, inputs.now);
         let Some(task) = self.fleet.tasks.get(&node) else { return };
         let repair = decision::is_repair(&task.state, step);
-        if let Err((checker, message)) = orders::decided(&binding, &task.watch.observed, inputs, step, repair)
+        if let Err((checker, message)) =
+            guarantees::check_step(&binding, &task.checks.observations, inputs, step, repair)
         {
             self.check(checker, Err(format!("{}: {message}", self.servers[node].id())));
         }
@@ -564,7 +566,7 @@ impl World {
         if self.fleet.operators.to_readmit.contains(&joiner) {
             self.cover("operators: servers readmitted");
         } else {
-            let verdict = orders::admitted(&self.binding_guarantees(node, local), &id, generation);
+            let verdict = guarantees::check_admission(&self.binding_guarantees(node, local), &id, generation);
             self.check("a_tombstones", verdict);
         }
         self.fleet

@@ -69,7 +69,7 @@ impl World {
         }
         let busy = local.since(began).min(timeout + pause);
         task.run.was_busy(busy);
-        task.watch.observed.was_busy(busy);
+        task.checks.observations.record_probe_wait(busy);
         let Some(inputs) = task.request.take() else {
             return self.continue_update(node, task_id, &Outcome::Probed(probe));
         };

@@ -51,7 +51,7 @@ impl World {
             entries: server.log.entries.iter().cloned().collect(),
             commit: server.log.commit,
         };
-        let spec_verdict = self.specification.restarts(node, &persisted);
+        let spec_verdict = self.specification.check_restart(node, &persisted);
         let mut effects = Vec::new();
         Mutant::enable_in_core(self.options.mutant);
         let persisted = self.load_partially(node, persisted);
@@ -135,7 +135,7 @@ impl World {
                 }
                 Err(message) => return self.check("disk", Err(message)),
             }
-            let verdict = self.specification.synced(node, through, &self.servers[node].disk);
+            let verdict = self.specification.check_sync(node, through, &self.servers[node].disk);
             self.check("specification", verdict);
             self.check_durable_state(node);
         }
@@ -182,7 +182,7 @@ impl World {
     /// that the real stores would recover that state after a power failure.
     fn check_durable_state(&mut self, node: usize) {
         let server = &self.servers[node];
-        let verdict = configuration_in_force::durable(server);
+        let verdict = configuration_in_force::check_disk(server);
         self.check("configuration_in_force", verdict);
         self.sync_count += 1;
         if self.sync_count.is_multiple_of(POWER_FAILURE_CHECK_EVERY) {

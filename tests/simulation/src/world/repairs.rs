@@ -223,7 +223,7 @@ impl World {
         }
         match self.servers[node].disk.store_snapshot(snapshot) {
             Ok(Some(meta)) => {
-                let verdict = self.specification.stored(node, &meta);
+                let verdict = self.specification.check_snapshot(node, &meta);
                 self.check("specification", verdict);
                 self.restore(node, &meta);
                 self.step(node, Input::SnapshotTaken { meta });

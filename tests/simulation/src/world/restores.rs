@@ -142,9 +142,9 @@ impl World {
         }
         let last = meta.last;
         let state = backup.restored_as(&meta);
-        self.checks.state_machine_safety.restores(&state);
-        self.checks.commit.restores(last, self.servers[node].machine.restored);
-        self.checks.linearizable.restores(last, &state.registers);
+        self.checks.state_machine_safety.record_restore(&state);
+        self.checks.commit.record_restore(last, self.servers[node].machine.restored);
+        self.checks.linearizable.record_restore(last, &state.registers);
         let snapshot = Snapshot { meta, state: Arc::new(state) };
         let request = self.workload.register_pending(node, ClientRequest::FinishRestore);
         let server = &mut self.servers[node];
@@ -193,7 +193,7 @@ impl World {
         }
         match self.servers[node].disk.store_snapshot(snapshot) {
             Ok(Some(meta)) => {
-                let verdict = self.specification.stored(node, &meta);
+                let verdict = self.specification.check_snapshot(node, &meta);
                 self.check("specification", verdict);
                 let after = self.long_disk_delay();
                 let size = Some(meta.size);
@@ -233,7 +233,7 @@ impl World {
         let request = restore.request;
         if size.is_none() {
             self.servers[node].pending_restore = None;
-            let verdict = self.specification.drops(node);
+            let verdict = self.specification.check_restore_aborted(node);
             self.check("specification", verdict);
         }
         self.step(node, Input::RestoreStored { request, last, size });
@@ -283,7 +283,7 @@ impl World {
             return;
         }
         let removed = self.servers[node].disk.remove_snapshot(last);
-        let verdict = self.specification.drops_snapshot(node, last);
+        let verdict = self.specification.check_snapshot_deleted(node, last);
         self.check("specification", verdict);
         if !removed {
             self.fail_disk(node);

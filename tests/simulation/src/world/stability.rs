@@ -31,7 +31,7 @@ impl World {
         let term_growth = self.highest_member_term().0.saturating_sub(term.0);
         let leader_changes = self.checks.election_safety.elections() - elections;
         let snapshots = self.snapshots_sent.values().max().copied().unwrap_or(0);
-        let verdict = liveness::stays_calm(term_growth, leader_changes, snapshots);
+        let verdict = liveness::check_stable(term_growth, leader_changes, snapshots);
         self.check("liveness", verdict);
     }
 

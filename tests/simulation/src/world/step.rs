@@ -8,7 +8,7 @@ use crate::check::{Step, Verdict, memory, stability, stalled};
 use crate::coverage::{ObservedStep, StateBefore};
 use crate::random::{fold_debug, fold_number};
 use crate::server::{CoreState, SimServer};
-use crate::spec::trace::Made;
+use crate::spec::trace::CoreStep;
 
 impl World {
     /// Steps a core, performs its effects, and checks all invariants.
@@ -29,22 +29,23 @@ impl World {
         if let Input::Persisted { through } = &input {
             unconfirmed_writes.retain(|(write, _)| write > through);
         }
-        self.checks.changes.asked(core, &input);
+        self.checks.changes.record_input(core, &input);
         if let Input::Transfer { request, .. } = &input {
-            self.checks.transfers.asked(*request, node, local);
+            self.checks.transfers.record_request(*request, node, local);
         }
         // The leader confirms a follower's read, so only the usual staleness check applies to that.
         if let Input::Read { request } | Input::LeaseRead { request } = &input
             && core.role() == Role::Leader
         {
-            self.checks.contact.reads(*request, self.now);
+            self.checks.contact.record_read(*request, self.now);
         }
         let (before, coverage_before, input_copy) =
             (CoreState::of(core), StateBefore::of(core), input.clone());
-        let stability_check = stability::Asked::of(core, &input, local, self.options.config.election_timeout);
+        let stability_check =
+            stability::IncomingRequest::of(core, &input, local, self.options.config.election_timeout);
         let mut effects = Vec::new();
         core.step(local, input, &mut effects);
-        if let Some(Err(message)) = stability_check.map(|check| check.judge(core, &effects)) {
+        if let Some(Err(message)) = stability_check.map(|check| check.check_handled(core, &effects)) {
             self.check("stability", Err(message));
         }
         if !self.input_is_foreign {
@@ -68,8 +69,13 @@ impl World {
     fn check_timers(&mut self, node: usize, local: Time) {
         let (Some(core), config) = (&self.servers[node].core, &self.options.config) else { return };
         let slowest_response = self.checks.contact.slowest_response(node);
-        let verdict =
-            self.checks.transfers.ticked(node, core, local, config.election_timeout, slowest_response);
+        let verdict = self.checks.transfers.check_deadline(
+            node,
+            core,
+            local,
+            config.election_timeout,
+            slowest_response,
+        );
         self.check("transfer", verdict);
     }
 
@@ -79,13 +85,13 @@ impl World {
         // A leader checks its quorum contact once per heartbeat interval.
         let bound = config.election_timeout + config.heartbeat_interval;
         let verdicts = [
-            ("stalled", stalled::stepped(&step, local, config)),
-            ("memory", memory::stepped(&step, config)),
+            ("stalled", stalled::check_step(&step, local, config)),
+            ("memory", memory::check_step(&step, config)),
             ("lease_void", {
-                let transferring = self.checks.transfers.hands_over(node);
-                self.checks.lease_void.stepped(&step, local, transferring, config)
+                let transferring = self.checks.transfers.is_transferring(node);
+                self.checks.lease_void.check_step(&step, local, transferring, config)
             }),
-            ("contact", self.checks.contact.stepped(&step, local, bound, config.election_timeout)),
+            ("contact", self.checks.contact.check_step(&step, local, bound, config.election_timeout)),
         ];
         verdicts.into_iter().for_each(|(checker, verdict)| self.check(checker, verdict));
     }
@@ -103,7 +109,7 @@ impl World {
             self.perform(node, before, effect);
         }
         let step = Step { node, now: self.now, before, commits, servers: &self.servers };
-        let verdict = self.checks.stepped(&step);
+        let verdict = self.checks.check_step(&step);
         if let Err((checker, message)) = verdict {
             self.check(checker, Err(message));
         }
@@ -139,6 +145,6 @@ impl World {
         effects: &[Effect],
     ) -> Verdict {
         let SimServer { core: Some(core), received, .. } = &self.servers[node] else { return Ok(()) };
-        self.specification.stepped(input, &Made { node, core, effects, received })
+        self.specification.check_step(input, &CoreStep { node, core, effects, received })
     }
 }

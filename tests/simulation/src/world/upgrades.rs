@@ -7,7 +7,7 @@ use autopilot::NodeStatus;
 use promoter_plugins::{UpgradeInfo, UpgradeMode, UpgradeStatus};
 
 use super::{Event, World};
-use crate::check::autopilot::policies::Seen;
+use crate::check::autopilot::policies::PolicyView;
 use crate::check::liveness;
 use crate::control_plane::{AutopilotTask, ControlEvent};
 use crate::mutant::Mutant;
@@ -87,20 +87,20 @@ impl World {
     }
 
     /// The policy checker's view of this task's latest round.
-    pub(super) fn policy_view<'a>(&'a self, task: &'a AutopilotTask) -> Option<Seen<'a>> {
+    pub(super) fn policy_view<'a>(&'a self, task: &'a AutopilotTask) -> Option<PolicyView<'a>> {
         let settings = self.options.autopilot.as_ref()?;
         let policies = &settings.policy.builtin()?.policies;
-        Some(Seen {
+        Some(PolicyView {
             policies,
             state: &task.state,
-            hand: &task.overrides,
+            overrides: &task.overrides,
             min_quorum: settings.config.min_quorum,
         })
     }
 
     fn restart_next(&mut self, leader: usize, info: &UpgradeInfo) {
         let Some(view) = self.autopilot_task(leader).and_then(|task| self.policy_view(task)) else { return };
-        let may_restart = |node: &usize| view.may_restart(self.servers[*node].id());
+        let may_restart = |node: &usize| view.check_restart(self.servers[*node].id());
         let node = match &info.next {
             Some(id) => self.servers.iter().position(|server| server.id() == id),
             // No server runs the new version yet, so the policy does not know about it.
@@ -136,7 +136,7 @@ impl World {
 
     /// Whether no old server remains, or the policies are right to wait. If autopilot does not remove servers, the old
     /// ones must at least be non-voters.
-    pub(super) fn is_upgraded(&self, view: &Seen<'_>) -> bool {
+    pub(super) fn is_upgraded(&self, view: &PolicyView<'_>) -> bool {
         let cleans_up =
             self.options.autopilot.as_ref().is_some_and(|settings| settings.config.cleanup_dead_servers);
         let blue_green = self.upgrade_mode() == Some(UpgradeMode::BlueGreen);
@@ -146,7 +146,7 @@ impl World {
         let is_recovering = |node: usize| {
             view.state.server(self.servers[node].id()).is_some_and(|server| !server.health.healthy)
         };
-        (view.needs_everybody() && !self.active_servers().any(is_recovering))
+        (view.upgrade_must_wait() && !self.active_servers().any(is_recovering))
             || !self.active_servers().any(|node| self.is_old(node) && remains(node))
     }
 

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 
 use live_tests::go;
 use serde_json::{Value as Json, json};
-use simulation::linearizable::{Action, Answer, End, Operation, Value};
+use simulation::linearizable::{Action, End, Operation, Output, Value};
 
 use super::KILLS_AND_FREEZES;
 
@@ -21,7 +21,7 @@ static CHECKER: LazyLock<PathBuf> = LazyLock::new(|| go::build("tests/linearizab
 fn encode(operation: &Operation) -> Option<Json> {
     let text = |value: Option<Value>| value.map(|value| value.to_string()).unwrap_or_default();
     let (kind, value, expected) = match (operation.action, operation.end) {
-        (Action::Get, End::Answered(_, Answer::Found(found))) => ("get", found, None),
+        (Action::Get, End::Returned(_, Output::Found(found))) => ("get", found, None),
         (Action::Get, _) | (_, End::Refused) => return None,
         (Action::Put(value), _) => ("put", Some(value), None),
         (Action::Delete, _) => ("put", None, None),
@@ -33,9 +33,9 @@ fn encode(operation: &Operation) -> Option<Json> {
         "Kind": kind,
         "Value": text(value),
         "Expected": text(expected),
-        "Swapped": matches!(operation.end, End::Answered(_, Answer::Held(true))),
+        "Swapped": matches!(operation.end, End::Returned(_, Output::Swapped(true))),
         "Call": operation.invoked,
-        "Return": operation.answered(),
+        "Return": operation.returned_at(),
     }))
 }
 
@@ -67,16 +67,16 @@ fn rejects_histories_that_are_not_linearizable() {
     // After a put of 1, a client makes this write and then reads.
     let verdict_for = |write, end, found| {
         let steps = [
-            (Put(1), 0, End::Answered(1, Answer::Done)),
+            (Put(1), 0, End::Returned(1, Output::Done)),
             (write, 2, end),
-            (Get, 4, End::Answered(5, Answer::Found(found))),
+            (Get, 4, End::Returned(5, Output::Found(found))),
         ];
         let history =
             steps.map(|(action, invoked, end)| Operation { client: 0, key: 7, action, invoked, end });
         verdict(&history, &dir.path().join("history.json"))
     };
-    let done = End::Answered(3, Answer::Done);
-    let swapped = |succeeded| End::Answered(3, Answer::Held(succeeded));
+    let done = End::Returned(3, Output::Done);
+    let swapped = |succeeded| End::Returned(3, Output::Swapped(succeeded));
     let violation = "key 7 is not linearizable";
     for (what, write, end, found, expected) in [
         ("a fresh read", Put(2), done, Some(2), LINEARIZABLE),

@@ -1,4 +1,4 @@
-//! A change at the moment at which the engine takes it: A4, A5, A10 and A13, with what the server really is.
+//! A4, A5, A10, A13: checks a change against the server's actual state at the moment the engine accepts it.
 
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use raft::{LogIndex, Time};
 
 use crate::check::Verdict;
 
-/// What the engine was like before.
+/// The engine's state just before a change is submitted.
 #[derive(Clone, Copy, Debug)]
-pub struct Engine {
+pub struct EngineState {
     role: Role,
     term: Term,
     configuration: LogIndex,
@@ -19,8 +19,8 @@ pub struct Engine {
     joint: bool,
 }
 
-impl Engine {
-    /// Takes it from a core.
+impl EngineState {
+    /// Captures the state of a core.
     #[must_use]
     pub fn of(core: &RaftCore) -> Self {
         Self {
@@ -32,30 +32,32 @@ impl Engine {
         }
     }
 
-    /// Whether a change was taken since.
+    /// Whether the core has appended a configuration since.
     #[must_use]
-    pub fn moved(&self, core: &RaftCore) -> bool {
+    pub fn has_accepted_change(&self, core: &RaftCore) -> bool {
         core.configuration_index() > self.configuration
     }
 
-    /// Judges a change that was taken: it was decided by this leader in this term (A5), on this configuration (A5), which
-    /// was committed (A4) and not joint (A13), not longer ago than an interval (A10), and not while leadership is handed
-    /// over (A13).
+    /// Checks an accepted change. It must have been decided in this leader's term and on this configuration (A5), at
+    /// most `interval` ago (A10). The configuration must be committed (A4) and not joint, and no leadership transfer
+    /// may be in progress (A13).
     ///
     /// # Errors
-    /// What it was not.
-    pub fn takes(&self, plan: &Plan, now: Time, interval: Duration, handing_over: bool) -> Verdict {
+    /// The first condition that does not hold.
+    pub fn check_accepted(&self, plan: &Plan, now: Time, interval: Duration, transferring: bool) -> Verdict {
         let age = now.since(plan.at);
-        let wrong = [
+        let violations = [
             (self.role != Role::Leader || self.term != plan.term, "in another term"),
-            (self.configuration != plan.configuration_index, "on another configuration"),
+            (self.configuration != plan.configuration_index, "on a different configuration"),
             (!self.committed, "while a change is in flight"),
-            (self.joint, "while several servers change"),
-            (handing_over, "while leadership is handed over"),
+            (self.joint, "in a joint configuration"),
+            (transferring, "during a leadership transfer"),
             (age > interval, "too late"),
         ];
-        match wrong.iter().find(|(broken, _)| *broken) {
-            Some((_, how)) => Err(format!("{:?} is taken {how}: {self:?}, decided {age:?} ago", plan.step)),
+        match violations.iter().find(|(violated, _)| *violated) {
+            Some((_, reason)) => {
+                Err(format!("{:?} is accepted {reason}: {self:?}, decided {age:?} ago", plan.step))
+            }
             None => Ok(()),
         }
     }

@@ -1,5 +1,5 @@
-//! What a round may decide: A1 to A3, A5, A6, A9, A11, A12, A14, A15 by what the run was shown, A7 and A16 on paper, and
-//! that every switch is obeyed.
+//! Checks the step that a round decides. A1 to A3, A5, A6, A9, A11, A12, A14 and A15 are checked against the task's
+//! observations, A7 and A16 by rerunning the round. Disabled features must stay off.
 
 use std::time::Duration;
 
@@ -11,58 +11,56 @@ use autopilot::plan::PlannedStep;
 use autopilot::{Config, KnownServer, NodeStatus, Promoter, Reason, Server, ServerId, State, Step};
 use raft::Time;
 
-use super::observed::is_quorum;
-use super::{Pass, Watch};
+use super::observations::is_quorum;
+use super::{RemovalPass, TaskChecks};
+use crate::check::{NamedVerdict, Verdict, named};
 
-/// A checker's name with what it found.
-pub type Found = Result<(), (&'static str, String)>;
-
-/// Judges one round. `watch` has taken the look in already.
+/// Checks one round, whose inputs `checks` has already recorded.
 ///
 /// # Errors
-/// The first rule that is broken.
-pub fn decided(watch: &mut Watch, inputs: &Inputs, round: &Round) -> Found {
-    let named = |name, verdict: Result<(), String>| verdict.map_err(|sentence| (name, sentence));
-    named("a15_tolerance", tolerance(watch, inputs, round))?;
-    let dead = watch.observed.dead_voters(&inputs.view.configuration);
+/// The first violated invariant.
+pub fn check_round(checks: &mut TaskChecks, inputs: &Inputs, round: &Round) -> NamedVerdict {
+    named("a15_tolerance", check_reported_tolerance(checks, inputs, round))?;
+    let dead = checks.observations.dead_voters(&inputs.view.configuration);
     let voters = inputs.view.configuration.voters_count();
-    if dead != watch.pass.dead || voters > watch.pass.voters {
-        watch.pass = Pass { voters, dead, removed: 0 };
+    if dead != checks.removal_pass.dead || voters > checks.removal_pass.voters {
+        checks.removal_pass = RemovalPass { voters, dead, removed: 0 };
     }
-    watch.pass.voters = watch.pass.voters.max(voters);
+    checks.removal_pass.voters = checks.removal_pass.voters.max(voters);
     let Some(planned) = &round.plan.step else { return Ok(()) };
     let default = Config::default();
     let config = inputs.config.as_ref().unwrap_or(&default);
-    let case = Case { watch, inputs, config, planned };
-    named("a5_fence", case.fence())?;
-    named("a_switches", case.switches())?;
-    named("a1_quorum", case.quorum())?;
-    named("a2_healthy_stay", case.healthy_stay())?;
-    named("a3_probation", case.probation())?;
-    named("a3_grace", case.grace())?;
-    named("a6_tolerance", case.keeps_tolerance())?;
-    named("a12_contact", case.contact())?;
-    named("a13_cool_down", case.cool_down(&round.state))?;
-    named("a14_unknown", case.unknown())?;
-    named("a9_forward", case.forward())?;
-    named("a11_budget", case.budget())?;
-    watch.decided_on = inputs.view.configuration_index;
+    let decision = Decision { checks, inputs, config, planned };
+    named("a5_fence", decision.check_fencing())?;
+    named("a_switches", decision.check_enabled())?;
+    named("a1_quorum", decision.check_quorum())?;
+    named("a2_healthy_stay", decision.check_healthy_voters_stay())?;
+    named("a3_probation", decision.check_probation())?;
+    named("a3_grace", decision.check_grace_period())?;
+    named("a6_tolerance", decision.check_tolerance())?;
+    named("a12_contact", decision.check_quorum_contact())?;
+    named("a13_cool_down", decision.check_cool_down(&round.state))?;
+    named("a14_unknown", decision.check_node_status())?;
+    named("a9_forward", decision.check_configuration_index())?;
+    named("a11_budget", decision.check_removal_budget())?;
+    checks.decided_index = inputs.view.configuration_index;
     Ok(())
 }
 
-/// Takes a change of members in that the engine took: the next pass counts on.
-pub fn changed(watch: &mut Watch, step: &Step, configuration: &Configuration) {
+/// Updates the removal pass after the engine has accepted a membership change.
+pub fn record_change(checks: &mut TaskChecks, step: &Step, configuration: &Configuration) {
     match step {
         Step::Remove { id, .. } if configuration.is_voter(id) => {
-            watch.pass.removed += 1;
-            watch.pass.dead.remove(id);
+            checks.removal_pass.removed += 1;
+            checks.removal_pass.dead.remove(id);
         }
-        Step::Promote { .. } | Step::Swap { .. } => watch.pass = Pass::default(),
+        Step::Promote { .. } | Step::Swap { .. } => checks.removal_pass = RemovalPass::default(),
         _ => {}
     }
 }
 
-/// Whether the step replaces an unhealthy or lost voter, drops one that is already replaced, or replaces an unhealthy leader.
+/// Whether the step replaces an unhealthy or lost voter, drops an already replaced one, or replaces an unhealthy
+/// leader.
 #[must_use]
 pub fn is_repair(state: &State, step: &Step) -> bool {
     let healthy = |id: &&ServerId| state.server(id).is_some_and(|server| server.health.healthy);
@@ -73,22 +71,23 @@ pub fn is_repair(state: &State, step: &Step) -> bool {
         Step::Promote { .. } => !unhealthy.is_empty() || voters < size,
         Step::Swap { out, .. } => unhealthy.contains(&out),
         Step::Demote { id } | Step::Remove { id, .. } => {
-            let only_one_of_an_even_set =
+            let sole_unhealthy_in_even_set =
                 state.stable_size == Some(voters) && voters.is_multiple_of(2) && unhealthy.len() == 1;
-            unhealthy.contains(&id) && (voters > size || only_one_of_an_even_set)
+            unhealthy.contains(&id) && (voters > size || sole_unhealthy_in_even_set)
         }
         Step::Transfer { .. } => state.leader.as_ref().is_some_and(|id| unhealthy.contains(&id)),
     }
 }
 
-struct Case<'a> {
-    watch: &'a Watch,
+/// A planned step and the context in which it was decided.
+struct Decision<'a> {
+    checks: &'a TaskChecks,
     inputs: &'a Inputs,
     config: &'a Config,
     planned: &'a PlannedStep,
 }
 
-impl Case<'_> {
+impl Decision<'_> {
     fn step(&self) -> &Step {
         &self.planned.step
     }
@@ -101,16 +100,16 @@ impl Case<'_> {
         &self.inputs.view.configuration
     }
 
-    /// Whom the step takes out of the configuration.
-    fn gone(&self) -> Option<&ServerId> {
+    /// The server that the step removes from the configuration.
+    fn removed_id(&self) -> Option<&ServerId> {
         match self.step() {
             Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. } => Some(id),
             _ => None,
         }
     }
 
-    /// Who gets a vote.
-    fn gains(&self) -> Option<&ServerId> {
+    /// The server that the step promotes.
+    fn promoted_id(&self) -> Option<&ServerId> {
         match self.step() {
             Step::Promote { id, .. } | Step::Swap { id, .. } => Some(id),
             _ => None,
@@ -118,67 +117,74 @@ impl Case<'_> {
     }
 
     fn after(&self) -> Result<Configuration, String> {
-        self.step().apply(self.before()).map_err(|error| format!("{} cannot be done: {error}", self.step()))
+        self.step()
+            .apply(self.before())
+            .map_err(|error| format!("{} cannot be applied: {error}", self.step()))
     }
 
-    /// A5: only the leader of the run's own term acts, once it has committed an entry of that term, and on a configuration
-    /// that is committed and not joint (A4, A13).
-    fn fence(&self) -> Result<(), String> {
+    /// A5: a task acts only as the leader of its own term, after committing an entry in that term, and only on a
+    /// committed configuration that is not joint (A4, A13).
+    fn check_fencing(&self) -> Verdict {
         let view = &self.inputs.view;
-        let leads = view.is_leader && view.term == self.inputs.term && view.ready;
-        let settled = view.configuration_committed && !view.configuration.is_joint();
-        if leads && settled {
+        let is_ready_leader = view.is_leader && view.term == self.inputs.term && view.ready;
+        let is_stable = view.configuration_committed && !view.configuration.is_joint();
+        if is_ready_leader && is_stable {
             return Ok(());
         }
-        Err(format!("{} is decided in term {} of {view:?}", self.step(), self.inputs.term))
+        Err(format!("{} is decided by the task of term {}, with {view:?}", self.step(), self.inputs.term))
     }
 
-    fn switches(&self) -> Result<(), String> {
+    /// The settings and the round's mode allow the step.
+    fn check_enabled(&self) -> Verdict {
         let prune = self.inputs.mode == Mode::Prune;
-        let on = self.inputs.config.is_some() && (self.inputs.reconciliation_enabled || prune);
-        let clean = self.config.cleanup_dead_servers || prune || self.gone().is_none();
-        let due = self.inputs.mode != Mode::Watch;
-        if on && clean && due { Ok(()) } else { Err(format!("{} though that is switched off", self.step())) }
+        let enabled = self.inputs.config.is_some() && (self.inputs.reconciliation_enabled || prune);
+        let cleanup_allowed = self.config.cleanup_dead_servers || prune || self.removed_id().is_none();
+        let may_act = self.inputs.mode != Mode::Watch;
+        if enabled && cleanup_allowed && may_act {
+            Ok(())
+        } else {
+            Err(format!("{} is decided, but it is disabled", self.step()))
+        }
     }
 
-    /// A1: healthy voters are a quorum before and after, and no vote is taken below `min_quorum`.
-    fn quorum(&self) -> Result<(), String> {
+    /// A1: the healthy voters are a quorum before and after the step, and the voters do not drop below `min_quorum`.
+    fn check_quorum(&self) -> Verdict {
         let after = self.after()?;
-        let healthy = |id: &ServerId| self.watch.observed.is_healthy(id);
+        let healthy = |id: &ServerId| self.checks.observations.is_healthy(id);
         if !is_quorum(self.before(), healthy) || !is_quorum(&after, healthy) {
             let (step, reason) = (self.step(), &self.planned.reason);
-            return Err(format!("{step} ({reason}), though those healthy are no quorum of {after:?}"));
+            return Err(format!("{step} ({reason}) lacks a healthy quorum, before or after: {after:?}"));
         }
-        let fewer = after.voters_count() < self.before().voters_count();
-        if fewer && after.voters_count() < self.config.min_quorum {
+        let shrinks = after.voters_count() < self.before().voters_count();
+        if shrinks && after.voters_count() < self.config.min_quorum {
             return Err(format!("{} leaves fewer than {} voters", self.step(), self.config.min_quorum));
         }
         Ok(())
     }
 
-    /// A2: a healthy voter keeps its vote unless the policy, or an order, takes it, and the leader always does. Who is asked to lead is a
-    /// healthy voter.
-    fn healthy_stay(&self) -> Result<(), String> {
-        let about = self.gone().unwrap_or_else(|| self.id());
-        let healthy = self.watch.observed.is_healthy(about);
-        let drained = &self.inputs.hand.drained;
-        let ordered = match self.step() {
+    /// A2: only the policy or a drain demotes a healthy voter, and nothing demotes the leader. Leadership is
+    /// transferred only to a healthy voter.
+    fn check_healthy_voters_stay(&self) -> Verdict {
+        let subject = self.removed_id().unwrap_or_else(|| self.id());
+        let healthy = self.checks.observations.is_healthy(subject);
+        let drained = &self.inputs.overrides().drained;
+        let is_drain = match self.step() {
             Step::Transfer { .. } => drained.contains_key(&self.inputs.view.id),
             step => step.demoted_or_removed().is_some_and(|id| drained.contains_key(id)),
         };
         let by_policy = matches!(self.planned.reason, Reason::Policy { .. })
-            || (ordered && matches!(self.planned.reason, Reason::Drained { .. }));
-        let leads = self.step().demoted_or_removed() == Some(&self.inputs.view.id);
-        let votes = self.before().is_voter(about);
-        let wrong = leads
+            || (is_drain && matches!(self.planned.reason, Reason::Drained { .. }));
+        let demotes_leader = self.step().demoted_or_removed() == Some(&self.inputs.view.id);
+        let is_voter = self.before().is_voter(subject);
+        let violated = demotes_leader
             || match self.step() {
                 Step::Remove { .. } | Step::Swap { class: Some(_), .. } => healthy,
-                Step::Demote { id } => !(by_policy || self.is_hung(id)) || !votes,
-                Step::Transfer { .. } => !healthy || !votes || !(by_policy || self.evacuates()),
+                Step::Demote { id } => !(by_policy || self.is_hung(id)) || !is_voter,
+                Step::Transfer { .. } => !healthy || !is_voter || !(by_policy || self.leader_is_degraded()),
                 _ => false,
             };
-        if wrong {
-            Err(format!("{}, healthy: {healthy}, by policy: {by_policy}", self.step()))
+        if violated {
+            Err(format!("{} is not justified (healthy: {healthy}, by policy: {by_policy})", self.step()))
         } else {
             Ok(())
         }
@@ -188,18 +194,18 @@ impl Case<'_> {
     fn is_hung(&self, id: &ServerId) -> bool {
         let view = &self.inputs.view;
         let behind = view.stats.get(id).is_some_and(|stats| stats.last_index < view.last.index);
-        let runs =
+        let is_alive =
             self.inputs.known.servers.get(id).is_some_and(|known| known.node_status == NodeStatus::Alive);
         matches!(self.planned.reason, Reason::Hung { .. })
-            && runs
-            && (behind || !self.watch.observed.is_healthy(id))
+            && is_alive
+            && (behind || !self.checks.observations.is_healthy(id))
     }
 
-    /// Whether the leader gives up leadership as unhealthy, and its disk is in fact behind or followers cannot reach it; or
-    /// as a measured outlier.
-    fn evacuates(&self) -> bool {
+    /// Whether the transfer's reason is true: an unhealthy leader's disk is behind or its followers cannot reach it,
+    /// or the leader is marked as a latency outlier.
+    fn leader_is_degraded(&self) -> bool {
         let view = &self.inputs.view;
-        let behind = view.stats.get(&view.id).is_some_and(|own| own.last_index < view.last.index);
+        let behind = view.stats.get(&view.id).is_some_and(|stats| stats.last_index < view.last.index);
         let unreachable = self.inputs.witnesses.get(&view.id).is_some_and(|count| count.dead > count.alive);
         let marked = |known: &KnownServer| known.meta.contains_key("autopilot.latency.outlier-for");
         match self.planned.reason {
@@ -209,158 +215,183 @@ impl Case<'_> {
         }
     }
 
-    /// Whether it is back after autopilot took it out, and more may fail once it votes, with others like it.
-    fn is_missed(&self, id: &ServerId) -> bool {
-        let stones = &self.inputs.memory.tombstones;
-        let removed = |id: &ServerId| stones.get(id).is_some_and(|stone| stone.by == Actor::AUTOPILOT);
-        let waits = |member: &&Server| member.suffrage == Suffrage::Nonvoter;
-        let back = self.before().servers().iter().filter(waits);
-        let back = back.filter(|member| removed(&member.id) && self.watch.observed.is_healthy(&member.id));
+    /// Whether autopilot removed this server earlier, and promoting it (with other such servers) raises the failure
+    /// tolerance.
+    fn is_returned_and_needed(&self, id: &ServerId) -> bool {
+        let tombstones = &self.inputs.memory.tombstones;
+        let removed =
+            |id: &ServerId| tombstones.get(id).is_some_and(|tombstone| tombstone.by == Actor::AUTOPILOT);
+        let is_nonvoter = |member: &&Server| member.suffrage == Suffrage::Nonvoter;
+        let nonvoters = self.before().servers().iter().filter(is_nonvoter);
+        let returned =
+            nonvoters.filter(|member| removed(&member.id) && self.checks.observations.is_healthy(&member.id));
         let even = self.before().voters_count().is_multiple_of(2);
-        self.config.health.flap_limit > 0 && removed(id) && (even || back.count() > 1)
+        self.config.health.flap_limit > 0 && removed(id) && (even || returned.count() > 1)
     }
 
-    /// A3: a vote goes to a member that this run, and those before it by their ledgers, saw healthy in every look for the
-    /// whole time, or that is back and missed.
-    fn probation(&self) -> Result<(), String> {
-        let Some(id) = self.gains() else { return Ok(()) };
+    /// A3: a promoted server was healthy in every round of the stabilization time, counting inherited ledgers, unless
+    /// it has returned and is needed.
+    fn check_probation(&self) -> Verdict {
+        let Some(id) = self.promoted_id() else { return Ok(()) };
         let member = self.before().server(id);
         if member.is_none_or(|member| member.suffrage != Suffrage::Nonvoter) {
-            return Err(format!("{} is promoted without being a member that does not vote", id));
+            return Err(format!("{id} is promoted, but it is not a non-voting member"));
         }
-        let seen = self.watch.healthy_since(id, self.inputs.now);
+        let healthy_for = self.checks.healthy_duration(id, self.inputs.now);
         let required = self.config.server_stabilization_time;
-        if seen.is_some_and(|seen| seen >= required) || self.is_missed(id) {
+        if healthy_for.is_some_and(|healthy_for| healthy_for >= required) || self.is_returned_and_needed(id) {
             return Ok(());
         }
-        Err(format!("{id} is promoted after {seen:?} of health, not {required:?}"))
+        Err(format!("{id} is promoted after being healthy for {healthy_for:?}, but {required:?} is required"))
     }
 
-    fn left_on_purpose(&self) -> bool {
-        let known = self.gone().and_then(|id| self.inputs.known.servers.get(id));
+    fn has_left(&self) -> bool {
+        let known = self.removed_id().and_then(|id| self.inputs.known.servers.get(id));
         known.is_some_and(|known| known.node_status == NodeStatus::Left)
     }
 
-    /// How long a member must be dead.
-    fn required(&self, id: &ServerId) -> Duration {
+    /// How long a member must be dead before it is removed.
+    fn grace_period(&self, id: &ServerId) -> Duration {
         let removal = &self.config.removal;
-        let ordinary = self.config.server_stabilization_time;
-        let nonvoter = removal.nonvoter_after.unwrap_or(ordinary);
+        let default = self.config.server_stabilization_time;
+        let nonvoter = removal.nonvoter_after.unwrap_or(default);
         match self.before().is_voter(id) {
-            true => removal.voter_after.unwrap_or(ordinary),
+            true => removal.voter_after.unwrap_or(default),
             false => nonvoter.min(removal.replica_after.unwrap_or(nonvoter)),
         }
     }
 
-    /// A3 for removals (A03, A08): nobody goes that was healthy, or answered the leader, within the time, unless it left.
-    fn grace(&self) -> Result<(), String> {
-        let asked = self.inputs.mode == Mode::Prune || self.left_on_purpose();
-        let (Some(id), false) = (self.gone(), asked) else { return Ok(()) };
-        let required = self.required(id);
-        let Some(member) = self.watch.observed.members.get(id) else {
-            return Err(format!("{id} is removed and was never looked at"));
+    /// A3 for removals (A03, A08): a removed server was neither healthy nor in contact with the leader during the grace
+    /// period, unless it left.
+    fn check_grace_period(&self) -> Verdict {
+        let exempt = self.inputs.mode == Mode::Prune || self.has_left();
+        let (Some(id), false) = (self.removed_id(), exempt) else { return Ok(()) };
+        let required = self.grace_period(id);
+        let Some(member) = self.checks.observations.members.get(id) else {
+            return Err(format!("{id} is removed, but was never observed"));
         };
         let ago = |at: Time| self.inputs.now.since(at);
-        let down = member.unhealthy_since.map_or(Duration::ZERO, ago);
-        let silent = member.answered_at.map_or(Duration::MAX, ago);
-        // What is doubtful counts as healthy here, and may count as bad there.
-        if down + self.inputs.stats_age_max * 2 >= required && silent >= required {
+        let unhealthy_for = member.unhealthy_since.map_or(Duration::ZERO, ago);
+        let silent_for = member.last_contact.map_or(Duration::MAX, ago);
+        // A server in doubt counts as healthy here, but the library may already count it as unhealthy.
+        if unhealthy_for + self.inputs.stats_age_max * 2 >= required && silent_for >= required {
             return Ok(());
         }
         Err(format!(
-            "{id} is removed after {down:?} of bad health and {silent:?} of silence, not {required:?}"
+            "{id} is removed within {required:?}: unhealthy for {unhealthy_for:?}, silent for {silent_for:?}"
         ))
     }
 
-    /// A6: no promotion and no removal costs tolerance.
-    fn keeps_tolerance(&self) -> Result<(), String> {
+    /// A6: no promotion or removal lowers the failure tolerance.
+    fn check_tolerance(&self) -> Verdict {
         if !matches!(self.step(), Step::Promote { .. } | Step::Remove { .. } | Step::Swap { .. }) {
             return Ok(());
         }
-        let (before, after) =
-            (self.watch.observed.tolerance(self.before()), self.watch.observed.tolerance(&self.after()?));
+        let (before, after) = (
+            self.checks.observations.tolerance(self.before()),
+            self.checks.observations.tolerance(&self.after()?),
+        );
         if after >= before {
             return Ok(());
         }
-        Err(format!("{} takes the tolerance from {before} to {after}", self.step()))
+        Err(format!("{} lowers the failure tolerance from {before} to {after}", self.step()))
     }
 
-    /// A12: whoever removes the silent has heard from a quorum all the time, but for the first moments in office.
-    fn contact(&self) -> Result<(), String> {
-        let Some(gone) = self.gone() else { return Ok(()) };
-        let required = match self.inputs.mode == Mode::Prune || self.left_on_purpose() {
+    /// A12: a leader that removes a server has had quorum contact throughout the grace period, apart from the start of
+    /// its term.
+    fn check_quorum_contact(&self) -> Verdict {
+        let Some(removed_id) = self.removed_id() else { return Ok(()) };
+        let required = match self.inputs.mode == Mode::Prune || self.has_left() {
             true => Duration::ZERO,
-            false => self.required(gone),
+            false => self.grace_period(removed_id),
         };
-        let since = self.watch.observed.quorum_since;
-        let at_first = self.inputs.stats_age_max;
-        if since.is_some_and(|since| self.inputs.now.since(since) + at_first >= required) {
+        let since = self.checks.observations.quorum_since;
+        let slack = self.inputs.stats_age_max;
+        if since.is_some_and(|since| self.inputs.now.since(since) + slack >= required) {
             return Ok(());
         }
-        Err(format!("{}, though the leader hears a quorum since {since:?} only", self.step()))
+        Err(format!("{}, but the leader has had quorum contact only since {since:?}", self.step()))
     }
 
-    /// A13: the step that failed last waits, unless it is a repair while a voter is unhealthy.
-    fn cool_down(&self, state: &State) -> Result<(), String> {
+    /// A13: the last failed step is not retried during its cool-down, unless it is a repair while a voter is unhealthy.
+    fn check_cool_down(&self, state: &State) -> Verdict {
         if is_repair(state, self.step()) && state.healthy_voters_count() < state.voters.len() {
             return Ok(());
         }
-        let failed = self.watch.failed.as_ref();
-        match failed.filter(|(step, until)| step == self.step() && *until > self.inputs.now) {
-            Some((step, until)) => Err(format!("{step} again at {}, not at {until}", self.inputs.now)),
+        let last_failure = self.checks.last_failure.as_ref();
+        match last_failure.filter(|(step, until)| step == self.step() && *until > self.inputs.now) {
+            Some((step, until)) => Err(format!("{step} is retried at {}, before {until}", self.inputs.now)),
             None => Ok(()),
         }
     }
 
-    /// A14: what nobody knows proves nothing.
-    fn unknown(&self) -> Result<(), String> {
+    /// A14: an unknown node status justifies neither a removal nor a promotion.
+    fn check_node_status(&self) -> Verdict {
         let known = &self.inputs.known;
         let status = |id: &ServerId| known.servers.get(id).map(|server| server.node_status);
-        let doubtful = !self.watch.answered
+        let unreliable = !self.checks.application_responded
             || known.error.is_some()
             || !known.servers.contains_key(&self.inputs.view.id);
-        let lives = |id| matches!(status(id), Some(NodeStatus::Unknown | NodeStatus::Alive));
-        let wrong = self.gone().is_some_and(|id| doubtful || lives(id))
-            || self.gains().is_some_and(|id| status(id) != Some(NodeStatus::Alive));
-        if wrong { Err(format!("{}, {:?}: {:?}", self.step(), known.error, known.servers)) } else { Ok(()) }
+        let may_be_alive = |id| matches!(status(id), Some(NodeStatus::Unknown | NodeStatus::Alive));
+        let violated = self.removed_id().is_some_and(|id| unreliable || may_be_alive(id))
+            || self.promoted_id().is_some_and(|id| status(id) != Some(NodeStatus::Alive));
+        if violated {
+            Err(format!(
+                "{} is not justified by the node status (error: {:?}): {:?}",
+                self.step(),
+                known.error,
+                known.servers
+            ))
+        } else {
+            Ok(())
+        }
     }
 
-    /// A9: configurations only move forward under a run.
-    fn forward(&self) -> Result<(), String> {
-        let now = self.inputs.view.configuration_index;
-        if now >= self.watch.decided_on {
+    /// A9: a task never decides on an older configuration than before.
+    fn check_configuration_index(&self) -> Verdict {
+        let index = self.inputs.view.configuration_index;
+        if index >= self.checks.decided_index {
             return Ok(());
         }
-        Err(format!("{} is decided on {now}, after one on {}", self.step(), self.watch.decided_on))
+        Err(format!(
+            "{} is decided on configuration {index}, after a step on {}",
+            self.step(),
+            self.checks.decided_index
+        ))
     }
 
-    /// A11: one pass removes fewer than half of the voters that it began with.
-    fn budget(&self) -> Result<(), String> {
-        let votes = |id: &ServerId| self.before().is_voter(id);
-        if !matches!(self.step(), Step::Remove { id, .. } if votes(id)) {
+    /// A11: one pass removes fewer than half of its initial voters.
+    fn check_removal_budget(&self) -> Verdict {
+        let is_voter = |id: &ServerId| self.before().is_voter(id);
+        if !matches!(self.step(), Step::Remove { id, .. } if is_voter(id)) {
             return Ok(());
         }
-        let pass = &self.watch.pass;
-        if pass.removed < pass.voters.saturating_sub(1) / 2 {
+        let removal_pass = &self.checks.removal_pass;
+        if removal_pass.removed < removal_pass.voters.saturating_sub(1) / 2 {
             return Ok(());
         }
-        Err(format!("{}, after {} of {} voters in one pass", self.step(), pass.removed, pass.voters))
+        Err(format!(
+            "{}, after removing {} of {} voters in one pass",
+            self.step(),
+            removal_pass.removed,
+            removal_pass.voters
+        ))
     }
 }
 
-/// A15: the reported tolerance is not above what the looks show, and the quorum is that of the configuration.
-fn tolerance(watch: &Watch, inputs: &Inputs, round: &Round) -> Result<(), String> {
+/// A15: the reported tolerance does not exceed the observed one, and the reported quorum is the configuration's.
+fn check_reported_tolerance(checks: &TaskChecks, inputs: &Inputs, round: &Round) -> Verdict {
     let configuration = &inputs.view.configuration;
     if configuration.is_joint() {
         return Ok(());
     }
-    let shown = watch.observed.tolerance(configuration);
+    let observed = checks.observations.tolerance(configuration);
     let state = &round.state;
-    if state.failure_tolerance > shown
+    if state.failure_tolerance > observed
         || (state.quorum != configuration.quorum() && !configuration.is_empty())
     {
         return Err(format!(
-            "tolerance {} and quorum {} are reported, the looks show {shown} and {}",
+            "tolerance {} and quorum {} are reported, but {observed} and {} were observed",
             state.failure_tolerance,
             state.quorum,
             configuration.quorum()
@@ -369,40 +400,41 @@ fn tolerance(watch: &Watch, inputs: &Inputs, round: &Round) -> Result<(), String
     Ok(())
 }
 
-/// A16: the same round again, and one with the members in another order, decide the same.
+/// A16: rerunning the round gives the same result, and reordering the members gives the same step.
 ///
 /// # Errors
-/// Another decision.
-pub fn repeats(inputs: &Inputs, round: &Round, promoter: &dyn Promoter) -> Found {
-    let again = Round::run(inputs, promoter);
-    let mut turned = inputs.clone();
-    let view = &mut turned.view;
+/// The results differ.
+pub fn check_determinism(inputs: &Inputs, round: &Round, promoter: &dyn Promoter) -> NamedVerdict {
+    let rerun = Round::run(inputs, promoter);
+    let mut reordered_inputs = inputs.clone();
+    let view = &mut reordered_inputs.view;
     let (servers, outgoing) = (view.configuration.servers(), view.configuration.outgoing());
     let reversed = |list: &[Server]| list.iter().rev().cloned().collect::<Vec<_>>();
     view.configuration = Configuration::joint(reversed(servers), reversed(outgoing));
-    let other = Round::run(&turned, promoter);
-    if again == *round && other.plan.step == round.plan.step {
+    let reordered = Round::run(&reordered_inputs, promoter);
+    if rerun == *round && reordered.plan.step == round.plan.step {
         return Ok(());
     }
-    Err(("a16_pure", format!("{:?}, {:?}, {:?}", round.plan.step, again.plan.step, other.plan.step)))
+    let (original, rerun, reordered) = (&round.plan.step, &rerun.plan.step, &reordered.plan.step);
+    Err(("a16_pure", format!("the rounds differ: {original:?}, rerun {rerun:?}, reordered {reordered:?}")))
 }
 
-/// A7: with nothing else happening, each member changes so often at most, two changes come on top, and then nothing.
+/// A7: without new events, a dry run ends within `steps_per_server` steps per member, plus two.
 ///
 /// # Errors
-/// More, or no end.
-pub fn comes_to_rest(inputs: &Inputs, promoter: &dyn Promoter, each: usize) -> Found {
-    // To whom a snapshot is on its way is joining for as long as it is, which on paper has no end.
+/// It takes more steps, or does not end.
+pub fn check_convergence(inputs: &Inputs, promoter: &dyn Promoter, steps_per_server: usize) -> NamedVerdict {
+    // A server that is receiving a snapshot counts as joining, and in a dry run the snapshot never arrives.
     if !inputs.view.installing.is_empty() {
         return Ok(());
     }
-    let proposal = DryRunPlan::compute(inputs, promoter);
+    let dry_run = DryRunPlan::compute(inputs, promoter);
     let members = inputs.view.configuration.servers().len();
-    let moves = proposal.steps.iter().any(|step| matches!(step.planned.step, Step::Transfer { .. }));
-    if proposal.steps.len() <= members * each + 2 && (proposal.complete || moves) {
+    let transfers = dry_run.steps.iter().any(|step| matches!(step.planned.step, Step::Transfer { .. }));
+    if dry_run.steps.len() <= members * steps_per_server + 2 && (dry_run.complete || transfers) {
         return Ok(());
     }
-    let waits: Vec<String> =
+    let decisions: Vec<String> =
         Round::run(inputs, promoter).plan.decisions.iter().map(ToString::to_string).collect();
-    Err(("a7_rest", format!("{members} members, and no end: {proposal} {waits:?}")))
+    Err(("a7_rest", format!("the dry run with {members} members does not converge: {dry_run} {decisions:?}")))
 }

@@ -1,5 +1,5 @@
-//! What the ready-made policies promise, counted anew from what a round showed: [`Seen::judge`] for every step,
-//! [`Seen::at_rest`] for where it all ends.
+//! The guarantees of the built-in policies, recomputed from a round's state. [`PolicyView::check_step`] checks every
+//! step, and [`PolicyView::check_converged`] the final state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,16 +10,16 @@ use promoter_plugins::{Policies, ReadReplicas, Selector, UpgradeMode};
 
 use crate::check::Verdict;
 
-/// What a round showed, and the policies that it was decided with.
+/// A round's state, and the policies that it was decided with.
 #[derive(Clone, Copy, Debug)]
-pub struct Seen<'a> {
+pub struct PolicyView<'a> {
     /// The policies.
     pub policies: &'a Policies,
     /// The state.
     pub state: &'a State,
-    /// The orders that stand.
-    pub hand: &'a Overrides,
-    /// The fewest voters that are configured.
+    /// The operator overrides in force.
+    pub overrides: &'a Overrides,
+    /// The configured minimum number of voters.
     pub min_quorum: usize,
 }
 
@@ -39,47 +39,48 @@ fn subsets<'a>(servers: &[&'a ServerState], size: usize) -> Vec<Vec<&'a ServerSt
     all
 }
 
-impl<'a> Seen<'a> {
+impl<'a> PolicyView<'a> {
     fn is_replica(&self, server: &ServerState) -> bool {
         self.policies.read_replicas && server.meta.contains_key(ReadReplicas::META_KEY)
     }
 
-    /// Who may vote.
-    fn ordinary(self) -> impl Iterator<Item = &'a ServerState> {
+    /// The servers that are not read replicas.
+    fn non_replicas(self) -> impl Iterator<Item = &'a ServerState> {
         self.state.servers.values().filter(move |server| !self.is_replica(server))
     }
 
-    /// Whether it keeps its vote as far as health and orders go.
-    fn lasts(&self, server: &ServerState) -> bool {
-        let maintains = |window: &MaintenanceWindow| {
+    /// Whether its health and the overrides allow the server to keep a vote.
+    fn can_keep_vote(&self, server: &ServerState) -> bool {
+        let covers = |window: &MaintenanceWindow| {
             window.is_open(self.state.at) && window.server.as_ref() == Some(&server.id)
         };
-        let maintained = self.hand.windows.iter().any(maintains);
-        let works = server.health.healthy || server.is_leader() || maintained;
-        works && !self.hand.drained.contains_key(&server.id)
+        let in_maintenance = self.overrides.windows.iter().any(covers);
+        let available = server.health.healthy || server.is_leader() || in_maintenance;
+        available && !self.overrides.drained.contains_key(&server.id)
     }
 
-    /// The voters that count, without this one.
+    /// The voters that can keep their vote, except `without`.
     fn voters(self, without: Option<&'a ServerId>) -> impl Iterator<Item = &'a ServerState> {
         let counts = move |server: &&ServerState| server.is_voter() && Some(&server.id) != without;
-        self.ordinary().filter(counts).filter(move |server| self.lasts(server))
+        self.non_replicas().filter(counts).filter(move |server| self.can_keep_vote(server))
     }
 
-    /// Who could vote once everybody is stable.
-    fn able(self) -> impl Iterator<Item = &'a ServerState> {
-        let free = move |id| !self.hand.is_blocked(id, self.state.at);
-        self.ordinary().filter(move |server| {
-            self.lasts(server) && (server.is_voter() || (server.health.healthy && free(&server.id)))
+    /// The servers that could vote once all are stable.
+    fn eligible(self) -> impl Iterator<Item = &'a ServerState> {
+        let is_free = move |id| !self.overrides.is_blocked(id, self.state.at);
+        self.non_replicas().filter(move |server| {
+            self.can_keep_vote(server)
+                && (server.is_voter() || (server.health.healthy && is_free(&server.id)))
         })
     }
 
-    /// In which domains it lies, the smallest last. One that does not say so is alone in its domain.
+    /// The server's failure domains, largest first. A server without the tag is alone in its domain.
     fn domains(&self, server: &ServerState) -> Vec<String> {
-        let place = |key: &str| server.meta.get(key).cloned().unwrap_or_else(|| server.id.to_string());
+        let tag_value = |key: &str| server.meta.get(key).cloned().unwrap_or_else(|| server.id.to_string());
         let levels = self.policies.spread.iter().flat_map(|spread| &spread.levels);
         let mut path = String::new();
         let spread = levels.map(|key| {
-            path = format!("{path}/{key} {}", place(key));
+            path = format!("{path}/{key} {}", tag_value(key));
             path.clone()
         });
         spread.collect()
@@ -90,18 +91,18 @@ impl<'a> Seen<'a> {
         Some(server.meta.get(key).cloned().unwrap_or_else(|| server.id.to_string()))
     }
 
-    /// How many should vote; `None`: all who can.
+    /// The target number of voters; `None` if every eligible server should vote.
     fn size(&self) -> Option<usize> {
-        let zones: BTreeSet<String> = self.ordinary().filter_map(|server| self.zone(server)).collect();
-        let wished = match (self.policies.target, zones.len()) {
+        let zones: BTreeSet<String> = self.non_replicas().filter_map(|server| self.zone(server)).collect();
+        let target = match (self.policies.target, zones.len()) {
             (Some(target), _) => target,
             (None, 0) => self.policies.spread.as_ref().map(|_| 5)?,
             (None, zones) => zones.max(3),
         };
-        Some(wished.max(self.min_quorum) | 1)
+        Some(target.max(self.min_quorum) | 1)
     }
 
-    /// The middle number, which alone changes.
+    /// The minor version, the only part that the simulator changes.
     fn version(&self, server: &ServerState) -> Option<u32> {
         let tag = self.policies.upgrade.as_ref()?.tag.as_ref();
         let text = tag.map_or(&*server.version, |key| server.meta.get(key).map_or("", String::as_str));
@@ -116,13 +117,13 @@ impl<'a> Seen<'a> {
         self.version(server) == self.newest()
     }
 
-    fn is_upgraded(&self, mode: UpgradeMode) -> bool {
-        let differ = self.state.servers.values().any(|server| !self.is_new(server));
-        differ && self.policies.upgrade.as_ref().is_some_and(|upgrade| upgrade.mode == mode)
+    fn is_upgrading(&self, mode: UpgradeMode) -> bool {
+        let mixed_versions = self.state.servers.values().any(|server| !self.is_new(server));
+        mixed_versions && self.policies.upgrade.as_ref().is_some_and(|upgrade| upgrade.mode == mode)
     }
 
-    /// How many voters lie in each domain, and how many in each zone.
-    fn crowds(&self, voters: &[&ServerState]) -> (BTreeMap<String, usize>, BTreeMap<String, usize>) {
+    /// The number of voters in each domain, and in each zone.
+    fn placement(&self, voters: &[&ServerState]) -> (BTreeMap<String, usize>, BTreeMap<String, usize>) {
         let (mut domains, mut zones) = (BTreeMap::new(), BTreeMap::new());
         for voter in voters {
             self.domains(voter).into_iter().for_each(|domain| *domains.entry(domain).or_default() += 1);
@@ -131,20 +132,20 @@ impl<'a> Seen<'a> {
         (domains, zones)
     }
 
-    /// Judges a step: no healthy voter is replaced by an equal one, none loses its vote without a cause, no vote goes to a read
-    /// replica, and leadership settles before it moves.
+    /// Checks a step: no healthy voter is replaced by an equivalent one or demoted without cause, no read replica is
+    /// promoted, and leadership settles before it moves.
     ///
     /// # Errors
-    /// What is broken.
-    pub fn judge(&self, planned: &PlannedStep) -> Verdict {
+    /// The violated guarantee.
+    pub fn check_step(&self, planned: &PlannedStep) -> Verdict {
         let verdict = match &planned.step {
-            Step::Promote { id, .. } => self.gains(id, None),
-            Step::Swap { id, out, .. } => self.gains(id, Some(out)),
-            Step::Demote { id } if matches!(planned.reason, Reason::Policy { .. }) => self.loses(id),
-            Step::Transfer { .. } => self.moves(&planned.reason),
+            Step::Promote { id, .. } => self.check_promotion(id, None),
+            Step::Swap { id, out, .. } => self.check_promotion(id, Some(out)),
+            Step::Demote { id } if matches!(planned.reason, Reason::Policy { .. }) => self.check_demotion(id),
+            Step::Transfer { .. } => self.check_transfer(&planned.reason),
             Step::Demote { .. } | Step::Remove { .. } => Ok(()),
         };
-        verdict.map_err(|why| format!("{}, though {why}: {}", planned.step, self.summary()))
+        verdict.map_err(|problem| format!("{}, but {problem}: {}", planned.step, self.summary()))
     }
 
     /// The members and the policy's status in one line.
@@ -170,58 +171,61 @@ impl<'a> Seen<'a> {
         format!("{}; size {:?}; {:?}", members.join(", "), self.size(), details.collect::<BTreeMap<_, _>>())
     }
 
-    fn gains(&self, id: &ServerId, out: Option<&ServerId>) -> Verdict {
-        let Some(newcomer) = self.state.server(id) else { return Ok(()) };
-        if self.is_replica(newcomer) {
+    fn check_promotion(&self, id: &ServerId, out: Option<&ServerId>) -> Verdict {
+        let Some(promoted) = self.state.server(id) else { return Ok(()) };
+        if self.is_replica(promoted) {
             return Err("it is a read replica".to_owned());
         }
         let voters: Vec<&ServerState> = self.voters(out).collect();
         let Some(size) = self.size().filter(|size| voters.len() >= *size) else { return Ok(()) };
-        let (domains, zones) = self.crowds(&voters);
-        let alone = self.zone(newcomer).and_then(|zone| zones.get(&zone)).copied().unwrap_or_default();
-        let better = zones.values().any(|crowd| *crowd > alone + 1)
-            || domains.values().any(|crowd| *crowd > (size - 1) / 2);
-        if better || self.is_upgraded(UpgradeMode::BlueGreen) {
+        let (domains, zones) = self.placement(&voters);
+        let zone_voters = self.zone(promoted).and_then(|zone| zones.get(&zone)).copied().unwrap_or_default();
+        let improves_placement = zones.values().any(|count| *count > zone_voters + 1)
+            || domains.values().any(|count| *count > (size - 1) / 2);
+        if improves_placement || self.is_upgrading(UpgradeMode::BlueGreen) {
             return Ok(());
         }
-        Err(format!("{size} healthy ones vote, as well placed as with it"))
+        Err(format!("there are already {size} healthy voters, and it does not improve their placement"))
     }
 
-    fn loses(&self, id: &ServerId) -> Verdict {
-        let Some(loser) = self.state.server(id).filter(|loser| self.lasts(loser)) else { return Ok(()) };
-        if self.is_replica(loser) {
+    fn check_demotion(&self, id: &ServerId) -> Verdict {
+        let Some(demoted) = self.state.server(id).filter(|demoted| self.can_keep_vote(demoted)) else {
+            return Ok(());
+        };
+        if self.is_replica(demoted) {
             return Ok(());
         }
         let voters = self.voters(None).count();
-        if self.is_upgraded(UpgradeMode::BlueGreen) && !self.is_new(loser) {
-            self.is_replaced().or_else(|why| if self.is_surplus(loser) { Ok(()) } else { Err(why) })?;
+        if self.is_upgrading(UpgradeMode::BlueGreen) && !self.is_new(demoted) {
+            self.check_replaced()
+                .or_else(|problem| if self.is_surplus(demoted) { Ok(()) } else { Err(problem) })?;
         } else if self.size().is_none_or(|size| voters <= size) {
-            return Err(format!("it is healthy, and {voters} are not too many"));
+            return Err(format!("it is healthy, and {voters} voters do not exceed the target"));
         }
         let (before, after) = (self.tolerance(None), self.tolerance(Some(id)));
-        if after < before.min(self.tolerance_in_the_end()) {
-            return Err(format!("{after} may fail then, and {before} before"));
+        if after < before.min(self.final_tolerance()) {
+            return Err(format!("the failure tolerance drops from {before} to {after}"));
         }
         Ok(())
     }
 
-    /// Whether an old voter goes for another reason than the upgrade: the old voters alone exceed the wanted number, or all
-    /// voters do and this one shares a failure domain with another.
-    fn is_surplus(&self, loser: &ServerState) -> bool {
+    /// Whether an old voter is demoted for a reason other than the upgrade: the old voters alone exceed the target, or
+    /// all voters do and this one shares a failure domain with another.
+    fn is_surplus(&self, demoted: &ServerState) -> bool {
         let Some(size) = self.size() else { return false };
         let voters: Vec<&ServerState> = self.voters(None).collect();
         let old = voters.iter().filter(|voter| !self.is_new(voter)).count();
-        let (domains, zones) = self.crowds(&voters);
-        let crowded = self.zone(loser).is_some_and(|zone| zones[&zone] > 1)
-            || self.domains(loser).iter().any(|domain| domains[domain] > 1);
+        let (domains, zones) = self.placement(&voters);
+        let crowded = self.zone(demoted).is_some_and(|zone| zones[&zone] > 1)
+            || self.domains(demoted).iter().any(|domain| domains[domain] > 1);
         old > size || (voters.len() == size + 1 && crowded)
     }
 
-    /// Whether the voters of the newest version are as many as those of others and lie in as many zones, and one of them has
-    /// been healthy for as long as the first one must.
-    fn is_replaced(&self) -> Verdict {
+    /// Checks that the new-version voters match the old ones in number and in zones, and that one of them has been
+    /// healthy for the canary period.
+    fn check_replaced(&self) -> Verdict {
         let (new, old): (Vec<_>, Vec<_>) = self.voters(None).partition(|voter| self.is_new(voter));
-        let zones = |voters: &[&ServerState]| self.crowds(voters).1.len();
+        let zones = |voters: &[&ServerState]| self.placement(voters).1.len();
         let soak = self.policies.upgrade.as_ref().and_then(|upgrade| upgrade.canary).unwrap_or_default();
         let soaked = new.iter().any(|voter| self.state.at.since(voter.health.stable_since) >= soak);
         let needed = old.len().min(self.size().unwrap_or(old.len()));
@@ -238,162 +242,179 @@ impl<'a> Seen<'a> {
         healthy.saturating_sub(voters.len() / 2 + 1)
     }
 
-    /// Judges that this server is said to be the next to restart.
+    /// Checks that this server can safely be the next to restart in a rolling upgrade.
     ///
     /// # Errors
-    /// What speaks against it.
-    pub fn may_restart(&self, id: &ServerId) -> Verdict {
-        let wished = self.policies.upgrade.as_ref().map_or(0, |upgrade| upgrade.tolerance);
-        let (votes, tolerance) = (self.state.voters.contains(id), self.tolerance(None));
-        let ill = self.state.servers.values().find(|server| !server.health.healthy);
-        if ill.is_some() || (votes && tolerance <= wished) || self.state.leader.as_ref() == Some(id) {
-            return Err(format!("{id} may restart while {tolerance} may fail, and {ill:?} is away"));
+    /// A server is unhealthy, or this one is the leader or a needed voter.
+    pub fn check_restart(&self, id: &ServerId) -> Verdict {
+        let required = self.policies.upgrade.as_ref().map_or(0, |upgrade| upgrade.tolerance);
+        let (is_voter, tolerance) = (self.state.voters.contains(id), self.tolerance(None));
+        let unhealthy = self.state.servers.values().find(|server| !server.health.healthy);
+        if unhealthy.is_some()
+            || (is_voter && tolerance <= required)
+            || self.state.leader.as_ref() == Some(id)
+        {
+            return Err(format!(
+                "{id} is told to restart, with failure tolerance {tolerance}; unhealthy: {unhealthy:?}"
+            ));
         }
         Ok(())
     }
 
-    /// Whether a rolling upgrade rightly waits: a voter that restarts would be missed.
+    /// Whether a rolling upgrade is right to wait, because no server can be spared.
     #[must_use]
-    pub fn needs_everybody(&self) -> bool {
+    pub fn upgrade_must_wait(&self) -> bool {
         let Some(upgrade) = &self.policies.upgrade else { return false };
-        let ill = self.state.servers.values().any(|server| !server.health.healthy);
-        upgrade.mode == UpgradeMode::Rolling && (ill || self.tolerance(None) <= upgrade.tolerance)
+        let unhealthy = self.state.servers.values().any(|server| !server.health.healthy);
+        upgrade.mode == UpgradeMode::Rolling && (unhealthy || self.tolerance(None) <= upgrade.tolerance)
     }
 
-    fn moves(&self, reason: &Reason) -> Verdict {
+    fn check_transfer(&self, reason: &Reason) -> Verdict {
         let Reason::Policy { text, .. } = reason else { return Ok(()) };
         let Some(leader) = self.policies.leader.as_ref().filter(|_| text.starts_with("leader:")) else {
             return Ok(());
         };
-        let led = self.state.at.since(self.state.first_state_at);
-        if led < leader.settle { Err(format!("the leader has led for {led:?} only")) } else { Ok(()) }
+        let tenure = self.state.at.since(self.state.first_state_at);
+        if tenure < leader.settle { Err(format!("the leader has led for only {tenure:?}")) } else { Ok(()) }
     }
 
-    /// How many voters may fail at the end of the way that demotions are part of: those who stay are there already.
-    fn tolerance_in_the_end(&self) -> usize {
-        let upgraded = self.is_upgraded(UpgradeMode::BlueGreen);
+    /// The failure tolerance after all pending demotions. The voters that stay have been promoted already.
+    fn final_tolerance(&self) -> usize {
+        let upgraded = self.is_upgrading(UpgradeMode::BlueGreen);
         let stay = self.voters(None).filter(|voter| !upgraded || self.is_new(voter)).count();
         self.size().map_or(stay, |size| stay.min(size)).saturating_sub(1) / 2
     }
 
-    /// Whether there are as many servers of the newest version as of others, in as many domains of each kind.
+    /// Whether the new-version servers match the old ones in number, and in domains of each kind.
     #[must_use]
     pub fn can_take_over(&self) -> bool {
-        let (new, old): (Vec<_>, Vec<_>) = self.able().partition(|server| self.is_new(server));
-        let old_votes = old.iter().any(|server| server.is_voter());
-        let voters = if old_votes { self.voters(None).count() } else { 0 };
+        let (new, old): (Vec<_>, Vec<_>) = self.eligible().partition(|server| self.is_new(server));
+        let has_old_voters = old.iter().any(|server| server.is_voter());
+        let voters = if has_old_voters { self.voters(None).count() } else { 0 };
         // A takeover must not lower the number of voters that the cluster had, nor go below the minimum.
-        let had = self.state.stable_size.unwrap_or_default().min(voters);
-        let needed = if old.len() > 1 { old.len().max(3) } else { 1 }.max(had).max(self.min_quorum);
+        let previous_size = self.state.stable_size.unwrap_or_default().min(voters);
+        let needed = if old.len() > 1 { old.len().max(3) } else { 1 }.max(previous_size).max(self.min_quorum);
         new.len() >= needed && self.is_as_spread(&new, &old)
     }
 
     /// Whether every set of old voters has a set of new ones in as many domains of each kind.
     ///
-    /// [`Seen::can_take_over`] does not imply this: where zones and regions overlap, four servers can cover three of each although
-    /// no three of them do.
+    /// [`Self::can_take_over`] does not imply this: where zones and regions overlap, four servers can cover three of
+    /// each although no three of them do.
     #[must_use]
     pub fn has_successors(&self) -> bool {
         let Some(size) = self.size() else { return true };
-        let (new, old): (Vec<_>, Vec<_>) = self.able().partition(|server| self.is_new(server));
+        let (new, old): (Vec<_>, Vec<_>) = self.eligible().partition(|server| self.is_new(server));
         let successors = subsets(&new, size);
         subsets(&old, size).iter().all(|old| successors.iter().any(|new| self.is_as_spread(new, old)))
     }
 
     /// Whether `servers` lie in as many domains of each kind as `others`.
     fn is_as_spread(&self, servers: &[&ServerState], others: &[&ServerState]) -> bool {
-        let reach = |servers: &[&ServerState]| {
-            let (domains, zones) = self.crowds(servers);
+        let coverage = |servers: &[&ServerState]| {
+            let (domains, zones) = self.placement(servers);
             let on_level = |level| domains.keys().filter(|path| path.matches('/').count() == level).count();
             let levels = self.policies.spread.as_ref().map_or(0, |spread| spread.levels.len());
             (1..=levels).map(on_level).chain([zones.len()]).collect::<Vec<_>>()
         };
-        reach(servers).into_iter().zip(reach(others)).all(|(own, other)| own >= other)
+        coverage(servers).into_iter().zip(coverage(others)).all(|(own, other)| own >= other)
     }
 
-    /// Whether the votes and the leadership are where the policies want them.
+    /// Checks that the voters and the leader are placed as the policies require.
     ///
     /// # Errors
-    /// What is not.
-    pub fn at_rest(&self) -> Verdict {
-        let able: Vec<&ServerState> = self.able().collect();
-        if able.is_empty() {
+    /// The first difference.
+    pub fn check_converged(&self) -> Verdict {
+        let eligible: Vec<&ServerState> = self.eligible().collect();
+        if eligible.is_empty() {
             return Ok(());
         }
-        let told = |sentence: String| Err(format!("{sentence}: {}", self.summary()));
+        let fail = |message: String| Err(format!("{message}: {}", self.summary()));
         let replica = self.state.servers.values().find(|server| server.is_voter() && self.is_replica(server));
         if let Some(replica) = replica.filter(|_| self.state.voters.len() > self.min_quorum.max(2)) {
-            return told(format!("{} is a read replica and votes", replica.id));
+            return fail(format!("{} is a read replica, but votes", replica.id));
         }
-        if self.is_upgraded(UpgradeMode::BlueGreen) {
-            let in_place = able.iter().all(|server| server.is_voter());
+        if self.is_upgrading(UpgradeMode::BlueGreen) {
+            let in_place = eligible.iter().all(|server| server.is_voter());
             let old =
                 self.state.voters.iter().find(|id| self.state.server(id).is_some_and(|s| !self.is_new(s)));
             return match old.filter(|_| !in_place && self.can_take_over()) {
-                Some(old) => told(format!("{old} runs an old version and votes")),
+                Some(old) => fail(format!("{old} runs an old version, but votes")),
                 None => Ok(()),
             };
         }
         let voters: Vec<&ServerState> = self.voters(None).collect();
-        let right = match self.size() {
-            Some(size) if able.len() >= size => voters.len() == size,
-            // The last of an even number adds nothing.
-            Some(_) if able.len().is_multiple_of(2) => voters.len() + 1 >= able.len(),
-            _ => voters.len() == able.len(),
+        let size_is_correct = match self.size() {
+            Some(size) if eligible.len() >= size => voters.len() == size,
+            // An even number of voters tolerates no more failures than one fewer.
+            Some(_) if eligible.len().is_multiple_of(2) => voters.len() + 1 >= eligible.len(),
+            _ => voters.len() == eligible.len(),
         };
-        if !right {
-            return told(format!("{} vote of {}, not {:?}", voters.len(), able.len(), self.size()));
+        if !size_is_correct {
+            return fail(format!(
+                "{} of {} eligible servers vote, expected {:?}",
+                voters.len(),
+                eligible.len(),
+                self.size()
+            ));
         }
-        self.well_placed(&voters, &able).or_else(told)?;
-        self.well_led(&voters).or_else(told)
+        self.check_placement(&voters, &eligible).or_else(fail)?;
+        self.check_leader(&voters).or_else(fail)
     }
 
-    fn well_placed(&self, voters: &[&ServerState], able: &[&ServerState]) -> Verdict {
-        let (domains, zones) = self.crowds(voters);
-        let crowd = |zone: &Option<String>| zone.as_ref().and_then(|z| zones.get(z)).copied().unwrap_or(0);
-        let waiting = able.iter().filter(|server| !server.is_voter()).map(|server| self.zone(server));
-        let emptiest = waiting.filter(Option::is_some).min_by_key(crowd);
-        if let Some(zone) = emptiest.filter(|zone| zones.values().any(|other| *other > crowd(zone) + 1)) {
-            return Err(format!("zone {zone:?} has too few votes"));
+    fn check_placement(&self, voters: &[&ServerState], eligible: &[&ServerState]) -> Verdict {
+        let (domains, zones) = self.placement(voters);
+        let count = |zone: &Option<String>| zone.as_ref().and_then(|z| zones.get(z)).copied().unwrap_or(0);
+        let standby_zones =
+            eligible.iter().filter(|server| !server.is_voter()).map(|server| self.zone(server));
+        let emptiest = standby_zones.filter(Option::is_some).min_by_key(count);
+        if let Some(zone) = emptiest.filter(|zone| zones.values().any(|other| *other > count(zone) + 1)) {
+            return Err(format!("zone {zone:?} has too few voters"));
         }
-        let most = voters.len().saturating_sub(1) / 2;
-        match domains.iter().find(|(_, crowd)| **crowd > most) {
-            // Zones come first, and may contradict.
-            Some((domain, _)) if self.policies.zones.is_none() && self.can_spread(voters.len(), able) => {
-                Err(format!("{domain} holds the majority"))
+        let domain_max = voters.len().saturating_sub(1) / 2;
+        match domains.iter().find(|(_, count)| **count > domain_max) {
+            // Zones take precedence, and may conflict with the spread.
+            Some((domain, _)) if self.policies.zones.is_none() && self.can_spread(voters.len(), eligible) => {
+                Err(format!("{domain} holds a majority of the voters"))
             }
             _ => Ok(()),
         }
     }
 
-    /// Whether so many of these can vote without a majority in any domain.
-    fn can_spread(&self, voters: usize, able: &[&ServerState]) -> bool {
-        let most = voters.saturating_sub(1) / 2;
-        let mut room: BTreeMap<String, usize> = BTreeMap::new();
-        let seats = able.iter().filter(|server| {
+    /// Whether `voters` of these servers can vote without any domain holding a majority.
+    fn can_spread(&self, voters: usize, eligible: &[&ServerState]) -> bool {
+        let domain_max = voters.saturating_sub(1) / 2;
+        let mut seated: BTreeMap<String, usize> = BTreeMap::new();
+        let seats = eligible.iter().filter(|server| {
             let domains = self.domains(server);
-            let free = domains.iter().all(|domain| room.get(domain).copied().unwrap_or_default() < most);
-            domains.into_iter().filter(|_| free).for_each(|domain| *room.entry(domain).or_default() += 1);
-            free
+            let is_free =
+                domains.iter().all(|domain| seated.get(domain).copied().unwrap_or_default() < domain_max);
+            domains
+                .into_iter()
+                .filter(|_| is_free)
+                .for_each(|domain| *seated.entry(domain).or_default() += 1);
+            is_free
         });
         seats.count() >= voters
     }
 
-    fn well_led(&self, voters: &[&ServerState]) -> Verdict {
-        let Some(wished) = self.policies.leader.as_ref() else { return Ok(()) };
-        let any =
-            |places: &[Selector], server: &ServerState| places.iter().any(|place| place.matches(server));
+    fn check_leader(&self, voters: &[&ServerState]) -> Verdict {
+        let Some(policy) = self.policies.leader.as_ref() else { return Ok(()) };
+        let matches_any = |selectors: &[Selector], server: &ServerState| {
+            selectors.iter().any(|selector| selector.matches(server))
+        };
         let rank = |server: &ServerState| {
-            usize::from(any(&wished.avoided, server)) * 2 + usize::from(!any(&wished.preferred, server))
+            usize::from(matches_any(&policy.avoided, server)) * 2
+                + usize::from(!matches_any(&policy.preferred, server))
         };
         let leader = voters.iter().find(|server| server.is_leader());
-        let free = voters.iter().filter(|server| !self.hand.is_blocked(&server.id, self.state.at));
-        let best = free.min_by_key(|server| rank(server));
+        let unblocked = voters.iter().filter(|server| !self.overrides.is_blocked(&server.id, self.state.at));
+        let best = unblocked.min_by_key(|server| rank(server));
         match (leader, best) {
             (Some(leader), Some(best))
-                if rank(best) < rank(leader) && !self.is_upgraded(UpgradeMode::Rolling) =>
+                if rank(best) < rank(leader) && !self.is_upgrading(UpgradeMode::Rolling) =>
             {
-                Err(format!("{} leads and not {}", leader.id, best.id))
+                Err(format!("{} leads, but {} is preferred", leader.id, best.id))
             }
             _ => Ok(()),
         }

@@ -1,30 +1,30 @@
-//! The definition itself, tried out: every subset of the unknown operations, every order, every pair of times.
+//! A brute-force checker that follows the definition: it tries every subset of the unknown operations, in every order.
 
 use super::*;
-use crate::linearizable::history::{after, explains};
+use crate::linearizable::history::{apply, is_valid_output};
 
-/// Whether some order explains a short history of one key.
+/// Whether a short history of one key is linearizable.
 pub(super) fn linearizable(history: &[Operation]) -> bool {
     let counted: Vec<&Operation> = history.iter().filter(|operation| operation.end != End::Refused).collect();
     let unknown: Vec<usize> = (0..counted.len()).filter(|n| counted[*n].end == End::Unknown).collect();
     (0..1_usize << unknown.len()).any(|left_out| {
         let left_out: Vec<usize> =
             (0..unknown.len()).filter(|bit| left_out >> bit & 1 == 1).map(|bit| unknown[bit]).collect();
-        let taken: Vec<&Operation> =
+        let included: Vec<&Operation> =
             (0..counted.len()).filter(|n| !left_out.contains(n)).map(|n| counted[n]).collect();
-        some_order(&mut Vec::new(), &taken)
+        has_valid_order(&mut Vec::new(), &included)
     })
 }
 
-/// Whether what was ordered so far can be continued with everything else.
-fn some_order<'a>(ordered: &mut Vec<&'a Operation>, all: &[&'a Operation]) -> bool {
+/// Whether the prefix `ordered` can be extended to a valid order of all operations.
+fn has_valid_order<'a>(ordered: &mut Vec<&'a Operation>, all: &[&'a Operation]) -> bool {
     if ordered.len() == all.len() {
-        return respects_time(ordered) && runs(ordered);
+        return respects_time(ordered) && outputs_are_valid(ordered);
     }
     for next in all {
-        if !ordered.iter().any(|known| std::ptr::eq(*known, *next)) {
+        if !ordered.iter().any(|operation| std::ptr::eq(*operation, *next)) {
             ordered.push(next);
-            let found = some_order(ordered, all);
+            let found = has_valid_order(ordered, all);
             ordered.pop();
             if found {
                 return true;
@@ -36,18 +36,18 @@ fn some_order<'a>(ordered: &mut Vec<&'a Operation>, all: &[&'a Operation]) -> bo
 
 fn respects_time(order: &[&Operation]) -> bool {
     (0..order.len()).all(|late| {
-        (0..late).all(|early| order[late].answered().is_none_or(|end| end >= order[early].invoked))
+        (0..late).all(|early| order[late].returned_at().is_none_or(|end| end >= order[early].invoked))
     })
 }
 
-fn runs(order: &[&Operation]) -> bool {
-    let mut held = None;
+fn outputs_are_valid(order: &[&Operation]) -> bool {
+    let mut current = None;
     order.iter().all(|operation| {
-        let fits = match operation.end {
-            End::Answered(_, answer) => explains(operation.action, held, answer),
+        let is_valid = match operation.end {
+            End::Returned(_, output) => is_valid_output(operation.action, current, output),
             End::Refused | End::Unknown => true,
         };
-        held = after(operation.action, held);
-        fits
+        current = apply(operation.action, current);
+        is_valid
     })
 }
