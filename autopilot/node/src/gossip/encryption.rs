@@ -135,7 +135,7 @@ impl Rejection {
 impl Keyring {
     /// Returns how plain gossip is treated, or `None` without keys.
     pub(crate) fn plain(&self) -> Option<PlaintextMode> {
-        self.is_enabled().then_some(self.plain)
+        (!self.keys.is_empty()).then_some(self.plain)
     }
 
     /// # Errors

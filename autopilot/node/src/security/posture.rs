@@ -116,3 +116,21 @@ impl Posture {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gossip::Key;
+
+    #[test]
+    fn partly_migrated_gossip_encryption_cannot_be_dropped() {
+        let key = Key::parse(&format!("{}=", "A".repeat(43))).expect("32 zero bytes");
+        let posture = |gossip: &Keyring| Posture::new(None, false, &Tokens::default(), gossip);
+        let with = |mode| posture(&Keyring::new(vec![key.clone()], mode).expect("one key"));
+        let (accepting, required) = (with(PlaintextMode::Accept), with(PlaintextMode::Refuse));
+        for weaker in [posture(&Keyring::default()), with(PlaintextMode::Send)] {
+            assert_eq!(weaker.weaker_than(&accepting).as_deref(), Some("gossip encryption is off"));
+        }
+        assert_eq!(accepting.weaker_than(&required).as_deref(), Some("gossip encryption is optional"));
+    }
+}
