@@ -502,7 +502,7 @@ mod tests {
         let change = ConfigurationChange::AddNonvoter { id: "a".into(), address: "a:2".into() };
         let next = three().apply(&change).expect("a plain address change");
         assert!(next.is_voter(&"a".into()));
-        assert_eq!(next.server(&"a".into()).expect("still there").address, "still a member".into());
+        assert_eq!(next.server(&"a".into()).expect("still a member").address, "a:2".into());
     }
 
     fn add(id: &str) -> ConfigurationChange {

@@ -141,7 +141,7 @@ mod tests {
         let both = format!("keys = ['{KEY}']\nkeys_file = {file:?}");
         assert!(load(&both, &no_flags).expect_err("both").contains("set only one of them"));
         std::fs::write(&file, "\n").expect("written");
-        assert!(load("", &args).expect_err("a file that was cut").contains("an empty key file"));
+        assert!(load("", &args).expect_err("an empty key file").contains("no key"));
         std::fs::remove_file(&file).expect("the file exists");
         assert!(load("", &args).expect_err("no file").contains("gossip.keys_file: cannot read"));
     }

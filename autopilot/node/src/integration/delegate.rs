@@ -297,7 +297,7 @@ mod tests {
         let version = LedgerVersion { term: 7, sequence: 3 };
         let replicated = KeptLedger { ledger: "of another version".into(), unix_ms: 0, made: version };
         let copy = copy_unreadable(directory.path(), &replicated).expect("written");
-        assert_eq!(std::fs::read(copy).expect("there"), b"the copy exists");
+        assert_eq!(std::fs::read(copy).expect("the copy exists"), b"of another version");
         assert!(copy_unreadable(&directory.path().join("none"), &replicated).is_err());
     }
 }

@@ -127,58 +127,30 @@ pub const OUT_OF_REACH: &[(&str, &str)] = &[
 
 /// Regions that runs with autopilot enter: id, description, and the coverage counter that shows it.
 pub const AUTOPILOT: &[(&str, &str, &str)] = &[
+    ("A01", "machines are terminated one after another", "machines: terminated"),
     (
-        "machines are terminated one after another",
-        "machines are lost for good, one after the other",
-        "machines: terminated",
-    ),
-    (
+        "A02",
         "a removal is refused because the remaining voters would not be a quorum",
-        "a removal is refused because those left would be no quorum",
         "autopilot refuses: quorum-after",
     ),
-    (
-        "a rolling reboot of all servers",
-        "all servers restart one after the other",
-        "machines: rolling reboots",
-    ),
+    ("A03", "a rolling reboot of all servers", "machines: rolling reboots"),
     ("A04", "a server flaps", "machines: flapping"),
-    ("a server's status is unknown", "nobody says how a server is", "autopilot refuses: status-unknown"),
+    ("A05", "a server's status is unknown", "autopilot refuses: status-unknown"),
     ("A06", "a dead voter is replaced", "autopilot: swaps for dead voters"),
-    (
-        "a running voter is demoted or removed",
-        "a vote is taken from a server that is up",
-        "autopilot: running servers demoted or removed",
-    ),
-    (
-        "the application does not know a voter that still responds",
-        "the application does not know a voter that answers",
-        "autopilot refuses: still-answers",
-    ),
-    (
-        "an operator readmits a removed server",
-        "a server that was taken out is wanted back",
-        "operators: servers readmitted",
-    ),
-    ("a server announces that it is leaving", "a server says that it leaves", "machines: leaving"),
-    (
-        "a dead server stays because cleanup is disabled",
-        "a dead server stays because cleaning up is switched off",
-        "autopilot refuses: cleanup-disabled",
-    ),
-    (
-        "a decision is stale by the time its step is due",
-        "a decision is too old when its step comes",
-        "autopilot: stale decisions",
-    ),
+    ("A07", "a running voter is demoted or removed", "autopilot: running servers demoted or removed"),
+    ("A08", "the application does not know a voter that still responds", "autopilot refuses: still-answers"),
+    ("A09", "an operator readmits a removed server", "operators: servers readmitted"),
+    ("A10", "a server announces that it is leaving", "machines: leaving"),
+    ("A11", "a dead server stays because cleanup is disabled", "autopilot refuses: cleanup-disabled"),
+    ("A12", "a decision is stale by the time its step is due", "autopilot: stale decisions"),
     ("A13", "the engine refuses a step", "autopilot: steps refused by the engine"),
     (
         "A14",
         "the membership changes between a round and its step",
         "autopilot: steps decided on another configuration",
     ),
-    ("a leader has no quorum contact", "a leader hears no quorum", "autopilot refuses: no-quorum"),
-    ("leadership is transferred", "leadership is handed over", "autopilot: transfers"),
+    ("A15", "a leader has no quorum contact", "autopilot refuses: no-quorum"),
+    ("A16", "leadership is transferred", "autopilot: transfers"),
 ];
 
 /// Regions that are entered whenever a coverage counter is incremented.
