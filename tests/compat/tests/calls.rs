@@ -7,9 +7,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use autopilot::core::{Record, ReplayedRound};
+use autopilot::ledger::Ledger;
+use autopilot::membership::{AddServerOutcome, Tombstone};
+use autopilot::overrides::Actor;
+use autopilot::plan::{ApplyReport, Explanation, Plan};
 use autopilot::{
-    Actor, AddServerOutcome, ApplyReport, Autopilot, Event, Explanation, Hand, Instruction, Ledger, Plan,
-    Proposal, PruneReport, Record, ReplayedRound, ServerHealth, State, Status, StopAnswer, Tombstone,
+    Autopilot, Event, Hand, Instruction, Proposal, PruneReport, ServerHealth, State, Status, StopAnswer,
 };
 use bytes::Bytes;
 use promoter_plugins::ReadReplicas;
@@ -126,7 +130,7 @@ async fn operate(run: &Autopilot) -> TestResult {
     let proposal: Proposal = run.plan().await?;
     let _: ApplyReport = run.apply(proposal).await?;
     let records: Vec<Arc<Record>> = run.records().await?;
-    let _: Vec<ReplayedRound> = autopilot::replay(records, Clone::clone, &ReadReplicas::default());
+    let _: Vec<ReplayedRound> = autopilot::core::replay(records, Clone::clone, &ReadReplicas::default());
     let (_, _): (Vec<Arc<Event>>, Vec<Tombstone>) = (run.audit().await?, run.tombstones().await?);
     let _: Ledger = Ledger::decode(&run.ledger().await?.encode())?;
 

@@ -57,7 +57,7 @@ pub enum Detection {
     /// A scenario. Random runs may miss it within the usual number of seeds.
     Seldom,
     /// Only scenarios: random runs almost never trigger it.
-    ByStories,
+    ByScenarios,
 }
 
 /// A text replacement.

@@ -345,7 +345,7 @@ fn mutants(arguments: &Arguments) -> Result<bool, String> {
             required => mode == Mode::Files || mode == required,
         })
         .partition(|m| {
-            m.detection() == Detection::ByStories || (m.detection() == Detection::Seldom && !table)
+            m.detection() == Detection::ByScenarios || (m.detection() == Detection::Seldom && !table)
         });
     let results = detect_all(&searched, start..start.saturating_add(seeds), events, threads, only);
     let (mut found, mut rare) = (0, 0);

@@ -25,7 +25,7 @@ pub enum Mutant {
     /// A restart recovers configuration entries as no-ops (D10, M4).
     ConfigurationForgotten,
     /// A peer's responses are matched with the wrong requests (R08).
-    AnswersMixedUp,
+    ResponsesMixedUp,
     /// A rejected vote arrives as granted (E05).
     GrantForged,
     /// A rejected append arrives as successful (R04).
@@ -43,7 +43,7 @@ pub enum Mutant {
     /// A client gets a rejection although its command is in the log.
     RefusalLies,
     /// A client gets an acknowledgement when its command is appended but not yet applied.
-    EarlyAnswer,
+    EarlyResponse,
     /// A lease read does not recheck the clock after reading (L07).
     LeaseEndIgnored,
     /// Clocks drift by more than the configured bound (L06).
@@ -83,7 +83,7 @@ impl Mutant {
         Self::TailForgotten,
         Self::OldDisk,
         Self::ConfigurationForgotten,
-        Self::AnswersMixedUp,
+        Self::ResponsesMixedUp,
         Self::GrantForged,
         Self::AckForged,
         Self::EntryAltered,
@@ -92,7 +92,7 @@ impl Mutant {
         Self::SnapshotStale,
         Self::SnapshotConfigurationAhead,
         Self::RefusalLies,
-        Self::EarlyAnswer,
+        Self::EarlyResponse,
         Self::LeaseEndIgnored,
         Self::ClocksRunAway,
         Self::OutgoingForgotten,
@@ -195,7 +195,7 @@ impl Mutant {
             Self::TailForgotten => "tail-forgotten",
             Self::OldDisk => "old-disk",
             Self::ConfigurationForgotten => "configuration-forgotten",
-            Self::AnswersMixedUp => "answers-mixed-up",
+            Self::ResponsesMixedUp => "responses-mixed-up",
             Self::GrantForged => "grant-forged",
             Self::AckForged => "ack-forged",
             Self::EntryAltered => "entry-altered",
@@ -204,7 +204,7 @@ impl Mutant {
             Self::SnapshotStale => "snapshot-stale",
             Self::SnapshotConfigurationAhead => "snapshot-configuration-ahead",
             Self::RefusalLies => "refusal-lies",
-            Self::EarlyAnswer => "early-answer",
+            Self::EarlyResponse => "early-response",
             Self::LeaseEndIgnored => "lease-end-ignored",
             Self::ClocksRunAway => "clocks-run-away",
             Self::OutgoingForgotten => "outgoing-forgotten",

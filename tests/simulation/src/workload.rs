@@ -428,7 +428,7 @@ impl World {
             self.workload.pending.remove(&request);
             return;
         }
-        if self.options.mutant == Some(Mutant::EarlyAnswer) && chance(&mut self.workload.random, 50) {
+        if self.options.mutant == Some(Mutant::EarlyResponse) && chance(&mut self.workload.random, 50) {
             values.iter().for_each(|value| self.record_status(*value, CommandStatus::Acknowledged));
             self.workload.pending.remove(&request);
             return;

@@ -275,7 +275,7 @@ impl World {
             ("entries committed", self.checks.commit.len()),
             ("commands acknowledged", clients.count(CommandStatus::Acknowledged)),
             ("commands refused", clients.count(CommandStatus::Refused)),
-            ("commands with unknown fate", clients.count(CommandStatus::Unknown)),
+            ("commands with unknown outcome", clients.count(CommandStatus::Unknown)),
         ] {
             self.coverage.insert(name, count);
         }

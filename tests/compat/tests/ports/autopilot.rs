@@ -5,10 +5,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use autopilot::health::{NodeType, ServerStats, Witnesses};
+use autopilot::ledger::{Ledger, StoredLedger};
+use autopilot::promoter::DeadServers;
 use autopilot::{
     ApplicationError, ApplicationIntegration, Capabilities, Changes, Cluster, ClusterError, ClusterView,
-    Config, DeadServers, Event, KnownServer, Leadership, LeadershipSource, Ledger, NodeStatus, NodeType,
-    Promoter, PromoterInput, ServerState, ServerStats, State, StoredLedger, Witnesses,
+    Config, Event, KnownServer, Leadership, LeadershipSource, NodeStatus, Promoter, PromoterInput,
+    ServerState, State,
 };
 use raft::core::Role;
 use raft::{ChangeError, ConfigurationChange, LeadershipWatch, LogIndex, Raft, ServerAddress, ServerId};

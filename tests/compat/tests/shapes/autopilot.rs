@@ -1,14 +1,22 @@
 //! The exhaustive public types of the crate `autopilot`.
 
+use autopilot::config::{ChangePolicy, HealthPolicy, Intervals, RemovalPolicy};
+use autopilot::core::{CopyOnWrite, InputsHash, Performed, Refusal, Suspension};
+use autopilot::health::{
+    BlockedBy, DomainState, DomainTolerance, Metadata, NodeType, RaftState, ServerStats, SuspensionCause,
+    Witnesses,
+};
+use autopilot::ledger::StoredLedger;
+use autopilot::membership::{
+    Configuration, DeadClass, EntryId, KeptServer, RemovedServer, Suffrage, Tombstone,
+};
+use autopilot::overrides::{Actor, Pause};
+use autopilot::plan::{Action, AppliedStep, ApplyReport, Decision, Plan, PlannedStep, Verdict};
 use autopilot::{
-    Action, Actor, AppliedStep, ApplyReport, BlockedBy, Capabilities, ChangePolicy, Changes, ClusterView,
-    Config, Configuration, CopyOnWrite, DeadClass, Decision, DomainState, DomainTolerance, EntryId, Event,
-    EventKind, Hand, HealthPolicy, HealthReason, InputsHash, Intervals, KeptServer, KnownServer, Leadership,
-    LogIndex, Memory, Metadata, NodeStatus, NodeType, Order, Pause, Performed, Plan, PlannedStep,
-    PromoterInput, PruneReport, RaftState, Reason, Refusal, RemovalPolicy, RemovedServer, ServerAddress,
-    ServerHealth, ServerId, ServerMemory, ServerState, ServerStats, Severity, StablePromoter, State, Status,
-    Step, StopAnswer, StoredLedger, Suffrage, Suspension, SuspensionCause, Term, Time, Tombstone, Verdict,
-    Window, Wish, Witnesses,
+    Capabilities, Changes, ClusterView, Config, Event, EventKind, Hand, HealthReason, KnownServer,
+    Leadership, LogIndex, Memory, NodeStatus, Order, PromoterInput, PruneReport, Reason, ServerAddress,
+    ServerHealth, ServerId, ServerMemory, ServerState, Severity, StablePromoter, State, Status, Step,
+    StopAnswer, Term, Time, Window, Wish,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -140,11 +148,13 @@ enums! {
 
 mod core {
     use autopilot::core::{AddPlan, AddRefusal, Gathered, Takeover};
+    use autopilot::core::{CoolDown, Inputs, KnownServers, Mode, Record, ReplayedRound, Round};
+    use autopilot::health::{BlockedBy, ServerStats, Witnesses};
+    use autopilot::ledger::LedgerError;
+    use autopilot::plan::{Decision, Explanation, Fact, Plan, PlannedStep, ProposedStep, Topic};
     use autopilot::{
-        BlockedBy, Capabilities, ClusterView, Config, CoolDown, Decision, EventKind, Explanation, Fact, Hand,
-        Inputs, KnownServer, KnownServers, LedgerError, LogIndex, Memory, Mode, News, Plan, PlannedStep,
-        Proposal, ProposedStep, Reason, Record, ReplayedRound, Round, ServerId, ServerStats, SilentPromoter,
-        State, Step, Term, Time, Topic, Witnesses,
+        Capabilities, ClusterView, Config, EventKind, Hand, KnownServer, LogIndex, Memory, News, Proposal,
+        Reason, ServerId, SilentPromoter, State, Step, Term, Time,
     };
     use std::collections::BTreeMap;
     use std::sync::Arc;
@@ -196,7 +206,7 @@ mod core {
 }
 
 mod testing {
-    use autopilot::Inputs;
+    use autopilot::core::Inputs;
     use autopilot::testing::{Behaviour, Situation};
     use std::time::Duration;
 

@@ -67,7 +67,7 @@ impl Linearizable {
     ///
     /// # Errors
     /// The history is not linearizable. The message includes a shortened history.
-    pub fn judged(&self) -> Result<bool, String> {
+    pub fn check_history(&self) -> Result<bool, String> {
         let mut parts: BTreeMap<EntryId, Vec<Operation>> = BTreeMap::new();
         for (restored, operation) in &self.history {
             let initial_writes = || self.restored.get(restored).cloned().unwrap_or_default();

@@ -22,7 +22,7 @@ const SLOW_THRESHOLD: Duration = Duration::from_millis(20);
 /// How long a phase may take: the bound on elections, plus four round trips for every append request that the slowest
 /// server needs to catch up.
 #[must_use]
-pub fn patience(options: &Options, servers: &[SimServer]) -> Duration {
+pub fn phase_timeout(options: &Options, servers: &[SimServer]) -> Duration {
     let newest = servers.iter().map(|server| server.log.last().index.0).max().unwrap_or(0);
     let oldest = servers.iter().map(|server| server.log.last().index.0).min().unwrap_or(0);
     // Entries have about 100 bytes.

@@ -96,7 +96,7 @@ impl World {
 
     /// Checks that after healing a leader is elected, a new command commits, and all members reach the same state.
     pub fn check_convergence(&mut self) {
-        let limit = liveness::patience(&self.options, &self.servers);
+        let limit = liveness::phase_timeout(&self.options, &self.servers);
         let began = self.now;
         if !self.run_until(limit, |world| liveness::ready_leader(&world.servers).is_some()) {
             return self.check("liveness", Err(format!("no leader within {limit:?} after the faults ended")));
@@ -175,7 +175,7 @@ impl World {
 
     /// Checks the client history for linearizability.
     pub(super) fn check_history(&mut self) {
-        match self.checks.linearizable.judged() {
+        match self.checks.linearizable.check_history() {
             Ok(true) => {
                 self.cover("histories checked");
                 let any = |names: &[&str]| names.iter().any(|name| self.count(name) > 0);

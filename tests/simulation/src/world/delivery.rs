@@ -97,7 +97,7 @@ impl World {
             self.cover("responses after a timeout");
         }
         let mut sequence = sequence;
-        if self.options.mutant == Some(Mutant::AnswersMixedUp)
+        if self.options.mutant == Some(Mutant::ResponsesMixedUp)
             && let Some((other, _)) =
                 self.servers[node].sent.iter().next_back().filter(|(_, to)| **to == from)
         {

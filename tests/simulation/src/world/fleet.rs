@@ -553,7 +553,7 @@ impl World {
 
     /// Waits for a steady state, then terminates all machines except a quorum at once.
     pub(super) fn terminate_all_but_quorum(&mut self, nodes: &[usize]) {
-        let limit = liveness::patience(&self.options, &self.servers);
+        let limit = liveness::phase_timeout(&self.options, &self.servers);
         if !self.run_until(limit, Self::is_steady) {
             return;
         }
@@ -570,7 +570,7 @@ impl World {
     pub fn check_fleet_convergence(&mut self) {
         let Some(settings) = self.options.autopilot.clone() else { return };
         self.lift_some_overrides();
-        let election = liveness::patience(&self.options, &self.servers);
+        let election = liveness::phase_timeout(&self.options, &self.servers);
         let change_delay = settings.change_delay_max();
         let changes = u32::try_from(self.servers.len() * 2 + 4).unwrap_or(u32::MAX);
         // A server that was approved to stop is not promoted until its hold expires.
@@ -624,7 +624,7 @@ impl World {
             let (Some(task), Some(core)) = (world.autopilot_task(leader), &world.servers[leader].core) else {
                 return false;
             };
-            verdict = goal::truth_is_told(&task.state, core.configuration(), &world.servers);
+            verdict = goal::check_reported_state(&task.state, core.configuration(), &world.servers);
             verdict.is_ok()
         });
         if !accurate && self.failure.is_none() {

@@ -69,7 +69,7 @@ impl World {
     /// If no leader is ready within the liveness bound, or an invariant is violated.
     #[track_caller]
     pub fn leader(&mut self) -> usize {
-        let limit = liveness::patience(&self.options, &self.servers);
+        let limit = liveness::phase_timeout(&self.options, &self.servers);
         let found = self.run_until(limit, |world| liveness::ready_leader(&world.servers).is_some());
         assert!(found, "no leader: {:?}", self.failure);
         liveness::ready_leader(&self.servers).expect("just found")
@@ -92,7 +92,7 @@ impl World {
     /// involve delays of their own.
     #[track_caller]
     pub fn wait_for(&mut self, description: &str, condition: impl FnMut(&Self) -> bool) {
-        let limit = liveness::patience(&self.options, &self.servers) * 4;
+        let limit = liveness::phase_timeout(&self.options, &self.servers) * 4;
         let satisfied = self.run_until(limit, condition);
         self.assert_no_failure();
         assert!(satisfied, "timed out waiting for: {description}");

@@ -289,7 +289,7 @@ fn a11_dead_voters_are_reported_when_cleanup_is_off() {
         world.run_for(seconds(1));
         let state = &world.autopilot_task(leader).expect("autopilot is running").state;
         let configuration = world.core(leader).configuration();
-        assert_eq!(goal::truth_is_told(state, configuration, &world.servers), Ok(()));
+        assert_eq!(goal::check_reported_state(state, configuration, &world.servers), Ok(()));
         assert_eq!(state.failure_tolerance, 5 - configuration.quorum());
     }
     assert_eq!(removals(&world), 0);

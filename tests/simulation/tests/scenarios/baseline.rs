@@ -44,7 +44,7 @@ fn passes(options: Options) -> bool {
     let writes = if options.snapshot_every < 100 { 2 * options.snapshot_every } else { 1 };
     let mut world = World::new(options);
     for _ in 0..writes {
-        let limit = liveness::patience(&world.options, &world.servers);
+        let limit = liveness::phase_timeout(&world.options, &world.servers);
         world.run_until(limit, |world| liveness::ready_leader(&world.servers).is_some());
         let Some(leader) = liveness::ready_leader(&world.servers) else { return false };
         let value = world.propose(leader);

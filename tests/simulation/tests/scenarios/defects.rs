@@ -362,7 +362,7 @@ fn every_scenario_only_defect_is_listed() {
     let is_listed = |name: &str| {
         POLICY_DEFECTS.contains(&name) || SCENARIO_DEFECTS.iter().any(|(_, defects)| defects.contains(&name))
     };
-    let scenario_only = |defect: &Mutant| defect.detection() == Detection::ByStories;
+    let scenario_only = |defect: &Mutant| defect.detection() == Detection::ByScenarios;
     let unlisted: Vec<&str> =
         Mutant::all().filter(scenario_only).map(Mutant::name).filter(|name| !is_listed(name)).collect();
     assert!(unlisted.is_empty(), "no scenario is listed for {unlisted:?}");

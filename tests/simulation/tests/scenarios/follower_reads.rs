@@ -47,7 +47,7 @@ fn l13_follower_read_sees_all_acknowledged_writes() {
         }
     }
     world.assert_converges();
-    assert_eq!(world.checks.linearizable.judged(), Ok(true));
+    assert_eq!(world.checks.linearizable.check_history(), Ok(true));
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn l13_reads_across_servers_are_monotonic() {
     world.wait_for("the read is served", |world| completed(world, second));
     assert!(served(&world, second));
     world.assert_converges();
-    assert_eq!(world.checks.linearizable.judged(), Ok(true));
+    assert_eq!(world.checks.linearizable.check_history(), Ok(true));
 }
 
 #[test]
@@ -222,7 +222,7 @@ fn l13_slow_state_machine_delays_reads_without_staleness() {
     );
     assert!(world.coverage["reads served"] >= 30);
     world.assert_converges();
-    assert_eq!(world.checks.linearizable.judged(), Ok(true));
+    assert_eq!(world.checks.linearizable.check_history(), Ok(true));
 }
 
 #[test]
@@ -244,7 +244,7 @@ fn l13_duplicate_and_late_messages_confirm_nothing_twice() {
     world.run_for(seconds(5));
     assert!(world.coverage["reads served"] > 300, "{:?}", world.coverage.get("reads served"));
     world.assert_converges();
-    assert_eq!(world.checks.linearizable.judged(), Ok(true));
+    assert_eq!(world.checks.linearizable.check_history(), Ok(true));
 }
 
 #[test]
@@ -295,7 +295,7 @@ fn l13_follower_paused_after_confirmation_is_not_stale() {
     commit(&mut world, leader, 10);
     world.run_for(seconds(5));
     world.assert_converges();
-    assert_eq!(world.checks.linearizable.judged(), Ok(true));
+    assert_eq!(world.checks.linearizable.check_history(), Ok(true));
 }
 
 #[test]

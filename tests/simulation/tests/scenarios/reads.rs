@@ -41,5 +41,5 @@ fn l07_pause_after_lease_check_serves_no_stale_read() {
     world.assert_converges();
     let expired = world.coverage.get("leases expired before the response").copied().unwrap_or(0);
     assert!(expired > 0, "expected some read's lease to expire");
-    assert_eq!(world.checks.linearizable.judged(), Ok(true));
+    assert_eq!(world.checks.linearizable.check_history(), Ok(true));
 }

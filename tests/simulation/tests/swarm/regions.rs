@@ -32,7 +32,7 @@ fn fixed_seeds_reach_rare_raft_events() {
         "reads confirmed",
         "reads confirmed for followers",
         "refused: leadership lost",
-        "commands with unknown fate",
+        "commands with unknown outcome",
         "damaged servers rejoined",
         "logs rewritten",
         "diverged states rebuilt",

@@ -126,7 +126,7 @@ fn check_dead_removed(
 ///
 /// # Errors
 /// They differ from the actual ones.
-pub fn truth_is_told(state: &State, configuration: &Configuration, servers: &[SimServer]) -> Verdict {
+pub fn check_reported_state(state: &State, configuration: &Configuration, servers: &[SimServer]) -> Verdict {
     let up: BTreeSet<&ServerId> = servers.iter().filter(|s| s.is_up()).map(SimServer::id).collect();
     let alive = configuration.voters().filter(|server| up.contains(&server.id)).count();
     let tolerance = alive.saturating_sub(configuration.quorum());
