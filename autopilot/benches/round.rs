@@ -9,11 +9,17 @@
 //! reconcile and prune take 172 µs for 100 and 2,184 µs for 1,000.
 
 #![allow(missing_docs, reason = "a benchmark")]
+#![allow(clippy::disallowed_methods, reason = "the benchmark measures real time")]
+
+use std::hint::black_box;
+use std::time::{Duration, Instant};
 
 use autopilot::core::{History, Inputs, Mode, Round, RoundBuffers};
 use autopilot::testing::Situation;
 use autopilot::{Changes, Promoter, PromoterInput, StablePromoter};
-use criterion::{Bencher, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
+
+/// How long each case runs.
+const MEASUREMENT_TIME: Duration = Duration::from_secs(1);
 
 /// Builds a cluster with `voters` voters, of which the middle one leads. The configuration is in join order, which
 /// differs from id order.
@@ -37,41 +43,43 @@ fn cluster(servers: usize, voters: usize) -> Inputs {
     inputs
 }
 
-fn rounds(criterion: &mut Criterion) {
-    let mut group = criterion.benchmark_group("round");
+fn main() {
+    println!("{:>8}{:>12}{:>12}{:>12}{:>12}", "servers", "steady", "voters", "first", "hash");
     for servers in [10, 100, 1_000, 10_000] {
-        group.throughput(Throughput::Elements(servers as u64));
         let five_voters = cluster(servers, 5);
-        let (steady, voters) = (warmed_up(&five_voters, &NoopPromoter), cluster(servers, servers));
-        let voters = warmed_up(&voters, &StablePromoter);
-        group.bench_with_input(BenchmarkId::new("steady", servers), &steady, |bencher, inputs| {
-            bench_with_reused_buffers(bencher, inputs, &NoopPromoter);
-        });
-        group.bench_with_input(BenchmarkId::new("voters", servers), &voters, |bencher, inputs| {
-            bench_with_reused_buffers(bencher, inputs, &StablePromoter);
-        });
-        let first = Inputs { memory: History::default(), ..five_voters };
-        group.bench_with_input(BenchmarkId::new("first", servers), &first, |bencher, inputs| {
-            bencher.iter(|| Round::run(inputs, &NoopPromoter));
-        });
-        group.bench_with_input(BenchmarkId::new("hash", servers), &steady, |bencher, inputs| {
-            bencher.iter(|| inputs.hash_of_all());
-        });
+        let warm = warmed_up(&five_voters, &NoopPromoter);
+        let steady = time_with_reused_buffers(&warm, &NoopPromoter);
+        let all_voters = warmed_up(&cluster(servers, servers), &StablePromoter);
+        let voters = time_with_reused_buffers(&all_voters, &StablePromoter);
+        let cold = Inputs { memory: History::default(), ..five_voters };
+        let first = time(|| Round::run(&cold, &NoopPromoter));
+        let hash = time(|| warm.hash_of_all());
+        println!("{servers:>8}{steady:>12.1?}{voters:>12.1?}{first:>12.1?}{hash:>12.1?}");
     }
-    group.finish();
 }
 
 fn warmed_up(inputs: &Inputs, promoter: &dyn Promoter) -> Inputs {
     Inputs { memory: Round::run(inputs, promoter).memory, ..inputs.clone() }
 }
 
-fn bench_with_reused_buffers(bencher: &mut Bencher<'_>, inputs: &Inputs, promoter: &dyn Promoter) {
+fn time_with_reused_buffers(inputs: &Inputs, promoter: &dyn Promoter) -> Duration {
     let mut buffers = RoundBuffers::default();
-    bencher.iter(|| {
+    time(|| {
         let round = Round::run_with(inputs, promoter, &mut buffers);
         assert_eq!(round.plan.step, None);
         (buffers.state, buffers.memory) = (round.state, round.memory);
-    });
+    })
+}
+
+/// Returns the time of the fastest call. Other load on the machine can only add to it.
+fn time<T>(mut call: impl FnMut() -> T) -> Duration {
+    let (mut fastest, case_start) = (Duration::MAX, Instant::now());
+    while case_start.elapsed() < MEASUREMENT_TIME {
+        let start = Instant::now();
+        black_box(call());
+        fastest = fastest.min(start.elapsed());
+    }
+    fastest
 }
 
 /// Proposes no changes, so that the benchmark measures the round and not ten thousand proposals.
@@ -86,6 +94,3 @@ impl Promoter for NoopPromoter {
         Changes::default()
     }
 }
-
-criterion_group!(benches, rounds);
-criterion_main!(benches);
