@@ -1,4 +1,7 @@
-//! A steady-state round makes no per-server allocations: ten thousand servers need as many as ten.
+//! A steady-state round (one iteration of the control loop) makes no per-server allocations: ten thousand servers need
+//! as many as ten.
+//!
+//! `Situation` builds a round's inputs. A promoter is the policy that selects voters.
 
 use autopilot::core::{Inputs, Mode, Round, RoundBuffers};
 use autopilot::health::NodeType;

@@ -1,4 +1,9 @@
-//! Composition, settings, details and memory of promoters, and the conformance suite.
+//! Promoters (the policies that select voters): their composition, settings, details and memory, and the conformance
+//! suite.
+//!
+//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). A promoter's memory is the
+//! data that it keeps between rounds. It is stored in the ledger, autopilot's state that survives a failover.
+//! `Situation::ask` passes the promoter's input to a closure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

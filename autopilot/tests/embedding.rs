@@ -1,4 +1,7 @@
 //! Starting and querying autopilot as an application does.
+//!
+//! A run is autopilot's task from start to stop, normally one term of leadership. A finding is a reported condition
+//! that needs an operator. A cordon is an operator override that bars a server from gaining a vote or leadership.
 
 use std::time::Duration;
 

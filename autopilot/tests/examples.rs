@@ -1,4 +1,6 @@
 //! Runs the example binaries that `cargo test` built, and checks their output.
+//!
+//! Each example explains its subject in its own header, in `autopilot/examples`.
 
 use std::process::Command;
 

@@ -1,4 +1,8 @@
 //! Explanations, dry-run plans and replay.
+//!
+//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). `Situation::plain` and
+//! `Config::reference()` select the rules of hashicorp/raft-autopilot, the reference. The ledger is autopilot's state
+//! that survives a failover. Probation is the stabilization time before a promotion.
 
 use std::time::Duration;
 

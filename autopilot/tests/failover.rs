@@ -1,4 +1,8 @@
 //! Failover: what a new leader restores, and how it treats servers that have not responded yet. Time is paused.
+//!
+//! The ledger is autopilot's state that survives a failover. A suspension is a period without removals or demotions,
+//! because the leader itself may be faulty. A suspect server has failed a health check (listed in `doubts`), but is not
+//! yet unhealthy. `Config::reference()` selects the rules of hashicorp/raft-autopilot.
 
 use std::time::Duration;
 

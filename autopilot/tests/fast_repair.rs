@@ -1,4 +1,7 @@
-//! A standby replaces a failed voter within seconds, and no other change is accelerated. Time is paused.
+//! Fast repair: a standby (a promotable non-voter) replaces a failed voter within seconds, without waiting for the
+//! reconcile interval. No other change is accelerated. Time is paused.
+//!
+//! A swap replaces a voter atomically. `Config::reference()` selects the rules of hashicorp/raft-autopilot.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Requests and false failure reports against real Raft servers. The tests check the configuration and that writes
-//! commit.
+//! The gate, the last safety check of every membership change, tested with requests and false failure reports against
+//! real Raft servers. The tests check the configuration and that writes commit.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

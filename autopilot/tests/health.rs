@@ -1,4 +1,9 @@
-//! Health hysteresis, flapping, suspension and failure tolerance.
+//! Health hysteresis, flapping, suspension (a period without removals or demotions, because the leader itself may be
+//! faulty) and failure tolerance.
+//!
+//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). A suspect server has failed a
+//! health check (listed in `doubts`), but is not yet unhealthy. `Config::reference()` selects the rules of
+//! hashicorp/raft-autopilot.
 
 use std::time::Duration;
 
@@ -174,7 +179,7 @@ fn process_pause_or_clock_jump_suspends_removals() {
     assert_removals_suspended(&backwards);
 }
 
-// A12, A15
+// A partitioned leader sees all other servers as dead, and must not remove them (catalogue A12, A15).
 #[test]
 fn partitioned_leader_suspends_removals() {
     let mut situation = pending_cleanup();
@@ -246,7 +251,7 @@ fn tolerance_is_reported_per_failure_domain() {
     let dead = zones(&[("n1", "a"), ("n2", "b"), ("n3", "c")]).failed("n3").state(&Zones);
     let tolerance = dead.domain_tolerance.unwrap();
     assert_eq!((tolerance.worst, tolerance.domains["c"].healthy_voters), (0, 0));
-    // A11: a dead voter lowers the tolerance at once.
+    // A dead voter lowers the tolerance at once.
     assert_eq!(dead.failure_tolerance, 0);
     let stuck = zones(&[("n1", "a"), ("n2", "b"), ("n3", "c")]).failed("n3").failed("n2").nonvoter("n4");
     assert_eq!(

@@ -1,4 +1,8 @@
-//! Rounds with distant, slow, hung and flapping servers.
+//! Distant, slow, hung and flapping servers. An outlier is a server that is much slower than most voters.
+//!
+//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). A standby is a promotable
+//! non-voter, and a swap replaces a voter with one atomically. A finding is a reported condition that needs an
+//! operator. `Config::reference()` selects the rules of hashicorp/raft-autopilot.
 
 use std::time::Duration;
 

@@ -1,5 +1,9 @@
-//! Isolation from an engine, application or promoter that blocks its thread, panics or returns invalid data: the
-//! fault is reported, autopilot does not act on the data, and `stop` completes.
+//! Isolation from an engine (Raft implementation), application or promoter (voter selection policy) that blocks its
+//! thread, panics or returns invalid data: the fault is reported, autopilot does not act on the data, and `stop`
+//! completes.
+//!
+//! A round is one iteration of autopilot's control loop. `Config::reference()` selects the rules of
+//! hashicorp/raft-autopilot.
 //!
 //! These tests use real time, because a blocked thread keeps a paused clock from advancing. None depends on timing.
 

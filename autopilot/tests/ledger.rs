@@ -1,4 +1,8 @@
-//! Exporting the ledger, and importing it on the next leader.
+//! Exporting the ledger (autopilot's state that survives a failover), and importing it on the next leader.
+//!
+//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). The field `hand` holds the
+//! operator overrides, and `memory` the health history and the usage of rate limits. Probation is the stabilization
+//! time before a promotion. A tombstone records a removed server, so that it does not rejoin automatically.
 
 use std::time::Duration;
 
@@ -34,6 +38,7 @@ fn next_leader_restores_health_history() {
     let ledger = Ledger::decode(&ledger.encode()).unwrap();
     let mut next = next_leader(&three_with_standby());
     assert_eq!(next.round(&StablePromoter).plan.step, None, "without history, probation should apply");
+    // The takeover is the state that the new leader restores from the ledger.
     let takeover = ledger.import(&next.inputs, Duration::from_secs(1)).unwrap();
     assert_eq!(takeover.refused, None);
     (next.inputs.memory, next.inputs.hand) = (takeover.memory, takeover.hand);

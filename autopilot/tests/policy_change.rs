@@ -1,4 +1,7 @@
-//! An application whose policy changes while it runs.
+//! An application whose promoter (the policy that selects voters) changes while it runs.
+//!
+//! A round is one iteration of autopilot's control loop. `Config::reference()` selects the rules of
+//! hashicorp/raft-autopilot.
 
 use std::sync::Arc;
 

@@ -1,4 +1,8 @@
-//! Write probes and alarms: the driver on an engine whose disks can hang or be slow. Time is paused.
+//! Write probes (no-op entries that show which servers can persist) and alarms: the driver on an engine (Raft
+//! implementation) whose disks can hang or be slow. Time is paused.
+//!
+//! A standby is a healthy non-voter that may be promoted. A finding is a reported condition that needs an operator. A
+//! hold is a stop approval: the server counts as down until it restarts or the hold expires.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -248,6 +252,7 @@ async fn abandoned_joint_configuration_is_reported_and_finished() {
 async fn hold_ends_on_restart_not_on_network_fault() {
     let (engine, application, autopilot) = start(&[]).await;
     let boot = |number| {
+        // The `incarnation` is the generation of the process, which each start raises.
         application.know(KnownServer { incarnation: Some(number), ..KnownServer::alive("n2", "n2") });
     };
     boot(1);

@@ -1,4 +1,7 @@
 //! Autopilot on real `raft` servers with an in-memory network and storage.
+//!
+//! A standby is a promotable non-voter, and a swap replaces a voter with one atomically. The ledger is autopilot's
+//! state that survives a failover. `Config::reference()` selects the rules of hashicorp/raft-autopilot.
 
 use std::io::{self, Read, Write};
 use std::sync::{Arc, Mutex, RwLock};
@@ -135,7 +138,7 @@ async fn new_server_replaces_dead_voter_atomically() {
     let dead = servers[victim].raft.id().clone();
     servers[victim].raft.shutdown().await;
     application.status(dead.as_str(), NodeStatus::Failed);
-    // Wait until only the floor prevents the removal.
+    // Wait until only the floor (the number of voters that cleanup preserves) prevents the removal.
     let is_kept_by_floor =
         |plan: &Plan| plan.decisions.iter().any(|d| d.server == dead && d.reason.code() == "floor");
     wait_until("the floor keeps the dead voter", async || {

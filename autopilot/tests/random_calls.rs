@@ -1,5 +1,8 @@
 //! Random sequences of public API calls, against an engine and an application that randomly respond, hang, panic or
 //! refuse. Every call must return, every stop must complete, and no state may remain.
+//!
+//! The engine is the Raft implementation that autopilot controls. A run is autopilot's task from start to stop,
+//! normally one term of leadership.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! A voter that cleanup removed rejoins the cluster. Time is paused.
+//!
+//! `stable_size` is the number of voters that the cluster had before cleanup shrank it. A round is one iteration of
+//! autopilot's control loop.
 
 use std::time::Duration;
 

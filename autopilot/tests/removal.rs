@@ -1,4 +1,12 @@
 //! Limits on dead server cleanup, atomic voter swaps, and voters that return after removal.
+//!
+//! `Situation` builds the inputs of a round (one iteration of the control loop), and `Config::reference()` selects the
+//! rules of hashicorp/raft-autopilot.
+//!
+//! * Cleanup removes failed servers and stale ones (members that the application does not know). It keeps a minimum
+//!   number of voters (the floor), limits the removals per time window (the budget), may ask other servers (witnesses)
+//!   to confirm a failure, and records each removal in a tombstone.
+//! * A non-voter is promoted after the stabilization time (probation). One that may be promoted is a standby.
 
 use std::time::Duration;
 
@@ -70,7 +78,7 @@ fn revive(situation: &mut Situation, server: &str) {
     situation.inputs.known.servers.get_mut(&id(server)).unwrap().node_status = NodeStatus::Alive;
 }
 
-// A01: consul#5922
+// Each removal is safe, but together they would leave too few voters (consul#5922, catalogue A01).
 #[test]
 fn floor_prevents_gradual_shrinking_below_stable_size() {
     let mut situation = five();
@@ -190,7 +198,7 @@ fn grace_period_depends_on_role() {
     assert_eq!([required("n5"), required("n8"), required("n9")], [90, 61, 120]);
 }
 
-// A03: consul#8118
+// Servers that restart in turn must not be taken for dead (consul#8118, catalogue A03).
 #[test]
 fn rolling_reboot_removes_no_voter() {
     for pause in [4, 6, 10, 20, 40] {
@@ -378,6 +386,7 @@ fn no_demotion_while_quorum_depends_on_suspect_voters() {
         edit_stats(&mut dying.inputs.view, server, |stats| stats.last_contact = Some(Duration::from_secs(1)));
     }
     let state = run(&dying).state;
+    // n5 is suspect: `doubts` lists the checks that it has just failed.
     assert!(state.servers[&id("n5")].health.healthy && !state.servers[&id("n5")].health.doubts.is_empty());
     let demoted = dying.round(&Demotes(&["n3"]));
     assert_eq!(demoted.plan.step, None);
@@ -385,6 +394,7 @@ fn no_demotion_while_quorum_depends_on_suspect_voters() {
     assert_eq!(refused.reason, Reason::QuorumAfter { healthy: 2, quorum: 3 });
     let drained = dying.clone().drained("n3");
     assert_eq!(step(&drained), None);
+    // `hand` holds the operator overrides.
     let response = autopilot::core::safe_to_stop(&state, &dying.inputs.hand, &id("n3"), dying.inputs.now);
     assert_eq!(response.reasons, [Reason::QuorumAfter { healthy: 2, quorum: 3 }]);
     // A swap keeps the number of voters.

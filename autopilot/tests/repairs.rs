@@ -1,4 +1,8 @@
-//! Limits never delay the replacement of a voter, and any other cause of delay is reported.
+//! Rate limits never delay a repair (the replacement of a failed voter), and any other cause of delay is reported as a
+//! finding (a condition that needs an operator).
+//!
+//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). The budget limits the removals
+//! per time window. A swap replaces a voter atomically.
 
 use std::time::Duration;
 

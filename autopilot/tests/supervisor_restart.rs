@@ -1,4 +1,5 @@
-//! The supervisor restarts a run that dies of an uncaught panic, injected here through the `tracing` subscriber.
+//! The supervisor restarts a run (autopilot's task on the leader) that dies of an uncaught panic, injected here through
+//! the `tracing` subscriber.
 //!
 //! The subscriber must be global, because `tracing` caches a callsite's interest from the first thread that reaches it.
 //! So this test has its own process.

@@ -1,4 +1,5 @@
-//! Runs the promoter conformance suite on each policy, on combinations of them, and on the default promoter.
+//! Runs the conformance suite for promoters (the policies that select voters) on each policy, on combinations of them,
+//! and on the default promoter.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The promoters in the guides compile and run in a crate outside this workspace.
+//! The promoters (voter selection policies) in the guides compile and run in a crate outside this workspace.
 
 use std::fs;
 use std::path::{Path, PathBuf};

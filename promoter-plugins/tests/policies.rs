@@ -1,4 +1,9 @@
-//! What the policies report, and how they respect operator overrides.
+//! What the policies (promoters, which select the voters) report, and how they respect operator overrides.
+//!
+//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). A cordoned server gains no
+//! vote or leadership; a drained one also gives them up. In a takeover, servers of the new version replace the old
+//! voters. A standby is a healthy non-voter that may be promoted. The reference is hashicorp/raft-autopilot.
+//! `Situation::ask` passes the promoter's input to a closure.
 
 use std::time::Duration;
 

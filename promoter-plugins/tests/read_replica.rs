@@ -1,4 +1,7 @@
-//! Read replicas, tested through `Promoter` alone.
+//! Read replicas (servers that never vote), tested through `Promoter`, the trait of voter selection policies, alone.
+//!
+//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). A stale server is a member
+//! that the application does not know. `Situation::ask` passes the promoter's input to a closure.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
-//! An engine or application that is slow, hangs or panics.
+//! An engine (the Raft implementation) or application that is slow, hangs or panics.
+//!
+//! A round is one iteration of autopilot's control loop. Probation is the stabilization time before a promotion.
 
 use std::sync::Arc;
 use std::time::Duration;

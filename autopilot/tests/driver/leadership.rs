@@ -1,4 +1,7 @@
 //! Changes that coincide with a loss of leadership or a new term.
+//!
+//! The engine is the Raft implementation that autopilot controls. A run is autopilot's task from start to stop,
+//! normally one term of leadership.
 
 use std::time::Duration;
 

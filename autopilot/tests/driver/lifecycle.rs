@@ -1,4 +1,7 @@
-//! Starting and stopping a run, its published state, and the supervisor.
+//! Starting and stopping a run (autopilot's task for one term of leadership), its published state, and the supervisor
+//! that starts a run whenever the server leads.
+//!
+//! Test prefixes such as `s2_` are the ids of defects of hashicorp/raft-autopilot (see `../reference/README.md`).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The driver with a fake engine and application. Time is paused, so no test waits for the clock.
+//! The driver with a fake engine (Raft implementation) and application. Time is paused, so no test waits for the clock.
 
 mod faults;
 mod leadership;
@@ -10,7 +10,8 @@ use autopilot::testing::FakeApplication;
 use autopilot::{Config, EventKind};
 use tokio::sync::broadcast;
 
-/// An application that knows `ids` and uses `Config::reference()`. The `overrides` tests cover the default rules.
+/// An application that knows `ids` and uses `Config::reference()`, the rules of hashicorp/raft-autopilot. The
+/// `overrides` tests cover the default rules.
 fn reference_application(ids: &[&str]) -> FakeApplication {
     let application = FakeApplication::knowing(ids);
     application.set_config(Some(Config::reference()));

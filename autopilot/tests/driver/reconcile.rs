@@ -1,4 +1,7 @@
 //! Automatic promotions and removals.
+//!
+//! Probation is the stabilization time before a promotion. The engine is the Raft implementation that autopilot
+//! controls.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,8 @@
 //! Membership changes on request, and their audit log.
+//!
+//! The engine is the Raft implementation that autopilot controls. `Config::reference()` selects the rules of
+//! hashicorp/raft-autopilot. A stale server is a member that the application does not know. A tombstone records a
+//! removed server, so that it does not rejoin automatically.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Operator overrides: cordons, drains, pauses, maintenance windows and stop approvals.
+//! Operator overrides: cordons (a server gains no vote or leadership), drains (it also gives them up), pauses,
+//! maintenance windows and stop approvals.
 
 mod persistence;
 mod planning;

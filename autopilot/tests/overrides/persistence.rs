@@ -1,4 +1,8 @@
-//! Overrides and tombstones are stored in the ledger and survive a failover. Time is paused.
+//! Operator overrides and tombstones (records of removed servers) are stored in the ledger, autopilot's state that
+//! survives a failover. Time is paused.
+//!
+//! A cordon is an operator override that bars a server from gaining a vote or leadership. An override's `order` field
+//! says who set it and why. A run is autopilot's task from start to stop, normally one term of leadership.
 
 use std::time::Duration;
 

@@ -1,4 +1,10 @@
-//! How overrides and stop approvals affect the plan of a single round.
+//! How operator overrides and stop approvals affect the plan of a single round (one iteration of the control loop),
+//! whose inputs `Situation` builds.
+//!
+//! A cordoned server gains no vote or leadership; a drained one also gives them up. A hold is a stop approval: the
+//! server counts as down until it restarts or the hold expires. The field `hand` has the overrides, and `hand.leaving`
+//! the expiry of each hold. A standby is a promotable non-voter, and a swap replaces a voter with one atomically.
+//! `Situation::plain` uses the rules of hashicorp/raft-autopilot, the reference.
 
 use std::time::Duration;
 

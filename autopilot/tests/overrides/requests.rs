@@ -1,4 +1,8 @@
 //! Drains, pauses, stop approvals and graceful leaves through the driver. Time is paused.
+//!
+//! A drained server gives up its vote and leadership. A hold is a stop approval: the server counts as down until it
+//! restarts or the hold expires. A server's `incarnation` is its generation, a number that each start of the process
+//! raises.
 
 use std::time::Duration;
 
@@ -85,6 +89,7 @@ async fn pause_expiry_is_audited() {
     autopilot.pause(Duration::from_secs(60), "release").await.unwrap();
     sleep_secs(55).await;
     assert_eq!(cluster.performed(), []);
+    // `order` says who set the override and why.
     assert_eq!(autopilot.last_overrides().paused.as_ref().unwrap().order.why, "release");
     sleep_secs(20).await;
     assert_eq!(cluster.voters().len(), 2);

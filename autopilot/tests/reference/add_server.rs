@@ -1,4 +1,4 @@
-//! Adding a server.
+//! Compares adding a server with the recorded decisions of hashicorp/raft-autopilot, the reference.
 
 use std::collections::BTreeSet;
 

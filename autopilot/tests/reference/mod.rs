@@ -1,6 +1,8 @@
 //! Replays recorded decisions of hashicorp/raft-autopilot, the reference. Each deliberate difference has a rule here
 //! and a rationale in `README.md`. Any other difference fails.
 //!
+//! A family is the set of recordings for one operation.
+//!
 //! The recordings are in `autopilot/testdata/reference`, or in the directory that `AUTOPILOT_VECTORS` names.
 //! `cargo test -p autopilot --test main reference -- --nocapture` prints how many cases match.
 
@@ -218,6 +220,7 @@ fn stable_promoter_matches_reference_after_probation() {
             assert_eq!(actual.health.healthy, recorded["healthy"].as_bool().unwrap(), "{name}: {id}");
             assert_eq!(actual.health.stable_since, time(&recorded["stable_since"]), "{name}: {id}");
         }
+        // No operator overrides (`hand`) are active.
         let input = PromoterInput { now, config: &config, state: &state, hand: &Overrides::default() };
         let changes = StablePromoter.changes(&input);
         assert!(changes.demotions.is_empty() && changes.leader.is_none());

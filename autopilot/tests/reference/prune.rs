@@ -1,4 +1,8 @@
 //! Dead server cleanup: applies each planned removal until no more are planned, and compares the result.
+//!
+//! The reference is hashicorp/raft-autopilot, whose recorded decisions are replayed here. A rule names an allowed
+//! difference from it (see `README.md`). `Situation` builds the inputs of a round (one iteration of autopilot's control
+//! loop). A stale server is a member that the application does not know.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;

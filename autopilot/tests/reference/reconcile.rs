@@ -1,4 +1,8 @@
-//! The order in which a promoter's proposed changes are considered, ignoring safety checks and the one-step limit.
+//! The order in which the changes that a promoter (voter selection policy) proposes are considered, ignoring safety
+//! checks and the one-step limit.
+//!
+//! The reference is hashicorp/raft-autopilot, whose recorded decisions are replayed here. `Situation` builds the inputs
+//! of a round (one iteration of autopilot's control loop).
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! State computation: each state follows from the previous one.
+//!
+//! The reference is hashicorp/raft-autopilot, whose recorded decisions are replayed here. `Situation` builds the inputs
+//! of a round (one iteration of autopilot's control loop).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

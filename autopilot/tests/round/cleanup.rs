@@ -1,4 +1,9 @@
 //! Which dead servers are removed, and in which order.
+//!
+//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). A stale server is a member
+//! that the application does not know. A promoter is the policy that selects voters. Test prefixes `s4_` and `l9_` are
+//! the ids of defects of hashicorp/raft-autopilot (see `../reference/README.md`); `a08_` refers to
+//! `tests/simulation/catalogue.md`. `Situation::plain` uses the rules of hashicorp/raft-autopilot, the reference.
 
 use std::time::Duration;
 

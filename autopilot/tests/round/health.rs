@@ -1,4 +1,7 @@
-//! Health checks, and the state that a round computes.
+//! Health checks, and the state that a round (one iteration of the control loop) computes from the inputs that
+//! `Situation` builds.
+//!
+//! Test prefixes such as `s1_` are the ids of defects of hashicorp/raft-autopilot (see `../reference/README.md`).
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
-//! The rules of a single round, and regression tests for the defects of hashicorp/raft-autopilot.
+//! The rules of a single round (one iteration of the control loop), and regression tests for the defects of
+//! hashicorp/raft-autopilot.
+//!
+//! `Situation` builds a round's inputs, and `Config::reference()` selects that library's rules.
 
 mod cleanup;
 mod health;

@@ -1,4 +1,8 @@
-//! Choosing the next step: preconditions, probation, back-off and determinism.
+//! Choosing the next step: preconditions, probation (the stabilization time before a promotion), back-off and
+//! determinism.
+//!
+//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). Test prefixes such as `s6_`
+//! are the ids of defects of hashicorp/raft-autopilot, the reference (see `../reference/README.md`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

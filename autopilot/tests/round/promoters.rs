@@ -1,4 +1,8 @@
-//! Custom promoters whose proposals are unsafe or invalid, or that panic.
+//! Custom promoters (the policies that select voters) whose proposals are unsafe or invalid, or that panic.
+//!
+//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). Probation is the stabilization
+//! time before a promotion. Test prefixes such as `s5_` are the ids of defects of hashicorp/raft-autopilot (see
+//! `../reference/README.md`). `Situation::plain` uses the rules of hashicorp/raft-autopilot, the reference.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

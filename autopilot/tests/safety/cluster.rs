@@ -1,4 +1,8 @@
-//! The model of a cluster, and the invariants that every step must keep.
+//! The model of a cluster, and the invariants that every step (a planned membership change or leadership transfer) must
+//! keep.
+//!
+//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). A stale server is a member
+//! that the application does not know. A swap replaces a voter atomically.
 
 use std::time::Duration;
 

@@ -1,10 +1,10 @@
-//! Exhaustive safety check of small clusters: whatever a promoter proposes and whichever servers are dead, no step
-//! loses the quorum.
+//! Exhaustive safety check of small clusters: whatever a promoter (voter selection policy) proposes and whichever
+//! servers are dead, no step loses the quorum.
 //!
 //! The clusters have up to seven servers. Each is a voter or a non-voter in one of eight conditions, as is the leader.
-//! Servers of the same kind are interchangeable, so each multiset of kinds is visited once. The leader has the first
-//! id in half of the clusters and the last id in the rest. Each cluster is checked under the reference and the
-//! default rules:
+//! Servers of the same kind are interchangeable, so each multiset of kinds is visited once. The leader has the first id
+//! in half of the clusters and the last id in the rest. Each cluster is checked under the default rules and those of
+//! hashicorp/raft-autopilot:
 //!
 //! * Autopilot runs until it converges, with every distinct `min_quorum`, and also serves a cleanup request.
 //! * A promoter proposes each single change to each server and to an unknown id, for three steps. Demotions are tried
@@ -17,10 +17,10 @@
 //! A plan has one step, so further proposals matter only through their order. Unless stated otherwise, `min_quorum`
 //! varies from one proposal to the next.
 //!
-//! Operator overrides are checked in clusters of up to five servers, each drained, cordoned or neither, and in one of
-//! six conditions.
+//! Operator overrides are checked in clusters of up to five servers, each drained (to give up its vote), cordoned (to
+//! gain none) or neither, and in one of six conditions.
 //!
-//! `AUTOPILOT_SAFETY=all` visits every cluster, and `AUTOPILOT_SAFETY=case` every cluster with overrides. By default
+//! `AUTOPILOT_SAFETY=all` visits every cluster, and `AUTOPILOT_SAFETY=orders` every cluster with overrides. By default
 //! the larger clusters are sampled, and `AUTOPILOT_SAFETY=sample` takes a larger sample. See `Sample`.
 
 mod cluster;

@@ -1,4 +1,8 @@
-//! Checks every small cluster under drains and cordons, with and without atomic swaps.
+//! Checks every small cluster under drains and cordons, with and without atomic voter swaps.
+//!
+//! A cordoned server gains no vote or leadership; a drained one also gives them up. The floor is the number of voters
+//! that dead server cleanup preserves. `Situation` builds the inputs of a round (one iteration of autopilot's control
+//! loop).
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Promoters that make unsafe, invalid or random proposals.
+//! Promoters (the policies that select voters) that make unsafe, invalid or random proposals.
 
 use std::collections::BTreeMap;
 

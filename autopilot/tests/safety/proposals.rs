@@ -1,4 +1,7 @@
-//! Checks every small cluster against every kind of proposal.
+//! Checks every small cluster against every kind of change that a promoter (voter selection policy) can propose.
+//!
+//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). A stale server is a member
+//! that the application does not know. `Config::reference()` selects the rules of hashicorp/raft-autopilot.
 
 use std::collections::BTreeSet;
 

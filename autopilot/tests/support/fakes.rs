@@ -1,4 +1,4 @@
-//! Fixtures for running the driver on a fake engine, with time paused.
+//! Fixtures for running the driver on a fake engine (Raft implementation), with time paused.
 
 use autopilot::testing::{FakeCluster, runtime_clock};
 use autopilot::{ApplicationIntegration, Autopilot, Builder, Cluster, Server, Term};

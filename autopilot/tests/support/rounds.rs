@@ -1,4 +1,7 @@
-//! Fixtures for building and inspecting pure rounds.
+//! Fixtures for building and inspecting rounds. A round is one iteration of the control loop: a pure function of the
+//! inputs that `Situation` builds.
+//!
+//! A promoter is the policy that selects voters. A standby is a healthy non-voter that may be promoted.
 
 use std::time::Duration;
 

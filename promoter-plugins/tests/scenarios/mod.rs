@@ -1,4 +1,4 @@
-//! Simulated clusters driven by real rounds: scripted scenarios and random histories.
+//! Simulated clusters driven by autopilot's real control loop: scripted scenarios and random histories.
 
 mod random;
 mod scripted;

@@ -1,4 +1,6 @@
 //! Random failure histories: once all servers are back, the cluster converges to what the policies require.
+//!
+//! A round is one iteration of autopilot's control loop.
 
 use std::collections::BTreeSet;
 

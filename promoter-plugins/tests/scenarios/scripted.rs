@@ -1,4 +1,5 @@
-//! Scripted scenarios, read from `testdata/*/*.txt` and run with real rounds.
+//! Scripted scenarios, read from `testdata/*/*.txt` and run with real rounds (iterations of autopilot's control loop).
+//! A standby is a non-voter that may be promoted.
 //!
 //! * `policy ...` enables a policy, and `n1 leader zone=a version=1.3.0` adds a `leader`, `voter` or `standby`.
 //! * A server `fails`, `returns` (optionally with another version), `joins` or `leaves`.

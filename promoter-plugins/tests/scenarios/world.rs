@@ -1,4 +1,6 @@
 //! A simulated cluster with a clock, which applies the steps that autopilot plans.
+//!
+//! A round is one iteration of autopilot's control loop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -93,6 +95,7 @@ impl World {
             capabilities: self.capabilities,
             fetched: None,
             witnesses: BTreeMap::new(),
+            // No operator overrides.
             hand: Overrides::default(),
             reconciliation_enabled: true,
         };

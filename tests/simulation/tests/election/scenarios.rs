@@ -1,4 +1,5 @@
-//! Scripted election scenarios. The first ones are the tests of mailgun/holster.
+//! Scripted election scenarios. The first ones are the tests of mailgun/holster, a Go library with which
+//! `raft::election` interoperates.
 
 use raft::election::{Request, Response};
 

@@ -1,5 +1,7 @@
-//! Membership automation (catalogue part A). Autopilot runs on the current leader, and its invariants are checked after
-//! every round. A server counts as stable, or as dead, after two seconds.
+//! Membership automation. Autopilot runs on the current leader, and its invariants are checked after every round
+//! (iteration of its control loop). A server counts as stable, or as dead, after two seconds.
+//!
+//! Test prefixes such as `a01_` are ids in `tests/simulation/catalogue.md`.
 
 mod edge_cases;
 

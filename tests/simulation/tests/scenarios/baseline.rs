@@ -1,5 +1,5 @@
-//! Baseline scenarios without faults, one for each kind of setup: elect a leader, write, and converge. A defect that
-//! fails one of these would fail any scenario (`defects.rs`).
+//! Baseline scenarios without faults, one for each kind of setup: elect a leader, write, and converge. A planted defect
+//! (`Mutant`, a deliberate bug for mutation testing) that fails one of these would fail any scenario (`defects.rs`).
 
 use std::panic::catch_unwind;
 

@@ -1,5 +1,8 @@
 //! Maps each item of `tests/simulation/catalogue.md` to its scenarios and to the planted defects that they detect.
 //! `UPDATE_DOCS=1` writes both lists to that file.
+//!
+//! An item is a known failure mode, with an id such as `E02`. A planted defect (`Mutant`) is a deliberate bug that a
+//! test can enable, as in mutation testing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

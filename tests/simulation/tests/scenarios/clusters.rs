@@ -1,4 +1,7 @@
-//! Two clusters whose servers, disks and addresses get mixed up, and legacy clusters that are assigned an id (M16).
+//! Two clusters whose servers, disks and addresses get mixed up, and legacy clusters (bootstrapped without a cluster
+//! id) that are assigned one.
+//!
+//! Test prefixes such as `m16_` are ids in `tests/simulation/catalogue.md`.
 
 use raft::core::{EntryKind, ExpectedPeer, Request};
 use raft::{ClusterId, ConfigurationChange, EntryId, LogIndex, Suffrage, Term};

@@ -1,5 +1,7 @@
-//! Write completions that arrive merged, late or repeated (catalogue R10). The newest one determines what is durable;
-//! none is needed twice, and none is lost.
+//! Write completions that arrive merged, late or repeated. The newest one determines what is durable; none is needed
+//! twice, and none is lost.
+//!
+//! Test prefixes such as `r10_` are ids in `tests/simulation/catalogue.md`.
 
 use bytes::Bytes;
 use raft::core::{
@@ -113,6 +115,7 @@ fn append(term: u64, prev: EntryId, indexes: std::ops::RangeInclusive<u64>, repl
     let (term, entries) = (Term(term), indexes.map(entry).collect());
     let request = Request::Append { term, prev, entries, commit: LogIndex(0) };
     let from = Peer::new(format!("l{}", term.0), "l:1");
+    // Without `regard`, the sender states no expectation about the receiver's disk.
     Input::Request { from, request, reply: ReplyToken(reply), regard: None }
 }
 

@@ -1,4 +1,6 @@
 //! Reads on followers. The `reads` and `linearizable` checkers verify every served read.
+//!
+//! Test prefixes such as `l13_` are ids in `tests/simulation/catalogue.md`.
 
 use std::time::Duration;
 

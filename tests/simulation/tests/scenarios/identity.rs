@@ -1,4 +1,8 @@
 //! Wiped or rolled-back disks, servers that change address, and clusters that were recovered separately.
+//!
+//! An incarnation is a random number that identifies a server's disk. A restore replaces the cluster's state with a
+//! backup (a user snapshot).
+//! Test prefixes such as `d12_` are ids in `tests/simulation/catalogue.md`.
 
 use raft::core::{EntryKind, ExpectedPeer, Outcome, Refusal, Request, Response, Role, SnapshotMeta};
 use raft::{ConfigurationChange, ConfigurationError, EntryId, Incarnation, LogIndex, Suffrage, Term};

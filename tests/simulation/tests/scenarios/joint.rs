@@ -1,4 +1,6 @@
-//! Joint consensus, including leader crashes at every step of entering and leaving it (catalogue M03, M04).
+//! Joint consensus, including leader crashes at every step of entering and leaving it.
+//!
+//! Test prefixes such as `m15_` are ids in `tests/simulation/catalogue.md`.
 
 use raft::core::{Outcome, Refusal, Request, RequestId};
 use raft::{Configuration, ConfigurationChange, LogIndex};
@@ -132,7 +134,7 @@ fn m15_shrinking_to_lagging_voter_loses_nothing() {
     world.assert_converges();
 }
 
-/// M03: the leader crashes after each event of the change, and restarts either soon or only at the end.
+/// The leader crashes after each event of the change, and restarts either soon or only at the end.
 #[test]
 #[ignore = "slow"]
 fn m03_joint_change_survives_leader_crash_at_every_step() {
@@ -178,7 +180,7 @@ fn m03_joint_change_survives_leader_crash_at_every_step() {
     assert!(step > 20, "too few crash points: {step}");
 }
 
-/// M04: a new leader inherits an uncommitted joint configuration, and leaves it only after committing it.
+/// A new leader inherits an uncommitted joint configuration, and leaves it only after committing it.
 #[test]
 fn m04_inherited_joint_configuration_commits_before_it_is_left() {
     let (mut world, leader) = three_voters_two_nonvoters();

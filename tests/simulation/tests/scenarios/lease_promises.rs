@@ -1,4 +1,6 @@
 //! By responding to a leader that uses leases, a voter promises not to elect another server for a time.
+//!
+//! Test prefixes such as `l06_` are ids in `tests/simulation/catalogue.md`.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -1,4 +1,7 @@
 //! Reads, leases and transfers: which server may serve a read, and until when.
+//!
+//! A restore replaces the cluster's state with a backup (a user snapshot).
+//! Test prefixes such as `l03_` are ids in `tests/simulation/catalogue.md`.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Scripted scenarios, prefixed with the ids of the fault catalogue. Every invariant is checked after every event, so
-//! most scenarios only need to create the situation.
+//! Scripted scenarios. Every invariant is checked after every event, so most scenarios only need to inject the faults.
+//! Test prefixes such as `e02_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
 
 mod autopilot;
 mod baseline;

@@ -1,4 +1,6 @@
 //! Single-server membership changes.
+//!
+//! Test prefixes such as `m11_` are ids in `tests/simulation/catalogue.md`.
 
 use raft::core::{Outcome, Refusal, Request, RequestId};
 use raft::{ConfigurationChange, LogIndex, Suffrage};
@@ -291,7 +293,7 @@ fn new_nonvoter_catches_up_by_snapshot_and_is_promoted() {
     assert!(world.core(3).configuration().is_voter(&peer.id));
 }
 
-/// Found by seed 101 of the swarm, where the requested address belonged to another cluster.
+/// Found by seed 101 of the random runs, where the requested address belonged to another cluster.
 #[test]
 fn m12_server_moving_during_catch_up_keeps_new_address() {
     let mut world = World::fault_free(1, 1);

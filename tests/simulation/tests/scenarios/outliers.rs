@@ -1,4 +1,7 @@
-//! Autopilot with default settings moves leadership and votes away from slow servers, once.
+//! Autopilot with default settings moves leadership and votes away from outliers (servers that are much slower than
+//! most voters), once.
+//!
+//! A standby is a promotable non-voter, and a swap replaces a voter with one atomically.
 
 use std::sync::Arc;
 use std::time::Duration;

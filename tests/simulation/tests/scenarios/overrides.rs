@@ -1,4 +1,8 @@
-//! Operator overrides, the ledger across failovers, and witnesses. Every override is checked after each round.
+//! Operator overrides, the ledger (autopilot's state that survives a failover), and witnesses (servers that are asked
+//! to confirm another's failure). Every override is checked after each iteration of the control loop.
+//!
+//! A cordoned server gains no vote or leadership; a drained one also gives them up. Probation is the stabilization time
+//! before a promotion. A planted defect (`Mutant`) is a deliberate bug that a test can enable, as in mutation testing.
 
 use std::cell::Cell;
 use std::panic::catch_unwind;

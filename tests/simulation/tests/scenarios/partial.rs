@@ -1,5 +1,7 @@
-//! Partial partitions, one-way or two-way (catalogue E14). If a server has two-way links with a majority (a hub), a
-//! leader is elected and keeps committing. The exception is a hub with a stale log, which must not be elected.
+//! Partial partitions, one-way or two-way. If a server has two-way links with a majority (a hub), a leader is elected
+//! and keeps committing. The exception is a hub with a stale log, which must not be elected.
+//!
+//! Test prefixes such as `e14_` are ids in `tests/simulation/catalogue.md`.
 
 use std::collections::BTreeSet;
 
@@ -44,10 +46,10 @@ fn check_liveness(servers: usize, cuts: &Cuts, seed: u64) -> Result<(), String> 
     let timeout = world.options.config.election_timeout;
     world.run_for(timeout);
     world.network.cuts.clone_from(cuts);
-    // V1, V2: a write commits within ten election timeouts.
+    // A leader is elected and a write commits within ten election timeouts.
     world.run_for(timeout * 8);
     try_commit(&mut world, timeout * 2).map_err(|error| format!("{error} after ten election timeouts"))?;
-    // V5: writes keep committing for the next hundred.
+    // Writes keep committing for the next hundred.
     let before = world.checks.election_safety.elections();
     for round in 0..10 {
         world.run_for(timeout * 8);

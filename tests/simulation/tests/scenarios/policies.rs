@@ -1,4 +1,6 @@
 //! Autopilot with the built-in policies that move votes: one voter per zone, and upgrades to newer servers.
+//!
+//! In a takeover, servers of the new version replace the old voters.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,7 @@
-//! An application that acts on its leader's view (catalogue L12). Autopilot changes nothing on a server that has lost
-//! leadership without knowing it.
+//! An application that acts on its leader's view. Autopilot changes nothing on a server that has lost leadership
+//! without knowing it.
+//!
+//! Test prefixes such as `l12_` are ids in `tests/simulation/catalogue.md`.
 
 use std::time::Duration;
 
@@ -17,7 +19,7 @@ fn l12_deposed_leader_decisions_change_no_member() {
         let mut world =
             World::with_autopilot(3, 1, |settings| settings.reconcile_interval = Duration::from_millis(200));
         world.wait_for("the new server is a member", |world| world.suffrage(3).is_some());
-        // Stop at varying points before the two-second probation ends.
+        // Stop at varying points before the two-second stabilization time ends.
         world.run_for(Duration::from_millis(1100 + 50 * offset));
         let old = world.leader();
         if world.is_voter(3) {

@@ -1,4 +1,6 @@
 //! Lease reads across a process pause.
+//!
+//! Test prefixes such as `l07_` are ids in `tests/simulation/catalogue.md`.
 
 use simulation::options::Options;
 use simulation::world::World;

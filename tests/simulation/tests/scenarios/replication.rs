@@ -1,4 +1,6 @@
 //! Replication and commit.
+//!
+//! Test prefixes such as `r01_` are ids in `tests/simulation/catalogue.md`.
 
 use raft::core::Request;
 use raft::{Config, LogIndex};

@@ -1,4 +1,6 @@
-//! Clusters that grow and shrink, one server at a time (catalogue M05).
+//! Clusters that grow and shrink, one server at a time.
+//!
+//! Test prefixes such as `m05_` are ids in `tests/simulation/catalogue.md`.
 
 use raft::core::{Outcome, Refusal, RequestId};
 use raft::{ConfigurationChange, LogIndex};
@@ -118,13 +120,13 @@ fn inject_fault_after(steps: u64, (initial_voters, grows): (usize, bool), fault:
         if world.checks.commit.len() == committed {
             return !completed;
         }
-        // Without a quorum of intact disks nothing commits, unless the leader saw the subject's new incarnation before
+        // Without a quorum of intact disks nothing commits, unless the leader saw the subject's new disk before
         // it had to step down: the leader itself stores everything that the two had committed.
         assert_eq!(fault, Fault::Wipe, "{context}: one of two voters must not commit");
         world.assert_converges();
         return !completed;
     }
-    // V4: once a quorum of the stored configuration is running, the change can be completed or undone.
+    // Once a quorum of the stored configuration is running, the change can be completed or undone.
     let id = world.servers[subject].id().clone();
     let voter = grows && fault != Fault::PermanentCrash;
     for _ in 0..40 {

@@ -1,4 +1,7 @@
-//! Restores that reach only some servers and are never decided, because their leader fails.
+//! Restores of a backup (a user snapshot) that reach only some servers, because their leader fails. Such a restore is
+//! undecided until it commits or a later leader makes the server abandon it.
+//!
+//! Test prefixes such as `d15_` are ids in `tests/simulation/catalogue.md`.
 
 use raft::LogIndex;
 use raft::core::Request;

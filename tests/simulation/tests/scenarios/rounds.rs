@@ -1,4 +1,9 @@
-//! Membership automation (catalogue part A), tested on single rounds: no cluster, only the leader's view.
+//! Membership automation, tested on single rounds (iterations of autopilot's control loop): no cluster, only the
+//! leader's view, which `Situation` builds.
+//!
+//! `Config::reference()` selects the rules of hashicorp/raft-autopilot. A stale server is a member that the application
+//! does not know. A planted defect (`Mutant`) is a deliberate bug that a test can enable, as in mutation testing.
+//! Test prefixes such as `a02_` are ids in `tests/simulation/catalogue.md`.
 
 use autopilot::core::Round;
 use autopilot::testing::Situation;

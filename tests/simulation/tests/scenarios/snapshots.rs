@@ -1,4 +1,6 @@
 //! How snapshots interact with a server's existing log and state.
+//!
+//! Test prefixes such as `p01_` are ids in `tests/simulation/catalogue.md`.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -1,4 +1,7 @@
 //! Replication streams between a leader and its followers, with lost, late, duplicated and stalled messages.
+//!
+//! An incarnation is a random number that identifies a server's disk.
+//! Test prefixes such as `r05_` are ids in `tests/simulation/catalogue.md`.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -255,7 +258,7 @@ fn r14_conflict_search_takes_one_round_per_term() {
     let terms: BTreeSet<Term> = divergent.iter().map(|entry| entry.id.term).collect();
     let terms = u32::try_from(terms.len()).expect("a small number");
     assert!(terms >= TERMS, "{terms} terms");
-    // A probe starts before all earlier requests. The other requests carry the entries after the match point.
+    // A request that probes for the match point starts before all earlier ones. The others carry the entries after it.
     let (probes, appends) = (Rc::new(Cell::new(0_u32)), Rc::new(Cell::new(0_u32)));
     let (probes_in_filter, appends_in_filter) = (Rc::clone(&probes), Rc::clone(&appends));
     let mut lowest = LogIndex(u64::MAX);

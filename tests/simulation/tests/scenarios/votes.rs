@@ -1,4 +1,6 @@
 //! Votes, terms and pre-votes, step by step.
+//!
+//! Test prefixes such as `e01_` are ids in `tests/simulation/catalogue.md`.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -1,4 +1,5 @@
-//! Runs a fixed set of seeds on every `cargo test`, and checks that runs are deterministic and detect planted defects.
+//! Runs a fixed set of seeds on every `cargo test`, and checks that runs are deterministic and detect planted defects
+//! (`Mutant`: deliberate bugs for mutation testing).
 
 mod regions;
 

@@ -1,5 +1,6 @@
-//! Checks that random runs enter the regions of the fault catalogue, and that `tests/simulation/catalogue.md` describes
-//! those regions. `UPDATE_DOCS=1` rewrites the descriptions.
+//! Checks the coverage of random runs. A region is a coverage point: the conditions in which an item (a known failure
+//! mode) of `tests/simulation/catalogue.md` can occur. Some seed must enter each region, and the catalogue must
+//! describe it. `UPDATE_DOCS=1` rewrites the descriptions.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,7 @@
-//! Autopilot scenarios without a catalogue item: coinciding failures, pauses, policies and address changes.
+//! Autopilot scenarios that `tests/simulation/catalogue.md` does not list: coinciding failures, pauses, policies and
+//! address changes.
+//!
+//! A standby is a healthy non-voter that may be promoted. Probation is the stabilization time before a promotion.
 
 use raft::core::Request;
 use raft::{ConfigurationChange, Suffrage};
