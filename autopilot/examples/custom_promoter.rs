@@ -1,4 +1,5 @@
-//! A custom promoter: one voter per rack. It is pure, so it can be tested without a cluster.
+//! A custom promoter (the policy that selects voters): one voter per rack. It is pure, so a test needs no servers:
+//! a `Situation` describes a cluster, and `round` runs one iteration of the control loop on it.
 
 use autopilot::testing::{Conformance, Situation};
 use autopilot::{Changes, Promoter, PromoterInput};

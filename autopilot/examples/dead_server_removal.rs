@@ -1,4 +1,5 @@
-//! Triggers dead-server removal and prints why any servers were kept.
+//! Triggers dead-server removal and prints why any servers were kept. `Config::reference()` selects the rules of
+//! hashicorp/raft-autopilot.
 
 use std::error::Error;
 use std::time::Duration;

@@ -1,4 +1,6 @@
-//! Reports how many zones may fail, using a zone-aware promoter.
+//! Reports how many zones may fail, using a zone-aware promoter (the policy that selects voters).
+//!
+//! A `Situation` describes a cluster for a test. A zone is `expendable` if the quorum survives its loss.
 
 use autopilot::testing::Situation;
 use autopilot::{Changes, Promoter, PromoterInput, ServerState, StablePromoter};

@@ -1,5 +1,5 @@
 //! Server maintenance: drains a server, waits until it is safe to stop, returns it to service, and reads the
-//! audit log.
+//! audit log. A drain moves a server's vote to a standby (a healthy non-voter), and a cordon blocks a promotion.
 
 use std::error::Error;
 use std::time::Duration;

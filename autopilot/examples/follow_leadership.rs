@@ -48,6 +48,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // A real program implements `ApplicationIntegration`, for example on top of gossip.
     let application = FakeApplication::knowing(&["n1"]);
     let supervisor = supervise(raft.leadership(), Autopilot::builder(raft.clone(), application));
+    // Yields the running autopilot, or `None` while this server is not the leader.
     let mut runs = supervisor.changes();
 
     raft.bootstrap(Configuration::new(vec![Server::voter("n1", "n1:8300")])).await?;

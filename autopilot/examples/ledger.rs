@@ -1,4 +1,5 @@
-//! Stabilization time survives a failover: one leader stores its ledger, and the next one loads it.
+//! Stabilization time survives a failover. It is part of the ledger: the state that one leader's autopilot stores, and
+//! the next one loads.
 
 use std::error::Error;
 use std::time::Duration;

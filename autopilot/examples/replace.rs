@@ -1,4 +1,7 @@
-//! Replaces a dead voter: in one step if the engine supports it, otherwise in two.
+//! Replaces a dead voter with a standby (a healthy non-voter): in one step if the Raft implementation supports it,
+//! otherwise in two.
+//!
+//! A `Situation` describes a cluster for a test, and `round` runs one iteration of the control loop on it.
 
 use std::time::Duration;
 

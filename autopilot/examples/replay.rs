@@ -1,4 +1,8 @@
-//! Replays recorded rounds under another configuration, to see if `min_quorum = 3` would have prevented an incident.
+//! Replays recorded rounds (iterations of the control loop) under another configuration, to see if `min_quorum = 3`
+//! would have prevented an incident.
+//!
+//! A `Situation` describes a cluster for a test. `Situation::plain` and `Config::reference` use the rules of
+//! hashicorp/raft-autopilot.
 
 use std::time::Duration;
 
@@ -19,6 +23,7 @@ fn main() {
         .collect();
     let config = Config { min_quorum: 3, ..Config::reference() };
     for round in replay(&records, |_| config.clone(), &StablePromoter) {
+        // `then` is the step that was originally chosen.
         if let (true, Some(recorded)) = (round.differs(), &round.then) {
             println!("then: {}", recorded.step);
         }

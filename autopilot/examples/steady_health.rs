@@ -1,5 +1,9 @@
 //! Health hysteresis: one late response makes a server suspect and several make it unhealthy, a flapping server
 //! waits for promotion, and a leader whose clock jumped removes no servers.
+//!
+//! A `Situation` describes a cluster for a test; a `plain` one uses the rules of hashicorp/raft-autopilot. A round is
+//! one iteration of the control loop, and `memory` is the history that it passes to the next. `doubts` are the failed
+//! checks of a suspect server, and `suspension` is how long a leader that may be faulty refrains from removals.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
-//! The three heaviest servers vote. The weights are settings that change at run time.
+//! A promoter (the policy that selects voters) under which the three heaviest servers vote. The weights are settings
+//! that change at run time.
+//!
+//! A `Situation` is a simulated cluster, and `settle` applies autopilot's changes to it until there are no more.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

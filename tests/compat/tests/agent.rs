@@ -1,4 +1,5 @@
-//! Every path that the release at a34ca87 exported still resolves.
+//! Every path that the release at a34ca87 exported still resolves. The names are those of that release, and many are
+//! now deprecated aliases; only their existence matters here.
 
 #![allow(unused_imports, reason = "the imports are the test")]
 

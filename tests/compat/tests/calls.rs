@@ -1,4 +1,9 @@
 //! How released programs call the handles: the argument and result types. This code is only compiled.
+//!
+//! It must keep the released names. `Hand` is now `Overrides`, `Instruction` is `OverrideRequest`, `order` is
+//! `apply_override`, `Proposal` is `DryRunPlan`, `epoch` is the cluster id, `settled` is `leave_joint`, and a founder
+//! is an initial voter. An incarnation is a random number that identifies a server's disk, the ledger is autopilot's
+//! state that survives a failover, and a tombstone records a removed server.
 #![allow(dead_code, reason = "only compiled, never run")]
 
 use std::collections::BTreeMap;

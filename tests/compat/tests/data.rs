@@ -1,4 +1,6 @@
 //! The data directories of releases open without loss. `make-data` wrote them, along with that release's API responses.
+//!
+//! In the API, `orders` are the operator overrides, and `tombstones` are the records of removed servers.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -97,8 +99,8 @@ fn data_of_1dd91e5_opens_without_loss() {
     check_release_data("1dd91e5");
 }
 
-/// The counter example of that release wrote the directory and the backup: 70 increments, the backup, 30 more and
-/// SIGKILL.
+/// Typed state is an application's Rust value, which `autopilot-node` serializes for it. The counter example of that
+/// release wrote the directory and the backup: 70 increments, the backup, 30 more and SIGKILL.
 #[test]
 fn typed_state_and_backup_of_17c2dac_open() {
     let release = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/17c2dac-counter");

@@ -1,4 +1,5 @@
-//! Runs `rolling-restart` with a command that delegates each restart to the test, which owns the server processes.
+//! Runs `rolling-restart` with a command that delegates each restart to the test, which owns the server processes. A
+//! *run* is one invocation of `rolling-restart`.
 
 use std::fs::{self, File};
 use std::process::{Child, Command, Stdio};

@@ -1,8 +1,10 @@
-//! A test that cannot run is marked as ignored, with a reason. It must not return early and count as passed.
+//! A test that cannot run is marked as ignored, with a reason. It must not use a guard (an early return that depends on
+//! its environment) and count as passed.
 
 use crate::rust_sources;
 
-/// Substrings of a condition that depends on the environment, the build or an installed tool.
+/// Substrings of a condition that depends on the environment, the build or an installed tool. `PLANTED` is the
+/// simulator's flag for a build with deliberately injected bugs (mutation testing).
 const ENVIRONMENT_MARKERS: [&str; 6] =
     ["env::var", "is_thorough()", "full()", "PLANTED", "cfg!(", "Command::new"];
 

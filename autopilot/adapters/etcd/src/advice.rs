@@ -1,10 +1,11 @@
-//! Explains how to regain failure tolerance with what etcd and the watcher offer.
+//! Explains how to regain failure tolerance with the means that etcd offers.
 
 use autopilot::{Finding, NodeStatus, Reason, State};
 
 pub(crate) const LOW_TOLERANCE: &str = "low-tolerance";
 
-/// Replaces remedies that name a drain, which etcd cannot do.
+/// Adapts a finding (a condition that needs an operator) to etcd. Replaces advice to drain a voter, because etcd
+/// cannot demote one, and drops advice about a standby (a learner that is kept in reserve).
 pub(crate) fn adapt(finding: &Finding, state: &State) -> Option<Finding> {
     let mut finding = finding.clone();
     let server = finding.server.as_ref().and_then(|id| state.server(id));
@@ -56,6 +57,7 @@ mod tests {
 
     #[test]
     fn running_voter_gets_etcd_specific_remedy() {
+        // The state of a two-voter cluster after one control loop iteration.
         let state = Round::run(&Situation::new("a").voter("b").inputs, &StablePromoter).state;
         let text = |code| {
             adapt(&Finding::new(code, "drain it").about(autopilot::ServerId::from("b")), &state)

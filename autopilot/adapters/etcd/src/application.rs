@@ -1,4 +1,5 @@
-//! An [`ApplicationIntegration`] backed by etcd itself.
+//! An [`ApplicationIntegration`] backed by etcd itself. It keeps the ledger (autopilot's state that survives a
+//! failover) in an etcd key, shared by all watchers (the processes that run autopilot beside the cluster).
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -16,7 +17,7 @@ pub(crate) const LEDGER_KEY: &str = "/autopilot/ledger";
 /// The maximum clock skew between two watchers.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(2);
 
-/// The application for one run of autopilot.
+/// The application for one autopilot instance. It stores the ledger only if `is_active`: its watcher holds the lock.
 pub(crate) struct Application {
     pub(crate) cluster: Arc<EtcdCluster>,
     pub(crate) config: Config,

@@ -1,4 +1,7 @@
 //! [`Cluster`] for etcd.
+//!
+//! A *survey* is one poll of all members. A *probe* writes no-op entries to see which members can persist them; its
+//! first entry is the *marker*. A *watcher* is a process that runs autopilot beside the cluster.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -82,6 +85,7 @@ impl EtcdCluster {
         let mut servers = self.survey().await?.known_servers();
         let (processes, zones) = (self.processes.lock(), self.zones.lock());
         for server in &mut servers {
+            // The process start time, by which autopilot detects a restart.
             server.incarnation = processes.get(&server.id).and_then(|process| process.started);
             if let Some(zone) = zones.get(server.id.as_str()).or_else(|| zones.get(&*server.name)) {
                 Arc::make_mut(&mut server.meta).insert(ZONE.to_owned(), zone.clone());

@@ -19,7 +19,7 @@ use crate::wire::{KeyValue, Range, base64};
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 /// After this many timeouts in a row, a member counts as hung for that kind of request.
 const HUNG_AFTER_TIMEOUTS: u32 = 3;
-/// How long the result of a scrape is reused. Scrapes are expensive, and a probe surveys many times a second.
+/// How long the result of a scrape is reused. Scrapes are expensive, and members may be polled many times a second.
 const SCRAPE_TTL: Duration = Duration::from_secs(1);
 
 type Scrape = Result<String, CallError>;
@@ -61,7 +61,7 @@ impl Gateway {
         Self { url, agent, shared: Arc::clone(shared), timeouts: Arc::default(), last_scrape: Arc::default() }
     }
 
-    /// A read-only request. A hung member is awaited only briefly, or it would make the others look slow in a probe.
+    /// A read-only request. A hung member is awaited only briefly, or the delay would make the others look slow.
     /// The request continues in the background, and a response restores the full timeout.
     pub(crate) async fn query<T: DeserializeOwned>(
         &self,

@@ -1,5 +1,5 @@
-//! The final safety check of a change, against a fresh survey. etcd has no compare-and-set for membership, and
-//! its own checks allow removing a live voter while a dead one remains.
+//! The final safety check of a change, against a fresh poll of all members. etcd has no compare-and-set for
+//! membership, and its own checks allow removing a live voter while a dead one remains.
 
 use std::fmt;
 

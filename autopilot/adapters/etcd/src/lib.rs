@@ -1,8 +1,9 @@
 //! Autopilot for an existing cluster of etcd 3.4 to 3.7, through etcd's JSON gateway.
 //!
-//! [`EtcdCluster`] is the engine adapter for your own [`Autopilot`](autopilot::Autopilot). [`Watcher`]
-//! implements `autopilot watch etcd`, apart from its output: it follows etcd's leader, and uses a lock so that
-//! only one watcher acts. See `docs/guides/engines.md` for the rules.
+//! [`EtcdCluster`] is the engine adapter for your own [`Autopilot`](autopilot::Autopilot). A [`Watcher`] runs
+//! autopilot beside the cluster, and is unrelated to etcd's watch API. It implements `autopilot watch etcd`, apart
+//! from its output: it follows etcd's leader, and uses a lock so that only one watcher acts. See
+//! `docs/guides/engines.md` for the rules.
 //!
 //! ```
 //! use autopilot_etcd::{EtcdCluster, Options, OptionsError, Settings, Watcher};

@@ -1,4 +1,5 @@
-//! A lease-based lock in etcd, which selects the one watcher that may act.
+//! A lease-based lock in etcd. Of the watchers (the processes that run autopilot beside the cluster), only its holder
+//! may make changes.
 
 use std::time::Duration;
 

@@ -9,12 +9,12 @@ use crate::versions::Note;
 /// The kernel derives a start time from the wall clock, in whole seconds, so it can move by exactly one second
 /// without a restart.
 const START_JITTER_MS: u64 = 1000;
-/// The share of the quota from which a database causes a note.
+/// The share of the quota from which the operator is warned.
 const QUOTA_WARNING_PERCENT: u64 = 80;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Process {
-    /// Milliseconds since 1970. Serves as the member's generation.
+    /// The start time, in milliseconds since 1970. Serves as the member's generation (a number that each start raises).
     pub(crate) started: Option<u64>,
     pub(crate) quota: Option<u64>,
     /// The mean duration of the log syncs between the last two scrapes that saw any.

@@ -24,10 +24,10 @@ const OLD_CERTIFICATE: &str = "only X.509 version 3 certificates are supported; 
 pub struct Options {
     /// Client URLs of members, or `HOST:PORT`. The other members are discovered through them.
     pub endpoints: Vec<String>,
-    /// The PEM file of the CA that signed the members' certificates. If set, only HTTPS is used.
+    /// The CA certificate: the PEM file of the CA that signed the members' certificates. If set, only HTTPS is used.
     #[doc(alias = "CA")]
     pub authority: Option<PathBuf>,
-    /// The PEM files of the client certificate and its key, for mutual TLS.
+    /// The client certificate and its key, as PEM files, for mutual TLS.
     #[doc(alias = "mTLS")]
     pub identity: Option<(PathBuf, PathBuf)>,
     /// Name and password of a user with the role `root`.

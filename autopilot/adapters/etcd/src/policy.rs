@@ -1,4 +1,5 @@
-//! The watcher's promoter. It promotes conservatively, because etcd cannot demote a voter.
+//! The promoter (the policy that selects voters) for etcd. It promotes conservatively, because etcd cannot demote a
+//! voter: learners beyond the target number of voters remain standbys until a voter is dead.
 
 use autopilot::promoter::ProposedChange;
 use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerState, StablePromoter};
@@ -60,6 +61,7 @@ impl Promoter for Policy {
 
         let preferred =
             || servers().filter(|server| self.leaders.iter().any(|name| has_name_or_id(server, name)));
+        // A healthy, stable voter that passed its latest check and is neither slow nor partly partitioned.
         let is_eligible = |server: &&ServerState| {
             server.is_undoubted_voter()
                 && !server.is_outlier()
@@ -92,6 +94,7 @@ mod tests {
     #[test]
     fn standby_is_chosen_from_zone_with_fewest_voters() {
         let policy = Policy { voters: Some(3), leaders: Vec::new() };
+        // A `Situation` builds the inputs of a round (one control loop iteration). `hand` is the operator overrides.
         let inputs = Situation::new("a").voter("b").nonvoter("c").nonvoter("d").nonvoter("e").inputs;
         let (config, mut state) = (autopilot::Config::default(), Round::run(&inputs, &policy).state);
         for (server, zone) in state.servers.values_mut().zip(["east", "west", "east", "north"]) {

@@ -1,4 +1,8 @@
-//! Runs autopilot alongside etcd. A new run starts for each term, and whenever the lock is acquired or lost.
+//! The watcher runs autopilot alongside etcd. Of several watchers, only the holder of a lock in etcd makes changes.
+//!
+//! A *run* is one autopilot instance. A new one starts for each term, and whenever the lock is acquired or lost. It
+//! loads the *ledger*: autopilot's state that survives a failover, such as operator overrides. A *survey* is one poll
+//! of all members, and a *standby* is a learner that is kept in reserve.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,17 +64,17 @@ pub enum WatcherMode {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Report {
-    /// Whether this watcher is making changes.
+    /// The mode: whether this watcher is making changes.
     pub duty: WatcherMode,
     /// The members and their health.
     pub state: Arc<State>,
-    /// The decisions of the last round, with their reasons.
+    /// The decisions of the last control loop iteration, with their reasons.
     pub plan: Arc<Plan>,
-    /// The planned steps. If `None`, a note says why.
+    /// The dry-run plan: the steps that autopilot would take. If `None`, a note says why.
     pub proposal: Option<DryRunPlan>,
     /// Warnings and advice for the operator.
     pub notes: Vec<Note>,
-    /// [`Autopilot::findings`], without those that a note with the same code covers.
+    /// The conditions that need an operator ([`Autopilot::findings`]), except those that have a note with their code.
     pub findings: Vec<Finding>,
     /// The databases of the members that respond.
     pub databases: Vec<Database>,
@@ -245,6 +249,7 @@ impl Watcher {
             );
             notes.push(Note { code: "standby", text });
         }
+        // `Floor`: removing a dead voter would shrink the cluster below its usual number of voters.
         let unreplaced =
             plan.decisions.iter().any(|decision| matches!(decision.reason, Reason::Floor { .. }));
         if unreplaced && servers().all(|server| server.is_voter()) {

@@ -63,7 +63,7 @@ pub(crate) struct Members {
     pub(crate) members: Vec<Listed>,
 }
 
-/// Name and client URLs are empty until it has started.
+/// An entry of the member list. Its name and client URLs are empty until the member has started.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Listed {

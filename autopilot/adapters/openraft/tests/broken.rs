@@ -1,4 +1,4 @@
-//! The conformance suite for faults rejects an adapter that supplies no evidence.
+//! The conformance suite for faults rejects an adapter that hides them. The `CutOff` scenarios are partitions.
 
 use std::sync::Arc;
 

@@ -1,4 +1,6 @@
 //! Faults on both versions. Apart from the conformance suite, autopilot runs at its default intervals.
+//!
+//! In the test traits, `cut_off` partitions a server from all others, and `newcomer` is the server to be added.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
-//! openraft 0.9.
+//! A test cluster of openraft 0.9, and the tests specific to that version.
+//!
+//! In the test traits, `cut_off` partitions a server from all others, and `newcomer` is the server to be added.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

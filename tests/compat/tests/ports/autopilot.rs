@@ -1,4 +1,8 @@
-//! Custom implementations of autopilot's ports.
+//! Custom implementations of autopilot's ports (the traits that a program implements), under their released names.
+//!
+//! The ledger is autopilot's state that survives a failover, and witnesses are servers that are asked to confirm
+//! another's failure. `hand` holds the operator overrides, and `holds_back` is now `is_blocked`. `Config::reference()`
+//! selects the rules of hashicorp/raft-autopilot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

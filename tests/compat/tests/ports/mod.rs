@@ -1,5 +1,5 @@
-//! Runs a cluster with custom stores, transport, engine adapter, application and promoter. Each is written against a
-//! release, without the implementations that the crates provide.
+//! Runs a cluster with custom ports (implementations of the libraries' traits): stores, transport, engine adapter,
+//! application and promoter. Each is written against a release, without the implementations that the crates provide.
 
 mod autopilot;
 mod raft;

@@ -1,4 +1,7 @@
-//! Custom implementations of the Raft library's ports.
+//! Custom implementations of the Raft library's ports (its storage, transport and state machine traits).
+//!
+//! They use the released names. `Regard` is now `ExpectedPeer`: the sender's view of the receiver, which a transport
+//! only passes on. `wanted` is the offset at which to resume a snapshot transfer.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};

@@ -1,4 +1,9 @@
-//! The exhaustive public types of the crate `autopilot`.
+//! The exhaustive public types of the crate `autopilot`, under their released names. Only the names and types of their
+//! fields matter here; the crate documents their meaning.
+//!
+//! `Hand` is now `Overrides`, `Order` is `Override`, `Wish` is `ProposedChange`, `Proposal` is `DryRunPlan`, `Memory`
+//! is `History`, `News` is `RoundEvent`, and `StopAnswer` is `StopResponse`. A round is one iteration of the control
+//! loop, and the ledger is autopilot's state that survives a failover.
 
 use autopilot::config::{ChangePolicy, HealthPolicy, Intervals, RemovalPolicy};
 use autopilot::core::{CopyOnWrite, InputsHash, Performed, Refusal, Suspension};

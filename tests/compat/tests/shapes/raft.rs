@@ -1,4 +1,10 @@
-//! The exhaustive public types of the crate `raft`.
+//! The exhaustive public types of the crate `raft`, under their released names. Only the names and types of their
+//! fields matter here; the crate documents their meaning.
+//!
+//! `Regard` is now `ExpectedPeer`, `Wanted` is `ResumeOffset`, `Opening` is `Handshake`, and `Figure` is
+//! `MetricDescription`. An incarnation is a random number that identifies a server's disk, `epoch` is the cluster id,
+//! and `held` is the last index that the receiver is known to have stored. `Kept`, `Always` and `Torn` select which
+//! unsynced writes survive a simulated crash.
 
 use bytes::Bytes;
 use raft::core::{Peer, SnapshotMeta};

@@ -1,4 +1,5 @@
-//! Client certificates, user authentication and misconfigured endpoints.
+//! Client certificates, user authentication and misconfigured endpoints, for the watcher (`autopilot watch etcd`, which
+//! runs autopilot beside an etcd cluster).
 
 use std::net::TcpListener;
 use std::process::Command;

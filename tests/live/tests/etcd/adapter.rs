@@ -1,4 +1,5 @@
-//! The etcd adapter, used as a library.
+//! The etcd adapter, used as a library. A `Watcher` runs autopilot beside the cluster, and may make changes only while
+//! it holds a lock in etcd. It reports its mode as `duty`.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
-//! Both conformance suites for engines, on real etcd members.
+//! Both conformance suites for Raft adapters, on real etcd members.
+//!
+//! In the test traits, `cut_off` partitions a member from all others, and `newcomer` is the member to be added.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

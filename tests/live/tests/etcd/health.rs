@@ -1,4 +1,7 @@
 //! A cluster or member is healthy only if it can commit, and dead only on evidence.
+//!
+//! The watcher is `autopilot watch etcd`, which runs autopilot beside the cluster and makes changes only with `--act`.
+//! A probe is a no-op write that tests which members can persist.
 
 use autopilot::Cluster;
 use live_tests::wait_for;

@@ -1,4 +1,8 @@
 //! `autopilot watch etcd` against real etcd members. Membership is verified by querying etcd itself.
+//!
+//! That process, the watcher, runs autopilot beside the cluster and makes changes only with `--act`; it reports its
+//! mode as `Duty`. It keeps the ledger (autopilot's state that survives a failover) in an etcd key. A standby is a
+//! learner that is kept in reserve.
 
 mod access;
 mod adapter;

@@ -1,4 +1,7 @@
-//! The operator API of `watch etcd --listen`.
+//! The operator API of the watcher (`watch etcd --listen`, which runs autopilot beside an etcd cluster).
+//!
+//! The command `orders` lists the operator overrides: cordons, pauses and maintenance windows. After `safe-to-stop`
+//! approves a stop, that member counts as down until it restarts; the refusal `stop-hold` refers to this.
 
 use std::process::Command;
 

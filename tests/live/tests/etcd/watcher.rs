@@ -1,4 +1,4 @@
-//! Processes of `autopilot watch etcd`.
+//! Watchers: processes of `autopilot watch etcd`, which runs autopilot beside an etcd cluster.
 
 use std::process::{Command, Stdio};
 

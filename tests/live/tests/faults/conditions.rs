@@ -86,7 +86,7 @@ fn restart_all(cluster: &mut Cluster) {
     run.exits(0);
 }
 
-/// Two voters die, one after the other. Writes survive only if the standby has replaced the first.
+/// Two voters die, one after the other. Writes survive only if the standby (the non-voter) has replaced the first.
 fn replace_voter(cluster: &mut Cluster) {
     for _ in 0..2 {
         let (voters, leader) = (wait_for_three_voters(cluster, None), cluster.leader());

@@ -1,5 +1,7 @@
-//! Servers whose disk was wiped or replaced by an older copy (decision 13). A server that lost acknowledged writes
-//! cannot outvote them, and the cluster heals without an operator.
+//! Servers whose disk was wiped or replaced by an older copy. A server that lost acknowledged writes cannot outvote
+//! them: its vote does not count until the leader readmits it. The cluster heals without an operator.
+//!
+//! The prefix `d12_` refers to `tests/simulation/catalogue.md`. See also decision 13 in `docs/design/decisions.md`.
 
 use std::collections::BTreeMap;
 use std::fs;

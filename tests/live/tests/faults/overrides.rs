@@ -1,5 +1,9 @@
 //! Operator overrides on a real cluster: they survive failover, draining the leader loses no write, and a removed
 //! server is notified.
+//!
+//! An override is a cordon (no promotion), a drain (give up leadership and vote), a pause or a maintenance window. The
+//! command `orders` lists them. A tombstone records a removed server, and keeps it out until it restarts or is
+//! readmitted.
 
 use std::collections::BTreeMap;
 use std::process::{Command, Output};

@@ -1,4 +1,7 @@
 //! Routine operations and partial failures never cost the quorum. The tests check that writes commit.
+//!
+//! A hold is an approval by `safe-to-stop`: the server counts as down until it restarts. A standby is a healthy
+//! non-voter, and a swap replaces a voter with one atomically. The removal budget is a rate limit for removals.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,4 +1,7 @@
 //! Servers that rejoin after being removed.
+//!
+//! A tombstone records a removed server, and deleting it readmits that server. `LockedOut` in the health response lists
+//! the running servers that are not members.
 
 use live_tests::http::get;
 use live_tests::{Cluster, wait_for};

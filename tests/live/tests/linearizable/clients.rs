@@ -39,7 +39,7 @@ pub(crate) struct Clients {
     deadline: Instant,
     stop: AtomicBool,
     next_value: AtomicU64,
-    /// The process generation of each server, incremented before each kill.
+    /// The process generation of each server: a counter that is incremented before each kill.
     pub(crate) generations: Vec<AtomicU64>,
     history: Mutex<Vec<Recorded>>,
 }

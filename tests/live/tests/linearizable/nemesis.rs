@@ -1,4 +1,4 @@
-//! `kill -9`, SIGSTOP and damaged logs.
+//! Fault injection: `kill -9`, freezes (SIGSTOP) and damaged logs.
 
 use std::sync::atomic::Ordering;
 
@@ -10,6 +10,7 @@ use rand::rngs::Xoshiro256PlusPlus;
 use super::clients::Clients;
 use crate::repair::damage_log;
 
+/// Kills a server, after raising its generation (a restart counter) so that clients allow its stale reads to go back.
 pub(crate) fn kill(cluster: &mut Cluster, clients: &Clients, server: usize) {
     clients.generations[server].fetch_add(1, Ordering::SeqCst);
     cluster.agents[server].kill();

@@ -1,4 +1,5 @@
-//! Backups of real clusters, and their atomic restore.
+//! Backups of real clusters, and their atomic restore. Operator overrides (pauses and cordons, which the command
+//! `orders` lists) are not restored.
 
 use std::io::Read;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Probes, JSON logs, settings from the environment, mounted Secrets, and a safe shutdown.
+//! Readiness and liveness probes, JSON logs, settings from the environment, mounted Secrets, and a safe shutdown.
 
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::Command;

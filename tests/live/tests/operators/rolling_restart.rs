@@ -1,4 +1,4 @@
-//! `rolling-restart` on real servers.
+//! `rolling-restart` on real servers. A *run* is one invocation of it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -58,6 +58,7 @@ fn complete(run: &mut RollingRestart, cluster: &mut Cluster) -> Vec<String> {
     order
 }
 
+/// Asserts that the operator overrides (`orders`) include no maintenance window and no stop approval (`Leaving`).
 fn assert_nothing_is_held(cluster: &Cluster) {
     let path = "/v1/operator/autopilot/orders";
     let overrides =
@@ -114,7 +115,7 @@ fn run_is_exclusive_resumable_and_cleans_up() {
     restart(&mut cluster, &first);
     run.proceed();
     run.next_server().expect("a second server");
-    // The claim survives a failover.
+    // The run's lock, which excludes other runs, survives a failover.
     let transfer = cluster.agents[0].request("POST", "/v1/operator/raft/transfer-leader", b"");
     assert_eq!(transfer.map(|response| response.status), Ok(200));
     cluster.wait_until_stable();

@@ -1,4 +1,4 @@
-//! Scheduled backups.
+//! Scheduled backups. The typed application is the `counter` example, whose state is a Rust value in memory.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,8 @@
 //! A flipped bit in each file, on a stopped and on a running server.
+//!
+//! The typed application is the `counter` example, whose state is a Rust value in memory. The durable one is `notes`,
+//! whose state is in a database. It compacts its log with a checkpoint (the log position of that database) instead of a
+//! snapshot.
 
 use std::path::PathBuf;
 

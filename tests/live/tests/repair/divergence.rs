@@ -1,4 +1,7 @@
-//! A server whose log has a wrong command with a valid checksum, as after a fault in its memory.
+//! A server whose log has a wrong command with a valid checksum, as after a fault in its memory. It is quarantined (it
+//! votes, but neither leads nor serves) until its state is rebuilt.
+//!
+//! The typed application is the `counter` example, whose state is a Rust value in memory.
 
 use std::process::Command;
 
@@ -15,7 +18,7 @@ fn alter_last_write(app: App, agent: &Agent) {
     let mut state = log.recover().expect("an intact log");
     let position = |entry: &raft::core::Entry| match app {
         App::Agent => entry.data.windows(5).position(|bytes| bytes == b"value"),
-        // The amount is the last byte of a packed entry.
+        // `APb1` tags an entry that packs application commands. The amount to add is its last byte.
         _ => (entry.extensions == "APb1").then(|| entry.data.len() - 1),
     };
     let (offset, entry) =

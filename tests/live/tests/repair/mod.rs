@@ -14,10 +14,11 @@ use live_tests::{Agent, Cluster, wait_for};
 /// A program whose writes can be counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum App {
+    /// The key-value store of `autopilot agent`.
     Agent,
-    /// A typed state in memory.
+    /// The `counter` example: a typed application, whose state is a Rust value in memory.
     Counter,
-    /// A durable state machine.
+    /// The `notes` example: a durable application, whose state is in a database.
     Notes,
 }
 

@@ -1,4 +1,6 @@
-//! `operator raft recover`, and `peers.json` when another survivor has a longer log.
+//! Recovery from quorum loss: `operator raft recover`, and `peers.json` when another survivor has a longer log.
+//!
+//! The typed application is the `counter` example, whose state is a Rust value in memory.
 
 use live_tests::agent::run;
 use live_tests::nemesis::disable_dead_server_cleanup;
@@ -102,6 +104,7 @@ fn recovery_resumes_after_crash_between_steps() {
         .iter()
         .map(|it| json!({"id": it.name, "address": it.raft, "suffrage": "Voter"}))
         .collect();
+    // Performs only the first step: `Found` bootstraps a new cluster from this server's log.
     let step =
         json!({"Id": source.name, "Expected": last, "By": "test", "Action": {"Found": {"servers": servers}}});
     source

@@ -1,4 +1,7 @@
 //! The examples of `autopilot-node` as processes, with TLS and tokens, operated with the stock command line.
+//!
+//! A standby is a healthy non-voter. A cordon is an operator override that blocks a promotion; the API lists overrides
+//! as `orders`.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -129,7 +129,7 @@ fn paths() -> Vec<String> {
     let source = tables
         .map(|file| std::fs::read_to_string(root.join(file)).expect("a source file with routes"))
         .concat();
-    // The first is only a prefix.
+    // This one is only a prefix: that of the internal endpoint which reports whether a server can reach another.
     let paths = source.split('"').filter(|it| *it != "/v1/agent/autopilot/hears/" && it.starts_with("/v1/"));
     let filled =
         |path: String| path.replace("{*key}", "secret").replace("{*what}", "create").replace(['{', '}'], "");

@@ -1,4 +1,5 @@
-//! Reloads and restarts fail closed, and revocation applies to open connections.
+//! Reloads and restarts fail closed, and revocation applies to open connections. A *note* is a warning in the health
+//! response.
 
 use std::fs::{copy, read_to_string, write};
 

@@ -4,7 +4,7 @@ use live_tests::{Agent, Cluster, wait_for};
 
 use super::Keys;
 
-/// Returns the leader's health note about certificate expiry.
+/// Returns the warning about certificate expiry from the `Notes` of the health response.
 fn expiry_note(cluster: &Cluster) -> Option<String> {
     let health = cluster.agents[0].request("GET", "/v1/operator/autopilot/health", b"").ok()?.json();
     let notes = health["Notes"].as_array()?.iter();

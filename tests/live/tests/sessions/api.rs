@@ -1,4 +1,4 @@
-//! The session API through a follower, its permissions, backups, and servers without support.
+//! Consul's session API through a follower, with its permissions, backups, and unsupported parameters.
 
 use std::process::Command;
 
@@ -159,6 +159,7 @@ fn sessions_survive_backup_restore_and_restart() {
 #[test]
 fn first_session_is_granted_with_a_server_down() {
     let mut cluster = Cluster::start(3);
+    // Sessions need command format 2 on all servers. Each server stores the versions that its peers support.
     wait_for("the formats to be stored", || {
         let stored = |agent: &Agent| {
             std::fs::read_to_string(agent.data.join("known-servers.json")).unwrap_or_default()

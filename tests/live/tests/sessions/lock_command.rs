@@ -163,7 +163,7 @@ fn commands_never_overlap_after_suspend_or_key_deletion() {
     assert_eq!(holder.exit_code(), Some(1));
 }
 
-/// Starts `lock`, and waits until it reports this obstacle.
+/// Starts `lock`, and waits until it reports `obstacle` as the reason why it cannot acquire the lock.
 fn waiter(address: &str, dir: &Path, obstacle: &str) -> Holder {
     let log = dir.join("waiter.log");
     let child = lock(address, &["--ttl=1h"], &["exit 7"])

@@ -37,7 +37,7 @@ pub(crate) enum Outcome {
 pub(crate) enum Consistency {
     /// Sees every write acknowledged before it.
     Linearizable,
-    /// Sees one server's local state, which never goes backwards within a process generation.
+    /// Sees one server's local state, which never goes backwards within a generation (between two restarts).
     Local { generation: u64 },
 }
 

@@ -1,4 +1,4 @@
-//! Kills and freezes, separated by quiet periods with only the load.
+//! Kills and freezes (SIGSTOP), separated by quiet periods with only the load. A server's generation counts its kills.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;

@@ -24,7 +24,7 @@ const LIMITS: [Limit; 3] = [
     Limit { unit: "threads", metric: |usage| usage.threads, max: 100, growth_max: 10 },
 ];
 
-/// Resource samples in order, by server and process generation.
+/// Resource samples in order, by server and process generation (the number of kills so far).
 #[derive(Debug, Default)]
 pub(crate) struct Usages {
     generations: BTreeMap<(String, u64), Vec<Usage>>,

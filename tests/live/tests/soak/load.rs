@@ -36,7 +36,7 @@ const STALL_PROBE: Duration = Duration::from_millis(10);
 /// What all clients share.
 pub(crate) struct Load {
     servers: Vec<String>,
-    /// The process generation of each server, incremented before each kill.
+    /// The process generation of each server: a counter that is incremented before each kill.
     pub(crate) generations: Vec<AtomicU64>,
     stop: AtomicBool,
     checker: Mutex<Checker>,

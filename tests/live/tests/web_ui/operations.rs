@@ -1,4 +1,5 @@
-//! The web UI during a failure and an upgrade, and behind a reverse proxy.
+//! The web UI during a failure and an upgrade, and behind a reverse proxy. A standby is a healthy non-voter that can
+//! replace the voter of its zone.
 
 use std::process::{Child, Command, Stdio};
 

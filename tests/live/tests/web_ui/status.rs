@@ -1,4 +1,5 @@
-//! What the web UI reports during outages, without a valid token, and after failed actions.
+//! What the web UI reports during outages, without a valid token, and after failed actions. `Notes` are the warnings in
+//! autopilot's state.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Decides whether a member that does not respond to the watcher is dead. That takes evidence from the leader.
+//! Decides whether a member that does not respond to autopilot's polls is dead. That takes evidence from the leader.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Detects two working clusters with one cluster id, as `--force-new-cluster` or a partial restore leaves them.
+//! Detects split brain: two working clusters with one cluster id, after `--force-new-cluster` or a partial restore.
 
 use serde_json::json;
 

@@ -1,4 +1,7 @@
 //! Discovers the members and polls each of them.
+//!
+//! A *survey* is one poll of all members. A *probe* writes no-op entries to see which members can persist them. A
+//! *split* is split brain: two working clusters with one cluster id.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -74,8 +77,8 @@ impl Surveyor {
         Ok(surveyor)
     }
 
-    /// Returns the last survey if it is recent. A round queries several times, and a hung member would delay
-    /// each query.
+    /// Returns the last survey if it is recent. Autopilot queries several times per control loop iteration, and a hung
+    /// member would delay each query.
     pub(crate) fn recent(&self) -> Option<Arc<Survey>> {
         let probing = self.marker.is_some_and(|(_, at)| at.elapsed() < PROBE_WINDOW);
         let age_max = self.shared.options.timeout / if probing { 16 } else { 1 };
