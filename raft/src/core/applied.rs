@@ -17,12 +17,12 @@ use super::role::RoleState;
 
 /// The index that the state machine must reach next, and when it was set.
 #[derive(Debug)]
-pub(super) struct ApplyMark {
+pub(super) struct ApplyTarget {
     through: LogIndex,
     since: Time,
 }
 
-impl ApplyMark {
+impl ApplyTarget {
     pub(super) const fn new(through: LogIndex, since: Time) -> Self {
         Self { through, since }
     }
@@ -51,11 +51,11 @@ impl Freshness {
 }
 
 impl RaftCore {
-    /// Sets the next mark once the state machine has reached the last one, or the commit index if that fell
+    /// Sets the next target once the state machine has reached the last one, or the commit index if that fell
     /// below it.
-    pub(super) fn move_apply_mark(&mut self) {
-        if self.applied >= self.apply_mark.through.min(self.commit) {
-            self.apply_mark = ApplyMark::new(self.commit, self.now);
+    pub(super) fn advance_apply_target(&mut self) {
+        if self.applied >= self.apply_target.through.min(self.commit) {
+            self.apply_target = ApplyTarget::new(self.commit, self.now);
         }
     }
 
@@ -65,11 +65,11 @@ impl RaftCore {
         Features(Features::OURS.0 | applied)
     }
 
-    /// How long the state machine has been behind the mark, if that exceeds the limit.
+    /// How long the state machine has been behind its target index, if that exceeds the limit.
     fn apply_stalled(&self) -> Option<Duration> {
-        let elapsed = self.now.since(self.apply_mark.since);
+        let elapsed = self.now.since(self.apply_target.since);
         let limit = self.config.apply_stall_limit?.max(self.config.election_timeout);
-        (self.applied < self.apply_mark.through && elapsed > limit).then_some(elapsed)
+        (self.applied < self.apply_target.through && elapsed > limit).then_some(elapsed)
     }
 
     /// Transfers leadership, at most once per term, if the state machine is stalled and another voter's is
@@ -84,7 +84,7 @@ impl RaftCore {
             return;
         }
         let Some(stalled) = self.apply_stalled() else { return };
-        let Some(to) = self.ready_voter() else { return };
+        let Some(to) = self.best_applied_voter() else { return };
         if let Some(leader) = self.leader_mut() {
             leader.transferred_for_apply_stall = true;
         }
@@ -93,10 +93,10 @@ impl RaftCore {
     }
 
     /// The other voter with the longest log among those that are responsive and fully applied.
-    fn ready_voter(&self) -> Option<ServerId> {
+    fn best_applied_voter(&self) -> Option<ServerId> {
         self.best_voter(|progress| {
             progress.features.contains(Features::APPLIED)
-                && progress.matched >= self.apply_mark.through
+                && progress.matched >= self.apply_target.through
                 && self.now.since(progress.contact) < self.config.election_timeout
         })
     }

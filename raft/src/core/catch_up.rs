@@ -8,7 +8,7 @@
 //! a non-voter.
 //!
 //! An unchecked promotion allows the server to lag. It still waits for a first response, which identifies the
-//! incarnation to promote.
+//! incarnation (a random number that identifies the server's disk) to promote.
 
 use raft_types::{ConfigurationChange, LogIndex, ServerAddress, ServerId, Suffrage, Time};
 
@@ -160,7 +160,7 @@ impl RaftCore {
     fn promote(&mut self) {
         match self.check_change(None) {
             Ok(_) => {}
-            // The obstacle is temporary, and this is called again afterwards.
+            // The cause of the rejection is temporary, and this is called again afterwards.
             Err(_) => return,
         }
         let Some(catch_up) = self.leader_mut().and_then(|leader| leader.catch_up.take()) else { return };

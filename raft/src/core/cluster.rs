@@ -16,6 +16,8 @@
 //! * hashicorp/raft stores no id. A configuration that it wrote inherits the id of the previous one. A server
 //!   that got its state from hashicorp/raft learns the id from a leader, or from a member that rejects it for
 //!   having none.
+//!
+//! The field `ExpectedPeer::epoch` is the sender's cluster id.
 
 use raft_types::{ClusterId, Configuration, LogIndex, ServerId};
 use rand::RngExt;
@@ -100,8 +102,8 @@ impl RaftCore {
     /// server left with the newest entries, in which case no other can be elected.
     ///
     /// A candidate that missed the entry that assigned the id, or the first leader, only starts to accept requests
-    /// with that id, because it may not know the current leader as a member. It takes the id itself from the log: if the
-    /// rejection came from another cluster at a wrong address, using its id would merge the two clusters.
+    /// with that id, because it may not know the current leader as a member. It takes the id itself from the log: if
+    /// the rejection came from another cluster at a wrong address, using its id would merge the two clusters.
     pub fn learn_from_refusal(&mut self, member: &ServerId, theirs: Option<ClusterId>) -> bool {
         let own = self.configuration();
         let missed_id = theirs.is_some_and(|theirs| match own.raw_cluster_id() {
@@ -159,6 +161,7 @@ impl RaftCore {
         if self.cluster().is_some() || self.check_change(None).is_err() {
             return;
         }
+        // The member supports cluster ids, has this leader's first entry, and responds.
         let is_prepared = |id: &ServerId| {
             leader.followers.get(id).is_some_and(|progress| {
                 progress.features.contains(Features::CLUSTER)

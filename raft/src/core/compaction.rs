@@ -7,9 +7,10 @@
 //!                                                         evicted          last
 //! ```
 //!
-//! The *origin* is the state from which a restart continues: the newest snapshot, or a later checkpoint of a state
-//! machine on disk. The disk keeps every entry after it. Memory may *evict* applied entries beyond it, so that a large
-//! state is written rarely. A follower that needs an evicted entry gets a new snapshot.
+//! The *origin* is the state from which a restart continues: the newest snapshot, or a later *checkpoint* (the log
+//! position that a state machine on disk has made durable). The disk keeps every entry after it. Memory may *evict*
+//! applied entries beyond it, so that a large state is written rarely. A follower that needs an evicted entry gets a
+//! new snapshot.
 
 use std::time::Duration;
 
@@ -43,7 +44,7 @@ pub(super) struct Compaction {
     checkpoint: Option<SnapshotMeta>,
     /// Memory needs no entry up to this one.
     evicted: LogIndex,
-    /// The disk was told to drop the entries up to this one.
+    /// The entries up to this one were submitted for deletion from the disk.
     disk_base: LogIndex,
     /// Bytes of the applied entries after the origin.
     bytes: usize,
@@ -97,8 +98,8 @@ impl RaftCore {
         self.log.base().index > self.origin().index
     }
 
-    /// Schedules the removal of the applied entries from memory, except for the trailing ones. They stay on disk. Do not
-    /// call it while a snapshot is written, or the log may not continue that snapshot.
+    /// Schedules the removal of the applied entries from memory, except for the trailing ones. They stay on disk. Do
+    /// not call it while a snapshot is written, or the log may not continue that snapshot.
     pub fn evict_applied(&mut self) {
         self.compaction.evicted =
             self.compaction.evicted.max(self.applied.min(self.commit).min(self.writes.durable()));
@@ -138,7 +139,7 @@ impl RaftCore {
         self.compact_disk();
     }
 
-    /// Makes a snapshot that replaces the state the origin.
+    /// Sets the origin to a snapshot that replaces the state.
     pub(super) fn set_origin_snapshot(&mut self, meta: &SnapshotMeta) {
         self.snapshot = Some(meta.clone());
         (self.compaction.checkpoint, self.compaction.bytes) = (None, 0);
@@ -155,9 +156,9 @@ impl RaftCore {
         self.origin().index.max(self.compaction.evicted)
     }
 
-    /// The index after which followers still need entries: responsive ones, and those that are receiving a snapshot, are
-    /// about to or may resume. Compacting these would force another snapshot, and under load the follower would never
-    /// catch up.
+    /// The index after which followers still need entries: responsive ones, and those that are receiving a snapshot,
+    /// are about to or may resume. Compacting these would force another snapshot, and under load the follower would
+    /// never catch up.
     fn needed_by_followers(&self) -> LogIndex {
         let RoleState::Leader(leader) = &self.role else { return LogIndex(u64::MAX) };
         let (base, snapshot) = (self.log.base().index, self.snapshot_last().index);

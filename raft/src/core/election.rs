@@ -10,6 +10,11 @@
 //! * a leader that has transferred leadership gives the slowest voter time to sync its vote;
 //! * of two simultaneous pre-votes, one is abandoned;
 //! * the range of the timeout widens after each election without a leader.
+//!
+//! An *incarnation* is a random number that identifies a server's disk. A *restore* replaces the cluster's state
+//! with a user snapshot. The field `regard` of a request is the identity that its sender expects of the receiver.
+//! `Leader::counted` skips a follower whose disk was replaced since it became a voter. `vote_floor` is the last
+//! entry that a candidate's log must reach.
 
 use std::time::Duration;
 
@@ -265,8 +270,9 @@ impl RaftCore {
     }
 
     fn leave_leadership(&mut self, old: Leader) {
+        // The driver fails the uncommitted proposals with an unknown outcome.
         self.out.push(Effect::Abandon { from: self.commit.next() });
-        self.record_known_matches(&old);
+        self.save_match_indexes(&old);
         if let Some((request, _)) = old.change {
             self.refuse(request, Refusal::LeadershipLost);
         }
@@ -348,8 +354,8 @@ impl RaftCore {
         self.out.push(Effect::Notify(Event::Role { role, term }));
     }
 
-    /// Whether a leader other than `candidate` was heard within the election timeout (leader stickiness). This
-    /// expires, so a dead leader cannot block elections.
+    /// Whether a leader other than `candidate` was in contact within the election timeout (leader stickiness).
+    /// This expires, so a dead leader cannot block elections.
     pub(super) fn bound_to_another_leader(&self, candidate: &ServerId) -> bool {
         let recent = |contact| self.now.since(contact) < self.config.election_timeout;
         let follows_another = self.leader.as_ref().is_some_and(|leader| leader.id != *candidate)

@@ -1,4 +1,7 @@
 //! The follower's side of replication.
+//!
+//! An *incarnation* is a random number that identifies a server's disk. The *base* of the log is its last compacted
+//! entry.
 
 use raft_types::{EntryId, LogIndex, Term};
 
@@ -23,6 +26,7 @@ impl RaftCore {
     /// stale or already has another leader.
     pub(super) fn follow(&mut self, header: RequestHeader, refusal: Response) -> bool {
         let RequestHeader { from, term, expected_peer, reply } = header;
+        // Whether this server has no Raft state yet.
         let blank = self.is_blank();
         if term < self.hard_state.term {
             self.respond_after_hard_state(reply, refusal);
@@ -98,7 +102,7 @@ impl RaftCore {
             return;
         }
         if self.is_storing_restore() {
-            // A restore is being stored, so entries acknowledged now could be lost on restart.
+            // A user snapshot is being stored, so entries acknowledged now could be lost on restart.
             self.out.push(Effect::Ignore { reply });
             return;
         }

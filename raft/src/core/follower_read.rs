@@ -8,6 +8,9 @@
 //! Every read completes: it is confirmed, or rejected on a leader change, a lost request, a storage failure
 //! or a timeout. The RPC is sent only to a leader that advertises it, because other implementations would
 //! close the connection. Reads wait until the leader's first heartbeat reveals its features.
+//!
+//! A *restore* replaces the cluster's state with a user snapshot. The field `regard` of a request is the identity
+//! that its sender expects of the receiver.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,6 @@
-//! Incarnations: detecting servers that have lost their persistent state.
+//! Detects servers that have lost their persistent state, by their *incarnation*: a random number that identifies a
+//! server's disk. Each request names the incarnation that the sender expects and its match index
+//! (`ExpectedPeer::held`).
 //!
 //! Quorums count pairs of server id and [`Incarnation`]. Bootstrap members, and servers that report no
 //! incarnation, have [`Incarnation::BOOTSTRAP`]. A server starts a new incarnation when a running cluster
@@ -7,8 +9,8 @@
 //! incarnation are never attributed to it.
 //!
 //! The leader records a server's incarnation when it promotes it. A voter that responds with a different one
-//! is demoted, and promoted again once it has caught up. These are two ordinary single-server changes, so the
-//! usual safety argument applies.
+//! is *readmitted*: demoted, and promoted again once it has caught up. These are two ordinary single-server
+//! changes, so the usual safety argument applies.
 //!
 //! **Stale disk copies.** A stale copy is detected if it is first contacted by a running current or former
 //! leader that saw the lost disk acknowledge more than the copy holds. These cases are not detected:
@@ -34,9 +36,8 @@ use super::{RaftCore, Role};
 /// The only entry of a newly bootstrapped cluster.
 pub(super) const BOOTSTRAP_ENTRY: EntryId = EntryId::new(1, 1);
 
-/// The index that each peer was known to hold when this server last led. Kept across terms, but not across
-/// restarts.
-pub(super) type KnownMatches = BTreeMap<ServerId, (Incarnation, LogIndex)>;
+/// Each peer's match index when this server last led. Kept across terms, but not across restarts.
+pub(super) type SavedMatchIndexes = BTreeMap<ServerId, (Incarnation, LogIndex)>;
 
 impl RaftCore {
     /// Whether this server has no Raft state and has not been contacted by a cluster.
@@ -151,13 +152,13 @@ impl RaftCore {
         // A follower that has recovered from divergence may revert to the diverged state after a crash.
         let not_diverged = progress.filter(|progress| progress.divergence == Divergence::No);
         let matched = not_diverged.map_or(LogIndex::ZERO, |progress| progress.matched);
-        let known_matches = self.known_matches.get(id).filter(|(known, _)| *known == incarnation);
-        let held = known_matches.map_or(matched, |(_, index)| matched.max(*index));
+        let saved_match_indexes = self.saved_match_indexes.get(id).filter(|(known, _)| *known == incarnation);
+        let held = saved_match_indexes.map_or(matched, |(_, index)| matched.max(*index));
         ExpectedPeer { incarnation, held, epoch: wire_cluster_id(configuration) }
     }
 
     /// Records the committed index that each follower holds. Committed entries are never truncated.
-    pub(super) fn record_known_matches(&mut self, leader: &Leader) {
+    pub(super) fn save_match_indexes(&mut self, leader: &Leader) {
         if self.may_hold_uncommitted_restore() {
             // The snapshot may come from a restore that never commits.
             return;
@@ -165,12 +166,12 @@ impl RaftCore {
         for (id, progress) in &leader.followers {
             let Some(incarnation) = progress.incarnation else { continue };
             let held = progress.matched.min(self.commit);
-            let known = self.known_matches.entry(id.clone()).or_insert((incarnation, held));
+            let known = self.saved_match_indexes.entry(id.clone()).or_insert((incarnation, held));
             *known =
                 if known.0 == incarnation { (incarnation, known.1.max(held)) } else { (incarnation, held) };
         }
         let members = self.configurations.latest().1;
-        self.known_matches.retain(|id, _| members.server(id).is_some());
+        self.saved_match_indexes.retain(|id, _| members.server(id).is_some());
     }
 
     /// Records the responder's incarnation. If it changed, the follower's progress is reset, which also

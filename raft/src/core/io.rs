@@ -48,7 +48,8 @@ pub enum Input {
         from: Peer,
         request: Request,
         reply: ReplyToken,
-        /// The identity that the sender expects this server to have; `None` from other Raft implementations.
+        /// The expected peer: the identity that the sender expects this server to have. `None` from other Raft
+        /// implementations.
         regard: Option<ExpectedPeer>,
     },
     /// An RPC response from a peer.
@@ -144,7 +145,7 @@ pub struct HardState {
     pub term: Term,
     /// The candidate that this server voted for in that term.
     pub voted_for: Option<ServerId>,
-    /// The incarnation that the log, term and vote belong to.
+    /// The incarnation (a random number that identifies this server's disk) that the log, term and vote belong to.
     pub incarnation: Incarnation,
 }
 
@@ -192,7 +193,7 @@ pub enum Refusal {
     ConfigurationMoved { index: LogIndex },
     /// The change would produce an invalid configuration.
     Invalid(ConfigurationError),
-    /// This member has not advertised support for joint consensus. Change one server at a time.
+    /// Joint consensus is unsupported: this member has not advertised it. Change one server at a time.
     #[doc(alias = "JointConsensusUnsupported")]
     NotSpoken { server: ServerId },
     /// The server is too slow or does not respond. It was not promoted, but may have been added as a
@@ -202,13 +203,13 @@ pub enum Refusal {
     RestoreInProgress,
     /// The external snapshot was not stored. Nothing was restored.
     RestoreFailed,
-    /// The leader has not advertised support for follower reads. Read from the leader instead.
+    /// Follower reads are unsupported: the leader has not advertised them. Read from the leader instead.
     #[doc(alias = "FollowerReadsUnsupported")]
     ReadNotSpoken { leader: Peer },
     /// Timed out waiting for the read index, or for the entries up to it. Retry.
     ReadUnconfirmed,
-    /// No quorum of the new configuration has responded to this leader with the expected incarnation, so the
-    /// change might never commit. Retry once those voters respond.
+    /// Quorum unreachable: no quorum of the new configuration has responded to this leader with the expected
+    /// incarnation, so the change might never commit. Retry once those voters respond.
     #[doc(alias = "QuorumUnreachable")]
     VotersUnheard,
     /// This server already has a log, snapshot or term, or was contacted by a running cluster.
@@ -308,7 +309,7 @@ pub enum Effect {
         sequence: Sequence,
         /// The request. For a snapshot, the driver reads the data from the snapshot store.
         request: Request,
-        /// The identity that the receiver is expected to have.
+        /// The expected peer: the identity that the receiver should have.
         regard: ExpectedPeer,
     },
     /// Respond to an RPC.
@@ -326,7 +327,8 @@ pub enum Effect {
     },
     /// Complete a client request.
     Resolve { request: RequestId, outcome: Outcome },
-    /// Leadership was lost. Unapplied proposals at or above this index have an unknown outcome.
+    /// Fail the pending proposals, because leadership was lost. Unapplied proposals at or above this index have an
+    /// unknown outcome.
     Abandon { from: LogIndex },
     /// Notify observers.
     Notify(Event),
@@ -362,13 +364,13 @@ pub enum Event {
     Leader { leader: Option<Peer> },
     /// The latest configuration changed.
     Configuration { index: LogIndex },
-    /// A voter responded with a different incarnation than the configuration records: its disk was replaced
-    /// since it was promoted. It does not count towards quorums until it is demoted and promoted again. The
+    /// Incarnation mismatch: a voter responded with a different one than the configuration records, so its disk was
+    /// replaced since it was promoted. It does not count towards quorums until it is demoted and promoted again. The
     /// leader does that automatically if the other voters form a quorum.
     #[doc(alias = "IncarnationMismatch")]
     NotCounted { id: ServerId },
-    /// This server started a new incarnation because its storage is empty or has lost data. It does not vote
-    /// or count towards quorums until the leader readmits it.
+    /// New incarnation: this server started one because its storage is empty or has lost data. It does not vote
+    /// or count towards quorums until the leader demotes it and promotes it again.
     #[doc(alias = "NewIncarnation")]
     StartedOver { incarnation: Incarnation },
     /// The leader has committed an entry in its term, and can now change membership and serve reads.

@@ -1,4 +1,7 @@
 //! The leader's side of replication: appending, sending and committing entries.
+//!
+//! `Leader::counted` skips a follower whose disk was replaced since it became a voter. The field `regard` of a
+//! request is the identity that its sender expects of the receiver.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The log as the core sees it: everything after the last compaction, in memory.
+//! The core's copy of the log: everything after the last compaction, in memory.
 //!
 //! Entries are dropped only behind a durable snapshot, so the core never waits for the disk to read.
 //! Durability is tracked in [`super::writes`].
@@ -10,7 +10,7 @@ use super::message::Entry;
 
 #[derive(Debug)]
 pub(super) struct Log {
-    /// The entry before the first one here: zero, or the last one compacted.
+    /// The last compacted entry, which precedes the first of `entries`; zero before any compaction.
     base: EntryId,
     entries: Entries,
     bytes: usize,
@@ -113,27 +113,27 @@ impl Log {
     }
 
     /// The index at which the leader should retry after `prev` did not match: below every entry that cannot
-    /// match, but not below `floor`, which is known to match.
+    /// match, but not below `known_match`, which is known to match.
     ///
     /// The wire carries one index and no term, so whole terms are skipped at once: a leader needs at most one
     /// round trip per term (Raft paper, end of section 5.3).
-    pub(super) fn conflict_hint(&self, prev: EntryId, floor: LogIndex) -> LogIndex {
+    pub(super) fn conflict_hint(&self, prev: EntryId, known_match: LogIndex) -> LogIndex {
         let local_term = self.term_at(prev.index);
         let mut index = prev.index.previous();
         match local_term {
             None => return self.last().index,
             Some(term) if term > prev.term => {
-                while index > floor && self.term_at(index).is_some_and(|t| t > prev.term) {
+                while index > known_match && self.term_at(index).is_some_and(|t| t > prev.term) {
                     index = index.previous();
                 }
             }
             Some(term) => {
-                while index > floor && self.term_at(index) == Some(term) {
+                while index > known_match && self.term_at(index) == Some(term) {
                     index = index.previous();
                 }
             }
         }
-        index.max(floor)
+        index.max(known_match)
     }
 }
 

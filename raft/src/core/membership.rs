@@ -1,5 +1,8 @@
 //! Membership changes: one server at a time (Raft dissertation, chapter 4), or several through joint
 //! consensus (Raft paper, section 6).
+//!
+//! An *incarnation* is a random number that identifies a server's disk. `Leader::counted` skips a follower whose
+//! disk was replaced since it became a voter.
 
 use raft_types::{Configuration, ConfigurationChange, LogIndex, ServerId};
 
@@ -16,7 +19,7 @@ use super::role::RoleState;
 pub(super) struct Configurations(Vec<(LogIndex, Configuration)>);
 
 impl Configurations {
-    /// `evicted` are those between the snapshot and the log in memory.
+    /// `evicted` are the configurations between the snapshot and the log in memory, which are only on disk.
     pub(super) fn recompute(
         snapshot: Option<&SnapshotMeta>,
         evicted: &[(LogIndex, Configuration)],

@@ -139,12 +139,12 @@ impl Request {
 /// send nor check it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ExpectedPeer {
-    /// The incarnation that the sender counts towards quorums.
+    /// The incarnation (a random number that identifies a server's disk) that the sender counts towards quorums.
     pub incarnation: Incarnation,
-    /// The index up to which that incarnation is known to have stored the log durably, with no truncation
+    /// The match index: that incarnation is known to have stored the log durably up to here, with no truncation
     /// since. A receiver with a shorter log has lost data.
     pub held: LogIndex,
-    /// The sender's cluster id ([`Configuration::raw_cluster_id`]).
+    /// The cluster id of the sender ([`Configuration::raw_cluster_id`]).
     pub epoch: u64,
 }
 
@@ -160,8 +160,8 @@ impl Features {
     /// Can resume a snapshot transfer from a byte offset.
     pub const SNAPSHOT_OFFSET: Self = Self(4);
     /// Set only when rejecting entries: the follower's state has diverged from the leader's log after an
-    /// uncommitted restore, and it needs the leader's snapshot even if that is older. Other implementations
-    /// neither set nor check it.
+    /// uncommitted restore of a user snapshot, and it needs the leader's snapshot even if that is older. Other
+    /// implementations neither set nor check it.
     pub const DIVERGED: Self = Self(8);
     /// Set in responses while the server has applied all entries it knows to be committed, so that it could
     /// serve immediately as leader.

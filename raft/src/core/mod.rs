@@ -4,11 +4,15 @@
 //! no clock, does no I/O, and draws randomness only from the seed given at construction, so that a simulator
 //! can run it.
 //!
-//! **Invariants**, asserted after every step: compacted ≤ commit ≤ last, and snapshot ≤ commit; the active configuration
-//! is the latest one in the snapshot and log; a follower's match index never exceeds the leader's last index.
-//! No effect is emitted before the writes it depends on are reported durable.
+//! **Invariants**, asserted after every step: compacted ≤ commit ≤ last, and snapshot ≤ commit; the active
+//! configuration is the latest one in the snapshot and log; a follower's match index never exceeds the leader's last
+//! index. No effect is emitted before the writes it depends on are reported durable.
 //!
 //! Threads, sockets, files and the state machine belong to the driver, [`crate::Raft`].
+//!
+//! Beyond the Raft paper: an *incarnation* is a random number that identifies a server's disk; a request's `regard` is
+//! the identity that its sender expects of the receiver; a *checkpoint* is the log position that a state machine on
+//! disk has made durable; *evicted* entries are on disk but not in memory.
 //!
 //! Reading order: [`Input`] and [`Effect`], [`Request`] and [`Response`], this file, `election`, `follower`,
 //! `leader`, `membership`, `cluster`, `incarnation`, `catch_up`, `transfer`, `applied`, `read`,
@@ -69,11 +73,11 @@ pub use io::{
 pub use message::{Entry, EntryKind, ExpectedPeer, Features, Request, Response, SnapshotMeta};
 pub use status::{FollowerView, Status};
 
-use applied::{ApplyMark, Freshness};
+use applied::{ApplyTarget, Freshness};
 use compaction::Compaction;
 use follower::RequestHeader;
 use follower_read::FollowerReads;
-use incarnation::KnownMatches;
+use incarnation::SavedMatchIndexes;
 use lease::Lease;
 use log::Log;
 use membership::Configurations;
@@ -150,13 +154,13 @@ pub struct RaftCore {
     log: Log,
     commit: LogIndex,
     applied: LogIndex,
-    apply_mark: ApplyMark,
+    apply_target: ApplyTarget,
     snapshot: Option<SnapshotMeta>,
     compaction: Compaction,
     restore: Restore,
     configurations: Configurations,
     writes: Writes,
-    known_matches: KnownMatches,
+    saved_match_indexes: SavedMatchIndexes,
     follower_reads: FollowerReads,
     /// The last leader that this server followed, if it advertised joint consensus.
     joint_leader: Option<ServerId>,
@@ -188,8 +192,8 @@ impl RaftCore {
         Self::restore_with(me, config, seed, now, (Prefix::default(), persisted), effects)
     }
 
-    /// Like [`RaftCore::restore`], for entries that do not follow the snapshot directly. The state machine must hold the
-    /// checkpoint, if there is one.
+    /// Like [`RaftCore::restore`], for entries that do not follow the snapshot directly. The state machine must hold
+    /// the checkpoint, if there is one.
     ///
     /// # Errors
     /// Entries are missing before the log, and the prefix does not account for them.
@@ -237,12 +241,12 @@ impl RaftCore {
             log,
             commit: snapshot_last.index,
             applied: snapshot_last.index,
-            apply_mark: ApplyMark::new(snapshot_last.index, now),
+            apply_target: ApplyTarget::new(snapshot_last.index, now),
             snapshot,
             compaction: Compaction::new(prefix, base.index, now),
             restore: Restore::new(snapshot_last.index),
             writes: Writes::new(durable),
-            known_matches: KnownMatches::new(),
+            saved_match_indexes: SavedMatchIndexes::new(),
             follower_reads: FollowerReads::default(),
             joint_leader: None,
             freshness: Freshness::default(),
@@ -302,7 +306,7 @@ impl RaftCore {
 
     /// Like a step with [`Input::Barrier`], for an entry with extensions. Versions that do not know them ignore them.
     #[cfg(feature = "tokio")]
-    pub(crate) fn step_marked_barrier(
+    pub(crate) fn step_barrier_with_extensions(
         &mut self,
         now: Time,
         request: RequestId,
@@ -488,7 +492,7 @@ impl RaftCore {
         if let Some(write) = self.writes.flush(self.now, self.log.last().index, self.commit) {
             self.out.push(Effect::Persist(write));
         }
-        self.move_apply_mark();
+        self.advance_apply_target();
         self.check_invariants();
         effects.append(&mut self.out);
     }

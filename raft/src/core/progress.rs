@@ -22,7 +22,7 @@ pub(super) enum Mode {
     Snapshot,
 }
 
-/// Whether a follower's state has diverged because of an uncommitted restore.
+/// Whether a follower's state has diverged, because it restored a user snapshot that was never committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Divergence {
     /// No known divergence.
@@ -53,7 +53,7 @@ pub(super) enum Sent {
 #[derive(Debug)]
 pub(super) struct Progress {
     pub(super) peer: Peer,
-    /// The follower's incarnation; `None` until it responds to this leader.
+    /// The follower's incarnation (a random number that identifies its disk); `None` until it responds to this leader.
     pub(super) incarnation: Option<Incarnation>,
     pub(super) mode: Mode,
     /// The next entry to send.
@@ -71,9 +71,9 @@ pub(super) struct Progress {
     pub(super) transfer: Option<LogIndex>,
     /// The features that the follower has advertised.
     pub(super) features: Features,
-    /// When the latest answered request was **sent**; the response may have been delayed.
+    /// The last contact: when the latest acknowledged request was **sent**. The response may have been delayed.
     pub(super) contact: Time,
-    /// The newest answered request.
+    /// The newest request that the follower has responded to.
     pub(super) acknowledged: Sequence,
     /// The response time of heartbeats, which do not touch the disk.
     pub(super) round_trip: Latency,
@@ -127,8 +127,8 @@ impl Progress {
         }
     }
 
-    /// The time of the last contact, moved forward by the round trip, but by at most `limit`. Distance then does not
-    /// count as silence. Leases must use `contact` itself.
+    /// The time of the last contact, moved forward by the round trip, but by at most `limit`. Network latency then
+    /// does not count as unresponsiveness. Leases must use `contact` itself.
     pub(super) fn adjusted_contact(&self, limit: Duration) -> Time {
         self.contact + self.round_trip.get().unwrap_or_default().min(limit)
     }
@@ -172,8 +172,8 @@ impl Progress {
         self.outstanding.values().filter(|(_, request)| *request == Sent::Heartbeat).count() < HEARTBEATS_MAX
     }
 
-    /// Whether the follower reached, within `limit` and its replication time, the index that was last when the round began. Entries
-    /// appended since do not count. A round spans several calls.
+    /// Whether the follower finished a catch-up round within `limit` and its replication time. A round ends at the
+    /// index that was last when it began, and spans several calls.
     pub(super) fn keeps_up(&mut self, last: LogIndex, now: Time, limit: Duration) -> bool {
         let (end, start) = *self.round.get_or_insert((last, now));
         let ended = self.matched >= end;

@@ -2,7 +2,9 @@
 //! confirms its leadership, and serves the read once that index is applied.
 //!
 //! Only responses to requests sent after the read arrived can confirm it; sequence numbers identify them. All
-//! reads that arrive during a round share the next one.
+//! reads that arrive during a round of heartbeats share the next one.
+//!
+//! `Leader::counted` skips a follower whose disk was replaced since it became a voter.
 
 use raft_types::Server;
 

@@ -1,4 +1,5 @@
-//! Restoring the whole cluster from an external snapshot, like `Restore` in hashicorp/raft.
+//! Restoring the whole cluster from an external (user) snapshot, like `Restore` in hashicorp/raft. The *base* of the
+//! log is the entry before its first one.
 //!
 //! The leader gives the snapshot a new entry id: the current term, and an index above everything in the log
 //! and the snapshot, so that indexes never decrease. The log restarts right after it, without a gap. No
@@ -176,8 +177,8 @@ impl RaftCore {
         self.restore.storing.is_some() || self.restore_due().is_some()
     }
 
-    /// Whether a restart might load an external snapshot that is not this server's state, and discard the
-    /// log.
+    /// Whether a user snapshot is being stored: a restart might load it, although it is not this server's state, and
+    /// discard the log.
     pub(super) fn is_storing_restore(&self) -> bool {
         self.restore.storing.is_some()
     }

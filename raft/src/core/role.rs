@@ -31,7 +31,7 @@ impl RoleState {
 pub(super) struct Candidate {
     /// Whether this is a pre-vote round.
     pub(super) pre_vote: bool,
-    /// The servers that granted their vote, with their incarnations.
+    /// The servers that granted their vote, with their incarnations (the random numbers that identify their disks).
     pub(super) granted: BTreeMap<ServerId, Incarnation>,
     /// The recipient of each request of this round.
     pub(super) requested: BTreeMap<Sequence, ServerId>,
@@ -58,7 +58,7 @@ pub(super) struct Leader {
     /// The server that is catching up before its promotion.
     pub(super) catch_up: Option<CatchUp>,
     pub(super) transfer: Option<Transfer>,
-    /// A restore that has not started yet, and the index that its snapshot must exceed.
+    /// A restore of a user snapshot that has not started yet, and the index that the snapshot must exceed.
     pub(super) restore_requested: Option<(RequestId, LogIndex)>,
     pub(super) restoring: Option<Restoring>,
     pub(super) reads: VecDeque<PendingRead>,

@@ -1,4 +1,7 @@
 //! Sending and installing snapshots.
+//!
+//! An *incarnation* is a random number that identifies a server's disk. The field `regard` of a request is the
+//! identity that its sender expects of the receiver.
 
 use raft_types::{EntryId, ServerId};
 
@@ -105,7 +108,7 @@ impl RaftCore {
             return;
         }
         if self.is_storing_restore() {
-            // A restore is being stored, so a snapshot acknowledged now could be lost on restart.
+            // A user snapshot is being stored, so a snapshot acknowledged now could be lost on restart.
             self.out.push(Effect::Ignore { reply });
             return;
         }

@@ -1,4 +1,6 @@
 //! Read-only accessors, for applications that drive the core themselves.
+//!
+//! An *incarnation* is a random number that identifies a server's disk.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -50,9 +52,9 @@ pub struct FollowerView {
     pub matched: EntryId,
     /// The next entry to send.
     pub next: LogIndex,
-    /// The send time of the latest request that the follower responded to.
+    /// The last contact: the send time of the latest request that the follower responded to.
     pub contact: Time,
-    /// Whether the follower has responded in this term.
+    /// Has responded: whether the follower has sent a response in this term.
     pub heard: bool,
     /// Whether the logs are known to agree up to `matched`, so that requests are pipelined.
     pub replicating: bool,
@@ -60,7 +62,7 @@ pub struct FollowerView {
     pub snapshotting: bool,
     /// The follower's incarnation; `None` until it responds in this term.
     pub incarnation: Option<Incarnation>,
-    /// Whether its incarnation matches the configuration. A voter counts towards quorums only if it does.
+    /// Counts towards quorums, if it is a voter: whether its incarnation matches the configuration.
     pub counted: bool,
     /// The number of append requests in flight.
     pub requests_in_flight: usize,

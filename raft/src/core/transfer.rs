@@ -1,4 +1,7 @@
 //! Leadership transfer (Raft dissertation, section 3.10).
+//!
+//! A *restore* replaces the cluster's state with a user snapshot. The field `regard` of a request is the identity
+//! that its sender expects of the receiver.
 
 use std::time::Duration;
 
@@ -44,7 +47,7 @@ impl RaftCore {
 
     /// Starts a transfer. `target` must be another voter, and no transfer may be in progress.
     pub(super) fn begin_transfer(&mut self, request: Option<RequestId>, target: &ServerId) {
-        let deadline = self.now + self.config.election_timeout + self.transfer_phase(target);
+        let deadline = self.now + self.config.election_timeout + self.transfer_phase_duration(target);
         if let Some(leader) = self.leader_mut() {
             leader.transfer = Some(Transfer {
                 request,
@@ -60,18 +63,20 @@ impl RaftCore {
 
     /// The time that slow disks and links add to each phase of a transfer: the target catches up, and then persists
     /// its vote. Writes wait meanwhile, so it is bounded.
-    fn transfer_phase(&self, target: &ServerId) -> Duration {
+    fn transfer_phase_duration(&self, target: &ServerId) -> Duration {
         let RoleState::Leader(leader) = &self.role else { return Duration::ZERO };
         let replication_time =
             leader.followers.get(target).map_or(Duration::ZERO, Progress::replication_time);
         replication_time.min(self.config.disk_stall_limit)
     }
 
-    /// Delays the next campaign of a leader that steps down for its successor, which may need the slowest follower's vote.
+    /// Delays the next campaign of a leader that steps down for its successor, which may need the slowest follower's
+    /// vote.
     pub(super) fn wait_for_successor(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
         if leader.transfer.as_ref().is_some_and(|transfer| transfer.timeout_now.is_some()) {
-            let slowest = self.configuration().voters().map(|voter| self.transfer_phase(&voter.id)).max();
+            let slowest =
+                self.configuration().voters().map(|voter| self.transfer_phase_duration(&voter.id)).max();
             self.successor_deadline = self.now + slowest.unwrap_or_default();
         }
     }
@@ -86,7 +91,7 @@ impl RaftCore {
         // After the deadline this leader resumes appending entries, which the target would lack.
         let in_time = now < transfer.deadline;
         if transfer.target == *from && transfer.timeout_now.is_none() && caught_up && in_time {
-            let (sequence, phase) = (self.send_timeout_now(from), self.transfer_phase(from));
+            let (sequence, phase) = (self.send_timeout_now(from), self.transfer_phase_duration(from));
             if let Some(transfer) = self.leader_mut().and_then(|leader| leader.transfer.as_mut()) {
                 transfer.timeout_now = Some(sequence);
                 // An entry appended before the vote request arrives would cost the target the election.

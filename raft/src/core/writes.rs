@@ -21,10 +21,14 @@ pub(super) struct Writes {
     next: WriteId,
     pending: Option<Write>,
     in_flight: VecDeque<InFlight>,
+    /// The newest durable write.
     done: WriteId,
     durable: LogIndex,
+    /// The newest write that changes the term or vote.
     hard_state: WriteId,
+    /// The newest write that changes the log.
     entries: WriteId,
+    /// The effects that wait for each write.
     held: BTreeMap<WriteId, Vec<Effect>>,
     /// The commit index that the newest write carries.
     commit: LogIndex,

@@ -2,6 +2,9 @@
 //!
 //! Each iteration waits for input, drains every queue in batches, steps the core and performs the effects.
 //! The disk and the state machine get one batch at a time; work that arrives meanwhile forms the next.
+//!
+//! A *quarantined* server has a diverged state and serves no clients. A *probe* checks which cluster a new server
+//! belongs to. The field `regard` of a request is the identity that its sender expects of the receiver.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -274,7 +277,7 @@ impl Actor {
                 let client = Client { appended: None, done: reply, term: None };
                 let request = self.add_waiter(Waiter::Proposals(vec![client]));
                 if !extensions.is_empty() {
-                    self.core.step_marked_barrier(self.now, request, extensions, &mut self.effects);
+                    self.core.step_barrier_with_extensions(self.now, request, extensions, &mut self.effects);
                     self.lease.check(&self.core);
                     return self.drain_effects();
                 }

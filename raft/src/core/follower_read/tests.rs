@@ -1,3 +1,6 @@
+//! Tests of follower reads. The field `regard` of a request is the identity that its sender expects of the
+//! receiver. `ReadNotSpoken` means that the leader does not support them.
+
 use std::time::Duration;
 
 use raft_types::{Configuration, EntryId, Server, Term};
@@ -254,7 +257,8 @@ fn installed_snapshot_rejects_reads_below_its_index() {
     assert_eq!(resolved(&follower.respond(sequence, Some(9))), [served(3, 9)]);
 }
 
-/// In a new term, the local state may come from an abandoned restore until an append proves that the logs match.
+/// In a new term, the local state may come from an uncommitted user snapshot until an append proves that the logs
+/// match.
 #[test]
 fn read_waits_for_log_match_in_new_term() {
     let mut follower = Follower::new();

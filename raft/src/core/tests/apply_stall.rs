@@ -1,4 +1,6 @@
 //! Leadership transfer when the leader's state machine stalls.
+//!
+//! The id prefixes of test names refer to `tests/simulation/catalogue.md`.
 
 use super::*;
 

@@ -1,4 +1,6 @@
 //! Clocks that go backwards, which violates the contract of `RaftCore::step`.
+//!
+//! The id prefixes of test names refer to `tests/simulation/catalogue.md`.
 
 use super::*;
 

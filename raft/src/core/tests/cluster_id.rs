@@ -1,4 +1,7 @@
 //! Cluster ids, and which senders a server accepts.
+//!
+//! A request carries the sender's cluster id in `regard.epoch`. An id is either generated at bootstrap, or
+//! *assigned* later to a cluster that an older version created without one.
 
 use raft_types::ClusterId;
 

@@ -1,4 +1,7 @@
-//! Incarnations of wiped servers, and under a legacy (hashicorp/raft) leader that ignores them.
+//! Incarnations (random numbers that identify a server's disk) of wiped servers, and under a legacy (hashicorp/raft)
+//! leader that ignores them. The initial members share the fixed *bootstrap* incarnation.
+//!
+//! The field `regard` of a request is the identity that its sender expects of the receiver.
 
 use super::*;
 
@@ -48,8 +51,8 @@ fn with_joined_voters() -> Cluster {
 #[test]
 fn joined_voters_elect_leader_after_legacy_leader_fails() {
     let mut cluster = with_joined_voters();
-    let written = append_from_legacy_leader(&mut cluster, &["a", "b", "c"], 1);
-    assert_eq!(*cluster.core("b").configuration(), written);
+    let configuration = append_from_legacy_leader(&mut cluster, &["a", "b", "c"], 1);
+    assert_eq!(*cluster.core("b").configuration(), configuration);
     assert!(cluster.core("b").cluster().is_some(), "the cluster id should be kept");
     // That leader never returns. A quorum is three of four, so it needs both servers that joined.
     cluster.advance(5000);
@@ -65,8 +68,8 @@ fn incarnation_is_kept_until_legacy_commits_arrive() {
     // With 3, the committed entries have not all arrived.
     for committed in [0, 3] {
         let mut cluster = with_joined_voters();
-        let written = append_from_legacy_leader(&mut cluster, &["b"], committed);
-        assert_eq!(*cluster.core("b").configuration(), written);
+        let configuration = append_from_legacy_leader(&mut cluster, &["b"], committed);
+        assert_eq!(*cluster.core("b").configuration(), configuration);
         assert!(!cluster.core("b").incarnation().is_bootstrap(), "{committed}");
     }
 }
@@ -78,8 +81,8 @@ fn wiped_voter_is_readmitted_under_load() {
     cluster.advance(200);
     cluster.cores.get_mut(&"a".into()).expect("a server").config.append_entries_max = 2;
     let (me, empty) = (Peer::new("c", "c:1"), Persisted::default());
-    let blank = RaftCore::restore(me, &Config::default(), 9, cluster.now, empty, &mut Vec::new());
-    cluster.cores.insert("c".into(), blank.expect("an empty disk"));
+    let wiped = RaftCore::restore(me, &Config::default(), 9, cluster.now, empty, &mut Vec::new());
+    cluster.cores.insert("c".into(), wiped.expect("an empty disk"));
     cluster.disk_stalled.push("c".into());
     for _ in 0..100 {
         let writes = std::mem::take(&mut cluster.writes);

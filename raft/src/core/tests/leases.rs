@@ -1,4 +1,8 @@
-//! Quorum reads, leader leases, and the promises of followers that leases depend on.
+//! Quorum reads, leader leases, and the followers' promise behind a lease: to vote for no other server for one
+//! election timeout.
+//!
+//! A *restore* replaces the cluster's state with a user snapshot. The field `regard` of a request is the identity
+//! that its sender expects of the receiver.
 
 use super::*;
 
@@ -129,8 +133,8 @@ fn lease_expires_before_another_leader_is_elected() {
         cluster.advance(10);
         let others_lead =
             cluster.cores.values().any(|core| core.role() == Role::Leader && core.term() > term);
-        let held = matches!(lease(&mut cluster, "a"), Some(Outcome::LeaseRead { .. }));
-        assert!(!(others_lead && held), "the old leader holds a lease while another server leads");
+        let has_lease = matches!(lease(&mut cluster, "a"), Some(Outcome::LeaseRead { .. }));
+        assert!(!(others_lead && has_lease), "the old leader holds a lease while another server leads");
         if others_lead {
             break;
         }

@@ -92,7 +92,7 @@ fn joint_change_requires_advertised_support() {
 }
 
 #[test]
-fn new_leader_swaps_dead_predecessor_for_standby() {
+fn new_leader_replaces_dead_predecessor_with_nonvoter() {
     let mut cluster = with_two_nonvoters();
     cluster.advance(200);
     cluster.isolated = vec!["a".into()];

@@ -1,5 +1,7 @@
 //! Unit tests of the core, on a single-threaded cluster with instant message delivery and controllable disks.
 //! The simulator covers more.
+//!
+//! The field `regard` of a request is the identity that its sender expects of the receiver.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -1,4 +1,7 @@
-//! Promotion to voter, with and without waiting for the server to catch up.
+//! Promotion to voter, with and without (*unchecked*) waiting for the server to catch up.
+//!
+//! An *incarnation* is a random number that identifies a server's disk. The id prefixes of test names refer to
+//! `tests/simulation/catalogue.md`.
 
 use super::*;
 

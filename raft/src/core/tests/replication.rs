@@ -136,7 +136,8 @@ fn status_reports_requests_in_flight() {
     assert_eq!((idle.role, idle.hard_state.voted_for), (Role::Leader, Some("a".into())));
     assert_eq!((idle.last.index, idle.commit, idle.applied), (LogIndex(2), LogIndex(2), LogIndex(2)));
     let b = idle.followers[&ServerId::from("b")];
-    assert!(b.replicating && b.heard && b.matched == idle.last && b.next == idle.last.index.next());
+    let has_responded = b.heard;
+    assert!(b.replicating && has_responded && b.matched == idle.last && b.next == idle.last.index.next());
     assert_eq!((b.requests_in_flight, b.bytes_in_flight), (0, 0));
     cluster.disk_stalled.push("b".into());
     cluster.propose("a");
@@ -171,7 +172,7 @@ fn inflight_requests_are_limited_by_count_and_bytes() {
 }
 
 /// A server of another implementation restarts without its log under the same leader. Its responses carry no
-/// incarnation that would reveal this.
+/// incarnation (a random number that identifies a disk) that would reveal this.
 #[test]
 fn wiped_legacy_follower_is_probed_from_log_start() {
     let mut cluster = Cluster::new(&["a", "b", "c"], &[]);

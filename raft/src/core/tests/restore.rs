@@ -1,4 +1,6 @@
-//! Restoring the cluster from an external snapshot.
+//! Restoring the cluster from an external (user) snapshot. The snapshot gets an index greater than `above`.
+//!
+//! The id prefixes of test names refer to `tests/simulation/catalogue.md`.
 
 use super::*;
 
@@ -67,10 +69,10 @@ fn restore_blocks_writes_reads_and_changes() {
         "the first restore already failed"
     );
     let last = second.last;
-    let taken = cluster.request("a", |request| Input::RestoreStored { request, last, size: Some(7) });
+    let stored = cluster.request("a", |request| Input::RestoreStored { request, last, size: Some(7) });
     let read = cluster.request("a", |request| Input::Read { request });
     assert_eq!(
-        (cluster.outcomes.get(&taken), cluster.outcomes.get(&read)),
+        (cluster.outcomes.get(&stored), cluster.outcomes.get(&read)),
         (None, None),
         "no quorum has the snapshot yet"
     );

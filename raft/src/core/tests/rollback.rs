@@ -1,4 +1,8 @@
-//! A server that has diverged because of an uncommitted restore, under a leader that lacks the restore.
+//! A server that has diverged because it restored a user snapshot that was never committed, under a leader that
+//! lacks the snapshot.
+//!
+//! An *incarnation* is a random number that identifies a server's disk. A request's `regard` is the identity that
+//! its sender expects of the receiver, with the match index in `held`.
 
 use super::*;
 
@@ -35,8 +39,8 @@ impl TestServer {
     }
 
     /// Delivers a request, completes the resulting write, and returns the response.
-    fn handle(&mut self, from: &str, request: Request, held: u64) -> Option<Response> {
-        let expected_peer = ExpectedPeer { held: LogIndex(held), ..ExpectedPeer::default() };
+    fn handle(&mut self, from: &str, request: Request, match_index: u64) -> Option<Response> {
+        let expected_peer = ExpectedPeer { held: LogIndex(match_index), ..ExpectedPeer::default() };
         let from = Peer::new(from, format!("{from}:1"));
         self.step(Input::Request { from, request, reply: ReplyToken(1), regard: Some(expected_peer) });
         let mut all = std::mem::take(&mut self.effects);
@@ -90,7 +94,7 @@ fn higher_term_snapshot_rolls_back_restore() {
 }
 
 #[test]
-fn rollback_keeps_vote_floor_and_incarnation() {
+fn rollback_keeps_election_restriction_and_incarnation() {
     let mut server = TestServer::restored();
     let noop = Entry::new(EntryId::new(91, 61), EntryKind::Noop, Bytes::new());
     let append = |prev, entries| Request::Append { term: Term(91), prev, entries, commit: LogIndex(50) };

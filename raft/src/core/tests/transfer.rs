@@ -1,4 +1,6 @@
 //! Leadership transfer.
+//!
+//! The field `regard` of a request is the identity that its sender expects of the receiver.
 
 use super::*;
 
