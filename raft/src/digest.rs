@@ -1,4 +1,4 @@
-//! Finds replicas whose state has diverged, by comparing their digests at one log index.
+//! Finds replicas whose state has diverged, by comparing their digests (hashes of the state) at one log index.
 //!
 //! `Raft::request_digests` appends an entry at which every server calls
 //! [`StateMachine::digest`](crate::StateMachine::digest). The application collects the results with `Raft::digest`, and
@@ -15,7 +15,7 @@ use crate::state_machine::{Digester, SnapshotWriter};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Digest {
-    /// Identifies the program. Different programs may hash equal states differently.
+    /// Identifies the build of the program. Different builds may hash equal states differently.
     pub program: u64,
     /// The hash of the state.
     pub state: u64,

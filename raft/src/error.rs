@@ -25,7 +25,7 @@ pub enum StartError {
     /// state machine.
     #[error("the state machine cannot restore the snapshot: {0}")]
     Restore(#[source] std::io::Error),
-    /// The state machine cannot read its checkpoint. Nothing was changed; a retry is safe.
+    /// The state machine cannot read its checkpoint (its applied index). Nothing was changed; a retry is safe.
     #[error("the state machine cannot load its checkpoint: {0}")]
     Checkpoint(#[source] std::io::Error),
     /// A durable state machine holds entries that this server's log never had. Nothing was changed; a retry
@@ -135,8 +135,8 @@ pub enum ReadError {
         /// The leader, as far as this server knows.
         leader: Option<Peer>,
     },
-    /// The leader is not known to support follower reads: it runs another implementation or an older version.
-    /// Read from the leader.
+    /// Follower reads are unsupported, as far as is known: the leader runs another implementation or an older
+    /// version. Read from the leader.
     #[error("the leader {} at {} is not known to support follower reads", leader.id, leader.address)]
     NotSpoken {
         /// The leader.
@@ -155,7 +155,7 @@ pub enum ReadError {
     /// Called from this server's state machine, which would deadlock. A retry from there fails again.
     #[error("a state machine cannot wait for its own server to be up to date")]
     WithinStateMachine,
-    /// The local state is [quarantined](crate::Raft::set_quarantined). Read from another server.
+    /// The local state has diverged and is [quarantined](crate::Raft::set_quarantined). Read from another server.
     #[error("the state of this server differs from the cluster's, so it serves no reads until it is rebuilt")]
     Quarantined,
 }
@@ -192,7 +192,7 @@ pub enum ChangeError {
     /// The resulting configuration would be invalid. Certainly not applied; a retry fails again.
     #[error(transparent)]
     Invalid(#[from] ConfigurationError),
-    /// This server is not known to support joint consensus: it runs another implementation, has never
+    /// Joint consensus is unsupported, as far as is known: this server runs another implementation, has never
     /// responded, or is not a member yet. Certainly not applied; change one server at a time, or add it as a
     /// non-voter first.
     #[error("{server} is not known to support joint consensus (changing several servers at once)")]
@@ -200,8 +200,8 @@ pub enum ChangeError {
         /// Which member.
         server: ServerId,
     },
-    /// Too few of the remaining voters have responded to this leader, or too many responded with a different
-    /// incarnation (disk) than they voted with. Certainly not applied; retry once they respond.
+    /// Quorum unreachable: too few of the remaining voters have responded to this leader, or too many responded with
+    /// a different incarnation (disk) than they voted with. Certainly not applied; retry once they respond.
     #[error("too few of the voters that would remain have responded")]
     VotersUnheard,
     /// This server lags too far behind or does not respond, so as a voter it would hold up commits. It was
@@ -365,7 +365,7 @@ pub enum RestoreError {
     Stopped,
 }
 
-/// Why a server has no digest at an index. Nothing was changed.
+/// Why a server has no digest (a hash of its state) at an index. Nothing was changed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DigestError {
@@ -413,7 +413,7 @@ pub enum ReloadError {
     /// retry fails again.
     #[error("{reason}")]
     Refused {
-        /// The cause and the remedy.
+        /// The cause, and how to fix it.
         reason: String,
     },
     /// The server was shut down. Nothing was changed permanently.

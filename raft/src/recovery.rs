@@ -99,7 +99,7 @@ pub enum RecoverError {
     /// The configuration is not valid. Nothing was changed.
     #[error(transparent)]
     Invalid(#[from] ConfigurationError),
-    /// The file does not list this server. Nothing was changed.
+    /// Not listed: the file does not contain this server. Nothing was changed.
     #[error("{PEERS_FILE} does not name this server, {id}; remove the file here, or add this server to it")]
     NotNamed {
         /// This server.
@@ -234,9 +234,9 @@ pub fn recover_cluster(
     configuration: &Configuration,
 ) -> Result<Recovery, RecoverError> {
     configuration.validate()?;
-    // An earlier configuration names incarnations of the old cluster, with which no server could vote.
+    // An earlier configuration names incarnations (disk ids) of the old cluster, with which no server could vote.
     let configuration = &configuration.for_bootstrap();
-    let Stored { hard_state, origin, tail, last, continues } = read(log, snapshots)?;
+    let Stored { hard_state, origin, tail, last, log_matches_snapshot } = read(log, snapshots)?;
     if last.index == LogIndex::ZERO {
         return Err(RecoverError::Empty);
     }
@@ -245,12 +245,12 @@ pub fn recover_cluster(
         _ => {
             let id = recovered_entry(last)?;
             let old_cluster_id = origin.meta().map_or(0, |meta| meta.configuration.raw_cluster_id());
-            let forced = forced(old_cluster_id, last, configuration);
+            let forced = forced_configuration(old_cluster_id, last, configuration);
             replay(snapshots, machine, &origin, &tail, id)?;
             (store_snapshot(snapshots, machine, id, &forced)?, false)
         }
     };
-    if !repeated || !continues || !hard_state.incarnation.is_bootstrap() {
+    if !repeated || !log_matches_snapshot || !hard_state.incarnation.is_bootstrap() {
         // Votes of the old cluster do not bind the new one: their terms are over, and this server is a
         // bootstrap member.
         let hard_state = if hard_state.term >= meta.last.term && hard_state.incarnation.is_bootstrap() {
@@ -267,12 +267,13 @@ pub fn recover_cluster(
 /// The contents of a stopped server's stores.
 struct Stored {
     hard_state: HardState,
+    /// The newest snapshot, or the later position of a state machine on disk.
     origin: Origin,
     /// The entries after the origin.
     tail: Vec<Entry>,
     last: EntryId,
     /// Whether the log holds the snapshot's last entry. Otherwise the snapshot was about to replace it.
-    continues: bool,
+    log_matches_snapshot: bool,
 }
 
 fn read(log: &mut dyn LogStore, snapshots: &dyn SnapshotStore) -> Result<Stored, RecoverError> {
@@ -280,12 +281,12 @@ fn read(log: &mut dyn LogStore, snapshots: &dyn SnapshotStore) -> Result<Stored,
     let origin = log
         .origin(snapshots)?
         .map_err(|RestoreError { base, snapshot }| RecoverError::Gap { base, snapshot })?;
-    let (from, continues) = (origin.last(), log.holds(origin.last()));
+    let (from, log_matches_snapshot) = (origin.last(), log.holds(origin.last()));
     let Recovered { hard_state, entries, .. } = log.recent;
     let tail: Vec<Entry> =
-        entries.into_iter().filter(|entry| continues && entry.id.index > from.index).collect();
+        entries.into_iter().filter(|entry| log_matches_snapshot && entry.id.index > from.index).collect();
     let last = tail.last().map_or(from, |entry| entry.id);
-    Ok(Stored { hard_state, origin, tail, last, continues })
+    Ok(Stored { hard_state, origin, tail, last, log_matches_snapshot })
 }
 
 /// Returns the last entry and the latest configuration of a stopped server, to compare it with other survivors. `log`
@@ -306,7 +307,11 @@ pub fn last_stored(
 }
 
 /// Returns the configuration with the id of the recovered cluster.
-pub(crate) fn forced(old_cluster_id: u64, last: EntryId, configuration: &Configuration) -> Configuration {
+pub(crate) fn forced_configuration(
+    old_cluster_id: u64,
+    last: EntryId,
+    configuration: &Configuration,
+) -> Configuration {
     configuration.clone().with_raw_cluster_id(recovered_cluster_id(old_cluster_id, last, configuration))
 }
 

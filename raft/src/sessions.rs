@@ -25,8 +25,8 @@
 //! recently used one. Eviction depends only on the log, so it is the same on every server. A request of an
 //! evicted session is rejected and not applied.
 //!
-//! **Durable state machines** store the sessions as records of their [`Checkpoint`], in the same transaction as
-//! the commands.
+//! **State machines on disk** store the sessions as records of their [`Checkpoint`] (their applied index), in the
+//! same transaction as the commands.
 //!
 //! **Concurrency.** A session has one request in flight at a time. Open several sessions for more.
 
@@ -330,14 +330,14 @@ impl<S: StateMachine> SessionStateMachine<S> {
     }
 
     /// Applies the collected commands and caches their responses.
-    fn flush(&mut self, run: &mut Run, responses: &mut [Bytes]) -> io::Result<()> {
-        if run.commands.is_empty() {
+    fn flush(&mut self, batch: &mut CommandBatch, responses: &mut [Bytes]) -> io::Result<()> {
+        if batch.commands.is_empty() {
             return Ok(());
         }
-        let results = persistence::apply(&mut self.inner, &run.commands)?;
-        run.commands.clear();
-        run.sessions.clear();
-        for ((position, session), response) in run.positions.drain(..).zip(results) {
+        let results = persistence::apply(&mut self.inner, &batch.commands)?;
+        batch.commands.clear();
+        batch.sessions.clear();
+        for ((position, session), response) in batch.positions.drain(..).zip(results) {
             responses[position] = match session {
                 None => response,
                 Some(session) => {
@@ -352,7 +352,7 @@ impl<S: StateMachine> SessionStateMachine<S> {
 
 /// Commands collected for the inner state machine, each with its position and session.
 #[derive(Default)]
-struct Run {
+struct CommandBatch {
     commands: Vec<Entry>,
     positions: Vec<(usize, Option<u64>)>,
     /// The sessions among them.
@@ -366,35 +366,35 @@ impl<S: StateMachine> StateMachine for SessionStateMachine<S> {
 
     fn try_apply(&mut self, commands: &[Entry]) -> io::Result<Vec<Bytes>> {
         let mut responses = vec![Bytes::new(); commands.len()];
-        let mut run = Run::default();
+        let mut batch = CommandBatch::default();
         for (position, entry) in commands.iter().enumerate() {
             let index = entry.id.index.0;
             let reply = match Header::decode(&entry.extensions) {
                 None => {
-                    run.commands.push(entry.clone());
-                    run.positions.push((position, None));
+                    batch.commands.push(entry.clone());
+                    batch.positions.push((position, None));
                     continue;
                 }
                 Some(Err(())) => Reply::Malformed,
                 Some(Ok(Header::Open { nonce })) => {
                     // Pending responses may belong to the session that is about to be evicted.
-                    self.flush(&mut run, &mut responses)?;
+                    self.flush(&mut batch, &mut responses)?;
                     self.table.open(index, nonce, self.limits);
                     Reply::Opened(index)
                 }
                 Some(Ok(Header::Request { session, nonce, number })) => {
                     // A duplicate needs the response to a command that is not applied yet.
-                    if run.sessions.contains(&session) {
-                        self.flush(&mut run, &mut responses)?;
+                    if batch.sessions.contains(&session) {
+                        self.flush(&mut batch, &mut responses)?;
                     }
                     match self.table.check_request(session, nonce, number, index) {
                         Some(reply) => reply,
                         None => {
                             let mut inner = entry.clone();
                             inner.extensions = entry.extensions.slice(HEADER_BYTES..);
-                            run.commands.push(inner);
-                            run.positions.push((position, Some(session)));
-                            run.sessions.insert(session);
+                            batch.commands.push(inner);
+                            batch.positions.push((position, Some(session)));
+                            batch.sessions.insert(session);
                             continue;
                         }
                     }
@@ -402,7 +402,7 @@ impl<S: StateMachine> StateMachine for SessionStateMachine<S> {
             };
             responses[position] = reply.encode();
         }
-        self.flush(&mut run, &mut responses)?;
+        self.flush(&mut batch, &mut responses)?;
         Ok(responses)
     }
 

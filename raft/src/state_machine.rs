@@ -13,8 +13,8 @@ use crate::core::Entry;
 /// The replicated state machine. It must be deterministic: every server applies the same commands in the same
 /// order.
 ///
-/// Calls may block, unless [`StateMachine::never_blocks`] returns true. They never overlap, except that a [`SnapshotWriter`] runs
-/// concurrently with later calls of [`StateMachine::apply`].
+/// Calls may block, unless [`StateMachine::never_blocks`] returns true. They never overlap, except that a
+/// [`SnapshotWriter`] runs concurrently with later calls of [`StateMachine::apply`].
 ///
 /// # State on disk
 /// A *durable* state machine keeps its state in a database. It implements [`StateMachine::try_apply`],

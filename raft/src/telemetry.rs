@@ -32,7 +32,7 @@ pub struct MetricDescription {
     pub name: &'static str,
     /// Its type.
     pub kind: Kind,
-    /// Its unit and description.
+    /// The help text: its unit and description.
     pub meaning: &'static str,
 }
 

@@ -1,4 +1,7 @@
 //! The apply thread: runs the state machine. If that never blocks, the actor applies entries itself.
+//!
+//! A *checkpoint* is the log position that a state machine on disk has made durable. A *digest* is a hash of the
+//! state.
 
 use std::cell::Cell;
 use std::collections::VecDeque;

@@ -114,8 +114,8 @@ impl RaftBuilder {
         self.try_start().await.map_err(|failure| failure.error)
     }
 
-    /// Like [`RaftBuilder::start`]. If the stored data cannot be loaded, it returns the state machine, so that the caller
-    /// can [replace damaged data](crate::storage::DataDirectory::replace_damaged) and start again.
+    /// Like [`RaftBuilder::start`]. If the stored data cannot be loaded, it returns the state machine, so that the
+    /// caller can [replace damaged data](crate::storage::DataDirectory::replace_damaged) and start again.
     ///
     /// # Errors
     /// See [`StartFailure`].

@@ -1,4 +1,4 @@
-//! Computes the state machine's digest at marked barrier entries.
+//! Computes the state machine's digest (a hash of its state) at barrier entries that request one.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -11,19 +11,19 @@ use crate::error::DigestError;
 use crate::state_machine::{Digester, StateMachine};
 
 /// The extensions of a barrier that requests digests.
-pub(super) const MARK: &[u8] = b"RDg1";
+pub(super) const DIGEST_REQUEST: &[u8] = b"RDg1";
 
 /// The latest digest and its index.
-pub(super) type Latest = (LogIndex, Result<u64, DigestError>);
+pub(super) type LatestDigest = (LogIndex, Result<u64, DigestError>);
 
 pub(super) fn is_request(entry: &Entry) -> bool {
-    entry.kind == EntryKind::Barrier && entry.extensions == MARK
+    entry.kind == EntryKind::Barrier && entry.extensions == DIGEST_REQUEST
 }
 
 /// The state machine's side. One digest is computed at a time, and only the newest request waits.
 #[derive(Clone)]
 pub(super) struct Digests {
-    latest: watch::Sender<Latest>,
+    latest: watch::Sender<LatestDigest>,
     queue: Arc<Mutex<Queue>>,
 }
 
@@ -41,7 +41,7 @@ impl Digests {
         }
     }
 
-    pub(super) fn subscribe(&self) -> watch::Receiver<Latest> {
+    pub(super) fn subscribe(&self) -> watch::Receiver<LatestDigest> {
         self.latest.subscribe()
     }
 

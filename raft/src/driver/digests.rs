@@ -1,9 +1,9 @@
-//! The digest API of [`Raft`].
+//! The API of [`Raft`] for digests: hashes of the state machine, which reveal diverged replicas.
 
 use bytes::Bytes;
 use raft_types::{EntryId, LogIndex};
 
-use super::digest_worker::MARK;
+use super::digest_worker::DIGEST_REQUEST;
 use super::handle::Raft;
 use crate::error::{DigestError, ProposeError};
 
@@ -14,11 +14,11 @@ impl Raft {
     /// # Errors
     /// See [`ProposeError`]. A retry is safe.
     pub async fn request_digests(&self) -> Result<EntryId, ProposeError> {
-        self.barrier_with(Bytes::from_static(MARK)).await
+        self.barrier_with(Bytes::from_static(DIGEST_REQUEST)).await
     }
 
-    /// Waits for this server's digest at an index from [`Raft::request_digests`]. Only the latest is kept. A server that
-    /// does not reach the index never returns, so use a timeout. Cancel safe.
+    /// Waits for this server's digest at an index from [`Raft::request_digests`]. Only the latest is kept. A server
+    /// that does not reach the index never returns, so use a timeout. Cancel safe.
     ///
     /// # Errors
     /// See [`DigestError`].

@@ -3,6 +3,8 @@
 //!
 //! A server is probed with a harmless request before it is added. If it belongs to another cluster, the
 //! change is refused. If it does not respond in time, it is added anyway, because it may not be running yet.
+//!
+//! The field `ExpectedPeer::epoch` is the sender's cluster id.
 
 use raft_types::{ClusterId, ConfigurationChange, ServerAddress, ServerId, Term};
 use tracing::warn;

@@ -40,7 +40,8 @@ pub struct Metrics {
     pub snapshot_index: LogIndex,
     /// The term of that entry.
     pub snapshot_term: Term,
-    /// The last entry of its checkpoint, if a durable state machine has let it compact beyond its snapshot; otherwise zero.
+    /// The last entry of its checkpoint (the position of a state machine on disk), if that has let it compact beyond
+    /// its snapshot; otherwise zero.
     pub checkpoint_index: LogIndex,
     /// The current configuration.
     pub configuration: Configuration,
@@ -57,13 +58,13 @@ pub struct Metrics {
     pub fresh_as_of: Option<Time>,
     /// The other members, as the leader sees them; empty elsewhere.
     pub peers: BTreeMap<ServerId, PeerMetrics>,
-    /// The incarnation of its data, which changes when the data is lost.
+    /// Its incarnation: a random number that identifies its disk, and changes when the data is lost.
     pub incarnation: Incarnation,
     /// Whether its storage failed. If so, it does not participate until it is restarted.
     pub storage_failed: bool,
     /// Why its last attempt to take a snapshot failed; `None` if it succeeded. The log grows until one does.
     pub snapshot_failure: Option<String>,
-    /// Whether its state is [quarantined](crate::Raft::set_quarantined).
+    /// Whether its state has diverged and is [quarantined](crate::Raft::set_quarantined): it serves no clients.
     pub quarantined: bool,
 }
 
@@ -93,8 +94,8 @@ pub struct PeerMetrics {
     pub snapshotting: bool,
     /// The incarnation in its responses; `None` if it has not responded to this leader.
     pub incarnation: Option<Incarnation>,
-    /// Whether its incarnation matches the configuration. If false for a voter, it has lost its data or was
-    /// given another server's, and does not count toward the quorum until the leader readmits it.
+    /// Counts toward the quorum, if it is a voter: whether its incarnation matches the configuration. If not, it has
+    /// lost its data or was given another server's, and the leader must demote it and promote it again.
     pub counted: bool,
     /// Why the latest request to it failed, in human-readable form: for example, connection refused or
     /// another server at its address. `None` while it responds, and before the first request.
@@ -182,9 +183,10 @@ pub(super) fn metrics_of(core: &RaftCore, observers: &Observers, snapshot_failur
         .all_servers()
         .filter_map(|server| {
             let view = core.follower(&server.id)?;
+            let has_responded = view.heard;
             let peer = PeerMetrics {
                 match_id: view.matched,
-                last_contact: view.heard.then_some(view.contact),
+                last_contact: has_responded.then_some(view.contact),
                 snapshotting: view.snapshotting,
                 incarnation: view.incarnation,
                 counted: view.counted,

@@ -177,7 +177,7 @@ pub(super) enum Report {
     CheckpointStored {
         meta: SnapshotMeta,
         removed_before: LogIndex,
-        /// False if the store keeps no checkpoints.
+        /// False if the store keeps no checkpoints (log positions of a state machine on disk).
         stored: Result<bool, StorageError>,
     },
     /// The log on disk could not be read. The state machine is unchanged.

@@ -1,7 +1,8 @@
 //! [Recovery from quorum loss](crate::recovery) on a running server.
 //!
-//! The actor stops serving, changes the stores as an offline recovery would, and continues with a new core. The snapshot
-//! is the commit point: after a crash the server starts in the old cluster without it, and in the new one with it.
+//! The actor stops serving, changes the stores as an offline recovery would, and continues with a new core. The
+//! snapshot is the commit point: after a crash the server starts in the old cluster without it, and in the new one
+//! with it.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -36,7 +37,7 @@ impl Raft {
     /// # Errors
     /// See [`RepairError`]. Dropping the future does not undo the call.
     pub async fn recover(&self, expected: EntryId, configuration: Configuration) -> Result<(), RepairError> {
-        // The recovery changes the database before it is durable itself, so a crash needs another copy.
+        // The recovery changes the database before it is durable itself, so a crash needs a snapshot to fall back to.
         if self.current_metrics().checkpoint_index > LogIndex::ZERO
             && let Err(SnapshotError::Storage(error)) = self.snapshot().await
         {
@@ -53,7 +54,8 @@ impl Raft {
     /// [recovered](Raft::recover). `state` must fail instead of ending early.
     ///
     /// An initial voter votes at once. Pass `is_initial_voter` only right after that recovery, when this server cannot
-    /// have taken part in the new cluster yet. Any other server starts a new incarnation, which needs a leader.
+    /// have taken part in the new cluster yet. Any other server starts a new incarnation (the random number that
+    /// identifies its disk), which only a leader can promote.
     ///
     /// # Errors
     /// As [`Raft::recover`].
@@ -106,8 +108,8 @@ impl Actor {
         let is_writing = self.disk_busy || !self.writes.is_empty() || self.repair.is_rewriting;
         let is_storing = self.snapshot_tasks.is_storing() || self.pending_restore.is_some();
         let is_applying = self.apply_busy || self.restore.is_some() || self.replay.is_some();
-        let lacks_copy = matches!(source, Source::OwnLog(_)) && core.checkpoint().is_some();
-        if is_writing || is_storing || is_applying || lacks_copy || core.storage_failed() {
+        let needs_snapshot_first = matches!(source, Source::OwnLog(_)) && core.checkpoint().is_some();
+        if is_writing || is_storing || is_applying || needs_snapshot_first || core.storage_failed() {
             return Err(RepairError::Busy);
         }
         Ok(())
@@ -158,8 +160,11 @@ impl Actor {
                 let id = recovery::recovered_entry(core.last()).map_err(|error| {
                     StorageError::io("recover", "the cluster", std::io::Error::other(error))
                 })?;
-                let forced =
-                    recovery::forced(core.configuration().raw_cluster_id(), core.last(), &configuration);
+                let forced = recovery::forced_configuration(
+                    core.configuration().raw_cluster_id(),
+                    core.last(),
+                    &configuration,
+                );
                 let tail = core.entries(self.dispatched_index.next(), core.last().index, usize::MAX);
                 Box::new(move |machine| {
                     recovery::apply_tail(machine, persistence, &tail, id)

@@ -1,6 +1,7 @@
 //! Repairs a running server: rewrites its files from memory, and replaces a state that has diverged.
 //!
-//! The log stays intact throughout, so the server keeps its vote and goes on acknowledging entries.
+//! The log stays intact throughout, so the server keeps its vote and goes on acknowledging entries. A diverged server
+//! is *quarantined* (it serves no clients) until a *rebuild* has replaced its state with another server's snapshot.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -50,9 +51,9 @@ impl Raft {
         self.request(command).await.unwrap_or(Err(RepairError::Stopped))
     }
 
-    /// Sets whether the local state is known to be wrong, until the process exits. A quarantined server serves no reads,
-    /// accepts no commands and sends no snapshots. It still votes and may be elected, because it may be the only server
-    /// with the latest entries; transfer its leadership then.
+    /// Sets whether the local state is known to be wrong, until the process exits. A quarantined server serves no
+    /// reads, accepts no commands and sends no snapshots. It still votes and may be elected, because it may be the
+    /// only server with the latest entries; transfer its leadership then.
     pub async fn set_quarantined(&self, quarantined: bool) {
         let _ = self.repair(Action::Quarantine(quarantined)).await;
     }
@@ -75,8 +76,8 @@ impl Raft {
         self.repair(Action::RewriteLog).await
     }
 
-    /// Stores a new checkpoint of a [durable state machine](crate::StateMachine), and deletes the log and the snapshots
-    /// before it. This frees disk space, and repairs a damaged checkpoint.
+    /// Stores a new checkpoint (the log position) of a [durable state machine](crate::StateMachine), and deletes the
+    /// log and the snapshots before it. This frees disk space, and repairs a damaged checkpoint.
     ///
     /// # Errors
     /// See [`RepairError`]. It is refused if this server needs snapshots; call [`Raft::snapshot`] then.

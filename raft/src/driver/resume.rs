@@ -1,4 +1,7 @@
 //! Reads the stores at start and decides whether the state machine must be restored.
+//!
+//! A *checkpoint* is the log position that a state machine on disk has made durable. The *origin* is the newer of
+//! snapshot and checkpoint. *Evicted* entries are on disk but not in memory.
 
 use std::time::Instant;
 
@@ -25,7 +28,7 @@ pub(super) struct Storage {
     pub(super) persistence: Persistence,
     /// The entries to apply from the disk before those in memory.
     pub(super) replay: Option<Evicted>,
-    /// Whether a long log needs no memory at a restart.
+    /// Whether the store can leave old entries on disk at a restart, so that a long log needs no memory.
     pub(super) is_log_lazy: bool,
 }
 
@@ -38,7 +41,7 @@ pub(super) fn resume(
 ) -> Result<Resumed, StartError> {
     // As much as a running server holds, trailing entries included.
     let log = log_store.recover_lazily(config.snapshot_threshold_bytes / 2 * 3)?;
-    // As in `RaftCore::restore`, but before the state machine is changed or blamed.
+    // As in `RaftCore::restore`, but first, so that a gap neither changes the state machine nor counts as its failure.
     let origin = log.origin(snapshots)?.map_err(log_gap_error)?;
     let (last, from, term) = (log.recent.last(), origin.last(), log.recent.hard_state.term);
     tracing::info!(%last, snapshot = %from, %term, "loaded the Raft state from disk");

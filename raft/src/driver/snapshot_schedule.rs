@@ -2,7 +2,8 @@
 //!
 //! A custom threshold is used exactly. With the defaults, a large state is written again only once the log has grown by
 //! as much, and servers take turns, because writing a snapshot slows a server down. A state on disk is written only on
-//! demand, as long as another voter has a copy.
+//! demand, as long as another voter has a copy: a *checkpoint* (its durable log position) replaces the snapshot.
+//! The core's *origin* is the newer of snapshot and checkpoint.
 
 use raft_types::LogIndex;
 
@@ -94,19 +95,22 @@ impl Actor {
         if snapshot_tasks.checkpoint_reply.is_some() {
             return Some(Due::Checkpoint);
         }
-        let lacks_copy = core.checkpoint().is_some() && !uses_checkpoints;
-        let is_needed = is_new && (snapshot_tasks.is_latest_lost || lacks_copy || core.wants_snapshot());
-        let is_long = applied > core.origin().index && self.is_log_long(uses_checkpoints);
-        if self.now() >= snapshot_tasks.retry_at && (is_needed || is_long) {
+        let must_replace_checkpoint = core.checkpoint().is_some() && !uses_checkpoints;
+        let is_needed =
+            is_new && (snapshot_tasks.is_latest_lost || must_replace_checkpoint || core.wants_snapshot());
+        let is_threshold_reached =
+            applied > core.origin().index && self.has_reached_threshold(uses_checkpoints);
+        if self.now() >= snapshot_tasks.retry_at && (is_needed || is_threshold_reached) {
             return Some(if is_needed || !uses_checkpoints { Due::Snapshot } else { Due::Checkpoint });
         }
         // While snapshots fail, the log fills the memory and then stops writes, which bounds it on disk too.
-        let is_evictable = !is_long && core.evictable_bytes() >= self.config.snapshot_threshold_bytes;
+        let is_evictable =
+            !is_threshold_reached && core.evictable_bytes() >= self.config.snapshot_threshold_bytes;
         is_evictable.then_some(Due::Eviction)
     }
 
     /// Whether a threshold is reached.
-    fn is_log_long(&self, uses_checkpoints: bool) -> bool {
+    fn has_reached_threshold(&self, uses_checkpoints: bool) -> bool {
         let (core, bytes_max) = (&self.core, self.config.snapshot_threshold_bytes as u64);
         let growth = LogGrowth {
             from: core.origin().index,

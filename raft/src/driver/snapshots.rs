@@ -1,4 +1,7 @@
 //! Takes, sends and receives snapshots.
+//!
+//! A *checkpoint* is the log position that a state machine on disk has made durable. To *evict* entries is to drop
+//! them from memory while the disk keeps them.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -185,7 +188,8 @@ impl Actor {
         }
     }
 
-    /// Starts a snapshot or a checkpoint, or evicts entries, if that is due. Returns whether the state machine got work.
+    /// Starts a snapshot or a checkpoint, or evicts entries, if that is due. Returns whether the state machine got
+    /// work.
     pub(super) fn begin_compaction(&mut self) -> bool {
         let index = self.core.applied_index();
         let is_blocked =

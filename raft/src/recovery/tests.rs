@@ -1,3 +1,5 @@
+//! Tests of recovery from quorum loss. The id prefixes of test names refer to `tests/simulation/catalogue.md`.
+
 use std::io::{Read, Write as IoWrite};
 use std::sync::Arc;
 
@@ -156,7 +158,7 @@ fn recovery_keeps_data_and_forces_configuration() {
 }
 
 /// An operator takes the last configuration and removes the lost servers. Members that joined later have an
-/// incarnation in it, and a joint change may have been in progress.
+/// incarnation (a random number that identifies a disk) in it, and a joint change may have been in progress.
 #[test]
 fn survivor_leads_despite_old_incarnation_and_joint_configuration() {
     let (mut log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
@@ -182,7 +184,7 @@ fn survivor_leads_despite_old_incarnation_and_joint_configuration() {
     }
 }
 
-/// M16: survivors with equal logs and equal forced members form one cluster; all others stay separate.
+/// Survivors with equal logs and equal forced members form one cluster; all others stay separate (M16).
 #[test]
 fn m16_cluster_id_depends_on_log_and_members() {
     let recovered = |members: &Configuration, extra_entries: u64| {
@@ -334,6 +336,7 @@ fn disk() -> MemoryFileSystem {
     file.sync_data().expect("no injected fault");
     fs.sync_dir(Path::new(DATA)).expect("no injected fault");
     drop((log, directory));
+    // Crash, and lose all unsynced data and directory entries.
     fs.crash(&mut Always { kept: Kept::NOTHING, names: false });
     fs
 }
@@ -347,10 +350,10 @@ fn run(fs: &MemoryFileSystem) -> Result<Option<Recovery>, RecoverError> {
     recover_from_file(&mut directory, &"a".into(), LogOptions::default(), 2, &mut Lines::default())
 }
 
-/// A crash that keeps none (mode 0), all (mode 1) or half of the unsynced data.
+/// A crash that keeps none (mode 0), all (mode 1) or half of the unsynced data and directory entries (`name`).
 struct CrashMode {
     mode: u32,
-    names_seen: u32,
+    dir_entry_count: u32,
 }
 
 impl CrashChoice for CrashMode {
@@ -363,11 +366,11 @@ impl CrashChoice for CrashMode {
     }
 
     fn name(&mut self, _path: &Path) -> bool {
-        self.names_seen += 1;
+        self.dir_entry_count += 1;
         match self.mode {
             0 => false,
             1 => true,
-            _ => self.names_seen.is_multiple_of(2),
+            _ => self.dir_entry_count.is_multiple_of(2),
         }
     }
 }
@@ -385,7 +388,7 @@ fn recovery_resumes_after_crash_at_any_step() {
             let first = run(&fs);
             completed = first.is_ok();
             fs.stop_after(None);
-            fs.crash(&mut CrashMode { mode: choice, names_seen: 0 });
+            fs.crash(&mut CrashMode { mode: choice, dir_entry_count: 0 });
             let context = format!("{operations} operations, choice {choice}");
             check_after_crash(&fs, cluster_id, &context);
         }
@@ -443,8 +446,8 @@ fn peers_json_without_this_server_fails_and_is_kept() {
     assert!(run(&fs).expect("the file lists server a").is_some());
 }
 
-/// A snapshot from the servers that continued without a restore that only this server applied. A start drops
-/// the log for it, so recovery continues from it too.
+/// The other servers sent a snapshot, and lack the user snapshot that only this server restored. A start drops
+/// the log for theirs, so recovery continues from it too.
 #[test]
 fn recovery_uses_snapshot_that_supersedes_abandoned_restore() {
     let (mut log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());

@@ -21,10 +21,11 @@ pub enum SessionError {
     /// have been.
     #[error("the session has expired")]
     Expired,
-    /// A later request of the session was applied already. This attempt was not applied; a retry fails again.
+    /// Superseded: a later request of the session was applied already. This attempt was not applied; a retry fails
+    /// again.
     #[error("a later request of this session was already applied")]
     Overtaken,
-    /// An earlier attempt was applied, once, but its response was too large to cache.
+    /// Response not cached: an earlier attempt was applied, once, but its response was too large.
     #[error("the request was applied, but its response was too large to cache")]
     AnswerNotKept,
     /// The leader's state machine does not support sessions, or this version of them. **The command may have

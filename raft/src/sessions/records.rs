@@ -1,4 +1,5 @@
-//! Stores sessions in the checkpoints of a durable state machine.
+//! Stores the client sessions, which deduplicate requests, in a state machine on disk. They are key-value records of
+//! its checkpoint: the applied index, which it commits in one transaction with its state.
 //!
 //! ```text
 //! "RSr1"           index:u64le of the checkpoint that these records belong to
@@ -17,13 +18,13 @@ use crate::state_machine::Checkpoint;
 const PREFIX: &[u8] = b"RSr1";
 
 impl Table {
-    /// Removes the records of this layer from a loaded checkpoint and decodes them.
+    /// Removes the session records from a loaded checkpoint and decodes them.
     pub(super) fn take_from(checkpoint: &mut Checkpoint) -> io::Result<Self> {
         let (mut table, mut index) = (Self::default(), LogIndex::ZERO);
-        let (own, others) =
+        let (session_records, other_records) =
             std::mem::take(&mut checkpoint.records).into_iter().partition(|(key, _)| key.starts_with(PREFIX));
-        checkpoint.records = others;
-        for (key, value) in own {
+        checkpoint.records = other_records;
+        for (key, value) in session_records {
             let Some(value) = value else { continue };
             match &key[PREFIX.len()..] {
                 [] => index = LogIndex(u64::from_le_bytes(take(&mut &*value)?)),

@@ -17,7 +17,7 @@ pub(crate) enum Persistence {
     /// Its state, but it reports no position. The snapshot store records which snapshots it holds.
     #[cfg(feature = "tokio")]
     Unreported,
-    /// Its state and a checkpoint.
+    /// Its state and a checkpoint: its applied index, committed in the same transaction.
     Checkpointed,
 }
 

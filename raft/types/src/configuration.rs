@@ -24,8 +24,9 @@ pub struct Server {
     pub address: ServerAddress,
     /// Whether it votes.
     pub suffrage: Suffrage,
-    /// For a voter, the only incarnation that counts towards quorums. For a non-voter, any value other than
-    /// [`Incarnation::BOOTSTRAP`] tells the leader to promote it once it has responded and caught up.
+    /// The incarnation: a random number that identifies the server's disk. For a voter, only this one counts towards
+    /// quorums. For a non-voter, any value other than [`Incarnation::BOOTSTRAP`] makes the leader promote it once it
+    /// has responded and caught up.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Incarnation::is_bootstrap"))]
     pub incarnation: Incarnation,
 }
@@ -60,7 +61,7 @@ pub struct Configuration {
     /// The members of the old configuration; empty unless joint.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Vec::is_empty"))]
     outgoing: Vec<Server>,
-    /// See [`Configuration::raw_cluster_id`].
+    /// The cluster id, under its stored field name. See [`Configuration::raw_cluster_id`].
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "is_zero"))]
     epoch: u64,
 }
@@ -436,8 +437,8 @@ pub enum ConfigurationError {
         /// The conflicting server.
         second: ServerId,
     },
-    /// An id or address is too long or contains control characters. The value is omitted, so the error is
-    /// safe to log.
+    /// Invalid name: an id or address is too long or contains control characters. The value is omitted, so the error
+    /// is safe to log.
     #[doc(alias = "InvalidName")]
     UnfitName {
         /// "id" or "address".

@@ -57,8 +57,8 @@ string_id! {
     ServerAddress
 }
 
-/// Identifies one instance of a server's persistent state. A server that loses its disk starts a new
-/// incarnation, which is not bound by the votes and acknowledgements of the previous one.
+/// A random number that identifies a server's disk. A server that loses its disk starts a new incarnation, which is
+/// not bound by the votes and acknowledgements of the previous one.
 ///
 /// A server that joins a running cluster with empty storage gets a random incarnation. Bootstrap members and
 /// servers of other implementations all use [`Incarnation::BOOTSTRAP`].

@@ -92,21 +92,21 @@ pub enum Observation {
         /// The follower.
         to: ServerId,
     },
-    /// A voter responds with a different incarnation (disk) than it voted with, and does not count toward the
-    /// quorum. If the other voters form a quorum, the leader demotes it and promotes it again once it has
-    /// caught up.
+    /// Incarnation mismatch: a voter responds with a different incarnation (a random number that identifies its disk)
+    /// than it voted with, and does not count toward the quorum. If the other voters form a quorum, the leader
+    /// demotes it and promotes it again once it has caught up.
     NotCounted {
         /// The member.
         id: ServerId,
     },
-    /// This server is new to the cluster that contacted it, or has learned that it lost its data. It does not
-    /// vote or count toward the quorum until the leader admits it.
+    /// New incarnation: this server is new to the cluster that contacted it, or has learned that it lost its data.
+    /// It does not vote or count toward the quorum until the leader admits it.
     StartedOver {
         /// The new incarnation.
         incarnation: Incarnation,
     },
-    /// The term has reached half of the maximum that servers accept, beyond which no leader can be elected.
-    /// Normal elections never get there: messages are being forged, or a wrong number was written. Reported
+    /// Term exhaustion: the term has reached half of the maximum that servers accept, beyond which no leader can be
+    /// elected. Normal elections never get there: messages are being forged, or a wrong number was written. Reported
     /// at every term change.
     TermsRunOut {
         /// The term now.

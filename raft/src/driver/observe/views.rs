@@ -6,7 +6,7 @@ use super::observers::Source;
 use super::watchers::Watchers;
 use crate::config::ReloadableConfig;
 use crate::driver::apply::ReentryGuard;
-use crate::driver::digest_worker::Latest;
+use crate::driver::digest_worker::LatestDigest;
 use crate::driver::metrics::Leadership;
 use crate::driver::shared_lease::SharedLease;
 
@@ -17,6 +17,6 @@ pub(in crate::driver) struct Views {
     pub(in crate::driver) reloadable: watch::Receiver<ReloadableConfig>,
     pub(in crate::driver) observations: Source,
     pub(in crate::driver) lease: SharedLease,
-    pub(in crate::driver) digests: watch::Receiver<Latest>,
+    pub(in crate::driver) digests: watch::Receiver<LatestDigest>,
     pub(in crate::driver) reentry_guard: ReentryGuard,
 }

@@ -21,7 +21,7 @@ const WRITING_MAX: usize = 8;
 /// A channel whose write takes this long counts as blocked, and calls stop waiting for it.
 const BLOCKED_AFTER: Duration = Duration::from_millis(250);
 
-/// The handle's side.
+/// The handle's side: the subscribers to the metrics.
 #[derive(Clone)]
 pub(in crate::driver) struct Watchers(Arc<Shared>);
 

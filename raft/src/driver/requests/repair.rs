@@ -16,16 +16,19 @@ pub(in crate::driver) struct RepairCommand {
 }
 
 pub(in crate::driver) enum Action {
+    /// Sets whether the state has diverged, in which case the server serves no clients.
     Quarantine(bool),
     /// Stops applying until the receiver is dropped.
     Pause(oneshot::Sender<()>),
-    Replace {
-        last: EntryId,
-        state: Box<dyn Read + Send>,
-    },
+    /// Replaces the state with another server's snapshot.
+    Replace { last: EntryId, state: Box<dyn Read + Send> },
+    /// Treats the newest snapshot as damaged, so that it is taken again.
     InvalidateSnapshot,
+    /// Compacts the log up to the position of a state machine on disk.
     Checkpoint,
+    /// Writes the log to new files from memory.
     RewriteLog,
+    /// Recovers from quorum loss.
     Recover(Recovery),
 }
 
@@ -35,6 +38,7 @@ pub(in crate::driver) struct Recovery {
     pub(in crate::driver) source: Source,
 }
 
+/// The data that a recovery continues from.
 pub(in crate::driver) enum Source {
     OwnLog(Configuration),
     Snapshot { meta: SnapshotMeta, state: Box<dyn Read + Send>, is_initial_voter: bool },

@@ -1,4 +1,6 @@
 //! Pending requests to the core, and the mapping from its refusals to their errors.
+//!
+//! `NotSpoken` means that a peer does not support the feature, and `VotersUnheard` that no quorum is reachable.
 
 use raft_types::{EntryId, LogIndex, Term};
 use tokio::sync::oneshot;
@@ -15,7 +17,7 @@ pub(in crate::driver) enum Waiter {
     Proposals(Vec<Client>),
     Bootstrap(oneshot::Sender<Result<(), BootstrapError>>),
     Read(oneshot::Sender<Result<LogIndex, ReadError>>),
-    /// Wants only the confirmation, not the index.
+    /// Needs only the confirmation of leadership, not the index.
     Verify(oneshot::Sender<Result<(), ReadError>>),
     LeaseRead(oneshot::Sender<Result<LeaseRead, ReadError>>),
     Change(oneshot::Sender<Result<LogIndex, ChangeError>>),

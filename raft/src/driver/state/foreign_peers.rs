@@ -1,4 +1,5 @@
-//! The known servers of other clusters, and the membership changes that wait for a probe.
+//! The known servers of other clusters, and the membership changes that wait for a *probe*: a harmless request that
+//! reveals the cluster of a server before it is added.
 
 use std::collections::BTreeMap;
 

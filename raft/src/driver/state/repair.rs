@@ -1,4 +1,4 @@
-//! The repairs in progress.
+//! The repairs in progress: replacing a diverged state, rewriting the log files, and recovering from quorum loss.
 
 use raft_types::EntryId;
 use tokio::sync::oneshot;
@@ -15,11 +15,13 @@ pub(in crate::driver) const STALE_SNAPSHOT: RepairError =
 /// The actor's repair state.
 #[derive(Default)]
 pub(in crate::driver) struct Repair {
+    /// Whether the state has diverged, so that the server serves no clients.
     pub(in crate::driver) is_quarantined: bool,
     pub(in crate::driver) pause: Option<oneshot::Sender<()>>,
     /// The replacement that the state machine is restoring.
     pub(in crate::driver) restoring: Option<(EntryId, RepairReply)>,
-    /// A rewrite that waits until all writes are submitted, and a snapshot covers the evicted entries.
+    /// A log rewrite that waits until all writes are submitted, and a snapshot covers the entries that are only on
+    /// disk.
     pub(in crate::driver) rewrite: Option<RepairReply>,
     pub(in crate::driver) is_rewriting: bool,
     /// Runs at the end of this iteration.

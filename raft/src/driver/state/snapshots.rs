@@ -35,7 +35,7 @@ pub(in crate::driver) struct SnapshotTasks {
     /// The newest snapshot is corrupt or missing, so another is taken even without new entries.
     pub(in crate::driver) is_latest_lost: bool,
     pub(in crate::driver) waiters: Vec<SnapshotWaiter>,
-    /// A request for a checkpoint that replaces all snapshots.
+    /// A request for a checkpoint (the log position of a state machine on disk) that replaces all snapshots.
     pub(in crate::driver) checkpoint_reply: Option<RepairReply>,
     pub(in crate::driver) receiving: Option<InboundTransfer>,
     /// A snapshot from a newer leader, waiting for the current transfer to end.
@@ -155,8 +155,9 @@ impl SnapshotTasks {
 
 /// What the stores and the state machine support.
 pub(in crate::driver) struct Schedule {
+    /// Whether the store can leave old entries on disk at a restart.
     pub(in crate::driver) is_log_lazy: bool,
-    /// Cleared once the snapshot store turns out to keep none.
+    /// Whether checkpoints can replace snapshots. Cleared once the snapshot store turns out to keep none.
     pub(in crate::driver) has_checkpoints: bool,
 }
 
