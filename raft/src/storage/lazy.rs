@@ -1,4 +1,4 @@
-//! A recovered log whose older entries may still be on disk, and the state that it continues.
+//! A recovered log whose older entries may still be on disk ("evicted"), and the state that the log continues.
 
 use raft_types::{EntryId, LogIndex, Term};
 
@@ -17,7 +17,8 @@ pub struct LazyLog {
     pub(crate) is_lazy: bool,
 }
 
-/// What a server has stored of its state before the log.
+/// The stored state that the log continues: a snapshot, or a checkpoint (the log position of a state machine that
+/// keeps its state on disk).
 #[derive(Debug)]
 pub(crate) struct Origin {
     pub(crate) snapshot: Option<SnapshotMeta>,

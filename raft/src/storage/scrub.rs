@@ -36,7 +36,7 @@ pub enum StoredKind {
     SealedSegment,
     /// A snapshot.
     Snapshot,
-    /// The [checkpoint](super::SnapshotStore::store_checkpoint).
+    /// The [checkpoint](super::SnapshotStore::store_checkpoint): the log position of a state machine on disk.
     Checkpoint,
 }
 

@@ -41,11 +41,12 @@ const BUFFER: usize = 256 << 10;
 /// Bytes of state written between syncs. A concurrent commit waits for at most this much data. Without these
 /// syncs it would wait for the whole state, because file systems also flush other files' dirty data.
 const SYNC_BYTES: u64 = 1 << 20;
-/// The default checkpoint interval. Syncing this much takes about as long as a few commits.
-const CHECKPOINT: u64 = 16 << 20;
+/// The default number of received bytes between saves of a transfer's progress. Syncing this much takes about as
+/// long as a few commits.
+const PROGRESS_INTERVAL: u64 = 16 << 20;
 /// Created and removed at startup to check write access. If the process is killed in between, the next start
 /// removes it like any other `.tmp` directory.
-const PROBE: &str = "probe.tmp";
+const WRITE_TEST_DIR: &str = "probe.tmp";
 /// The file behind [`SnapshotStore::mark_applied`].
 const APPLIED: &str = "applied";
 /// Snapshots in a directory. Cheap to clone; clones share it.
@@ -61,7 +62,8 @@ pub struct FileSnapshots {
     milliseconds: fn() -> u64,
     /// Set while a snapshot is being received.
     receiving: Arc<AtomicBool>,
-    checkpoint: u64,
+    /// The number of received bytes between saves of a transfer's progress.
+    progress_interval: u64,
     _lock: Option<Arc<dyn LockGuard>>,
 }
 
@@ -109,7 +111,7 @@ impl FileSnapshots {
             order: Arc::default(),
             milliseconds: wall_clock,
             receiving: Arc::default(),
-            checkpoint: CHECKPOINT,
+            progress_interval: PROGRESS_INTERVAL,
             _lock: None,
         };
         store.fs.create_dir_all(&store.directory).map_err(|error| store.failed("create", error))?;
@@ -126,9 +128,9 @@ impl FileSnapshots {
         store.remove_stale_partials(&names)?;
         // Detect an unwritable directory now, not when the log needs compacting. A full disk is tolerated
         // because space may be freed.
-        let probe = store.directory.join(PROBE);
-        let probed = store.fs.create_dir(&probe).and_then(|()| store.fs.remove_dir_all(&probe));
-        if let Err(error) = probed
+        let test_dir = store.directory.join(WRITE_TEST_DIR);
+        let write_test = store.fs.create_dir(&test_dir).and_then(|()| store.fs.remove_dir_all(&test_dir));
+        if let Err(error) = write_test
             && !is_full(&error)
         {
             return Err(store.failed("write to", error));
@@ -146,11 +148,11 @@ impl FileSnapshots {
         self
     }
 
-    /// Sets the checkpoint interval for incoming snapshots: the number of bytes that may have to be resent
-    /// after a crash. Default 16 MiB. A smaller value costs more syncs.
+    /// Sets how often the progress of an incoming snapshot is saved: the number of bytes that may have to be resent
+    /// after a crash. Default 16 MiB. A smaller value costs more syncs. Unrelated to state machine checkpoints.
     #[must_use]
     pub fn with_checkpoint(mut self, bytes: u64) -> Self {
-        self.checkpoint = bytes;
+        self.progress_interval = bytes;
         self
     }
 

@@ -13,7 +13,9 @@
 //! moment, and is renamed into place only once those are durable. A fully compacted segment is deleted after
 //! the compaction record is synced.
 //!
-//! Under frequent writes the next segment is preallocated in the background (`wal/spare.rs`). Only the last
+//! To seal a write is to record that it is durable: with a sync marker (an empty frame), or by starting a new segment.
+//!
+//! Under frequent writes the next segment, the spare, is preallocated in the background (`wal/spare.rs`). Only the last
 //! segment can have zeros after its frames: the log rotates once the preallocated space is used up, or, if
 //! the segment was not preallocated, as soon as the next one is ready.
 //!
@@ -87,7 +89,7 @@ pub struct FileLog {
     must_exist: bool,
     /// Kept for as long as the log may be written.
     _lock: Option<Arc<dyn LockGuard>>,
-    active: Option<Active>,
+    active: Option<ActiveSegment>,
     poisoned: bool,
     /// The disk was too full to seal the last write; the next write seals it first.
     unsealed: bool,
@@ -108,7 +110,7 @@ impl fmt::Debug for FileLog {
 }
 
 /// The state of the log after recovery.
-struct Active {
+struct ActiveSegment {
     file: Box<dyn File>,
     path: PathBuf,
     /// Where the next frame goes.
@@ -282,13 +284,13 @@ impl FileLog {
             remove_segment(self.fs.as_ref(), &segment_path(&self.directory, sequence));
         }
         active.writes = active.writes.saturating_add(1);
-        self.seal_for_next(active);
+        self.seal_deferring_error(active);
         Ok(())
     }
 
-    /// Seals a write that is already durable. A failure affects only the next write, which must not follow a
-    /// partial sync marker or go into a partly created segment.
-    fn seal_for_next(&mut self, mut active: Active) {
+    /// Seals a write that is already durable, and makes `active` the open segment. A failure is reported by the next
+    /// write, which must not follow a partial sync marker or go into a partly created segment.
+    fn seal_deferring_error(&mut self, mut active: ActiveSegment) {
         match self.seal(&mut active) {
             Ok(()) => self.preallocate(&active),
             Err(error) => {
@@ -301,7 +303,7 @@ impl FileLog {
 
     /// Starts preallocating the next segment once writes are frequent enough. Starting halfway through a
     /// preallocated segment leaves enough time.
-    fn preallocate(&mut self, active: &Active) {
+    fn preallocate(&mut self, active: &ActiveSegment) {
         let is_frequent = active.writes >= self.options.spare_after_writes;
         if is_frequent && self.spare.is_none() && active.offset >= active.preallocated / 2 {
             self.spare = Some(Spare::begin(&self.fs, &self.directory, self.options.segment_bytes));
@@ -310,7 +312,7 @@ impl FileLog {
 
     /// Records that the last write is durable, so that recovery does not mistake corruption in it for a torn
     /// write. Appends a sync marker or, if the segment is full, starts the next segment.
-    fn seal(&mut self, active: &mut Active) -> Result<(), StorageError> {
+    fn seal(&mut self, active: &mut ActiveSegment) -> Result<(), StorageError> {
         let spare = if active.offset >= active.preallocated { self.take_spare(active) } else { None };
         active.closed |= spare.is_some() || active.offset >= self.options.segment_bytes;
         if !active.closed {
@@ -331,7 +333,7 @@ impl FileLog {
 
     /// Appends a sync marker: an empty frame that records that all earlier frames are durable. The marker
     /// becomes durable with the next sync; until then it survives in the page cache unless power fails.
-    fn append_sync_marker(&mut self, active: &mut Active) -> Result<(), StorageError> {
+    fn append_sync_marker(&mut self, active: &mut ActiveSegment) -> Result<(), StorageError> {
         self.buffer.clear();
         frame::begin(&mut self.buffer);
         active.finish_frame(&mut self.buffer, 0)?;
@@ -339,7 +341,7 @@ impl FileLog {
     }
 
     /// Takes the preallocated file if it is ready.
-    fn take_spare(&mut self, active: &mut Active) -> Option<Box<dyn File>> {
+    fn take_spare(&mut self, active: &mut ActiveSegment) -> Option<Box<dyn File>> {
         match self.spare.as_ref()?.progress() {
             Progress::Filling => None,
             Progress::Ready(file) => {
@@ -357,7 +359,7 @@ impl FileLog {
 
     /// Encodes the writes into the buffer. Returns the oldest segment still needed according to their
     /// records. Recovery relies on those records, so only older segments may be deleted.
-    fn encode(&mut self, active: &mut Active, writes: &[Write]) -> Result<u64, StorageError> {
+    fn encode(&mut self, active: &mut ActiveSegment, writes: &[Write]) -> Result<u64, StorageError> {
         let mut needed = 0;
         let buffer = &mut self.buffer;
         if buffer.capacity() > BUFFER_RETAINED_MAX {
@@ -379,7 +381,7 @@ impl FileLog {
     }
 }
 
-impl Active {
+impl ActiveSegment {
     /// Encodes one write into a frame. Returns the oldest segment needed afterwards, or zero if the write
     /// neither resets nor compacts the log.
     fn put(&mut self, buffer: &mut Vec<u8>, write: &Write) -> Result<u64, StorageError> {
@@ -482,11 +484,11 @@ impl LogStore for FileLog {
 
     fn recover_lazily(&mut self, bytes: usize) -> Result<LazyLog, StorageError> {
         self.spare = None;
-        let recovery::Recovery { recovered, active, unmarked } = recovery::run(self, bytes)?;
+        let recovery::Recovery { recovered, active, needs_sync_marker } = recovery::run(self, bytes)?;
         (self.poisoned, self.unsealed) = (false, false);
         // Recovery has succeeded even if sealing fails.
-        if unmarked {
-            self.seal_for_next(active);
+        if needs_sync_marker {
+            self.seal_deferring_error(active);
         } else {
             self.active = Some(active);
         }

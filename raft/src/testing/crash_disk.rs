@@ -5,8 +5,8 @@
 //! create, rename, .. ─► names as read ────sync_dir───► durable names  ──┴─ crash ─► what a restart finds
 //! ```
 //!
-//! A crash keeps all durable data, plus the unsynced changes that the caller selects. Nothing is random: all
-//! choices are arguments.
+//! A name is a directory entry. A crash keeps all durable data, plus the unsynced changes that the caller selects.
+//! Nothing is random: all choices are arguments.
 
 mod names;
 
@@ -33,7 +33,7 @@ pub enum Torn {
     Garbage,
 }
 
-/// Selects which unsynced changes to a file survive a crash.
+/// The crash outcome for one file: which of its unsynced changes survive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Kept {
     /// How many units of unsynced changes survive, in the order they were made. Each written byte is one
@@ -61,7 +61,7 @@ pub trait CrashChoice {
     fn name(&mut self, path: &Path) -> bool;
 }
 
-/// Makes the same choice for every file and directory entry.
+/// A fixed crash outcome: the same choice for every file and directory entry.
 #[derive(Clone, Copy, Debug)]
 pub struct Always {
     /// The choice for file contents.

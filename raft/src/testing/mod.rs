@@ -35,10 +35,10 @@ pub enum Operation {
 /// A handle for injecting faults into a [`Faulty`] store while a server uses it. Clones share their state.
 #[doc(alias = "fault injection")]
 #[derive(Clone, Debug, Default)]
-pub struct Faults(Arc<Mutex<Plan>>);
+pub struct Faults(Arc<Mutex<Schedule>>);
 
 #[derive(Debug, Default)]
-struct Plan {
+struct Schedule {
     next: Vec<(Operation, u64)>,
     failed: u64,
 }
@@ -52,13 +52,13 @@ impl Faults {
 
     /// Makes one operation of this kind fail, after letting `skip` of them succeed.
     pub fn fail(&self, operation: Operation, skip: u64) {
-        self.plan().next.push((operation, skip));
+        self.schedule().next.push((operation, skip));
     }
 
     /// How many operations failed so far.
     #[must_use]
     pub fn failed(&self) -> u64 {
-        self.plan().failed
+        self.schedule().failed
     }
 
     /// Wraps a store so that these faults apply to it.
@@ -66,19 +66,21 @@ impl Faults {
         Faulty { store, faults: self.clone() }
     }
 
-    fn plan(&self) -> MutexGuard<'_, Plan> {
+    fn schedule(&self) -> MutexGuard<'_, Schedule> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn check(&self, operation: Operation) -> io::Result<()> {
-        let mut plan = self.plan();
-        let Some(at) = plan.next.iter().position(|(planned, _)| *planned == operation) else { return Ok(()) };
-        if plan.next[at].1 > 0 {
-            plan.next[at].1 -= 1;
+        let mut schedule = self.schedule();
+        let Some(at) = schedule.next.iter().position(|(scheduled, _)| *scheduled == operation) else {
+            return Ok(());
+        };
+        if schedule.next[at].1 > 0 {
+            schedule.next[at].1 -= 1;
             return Ok(());
         }
-        plan.next.remove(at);
-        plan.failed += 1;
+        schedule.next.remove(at);
+        schedule.failed += 1;
         Err(io::Error::other(format!("injected fault in {operation:?}")))
     }
 

@@ -1,7 +1,8 @@
 //! Conversion between wire messages and the core's messages.
 //!
 //! Invalid input is rejected here, before it reaches the core: unknown versions, non-consecutive entries,
-//! out-of-range numbers and names that are not valid text.
+//! out-of-range numbers and names that are not valid text. An incarnation is a random number that identifies a
+//! server's disk. On the wire, `epoch` is the cluster ID and `held` the receiver's match index.
 
 use std::str;
 
@@ -663,7 +664,7 @@ pub(crate) fn read_response(
     }
 }
 
-/// Converts a request for the core and encodes it again; `None` if it is rejected. The fuzz targets check
+/// Re-encodes a request after converting it for the core; `None` if it is rejected. The fuzz targets check
 /// that a second round trip gives the same result.
 pub fn retell_request(frame: RequestFrame, limits: &Limits) -> Option<Bytes> {
     let InboundRequest { from, request, to, expected_peer } = read_request(frame, limits).ok()?;

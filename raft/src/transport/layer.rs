@@ -115,7 +115,7 @@ pub type Handshake = Pin<Box<dyn Future<Output = io::Result<ByteStream>> + Send>
 pub struct Accepted {
     /// The remote address, for logging.
     pub from: SocketAddr,
-    /// The remaining setup. Any waiting for the peer belongs here, where it is limited by
+    /// The handshake, or any other remaining setup. Any waiting for the peer belongs here, where it is limited by
     /// `TcpOptions::io_timeout` and delays no other connection.
     pub opening: Handshake,
 }
@@ -247,11 +247,11 @@ impl Dialer {
         let resolved = self.provider.as_ref().and_then(|provider| provider.address(&to.id));
         let address = resolved.unwrap_or_else(|| to.address.clone());
         let to = Peer { id: to.id.clone(), address };
-        let dialled = match timeout(limit, self.layer.dial(&to)).await {
-            Ok(dialled) => dialled,
+        let result = match timeout(limit, self.layer.dial(&to)).await {
+            Ok(result) => result,
             Err(_) => Err(io::ErrorKind::TimedOut.into()),
         };
-        dialled.map_err(|source| SendError::Unreachable { address: to.address, source })
+        result.map_err(|source| SendError::Unreachable { address: to.address, source })
     }
 }
 

@@ -31,6 +31,7 @@ pub struct MemoryNetwork {
 #[derive(Debug, Default)]
 struct State {
     servers: BTreeMap<ServerAddress, (ServerId, Inbox)>,
+    /// The partitioned links, as (from, to).
     cut: BTreeSet<(ServerAddress, ServerAddress)>,
     faults: Option<FaultInjection>,
 }
@@ -82,7 +83,7 @@ impl MemoryNetwork {
             Some(FaultInjection { random, milliseconds, loss_permille, appends: BTreeMap::new() });
     }
 
-    /// Drops everything from `from` to `to` until [`MemoryNetwork::heal`].
+    /// Partitions one direction: drops everything from `from` to `to` until [`MemoryNetwork::heal`].
     pub fn cut(&self, from: impl Into<ServerAddress>, to: impl Into<ServerAddress>) {
         self.lock().cut.insert((from.into(), to.into()));
     }
@@ -137,13 +138,13 @@ impl MemoryNetwork {
         Some(MessageFaults { arrival, request_lost, response_delay, response_lost })
     }
 
-    fn is_cut(&self, from: &ServerAddress, to: &ServerAddress) -> bool {
-        self.lock().is_cut(from, to)
+    fn is_partitioned(&self, from: &ServerAddress, to: &ServerAddress) -> bool {
+        self.lock().is_partitioned(from, to)
     }
 }
 
 impl State {
-    fn is_cut(&self, from: &ServerAddress, to: &ServerAddress) -> bool {
+    fn is_partitioned(&self, from: &ServerAddress, to: &ServerAddress) -> bool {
         !self.cut.is_empty() && self.cut.contains(&(from.clone(), to.clone()))
     }
 
@@ -151,7 +152,7 @@ impl State {
         let to = &peer.address;
         let unreachable =
             |kind: io::ErrorKind| SendError::Unreachable { address: to.clone(), source: kind.into() };
-        if self.is_cut(from, to) {
+        if self.is_partitioned(from, to) {
             return Err(unreachable(io::ErrorKind::TimedOut));
         }
         match self.servers.get(to) {
@@ -190,7 +191,7 @@ struct PendingRequests {
 struct PendingRequest {
     to: Peer,
     sequence: Sequence,
-    until: Instant,
+    deadline: Instant,
 }
 
 impl Endpoint {
@@ -216,7 +217,7 @@ impl Endpoint {
             let Some((_, inbox)) = &pending.local else { return };
             (request, inbox.clone())
         };
-        let lost = result.is_ok() && self.network.is_cut(&to.address, &self.address);
+        let lost = result.is_ok() && self.network.is_partitioned(&to.address, &self.address);
         let result = if lost { Err(SendError::TimedOut) } else { result };
         Self::deliver(inbox, to_incoming(to.id, sequence, result));
     }
@@ -227,12 +228,12 @@ impl Endpoint {
             let first = {
                 let mut pending = self.pending();
                 let first =
-                    pending.requests.first_key_value().map(|(number, request)| (*number, request.until));
+                    pending.requests.first_key_value().map(|(number, request)| (*number, request.deadline));
                 pending.has_expiry_task = first.is_some();
                 first
             };
-            let Some((number, until)) = first else { return };
-            tokio::time::sleep_until(until).await;
+            let Some((number, deadline)) = first else { return };
+            tokio::time::sleep_until(deadline).await;
             self.complete(number, Err(SendError::TimedOut));
         }
     }
@@ -255,7 +256,7 @@ impl MemoryTransport {
             tokio::spawn(async move {
                 let result =
                     deliver_with_faults(&network, &local_address, &to, faults, incoming, response).await;
-                let lost = result.is_ok() && network.is_cut(&to.address, &local_address);
+                let lost = result.is_ok() && network.is_partitioned(&to.address, &local_address);
                 let result = if lost { Err(SendError::TimedOut) } else { result };
                 let _ = inbox.send(to_incoming(to.id, sequence, result)).await;
             });
@@ -269,7 +270,7 @@ impl MemoryTransport {
             pending.next += 1;
             pending.requests.insert(
                 number,
-                PendingRequest { to: to.clone(), sequence, until: Instant::now() + RESPONSE_TIMEOUT },
+                PendingRequest { to: to.clone(), sequence, deadline: Instant::now() + RESPONSE_TIMEOUT },
             );
             (number, me, !std::mem::replace(&mut pending.has_expiry_task, true))
         };

@@ -82,8 +82,8 @@ pub enum Incoming {
         from: Peer,
         /// The request.
         request: Request,
-        /// The identity that the sender expects this server to have; `None` from other implementations, such
-        /// as hashicorp/raft.
+        /// The expected peer: the identity that the sender expects this server to have. `None` from other
+        /// implementations, such as hashicorp/raft.
         regard: Option<ExpectedPeer>,
         /// Sends the response.
         responder: Responder,
@@ -94,15 +94,15 @@ pub enum Incoming {
         from: Peer,
         /// The leader's request; always [`Request::InstallSnapshot`].
         request: Request,
-        /// The identity that the sender expects this server to have; `None` from other implementations, such
-        /// as hashicorp/raft.
+        /// The expected peer: the identity that the sender expects this server to have. `None` from other
+        /// implementations, such as hashicorp/raft.
         regard: Option<ExpectedPeer>,
         /// The snapshot's metadata.
         meta: SnapshotMeta,
         /// The state in chunks: `meta.size` bytes, less any already stored. An error or an early end means
         /// that the stream was interrupted.
         state: mpsc::Receiver<io::Result<bytes::Bytes>>,
-        /// Present if the sender is waiting for the offset to resume from.
+        /// The resume request: present if the sender is waiting for the offset to resume from.
         wanted: Option<ResumeOffset>,
         /// Sends the response. If it is dropped before the state is read, the transport drains or closes the
         /// connection.

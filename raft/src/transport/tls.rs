@@ -82,21 +82,21 @@ const HANDSHAKE: u8 = 0x16;
 
 /// Returns the TLS configuration for the next connection.
 type ConfigProvider = dyn Fn() -> MutualTls + Send + Sync;
-type Revoke = dyn Fn(Vec<CertificateDer<'static>>) -> Revocation + Send + Sync;
-type NameOf = dyn Fn(&Peer) -> io::Result<ServerName<'static>> + Send + Sync;
+type RevocationWatcher = dyn Fn(Vec<CertificateDer<'static>>) -> Revocation + Send + Sync;
+type NameResolver = dyn Fn(&Peer) -> io::Result<ServerName<'static>> + Send + Sync;
 
 /// Which name a server's certificate must carry.
 #[derive(Clone)]
-enum Names {
+enum ExpectedName {
     Fixed(ServerName<'static>),
-    Of(Arc<NameOf>),
+    PerPeer(Arc<NameResolver>),
 }
 
-impl Names {
+impl ExpectedName {
     fn of(&self, peer: &Peer) -> io::Result<ServerName<'static>> {
         match self {
             Self::Fixed(name) => Ok(name.clone()),
-            Self::Of(name_of) => name_of(peer),
+            Self::PerPeer(name_of) => name_of(peer),
         }
     }
 }
@@ -113,8 +113,8 @@ impl Names {
 pub struct TlsLayer {
     inner: Arc<dyn StreamLayer>,
     current: Arc<ConfigProvider>,
-    revoke: Option<Arc<Revoke>>,
-    names: Names,
+    revoke: Option<Arc<RevocationWatcher>>,
+    names: ExpectedName,
     /// Whether certificates must carry the ids of their servers.
     requires_ids: bool,
     /// Whether plaintext connections are also allowed.
@@ -129,7 +129,7 @@ impl TlsLayer {
             inner: Arc::new(inner),
             current: Arc::new(move || config.clone()),
             revoke: None,
-            names: Names::Of(Arc::new(dialled_host)),
+            names: ExpectedName::PerPeer(Arc::new(dialled_host)),
             requires_ids: false,
             allows_plaintext: false,
         }
@@ -154,7 +154,7 @@ impl TlsLayer {
         self
     }
 
-    fn established(&self, stream: TlsStream<ByteStream>) -> ByteStream {
+    fn wrap_stream(&self, stream: TlsStream<ByteStream>) -> ByteStream {
         let Some(revoke) = &self.revoke else { return ByteStream::new(stream) };
         let revocation = revoke(stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec());
         ByteStream::new(Revocable::new(stream, revocation))
@@ -187,7 +187,7 @@ impl TlsLayer {
     /// certificates are checked too, so other certificates from the same CA are rejected.
     #[must_use]
     pub fn with_name(mut self, name: ServerName<'static>) -> Self {
-        self.names = Names::Fixed(name);
+        self.names = ExpectedName::Fixed(name);
         self
     }
 
@@ -198,7 +198,7 @@ impl TlsLayer {
         mut self,
         name_of: impl Fn(&Peer) -> io::Result<ServerName<'static>> + Send + Sync + 'static,
     ) -> Self {
-        self.names = Names::Of(Arc::new(name_of));
+        self.names = ExpectedName::PerPeer(Arc::new(name_of));
         self
     }
 
@@ -219,14 +219,14 @@ impl TlsLayer {
                 return Err(handshake_error(&error));
             }
         };
-        if let Names::Fixed(name) = &self.names {
+        if let ExpectedName::Fixed(name) = &self.names {
             check_name(stream.get_ref().1.peer_certificates(), name)?;
         }
         if !self.requires_ids {
-            return Ok(self.established(stream.into()));
+            return Ok(self.wrap_stream(stream.into()));
         }
         let authenticated = server_ids(stream.get_ref().1.peer_certificates())?;
-        Ok(self.established(stream.into()).with_authenticated_ids(authenticated))
+        Ok(self.wrap_stream(stream.into()).with_authenticated_ids(authenticated))
     }
 
     /// Dials a peer and performs the client side of the handshake.
@@ -238,7 +238,7 @@ impl TlsLayer {
         if self.requires_ids {
             check_id(&server_ids(stream.get_ref().1.peer_certificates())?, &to.id)?;
         }
-        Ok(self.established(stream.into()))
+        Ok(self.wrap_stream(stream.into()))
     }
 }
 
@@ -351,13 +351,13 @@ fn check_id(authenticated: &[ServerId], expected: &ServerId) -> io::Result<()> {
 
 /// Rejects client-only certificates, because the CA may also sign certificates for API clients.
 #[derive(Debug)]
-struct ServersOnly {
+struct PeerCertVerifier {
     inner: Arc<dyn ClientCertVerifier>,
     roots: Arc<RootCertStore>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ClientCertVerifier for ServersOnly {
+impl ClientCertVerifier for PeerCertVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.inner.root_hint_subjects()
     }
@@ -426,7 +426,7 @@ impl MutualTls {
     ) -> Result<Self, TlsError> {
         let provider = crypto_provider();
         let roots = Arc::new(ca_certificates);
-        let verifier = ServersOnly {
+        let verifier = PeerCertVerifier {
             inner: WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
                 .build()?,
             roots: Arc::clone(&roots),

@@ -1,4 +1,6 @@
-//! The checkpoint file: a line as in meta.json, for a state of no bytes, and a line as in meta.crc.
+//! The checkpoint file, which records the log position of a state machine that keeps its state on disk.
+//!
+//! It has two lines: metadata in the format of meta.json, with size zero, and its checksum in the format of meta.crc.
 
 use std::io;
 use std::path::Path;

@@ -4,7 +4,7 @@
 //! ```text
 //! 7-42-90210-995dc9bbdf1939fa.part.tmp/   <term>-<index>-<size>-<checksum>; at most one
 //!   meta.json, state.bin                  as in any snapshot that is being written
-//!   held                                  one line: how many bytes of the state are durable, and their checksum
+//!   held                                  the progress file: how many bytes are durable, and their checksum
 //! ```
 //!
 //! The directory name identifies the snapshot: partial data under another name belongs to a different state.
@@ -27,7 +27,7 @@ use crate::storage::{SnapshotSink, StorageError};
 
 const SUFFIX: &str = ".part.tmp";
 const PROGRESS_FILE: &str = "held";
-/// The size limit for the `held` file, which contains two numbers.
+/// The size limit for the progress file, which contains two numbers.
 const PROGRESS_BYTES_MAX: u64 = 64;
 
 pub(super) fn is_partial(name: &str) -> bool {
@@ -186,8 +186,8 @@ pub(super) struct IncomingSink {
     _guard: TransferGuard,
 }
 
-/// Syncs the received data and records its length and checksum in `held`.
-fn checkpoint(file: &mut FileSink, path: &Path, durable: &mut u64) -> io::Result<()> {
+/// Syncs the received data and records its length and checksum in the progress file.
+fn save_progress(file: &mut FileSink, path: &Path, durable: &mut u64) -> io::Result<()> {
     file.flush_buffer()?;
     // After a failed sync, a later successful one proves nothing.
     let failed = std::mem::replace(&mut file.failed, true);
@@ -207,8 +207,8 @@ impl Write for IncomingSink {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let Some(file) = &mut self.file else { return Err(io::ErrorKind::BrokenPipe.into()) };
         let count = file.write(bytes)?;
-        if file.written + file.buffer.len() as u64 - self.durable >= file.store.checkpoint {
-            checkpoint(file, &self.path, &mut self.durable)?;
+        if file.written + file.buffer.len() as u64 - self.durable >= file.store.progress_interval {
+            save_progress(file, &self.path, &mut self.durable)?;
         }
         Ok(count)
     }
@@ -243,7 +243,7 @@ impl Drop for IncomingSink {
         if file.failed || (file.written == 0 && file.buffer.is_empty()) {
             return;
         }
-        match checkpoint(&mut file, &self.path, &mut self.durable) {
+        match save_progress(&mut file, &self.path, &mut self.durable) {
             Ok(()) => file.unfinished = None,
             Err(error) => {
                 tracing::warn!(path = %self.path.display(), %error, "failed to save a partial snapshot");

@@ -42,7 +42,7 @@ struct ConfigurationJson<'a> {
     /// An extension to hashicorp/raft, present only in a joint configuration.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     outgoing: Vec<ServerJson<'a>>,
-    /// An extension to hashicorp/raft, present only after a forced recovery.
+    /// The cluster ID. An extension to hashicorp/raft, omitted when zero.
     #[serde(skip_serializing_if = "Option::is_none")]
     epoch: Option<u64>,
 }
@@ -54,7 +54,7 @@ struct ServerJson<'a> {
     #[serde(rename = "ID")]
     id: &'a str,
     address: &'a str,
-    /// An extension to hashicorp/raft, omitted for the bootstrap incarnation (zero).
+    /// The random number that identifies the server's disk. An extension to hashicorp/raft, omitted when zero.
     #[serde(skip_serializing_if = "Option::is_none")]
     incarnation: Option<u64>,
 }
@@ -153,7 +153,7 @@ impl StoredMeta {
         };
         let servers = list(configuration.get("Servers")?)?;
         let outgoing = configuration.get("Outgoing").map_or_else(|_| Ok(Vec::new()), list)?;
-        let epoch = configuration.optional("Epoch")?;
+        let cluster_id = configuration.optional("Epoch")?;
         let crc = match object.get("CRC")? {
             Value::Null => return Err("the snapshot was never completed".to_owned()),
             Value::String(text) => BASE64.decode(text).map_err(|error| error.to_string())?,
@@ -166,7 +166,7 @@ impl StoredMeta {
                     term: Term(object.position("Term")?),
                     index: LogIndex(object.position("Index")?),
                 },
-                configuration: Configuration::joint(servers, outgoing).with_raw_cluster_id(epoch),
+                configuration: Configuration::joint(servers, outgoing).with_raw_cluster_id(cluster_id),
                 configuration_index: LogIndex(object.position("ConfigurationIndex")?),
                 size: object.number("Size")?,
             },

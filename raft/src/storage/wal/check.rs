@@ -50,7 +50,7 @@ fn check_frames(path: &Path, bytes: &[u8], is_active: bool) -> Result<(), Storag
             Err(_)
                 if is_active
                     && at > frame::PREAMBLE_LEN
-                    && (frame::is_blank(rest) || !frame::was_synced(rest, sequence, offset)) =>
+                    && (frame::is_zeroed(rest) || !frame::was_synced(rest, sequence, offset)) =>
             {
                 break;
             }

@@ -1,4 +1,5 @@
-//! The committed entries that recovery verifies but leaves on disk. They are read again, in batches, to be applied.
+//! Evicted entries: committed entries that recovery verifies but leaves on disk. They are read again, in batches, to be
+//! applied.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -97,6 +98,7 @@ impl Evicted {
         self.summary.terms.iter().find(|last| index <= last.index).map(|last| last.term)
     }
 
+    /// Whether all entries have been read or skipped.
     pub(crate) fn is_read(&self) -> bool {
         self.cursor >= self.last.index
     }

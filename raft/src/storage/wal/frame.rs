@@ -170,7 +170,7 @@ pub(super) fn was_synced(bytes: &[u8], sequence: u64, offset: u64) -> bool {
 }
 
 /// Whether the bytes are all zeros, as in unused preallocated space.
-pub(super) fn is_blank(bytes: &[u8]) -> bool {
+pub(super) fn is_zeroed(bytes: &[u8]) -> bool {
     bytes.chunks(ZEROS.len()).all(|part| *part == ZEROS[..part.len()])
 }
 
@@ -206,6 +206,7 @@ mod tests {
         }
     }
 
+    /// D06 in `tests/simulation/catalogue.md`.
     #[test]
     fn d06_forged_length_with_valid_header_checksum_is_rejected() {
         for length in [0, 1, 23, 25, 1 << 31, u32::MAX - 7, u32::MAX] {

@@ -9,11 +9,11 @@
 //! commit         │06│index u64│
 //! entry          │10│term u64│index u64│data u32│extensions u32│data ..│extensions ..│          10 command, 11 no-op,
 //! configuration  │13│ .. as an entry .. │(count u32│ (suffrage u8│id u32│id ..│address u32│address ..)*)×2   12 barrier
-//! members        │14│ .. as a configuration, with incarnation u64 after each address and epoch u64 at the end
+//! members        │14│ .. as a configuration, with incarnation u64 after each address and cluster ID u64 at the end
 //! ```
 //!
-//! The shorter configuration record is used if all incarnations and the epoch are zero. Numbers are
-//! little-endian; suffrage is 0 for a voter and 1 for a non-voter.
+//! An incarnation is a random number that identifies a server's disk. The shorter configuration record is used if all
+//! incarnations and the cluster ID are zero. Numbers are little-endian; suffrage is 0 (voter) or 1 (non-voter).
 
 use std::ops::Range;
 
@@ -152,7 +152,7 @@ pub(super) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
     }
 }
 
-/// Whether the configuration has an epoch or incarnations, which the shorter record cannot hold.
+/// Whether the configuration has a cluster ID or incarnations, which the shorter record cannot hold.
 fn has_identities(configuration: &Configuration) -> bool {
     let mut members = configuration.servers().iter().chain(configuration.outgoing());
     configuration.raw_cluster_id() != 0 || members.any(|server| !server.incarnation.is_bootstrap())
@@ -336,9 +336,9 @@ mod tests {
                 Server { incarnation: Incarnation(incarnation), ..server }
             });
         (proptest::collection::vec(server, 0..5), 0..5_usize, number()).prop_map(
-            |(mut servers, outgoing_start, epoch)| {
+            |(mut servers, outgoing_start, cluster_id)| {
                 let outgoing = servers.split_off(outgoing_start.min(servers.len()));
-                Configuration::joint(servers, outgoing).with_raw_cluster_id(epoch)
+                Configuration::joint(servers, outgoing).with_raw_cluster_id(cluster_id)
             },
         )
     }
@@ -403,6 +403,7 @@ mod tests {
         }
     }
 
+    /// D06 in `tests/simulation/catalogue.md`.
     #[test]
     fn d06_forged_record_lengths_do_not_allocate() {
         let entry = Entry::new(EntryId::new(1, 1), EntryKind::Command, Bytes::from_static(b"abcd"));

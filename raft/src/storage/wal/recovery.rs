@@ -1,4 +1,6 @@
 //! Log recovery: verifies every frame, truncates a torn write at the end, and reports corruption.
+//!
+//! A sync marker is an empty frame that records that all earlier frames are durable.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,7 +16,7 @@ use super::super::{LazyLog, Recovered, StorageError};
 use super::evicted::{Evicted, EvictedSummary, Position};
 use super::record::Record;
 use super::segment::{Records, Segment};
-use super::{Active, FileLog, Segments, frame, remove_segment, sealed, segment_path};
+use super::{ActiveSegment, FileLog, Segments, frame, remove_segment, sealed, segment_path};
 use crate::core::{Entry, HardState};
 
 /// A log with more bytes than this is read by several threads.
@@ -54,9 +56,9 @@ pub(super) fn existing_sequences(fs: &dyn FileSystem, directory: &Path) -> Resul
 /// The result of recovery.
 pub(super) struct Recovery {
     pub(super) recovered: LazyLog,
-    pub(super) active: Active,
+    pub(super) active: ActiveSegment,
     /// The last frame is durable but has no sync marker yet.
-    pub(super) unmarked: bool,
+    pub(super) needs_sync_marker: bool,
 }
 
 /// Reads and validates the whole log before changing anything on disk. Beyond the latest `bytes_max`, committed
@@ -101,7 +103,7 @@ pub(super) fn run(log: &FileLog, bytes_max: usize) -> Result<Recovery, StorageEr
     }
     remove_unfinished(fs, &log.directory)?;
 
-    let active = Active {
+    let active = ActiveSegment {
         file,
         path: tail.path,
         offset: tail.end,
@@ -112,8 +114,8 @@ pub(super) fn run(log: &FileLog, bytes_max: usize) -> Result<Recovery, StorageEr
         log_state,
         segments,
     };
-    let unmarked = tail.synced_through < tail.data_end;
-    Ok(Recovery { recovered, active, unmarked })
+    let needs_sync_marker = tail.synced_through < tail.data_end;
+    Ok(Recovery { recovered, active, needs_sync_marker })
 }
 
 /// Truncates a torn write and syncs the rest, which may only be in the page cache. After a failed sync a page
@@ -122,10 +124,10 @@ pub(super) fn run(log: &FileLog, bytes_max: usize) -> Result<Recovery, StorageEr
 fn repair_tail(log: &FileLog, tail: &Tail) -> Result<(Box<dyn super::File>, u64), StorageError> {
     let length = tail.bytes.len() as u64;
     // A segment is closed at the currently configured size, and must have no trailing zeros by then.
-    let keep = tail.blank && length <= log.options.segment_bytes;
+    let keep = tail.ends_cleanly && length <= log.options.segment_bytes;
     let repair = || -> io::Result<Box<dyn super::File>> {
         let mut file = log.fs.open(&tail.path)?;
-        if !tail.blank {
+        if !tail.ends_cleanly {
             tracing::warn!(
                 path = %tail.path.display(), offset = tail.end, bytes = length - tail.end,
                 "truncating an interrupted write at the end of the log"
@@ -160,7 +162,7 @@ struct Tail {
     /// Where the valid frames end.
     end: u64,
     /// Only preallocated zeros, if anything, follow `end`.
-    blank: bool,
+    ends_cleanly: bool,
     /// Where the last frame that holds records ends.
     data_end: u64,
     /// A frame records that all bytes before this offset are durable.
@@ -248,7 +250,7 @@ impl Replay {
         let mut segment = Segment::open(fs, path, *sequence)?;
         segment.buffer_all()?;
         let mut records = Vec::new();
-        let (mut data_end, mut synced_through, mut blank) = (0, 0, true);
+        let (mut data_end, mut synced_through, mut ends_cleanly) = (0, 0, true);
         while !segment.is_at_end() {
             let at = segment.offset();
             let first = at == frame::PREAMBLE_LEN as u64;
@@ -263,12 +265,12 @@ impl Replay {
                     synced_through =
                         synced_through.max(if first { segment.offset() } else { synced.min(at) });
                 }
-                Err(_) if !first && frame::is_blank(segment.rest()) => break,
+                Err(_) if !first && frame::is_zeroed(segment.rest()) => break,
                 Err(detail) if first || frame::was_synced(segment.rest(), *sequence, at) => {
                     return Err(segment.corrupt(at, detail));
                 }
                 Err(_) => {
-                    blank = false;
+                    ends_cleanly = false;
                     break;
                 }
             }
@@ -278,7 +280,7 @@ impl Replay {
             path: path.clone(),
             end: segment.offset(),
             bytes: segment.into_bytes(),
-            blank,
+            ends_cleanly,
             data_end,
             synced_through,
         })

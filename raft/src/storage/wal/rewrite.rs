@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::super::validation::LogState;
 use super::super::{Recovered, StorageError};
-use super::{Active, FileLog, Segments, first_frame, recovery, remove_segment};
+use super::{ActiveSegment, FileLog, Segments, first_frame, recovery, remove_segment};
 use crate::core::{Entry, Write};
 
 /// A frame takes no further entries beyond this size.
@@ -22,13 +22,15 @@ pub(super) fn run(log: &mut FileLog, state: &Recovered) -> Result<(), StorageErr
             io::Error::other("the log is not open"),
         ));
     };
-    // A failed rotation may have left the next segment in place.
-    let sequence = current + 3;
+    // A failed rotation may have left segment `current + 1` on disk. Skipping the next number guarantees a gap.
+    let highest_possible = current + 1;
+    let sequence = highest_possible + 2;
     let path = log.segment_path(sequence);
     let temporary = path.with_extension("tmp");
-    let mut active =
-        fill(log, &temporary, sequence, state).inspect_err(|_| drop(log.fs.remove_file(&temporary)))?;
+    let mut active = write_segment(log, &temporary, sequence, state)
+        .inspect_err(|_| drop(log.fs.remove_file(&temporary)))?;
 
+    // If the rename or a sync fails, it is unknown which log is on disk, so the store stays poisoned.
     (log.active, log.poisoned) = (None, true);
     let parent = log.directory.parent().unwrap_or(&log.directory);
     (log.fs.rename(&temporary, &path))
@@ -36,15 +38,20 @@ pub(super) fn run(log: &mut FileLog, state: &Recovered) -> Result<(), StorageErr
         .and_then(|()| log.fs.sync_dir(parent))
         .map_err(|error| StorageError::io("rewrite", path.display(), error))?;
     (active.path, log.poisoned) = (path, false);
-    log.seal_for_next(active);
+    log.seal_deferring_error(active);
     for old in recovery::sequences(&*log.fs, &log.directory)?.into_iter().filter(|old| *old < sequence) {
         remove_segment(&*log.fs, &log.segment_path(old));
     }
     Ok(())
 }
 
-/// Writes and syncs the segment.
-fn fill(log: &mut FileLog, path: &Path, sequence: u64, state: &Recovered) -> Result<Active, StorageError> {
+/// Writes `state` to a new segment file, and syncs it.
+fn write_segment(
+    log: &mut FileLog,
+    path: &Path,
+    sequence: u64,
+    state: &Recovered,
+) -> Result<ActiveSegment, StorageError> {
     let failed = |error| StorageError::io("rewrite", path.display(), error);
     let Recovered { hard_state, base, entries, commit } = state;
     let log_state =
@@ -53,7 +60,7 @@ fn fill(log: &mut FileLog, path: &Path, sequence: u64, state: &Recovered) -> Res
     let mut segments = Segments::default();
     segments.push(sequence);
     let file = log.fs.create_dir_all(&log.directory).and_then(|()| log.fs.create(path)).map_err(failed)?;
-    let mut active = Active {
+    let mut active = ActiveSegment {
         file,
         path: path.to_owned(),
         offset: 0,

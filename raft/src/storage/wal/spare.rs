@@ -1,4 +1,4 @@
-//! Preallocates the next segment in the background by filling a file with zeros.
+//! Preallocates the next log segment, the spare, in the background by filling a file with zeros.
 //!
 //! A write to a preallocated file changes no metadata. Growing a file costs a file system journal entry on
 //! each sync, and the sync has to wait for it.

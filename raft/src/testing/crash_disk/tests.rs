@@ -1,13 +1,14 @@
 use super::*;
 
-const LOSE: Always = Always { kept: Kept::NOTHING, names: false };
-const KEEP: Always = Always { kept: Kept::ALL, names: true };
+// Crash outcomes. `kept` selects the unsynced file contents that survive, and `names` the directory entries.
+const LOSE_UNSYNCED: Always = Always { kept: Kept::NOTHING, names: false };
+const KEEP_UNSYNCED: Always = Always { kept: Kept::ALL, names: true };
 
 fn with_file() -> (MemoryFileSystem, Box<dyn File>) {
     let fs = MemoryFileSystem::new();
     fs.create_dir(Path::new("d")).expect("create directory");
     let file = fs.create(Path::new("d/f")).expect("create file");
-    fs.crash(&mut KEEP.clone());
+    fs.crash(&mut KEEP_UNSYNCED.clone());
     drop(file);
     let file = fs.open(Path::new("d/f")).expect("the file should survive the crash");
     (fs, file)
@@ -21,7 +22,7 @@ fn only_synced_bytes_survive() {
     file.write_at(7, b" or not").unwrap();
     file.set_len(3).unwrap();
     assert_eq!(fs.content(Path::new("d/f")).unwrap(), b"dur");
-    fs.crash(&mut LOSE.clone());
+    fs.crash(&mut LOSE_UNSYNCED.clone());
     assert_eq!(fs.content(Path::new("d/f")).unwrap(), b"durable");
     file.write_at(0, b"x").expect_err("a crash should invalidate the handle");
 }
@@ -31,11 +32,11 @@ fn directory_entries_need_a_directory_sync() {
     let (fs, _) = with_file();
     fs.create(Path::new("d/g")).unwrap().sync_data().unwrap();
     fs.rename(Path::new("d/f"), Path::new("d/h")).unwrap();
-    fs.crash(&mut LOSE.clone());
+    fs.crash(&mut LOSE_UNSYNCED.clone());
     assert_eq!(fs.list(Path::new("d")).unwrap(), ["f"]);
     fs.rename(Path::new("d/f"), Path::new("d/h")).unwrap();
     fs.sync_dir(Path::new("d")).unwrap();
-    fs.crash(&mut LOSE.clone());
+    fs.crash(&mut LOSE_UNSYNCED.clone());
     assert_eq!(fs.list(Path::new("d")).unwrap(), ["h"]);
 }
 
@@ -101,7 +102,7 @@ fn lost_pages_are_readable_but_never_durable() {
     file.write_at(2, b"cd").unwrap();
     file.sync_data().expect("the next sync should succeed");
     assert_eq!(fs.content(Path::new("d/f")).unwrap(), b"abcd");
-    fs.crash(&mut LOSE.clone());
+    fs.crash(&mut LOSE_UNSYNCED.clone());
     assert_eq!(fs.content(Path::new("d/f")).unwrap(), b"\0\0cd");
 }
 

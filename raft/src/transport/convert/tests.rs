@@ -1,3 +1,6 @@
+//! On the wire, `epoch` is the cluster ID, `held` is the receiver's match index, and an incarnation is a random
+//! number that identifies a server's disk.
+
 use proptest::prelude::*;
 
 use super::*;

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::super::convert::{self, InvalidMessage};
 use super::super::wire::{Call, FrameBuffer};
-use super::repoll::repolled;
+use super::repoll::repoll_on_wake;
 use super::{Context, RESPONSE_LIMITS, ResponseError, TcpOptions, read_response_frame, write_and_flush};
 use crate::core::{ExpectedPeer, Peer, Request, Sequence};
 use crate::transport::layer::{ByteStream, ReadSide, WriteSide};
@@ -58,7 +58,7 @@ pub(super) enum LaneKind {
 
 /// An in-flight request.
 #[derive(Clone, Copy, Debug)]
-struct Sent {
+struct InFlight {
     sequence: Sequence,
     call: Call,
     pre_vote: Option<Term>,
@@ -69,7 +69,7 @@ struct Sent {
 /// The in-flight requests, oldest first.
 #[derive(Debug)]
 struct Pipeline {
-    sent: Mutex<VecDeque<Sent>>,
+    sent: Mutex<VecDeque<InFlight>>,
     /// Notifies the reader that a response is expected.
     response_expected: Notify,
     /// The remaining capacity of the pipeline.
@@ -77,12 +77,12 @@ struct Pipeline {
 }
 
 impl Pipeline {
-    fn sent(&self) -> MutexGuard<'_, VecDeque<Sent>> {
+    fn sent(&self) -> MutexGuard<'_, VecDeque<InFlight>> {
         // Nothing that holds the lock panics.
         self.sent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn oldest(&self) -> Option<Sent> {
+    fn oldest(&self) -> Option<InFlight> {
         self.sent().front().copied()
     }
 
@@ -103,7 +103,7 @@ enum CloseReason {
     /// The response is invalid.
     Refused(String),
     /// The peer's address changed, or the control connection timed out.
-    Moved,
+    Reconnect,
     /// The idle timeout expired.
     Idle,
     /// The owner of the queue is gone.
@@ -117,7 +117,7 @@ impl CloseReason {
             Self::Broken(error) => SendError::Broken(io::Error::new(error.kind(), error.to_string())),
             Self::TimedOut => SendError::TimedOut,
             Self::Refused(text) => SendError::Refused(text.clone()),
-            Self::Moved => broken("replaced by a new connection"),
+            Self::Reconnect => broken("replaced by a new connection"),
             Self::Idle | Self::Dropped => broken("closed by this server"),
         }
     }
@@ -160,7 +160,7 @@ impl Lane {
         let stop = self.stop.clone();
         tokio::select! {
             () = stop.cancelled() => {}
-            () = repolled(self.work()) => {}
+            () = repoll_on_wake(self.work()) => {}
         }
         self.jobs.close();
         self.fail_sent(&CloseReason::Dropped).await;
@@ -215,10 +215,10 @@ impl Lane {
         let end = tokio::select! {
             end = write_requests(context, peer, jobs, waiting, pipeline, write) => end,
             end = reading.read(read) => end,
-            _ = target_changes.changed() => CloseReason::Moved,
+            _ = target_changes.changed() => CloseReason::Reconnect,
         };
         match &end {
-            CloseReason::Idle | CloseReason::Moved | CloseReason::Dropped => {}
+            CloseReason::Idle | CloseReason::Reconnect | CloseReason::Dropped => {}
             CloseReason::Broken(_) | CloseReason::TimedOut | CloseReason::Refused(_) => {
                 let error = end.reason();
                 if is_retry && !responded {
@@ -305,7 +305,7 @@ async fn write_requests(
                 _ => None,
             };
             let call = call_of(&job.request);
-            pipeline.sent().push_back(Sent { sequence: job.sequence, call, pre_vote, bytes: out.len() });
+            pipeline.sent().push_back(InFlight { sequence: job.sequence, call, pre_vote, bytes: out.len() });
             if out.len() >= WRITE_BYTES {
                 break;
             }

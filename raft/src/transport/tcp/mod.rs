@@ -2,7 +2,7 @@
 //!
 //! Each peer gets up to three connections: a pipelined one for entries; one for heartbeats, votes and
 //! TimeoutNow, so that they never queue behind entries; and one per snapshot. Responses carry no sequence
-//! number and are matched to requests by order.
+//! number and are matched to requests by order. Each of the first two is a lane, with its own queue and task.
 //!
 //! This module has the options, the public handle and the state shared by all tasks. `lane` sends requests,
 //! `snapshot` sends snapshots, and `server` handles inbound connections.
@@ -158,7 +158,7 @@ struct State {
     started: bool,
     /// Set between start and shutdown.
     context: Option<Arc<Context>>,
-    peers: BTreeMap<ServerId, Links>,
+    peers: BTreeMap<ServerId, PeerConnections>,
 }
 
 /// State shared by all tasks.
@@ -191,7 +191,7 @@ impl Context {
 
 /// The send queues and connection state for one peer.
 #[derive(Debug)]
-struct Links {
+struct PeerConnections {
     target: Arc<watch::Sender<Target>>,
     entries: mpsc::Sender<Job>,
     control: mpsc::Sender<Job>,
@@ -200,7 +200,7 @@ struct Links {
     stop: CancellationToken,
 }
 
-impl Links {
+impl PeerConnections {
     fn start(context: &Arc<Context>, to: &Peer) -> Self {
         let target = Arc::new(watch::Sender::new(Target { address: to.address.clone(), resets: 0 }));
         let stop = context.stop.child_token();
@@ -336,13 +336,14 @@ impl Transport for TcpTransport {
     fn send(&self, to: &Peer, sequence: Sequence, request: Request, expected_peer: ExpectedPeer) {
         let mut state = self.state();
         let Some(context) = state.context.clone() else { return };
-        let links = state.peers.entry(to.id.clone()).or_insert_with(|| Links::start(&context, to));
-        links.set_address(&to.address);
+        let connections =
+            state.peers.entry(to.id.clone()).or_insert_with(|| PeerConnections::start(&context, to));
+        connections.set_address(&to.address);
         let lane = match request {
             // A ReadIndex response waits for a quorum, so it must not block the control lane. Its sender is a
             // follower and has no entries to send.
-            Request::Append { .. } | Request::ReadIndex => &links.entries,
-            _ => &links.control,
+            Request::Append { .. } | Request::ReadIndex => &connections.entries,
+            _ => &connections.control,
         };
         let reason = match lane.try_send(Job { sequence, request, expected_peer }) {
             Ok(()) => return,
@@ -366,10 +367,11 @@ impl Transport for TcpTransport {
     ) {
         let mut state = self.state();
         let Some(context) = state.context.clone() else { return };
-        let links = state.peers.entry(to.id.clone()).or_insert_with(|| Links::start(&context, to));
-        links.set_address(&to.address);
-        let permit = Arc::clone(&links.snapshot).try_acquire_owned();
-        let stop = links.stop.clone();
+        let connections =
+            state.peers.entry(to.id.clone()).or_insert_with(|| PeerConnections::start(&context, to));
+        connections.set_address(&to.address);
+        let permit = Arc::clone(&connections.snapshot).try_acquire_owned();
+        let stop = connections.stop.clone();
         drop(state);
         let Ok(permit) = permit else {
             return fail(&context, to.id.clone(), sequence, SendError::QueueFull { to: to.id.clone() });
@@ -389,10 +391,10 @@ impl Transport for TcpTransport {
     }
 
     fn retain(&self, members: &[ServerId]) {
-        self.state().peers.retain(|id, links| {
+        self.state().peers.retain(|id, connections| {
             let keep = members.contains(id);
             if !keep {
-                links.stop.cancel();
+                connections.stop.cancel();
             }
             keep
         });

@@ -12,19 +12,19 @@ use std::task::{Context, Poll, Wake, Waker};
 const POLLS_MAX: usize = 3;
 
 /// Runs a future, and polls it again at once when it was woken while it ran.
-pub(super) async fn repolled<T>(future: impl Future<Output = T>) -> T {
-    let relay = Arc::new(Relay(Mutex::new(State::Running)));
-    let waker = Waker::from(Arc::clone(&relay));
+pub(super) async fn repoll_on_wake<T>(future: impl Future<Output = T>) -> T {
+    let tracker = Arc::new(WakeTracker(Mutex::new(State::Running)));
+    let waker = Waker::from(Arc::clone(&tracker));
     let mut future = pin!(future);
     poll_fn(|task| {
         for _ in 0..POLLS_MAX {
-            *relay.state() = State::Running;
+            *tracker.state() = State::Running;
             if let Poll::Ready(value) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
                 return Poll::Ready(value);
             }
-            let mut state = relay.state();
+            let mut state = tracker.state();
             if matches!(*state, State::Running) {
-                *state = State::Asleep(task.waker().clone());
+                *state = State::Parked(task.waker().clone());
                 return Poll::Pending;
             }
         }
@@ -37,21 +37,21 @@ pub(super) async fn repolled<T>(future: impl Future<Output = T>) -> T {
 enum State {
     Running,
     Woken,
-    Asleep(Waker),
+    Parked(Waker),
 }
 
-struct Relay(Mutex<State>);
+struct WakeTracker(Mutex<State>);
 
-impl Relay {
+impl WakeTracker {
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Wake for Relay {
+impl Wake for WakeTracker {
     fn wake(self: Arc<Self>) {
         let before = std::mem::replace(&mut *self.state(), State::Woken);
-        if let State::Asleep(task) = before {
+        if let State::Parked(task) = before {
             task.wake();
         }
     }
@@ -64,7 +64,7 @@ mod tests {
     #[test]
     fn task_is_woken_only_after_the_poll_limit() {
         for (wakes, task_is_woken) in [(0, false), (POLLS_MAX - 1, false), (usize::MAX, true)] {
-            let task = Arc::new(Relay(Mutex::new(State::Running)));
+            let task = Arc::new(WakeTracker(Mutex::new(State::Running)));
             let mut polls = 0;
             let self_waking = poll_fn(|context| {
                 polls += 1;
@@ -74,7 +74,7 @@ mod tests {
                 Poll::<()>::Pending
             });
             let waker = Waker::from(Arc::clone(&task));
-            assert!(pin!(repolled(self_waking)).poll(&mut Context::from_waker(&waker)).is_pending());
+            assert!(pin!(repoll_on_wake(self_waking)).poll(&mut Context::from_waker(&waker)).is_pending());
             assert_eq!(matches!(*task.state(), State::Woken), task_is_woken);
             assert_eq!(polls, wakes.min(POLLS_MAX - 1) + 1);
         }

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::super::convert::{self, InboundRequest};
 use super::super::wire::{FrameBuffer, RequestFrame, ResponseFrame, WireError};
-use super::repoll::repolled;
+use super::repoll::repoll_on_wake;
 use super::{CHUNK, CHUNKS_WAITING, Context, TIMEOUT_MAX, TcpOptions, deadline, write_and_flush};
 use crate::core::{ExpectedPeer, Peer, Request, SnapshotMeta};
 use crate::transport::layer::{Accepted, ByteStream, Handshake, ReadSide, WriteSide};
@@ -161,7 +161,7 @@ impl Connection {
             opened = timeout(limit, handshake) => opened,
         };
         let reason = match opened {
-            Ok(Ok(stream)) => repolled(self.serve(stream)).await,
+            Ok(Ok(stream)) => repoll_on_wake(self.serve(stream)).await,
             Ok(Err(error)) => Some(CloseReason::Setup(error)),
             Err(_) => Some(CloseReason::TimedOut("the handshake")),
         };

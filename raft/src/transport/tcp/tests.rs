@@ -25,7 +25,7 @@ struct Node {
     next: u64,
 }
 
-/// A distinct incarnation, to check that it is transmitted.
+/// A non-default incarnation (the random number that identifies a server's disk), to check that it is transmitted.
 const INCARNATION: Incarnation = Incarnation(0xfeed_0000_0000_0007);
 
 impl Node {

@@ -14,11 +14,12 @@ pub struct Header {
     pub addr: Option<Bytes>,
     /// In requests, the ID of the intended receiver. This crate always sets it.
     pub to: Option<Bytes>,
-    /// In requests, the receiver's expected incarnation; in responses, the responder's own.
+    /// The random number that identifies a server's disk. In requests, the one expected of the receiver; in responses,
+    /// the responder's own.
     pub incarnation: u64,
-    /// In requests, the last log index that the receiver is known to have.
+    /// The match index: in requests, the last log index that the receiver is known to have.
     pub held: u64,
-    /// In requests, the epoch of the sender's cluster.
+    /// The cluster ID of the sender, in requests.
     pub epoch: u64,
 }
 

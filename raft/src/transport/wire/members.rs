@@ -12,7 +12,7 @@ pub struct Server {
     pub suffrage: i64,
     pub id: Bytes,
     pub address: Bytes,
-    /// The incarnation of the server's data. An extension, omitted when zero.
+    /// The random number that identifies the server's disk. An extension, omitted when zero.
     pub incarnation: u64,
 }
 
@@ -38,7 +38,7 @@ pub struct Configuration {
     /// The outgoing members of a joint configuration. An extension, omitted otherwise. A Go server would
     /// ignore it, so joint configurations are used only if every member has advertised support.
     pub outgoing: Option<Vec<Server>>,
-    /// The epoch after a forced recovery. An extension, omitted when zero.
+    /// The cluster ID. An extension, omitted when zero.
     pub epoch: u64,
 }
 

@@ -23,7 +23,7 @@ pub use header::Header;
 pub use members::{Configuration, Server, decode_peers, encode_peers};
 pub use msgpack::MsgpackError;
 use msgpack::{
-    Reader, Shape, put_array, put_bool, put_map, put_raw, put_raw_or_nil, put_signed, put_unsigned,
+    Reader, StructEncoding, put_array, put_bool, put_map, put_raw, put_raw_or_nil, put_signed, put_unsigned,
 };
 pub use read_index::{ReadIndexRequest, ReadIndexResponse};
 
@@ -138,9 +138,9 @@ trait Record: Default {
 /// repeated ones the last wins.
 fn read_record<T: Record>(from: &mut Reader, limits: &Limits) -> Result<Option<T>, MsgpackError> {
     let mut record = T::default();
-    match from.shape("a struct")? {
-        Shape::Nil => return Ok(None),
-        Shape::Map(len) => {
+    match from.struct_header("a struct")? {
+        StructEncoding::Nil => return Ok(None),
+        StructEncoding::Map(len) => {
             let input = from.input();
             for _ in 0..len {
                 let name = &input[from.key()?];
@@ -149,7 +149,7 @@ fn read_record<T: Record>(from: &mut Reader, limits: &Limits) -> Result<Option<T
                 }
             }
         }
-        Shape::Array(len) => {
+        StructEncoding::Array(len) => {
             for position in 0..len as usize {
                 let known = match T::FIELDS.get(position) {
                     Some(name) => record.read_field(name, from, limits)?,

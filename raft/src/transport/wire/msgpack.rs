@@ -160,7 +160,7 @@ pub(crate) fn put_map(out: &mut BytesMut, len: u8) {
     }
 }
 
-/// What the first bytes of a value say about the rest.
+/// What follows a value's head: its marker byte and any length or number after that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Head {
     /// Nothing follows the head.
@@ -264,7 +264,7 @@ impl Scanner {
 
 /// The encoding of a struct.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Shape {
+pub(crate) enum StructEncoding {
     /// Nil: every field has its zero value.
     Nil,
     /// This many key-value pairs.
@@ -436,29 +436,29 @@ impl Reader {
         if matches!(self.peek()?, 0x80..=0x8f | 0xde | 0xdf) {
             return Err(self.unexpected("a list"));
         }
-        match self.shape("a list")? {
-            Shape::Nil => Ok(None),
-            Shape::Array(len) | Shape::Map(len) => Ok(Some(len)),
+        match self.struct_header("a list")? {
+            StructEncoding::Nil => Ok(None),
+            StructEncoding::Array(len) | StructEncoding::Map(len) => Ok(Some(len)),
         }
     }
 
     /// Consumes the header of the next struct and returns its encoding.
-    pub(crate) fn shape(&mut self, expected: &'static str) -> Result<Shape, MsgpackError> {
+    pub(crate) fn struct_header(&mut self, expected: &'static str) -> Result<StructEncoding, MsgpackError> {
         let marker = self.peek()?;
         let small = u32::from(marker & 0x0f);
         Ok(match marker {
             0xc0 | 0x80..=0x9f => {
                 self.at += 1;
                 match marker {
-                    0xc0 => Shape::Nil,
-                    0x80..=0x8f => Shape::Map(small),
-                    _ => Shape::Array(small),
+                    0xc0 => StructEncoding::Nil,
+                    0x80..=0x8f => StructEncoding::Map(small),
+                    _ => StructEncoding::Array(small),
                 }
             }
-            0xdc => Shape::Array(self.number(2)? as u32),
-            0xdd => Shape::Array(self.number(4)? as u32),
-            0xde => Shape::Map(self.number(2)? as u32),
-            0xdf => Shape::Map(self.number(4)? as u32),
+            0xdc => StructEncoding::Array(self.number(2)? as u32),
+            0xdd => StructEncoding::Array(self.number(4)? as u32),
+            0xde => StructEncoding::Map(self.number(2)? as u32),
+            0xdf => StructEncoding::Map(self.number(4)? as u32),
             _ => return Err(self.unexpected(expected)),
         })
     }
