@@ -1,5 +1,7 @@
 //! A server's clock jumps while the runtime's timers do not: forward, as after a suspend, or backward, which is a
 //! fault.
+//!
+//! Test name prefixes such as `l06_` are ids in `tests/simulation/catalogue.md`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -38,7 +40,7 @@ impl JumpingClock {
 }
 
 /// Starts a single-voter cluster on a [`JumpingClock`].
-async fn start_alone(network: &MemoryNetwork, config: &Config) -> (Raft, JumpingClock) {
+async fn start_single_voter(network: &MemoryNetwork, config: &Config) -> (Raft, JumpingClock) {
     let time = JumpingClock::new();
     let builder = memory_builder("a", Journal::default())
         .config(config.clone())
@@ -50,7 +52,7 @@ async fn start_alone(network: &MemoryNetwork, config: &Config) -> (Raft, Jumping
 /// Starts a leader on a [`JumpingClock`] and two followers on the cluster's clock.
 async fn start_with_followers(config: &Config) -> (Cluster, Raft, JumpingClock) {
     let cluster = Cluster::new(&["b", "c"], config.clone()).await;
-    let (raft, time) = start_alone(&cluster.network, config).await;
+    let (raft, time) = start_single_voter(&cluster.network, config).await;
     for id in ["b", "c"] {
         raft.add_voter(id.into(), address(id).into(), None).await.unwrap();
     }
@@ -90,7 +92,7 @@ async fn l06_suspended_leader_loses_lease_and_steps_down() {
 #[tokio::test]
 async fn l06_backward_clock_jump_invalidates_lease() {
     let config = Config { lease_reads: true, ..Config::default() };
-    let (raft, time) = start_alone(&MemoryNetwork::new(), &config).await;
+    let (raft, time) = start_single_voter(&MemoryNetwork::new(), &config).await;
     let mut faults = raft.observe(|observation| matches!(observation, Observation::ClockWentBack { .. }));
     let read = valid_lease_read(&raft).await;
 

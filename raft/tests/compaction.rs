@@ -1,5 +1,5 @@
-//! Compaction without a snapshot: a log that is longer on disk than in memory, and checkpoints of a durable state
-//! machine.
+//! Compaction without a snapshot: a log that is longer on disk than in memory, and checkpoints. A checkpoint is the
+//! log position of a state machine that keeps its state on disk; it can replace a snapshot.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -339,7 +339,7 @@ async fn crash_during_checkpoint_loses_nothing() {
     let (before, mut steps) = (cluster.disks["c"].0.image(), 0);
     // The server is alone, so that only the checkpoint uses the disk.
     cluster.network = MemoryNetwork::new();
-    for (kept, names) in [(Kept::NOTHING, false), (Kept::NOTHING, true), (Kept::ALL, true)] {
+    for (kept, keep_dir_entries) in [(Kept::NOTHING, false), (Kept::NOTHING, true), (Kept::ALL, true)] {
         for operations in 0.. {
             let fs = before.image();
             cluster.disks.get_mut("c").unwrap().0 = fs.clone();
@@ -352,7 +352,7 @@ async fn crash_during_checkpoint_loses_nothing() {
             }
             cluster.stop("c").await;
             let is_complete = fs.operations() - started < operations;
-            fs.crash(&mut Always { kept, names });
+            fs.crash(&mut Always { kept, names: keep_dir_entries });
             cluster.start("c").await.unwrap_or_else(|error| panic!("after {operations} operations: {error}"));
             let metrics = cluster.running["c"].current_metrics();
             assert_eq!(

@@ -9,7 +9,7 @@ use raft::{Config, EntryId, Incarnation, LogIndex, Term, Time};
 
 use crate::support::voters;
 
-/// Swarm seed 4188 with 20,000 events: a leader's snapshot was durable, but the reset of the older log was not.
+/// A leader's snapshot was durable, but the reset of the older log was not. Simulator seed 4188, 20,000 events.
 #[test]
 fn configuration_in_superseded_log_is_ignored() {
     let (committed, stale) = (voters(&["a", "b", "c"]), voters(&["a", "b", "c", "d"]));
@@ -64,8 +64,8 @@ fn persisted_commit_index_is_applied_on_restart() {
     assert_eq!(restarted(9), (6, Some(6)), "the commit index should be clamped to the log");
 }
 
-/// Swarm seed 5888 with 20,000 events: a server restored from an old copy detects its data loss while its vote is being
-/// written.
+/// A server restored from an old copy of its disk detects the data loss while its vote is being written. It starts a
+/// new incarnation (a random number that identifies a server's disk). Simulator seed 5888, 20,000 events.
 #[test]
 fn vote_of_previous_incarnation_is_not_sent() {
     let entry =
@@ -77,11 +77,16 @@ fn vote_of_previous_incarnation_is_not_sent() {
     let mut core =
         RaftCore::restore(Peer::new("a", "a:1"), &config, 1, Time::ZERO, persisted, &mut effects).unwrap();
     let now = Time::ZERO + config.election_timeout;
-    let request_input = |request, from, held, reply| Input::Request {
+    // `match_index` is the last index that the sender knows this server to have stored.
+    let request_input = |request, from, match_index, reply| Input::Request {
         from: Peer::new(from, format!("{from}:1")),
         request,
         reply: ReplyToken(reply),
-        regard: Some(ExpectedPeer { incarnation: Incarnation::BOOTSTRAP, held: LogIndex(held), epoch: 0 }),
+        regard: Some(ExpectedPeer {
+            incarnation: Incarnation::BOOTSTRAP,
+            held: LogIndex(match_index),
+            epoch: 0,
+        }),
     };
     let last = EntryId::new(1, 9);
     core.step(

@@ -186,7 +186,7 @@ async fn call_server(raft: Raft) -> CallResults {
     )
 }
 
-/// Calls its own server while applying the command `call_server`, and waits for the results.
+/// Calls its own server while applying the command `ask`, and waits for the results.
 #[derive(Clone, Default)]
 struct ReentrantMachine {
     server: Arc<OnceLock<(Raft, Handle)>>,

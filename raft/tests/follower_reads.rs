@@ -11,7 +11,7 @@ fn followers<'a>(cluster: &'a Cluster, leader: &TestServer) -> Vec<&'a TestServe
     cluster.servers.iter().filter(|server| server.id != leader.id).collect()
 }
 
-/// Reads, and retries while the leader or its features are still unknown.
+/// Reads, and retries while the leader is unknown or has not yet advertised follower reads (`NotSpoken`).
 async fn read(raft: &Raft) -> Result<raft::LogIndex, ReadError> {
     let retry = async {
         loop {
@@ -60,23 +60,23 @@ async fn nonvoter_reads_once_it_knows_leader() {
 async fn follower_read_fails_in_minority_partition() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c", "d", "e"], Config::default()).await;
     let old = cluster.leader().await;
-    let stranded = followers(&cluster, old)[0];
-    read(&stranded.raft).await.unwrap();
-    for other in followers(&cluster, old).into_iter().filter(|server| server.id != stranded.id) {
-        for minority in [old, stranded] {
+    let minority_follower = followers(&cluster, old)[0];
+    read(&minority_follower.raft).await.unwrap();
+    for other in followers(&cluster, old).into_iter().filter(|server| server.id != minority_follower.id) {
+        for minority in [old, minority_follower] {
             cluster.network.cut(address(minority.id), address(other.id));
             cluster.network.cut(address(other.id), address(minority.id));
         }
     }
-    let refused = with_timeout("the read", stranded.raft.linearizable_read()).await;
+    let refused = with_timeout("the read", minority_follower.raft.linearizable_read()).await;
     assert!(
         matches!(refused, Err(ReadError::Unconfirmed | ReadError::NotLeader { .. })),
         "a minority should not confirm a read: {refused:?}"
     );
     cluster.network.heal();
     cluster.leader().await.raft.propose("x").await.unwrap();
-    while read(&stranded.raft).await.is_err() {}
-    assert_eq!(stranded.commands(), ["x"]);
+    while read(&minority_follower.raft).await.is_err() {}
+    assert_eq!(minority_follower.commands(), ["x"]);
 }
 
 #[tokio::test]

@@ -1,4 +1,7 @@
 //! Forged requests, mostly from non-members, sent to a follower that has a live leader.
+//!
+//! An incarnation is a random number that identifies a server's disk. Initial members have the bootstrap incarnation,
+//! zero. A server that learns that it has lost acknowledged entries picks a new one, and so stops counting as a voter.
 
 use bytes::Bytes;
 use raft::core::{
@@ -35,12 +38,18 @@ fn deliver_expecting(
     core: &mut RaftCore,
     from: &str,
     request: Request,
-    regard: Option<ExpectedPeer>,
+    expected_peer: Option<ExpectedPeer>,
 ) -> Vec<Effect> {
     let mut effects = Vec::new();
     let from = Peer::new(from, format!("{from}:1"));
-    core.step(Time::ZERO, Input::Request { from, request, reply: ReplyToken(1), regard }, &mut effects);
+    let input = Input::Request { from, request, reply: ReplyToken(1), regard: expected_peer };
+    core.step(Time::ZERO, input, &mut effects);
     effects
+}
+
+/// Claims that the receiver has stored the log through `match_index`. If its log is shorter, it has lost data.
+fn data_loss_claim(match_index: LogIndex) -> ExpectedPeer {
+    ExpectedPeer { held: match_index, ..ExpectedPeer::default() }
 }
 
 /// Only a campaign that the leader requested may bypass the live-leader check: a voter's, for the next term.
@@ -86,7 +95,7 @@ fn unknown_peer_cannot_trigger_campaign() {
 #[test]
 fn data_loss_claim_from_untrusted_sender_is_ignored() {
     let last = EntryId::new(1 << 61, 1 << 61);
-    let regard = Some(ExpectedPeer { held: LogIndex(1 << 62), ..ExpectedPeer::default() });
+    let claim = data_loss_claim(LogIndex(1 << 62));
     for (from, request) in [
         ("stranger", Request::PreVote { term: Term(6), last }),
         ("a", Request::PreVote { term: Term(6), last }),
@@ -97,7 +106,7 @@ fn data_loss_claim_from_untrusted_sender_is_ignored() {
     ] {
         let mut core = follower();
         let before = core.hard_state().clone();
-        let effects = deliver_expecting(&mut core, from, request.clone(), regard);
+        let effects = deliver_expecting(&mut core, from, request.clone(), Some(claim));
         assert_eq!(core.hard_state(), &before, "{from}: {request:?}");
         assert!(!effects.iter().any(|effect| matches!(effect, Effect::Persist(_))), "{from}: {request:?}");
     }
@@ -106,13 +115,13 @@ fn data_loss_claim_from_untrusted_sender_is_ignored() {
 #[test]
 fn data_loss_claim_from_leader_or_voter_is_accepted() {
     let last = EntryId::new(5, 9);
-    let regard = Some(ExpectedPeer { held: LogIndex(9), ..ExpectedPeer::default() });
+    let claim = data_loss_claim(LogIndex(9));
     for (from, request) in [
         ("a", Request::Heartbeat { term: Term(5), features: Features(0) }),
         ("c", Request::Vote { term: Term(6), last, transfer: true }),
     ] {
         let mut core = follower();
-        deliver_expecting(&mut core, from, request, regard);
+        deliver_expecting(&mut core, from, request, Some(claim));
         assert!(!core.incarnation().is_bootstrap(), "{from}");
         assert_eq!(core.hard_state().voted_for, None);
     }
@@ -129,14 +138,14 @@ fn snapshot_with_impossible_metadata_is_rejected() {
         configuration_index: LogIndex(1),
         size: 0,
     };
-    let mut learners = valid.configuration.servers().to_vec();
-    learners.iter_mut().for_each(|server| server.suffrage = raft::Suffrage::Nonvoter);
+    let mut nonvoters = valid.configuration.servers().to_vec();
+    nonvoters.iter_mut().for_each(|server| server.suffrage = raft::Suffrage::Nonvoter);
     for meta in [
         SnapshotMeta { last: EntryId::new(6, 9), ..valid.clone() },
         SnapshotMeta { configuration_index: LogIndex(10), ..valid.clone() },
         SnapshotMeta { last: EntryId::new(5, 0), configuration_index: LogIndex(0), ..valid.clone() },
         SnapshotMeta { configuration: Configuration::default(), ..valid.clone() },
-        SnapshotMeta { configuration: Configuration::new(learners), ..valid.clone() },
+        SnapshotMeta { configuration: Configuration::new(nonvoters), ..valid.clone() },
     ] {
         assert!(!meta.is_valid_in(Term(5)));
         deliver(&mut core, "a", Request::InstallSnapshot { term: Term(5), meta: meta.clone() });

@@ -174,10 +174,10 @@ fn storage_seeds(seeds: &mut Corpus) {
         seeds.insert(("snapshot_meta", name.to_owned()), bytes);
     }
     // The length and checksum of a partial snapshot: empty, too long, and malformed.
-    for (name, held) in
+    for (name, progress) in
         [("nothing", "0 0000000000000000"), ("too-much", "18446744073709551615 1"), ("odd", "x")]
     {
-        seeds.insert(("snapshot_part", name.to_owned()), format!("{held}\n").into_bytes());
+        seeds.insert(("snapshot_part", name.to_owned()), format!("{progress}\n").into_bytes());
     }
     for bound in [false, true] {
         let fs = MemoryFileSystem::new();

@@ -1,4 +1,6 @@
-//! Failure of a sync that many commands share (catalogue D02).
+//! Failure of a sync that many commands share.
+//!
+//! Test name prefixes such as `d02_` are ids in `tests/simulation/catalogue.md`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -32,12 +34,12 @@ async fn d02_failed_sync_fails_all_waiting_proposals() {
 
         faults.fail(Operation::Write, writes_before_failure);
         let mut waiting = JoinSet::new();
-        for wave in 0..6 {
+        for burst in 0..6 {
             // While the gate blocks one write, the rest of the wave accumulates into the next.
             gate.close();
             for n in 0..20 {
                 let raft = raft.clone();
-                let command = format!("{wave}.{n}");
+                let command = format!("{burst}.{n}");
                 waiting.spawn(async move { (command.clone(), raft.propose(command).await) });
             }
             tokio::time::sleep(Duration::from_millis(20)).await;

@@ -1,4 +1,6 @@
-//! Client sessions on running clusters.
+//! Client sessions, which deduplicate retried requests, on running clusters.
+//!
+//! Test name prefixes such as `r23_` are ids in `tests/simulation/catalogue.md`.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
@@ -52,7 +54,7 @@ async fn send(
     with_timeout("a request", sending).await
 }
 
-/// Catalogue R23: the same request is sent to successive leaders until one responds.
+/// The same request is sent to successive leaders until one responds.
 #[tokio::test]
 async fn r23_request_applies_once_across_leader_changes() {
     let cluster = start_cluster(SessionStateMachine::new).await;
@@ -102,8 +104,8 @@ impl<S: StateMachine> StateMachine for RecordingMachine<S> {
     }
 }
 
-/// Catalogue R23 with a faulty proxy: every request reaches the leader three times at once and is replayed later, even
-/// after a leader change.
+/// A faulty proxy sends every request to the leader three times at once, and replays it later, even after a leader
+/// change.
 #[tokio::test]
 async fn r23_duplicated_and_delayed_requests_apply_once() {
     let recorded = Arc::new(Mutex::new(Vec::new()));

@@ -34,12 +34,12 @@ async fn cluster() -> Vec<Raft> {
     }
     leader.barrier().await.unwrap();
     assert!(leader.lease_read().await.unwrap().is_by_lease());
-    assert!(shared(leader).is_some_and(|read| read.is_valid()));
+    assert!(try_shared_read(leader).is_some_and(|read| read.is_valid()));
     servers
 }
 
 /// Returns a read that completes while no other task runs.
-fn shared(raft: &Raft) -> Option<LeaseRead> {
+fn try_shared_read(raft: &Raft) -> Option<LeaseRead> {
     match pin!(raft.lease_read()).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(read) => read.ok(),
         Poll::Pending => None,
@@ -51,10 +51,10 @@ async fn read_includes_write_visible_on_follower() {
     let servers = cluster().await;
     let write = servers[0].submit("x").await.unwrap().id.index;
     while servers[1].linearizable_read().await.unwrap() < write {}
-    assert!(shared(&servers[0]).is_none(), "the leader has not applied the write");
+    assert!(try_shared_read(&servers[0]).is_none(), "the leader has not applied the write");
     let (first, second) = tokio::join!(servers[0].lease_read(), async {
         tokio::time::sleep(APPLY_TIME / 100).await;
-        shared(&servers[0])
+        try_shared_read(&servers[0])
     });
     assert!(second.is_none(), "a read that waits for the state machine is not shared");
     assert_eq!(first.unwrap().index, write);
@@ -64,7 +64,7 @@ async fn read_includes_write_visible_on_follower() {
 async fn no_read_is_shared_after_a_transfer() {
     let servers = cluster().await;
     servers[0].transfer_leadership(None).await.unwrap();
-    assert!(shared(&servers[0]).is_none());
+    assert!(try_shared_read(&servers[0]).is_none());
 }
 
 #[tokio::test(start_paused = true)]

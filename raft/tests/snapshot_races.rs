@@ -29,9 +29,9 @@ use crate::support::{Gate, Journal, RaftExt as _, address, steady_clock, voters,
 struct InjectingTransport {
     inner: MemoryTransport,
     inbox: Arc<Mutex<Option<Inbox>>>,
-    /// Outgoing snapshots, collected here instead of being sent if `holds_snapshots` is set.
-    held_snapshots: Arc<Mutex<Vec<SnapshotState>>>,
-    holds_snapshots: bool,
+    /// Outgoing snapshots, collected here instead of being sent if `captures_snapshots` is set.
+    captured_snapshots: Arc<Mutex<Vec<SnapshotState>>>,
+    captures_snapshots: bool,
     panics: Arc<AtomicBool>,
 }
 
@@ -40,8 +40,8 @@ impl InjectingTransport {
         Self {
             inner: network.transport(address(id)),
             inbox: Arc::default(),
-            held_snapshots: Arc::default(),
-            holds_snapshots: false,
+            captured_snapshots: Arc::default(),
+            captures_snapshots: false,
             panics: Arc::default(),
         }
     }
@@ -53,6 +53,7 @@ impl InjectingTransport {
 
     async fn request(&self, from: &str, request: Request) -> Option<Response> {
         let (responder, response) = Responder::new();
+        // Like hashicorp/raft, the injected sender names no expected receiver (`regard`).
         self.inject(Incoming::Request {
             from: Peer::new(from, address(from)),
             request,
@@ -90,6 +91,7 @@ impl InjectingTransport {
     ) -> (mpsc::Sender<io::Result<Bytes>>, oneshot::Receiver<Response>) {
         let (responder, response) = Responder::new();
         let (chunks, state) = mpsc::channel(4);
+        // The transfer is not resumable, so no resume offset is requested (`wanted`).
         self.inject(Incoming::Snapshot {
             from: Peer::new(from, address(from)),
             request: Request::InstallSnapshot { term: Term(term), meta: meta.clone() },
@@ -113,9 +115,9 @@ impl Transport for InjectingTransport {
         self.inner.local_address()
     }
 
-    fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: ExpectedPeer) {
+    fn send(&self, to: &Peer, sequence: Sequence, request: Request, expected_peer: ExpectedPeer) {
         assert!(!self.panics.load(Ordering::Relaxed), "injected panic");
-        self.inner.send(to, sequence, request, regard);
+        self.inner.send(to, sequence, request, expected_peer);
     }
 
     fn send_snapshot(
@@ -123,14 +125,14 @@ impl Transport for InjectingTransport {
         to: &Peer,
         sequence: Sequence,
         request: Request,
-        regard: ExpectedPeer,
+        expected_peer: ExpectedPeer,
         state: SnapshotState,
         checksum: Option<u64>,
     ) {
-        if self.holds_snapshots {
-            self.held_snapshots.lock().unwrap().push(state);
+        if self.captures_snapshots {
+            self.captured_snapshots.lock().unwrap().push(state);
         } else {
-            self.inner.send_snapshot(to, sequence, request, regard, state, checksum);
+            self.inner.send_snapshot(to, sequence, request, expected_peer, state, checksum);
         }
     }
 
@@ -400,22 +402,22 @@ async fn newer_leader_snapshot_preempts_older_transfer() {
 /// non-voter.
 async fn start_snapshot_transfer() -> (Raft, InjectingTransport, Raft, SnapshotState) {
     let network = MemoryNetwork::new();
-    let injector = InjectingTransport { holds_snapshots: true, ..InjectingTransport::new(&network, "a") };
+    let injector = InjectingTransport { captures_snapshots: true, ..InjectingTransport::new(&network, "a") };
     let raft = start_empty("a", Journal::default(), injector.clone()).await;
     bootstrap_and_lead(&raft, &["a"]).await;
     raft.propose("x".repeat(1000)).await.unwrap();
     raft.snapshot().await.unwrap();
-    let learner = start_empty("n", Journal::default(), network.transport(address("n"))).await;
+    let nonvoter = start_empty("n", Journal::default(), network.transport(address("n"))).await;
     raft.add_nonvoter("n".into(), address("n").into(), None).await.unwrap();
-    wait_until("a snapshot", || !injector.held_snapshots.lock().unwrap().is_empty()).await;
-    let mut state = injector.held_snapshots.lock().unwrap().remove(0);
+    wait_until("a snapshot", || !injector.captured_snapshots.lock().unwrap().is_empty()).await;
+    let mut state = injector.captured_snapshots.lock().unwrap().remove(0);
     assert_eq!(state.read(&mut [0; 10]).unwrap(), 10);
-    (raft, injector, learner, state)
+    (raft, injector, nonvoter, state)
 }
 
 #[tokio::test]
 async fn deposed_leader_aborts_outgoing_snapshots() {
-    let (raft, injector, _learner, mut state) = start_snapshot_transfer().await;
+    let (raft, injector, _nonvoter, mut state) = start_snapshot_transfer().await;
     let term = raft.metrics().borrow().term;
     injector.heartbeat("z", term.0 + 1).await;
     assert_eq!(raft.metrics().borrow().role, Role::Follower);
@@ -427,7 +429,7 @@ async fn deposed_leader_aborts_outgoing_snapshots() {
 /// Committing the restore may need the very server that is still receiving the old state.
 #[tokio::test]
 async fn restore_aborts_outgoing_snapshots() {
-    let (raft, _injector, _learner, mut state) = start_snapshot_transfer().await;
+    let (raft, _injector, _nonvoter, mut state) = start_snapshot_transfer().await;
     let external = meta(3, 500, "new\n");
     with_timeout("the restore", raft.restore(external, &b"new\n"[..])).await.unwrap();
     let error = state.read(&mut [0; 10]).expect_err("the transfer should be aborted");
@@ -631,8 +633,8 @@ async fn damaged_snapshot_is_retaken_for_follower() {
     for n in 0..10 {
         leader.propose(n.to_string()).await.unwrap();
     }
-    let taken = leader.snapshot().await.unwrap();
-    wait_until("the snapshot", || leader.metrics().borrow().snapshot_index == taken.last.index).await;
+    let snapshot = leader.snapshot().await.unwrap();
+    wait_until("the snapshot", || leader.metrics().borrow().snapshot_index == snapshot.last.index).await;
     servers[0].1.damaged.store(true, Ordering::Relaxed);
     network.heal();
     wait_until("the state", || servers[2].2.commands().len() == 10).await;

@@ -1,5 +1,7 @@
 //! Snapshot transfers over real sockets: rejected midway, interrupted at any point, concurrent with another leader's,
-//! and repeated after a restart (catalogue P10, P15).
+//! and repeated after a restart.
+//!
+//! Test name prefixes such as `p10_` are ids in `tests/simulation/catalogue.md`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -165,6 +167,7 @@ fn install_result(responses: &[ResponseFrame]) -> Option<(bool, u64)> {
 async fn p10_rejected_snapshot_does_not_break_framing() {
     let dir = tempfile::tempdir().unwrap();
     let server = start_leader("b", dir.path()).await;
+    // The header's `epoch` field carries the cluster id.
     let addressed =
         Header { epoch: server.raft.configuration().configuration.raw_cluster_id(), ..header("x", "b") };
     let command = stale_pre_vote(addressed.clone());
@@ -288,8 +291,8 @@ async fn p10_interrupted_snapshot_is_retried_until_installed() {
     }
     leader.raft.snapshot().await.unwrap();
 
-    let front = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = front.local_addr().unwrap().to_string();
+    let proxy_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = proxy_listener.local_addr().unwrap().to_string();
     let backend = TcpListener::bind(RESTARTABLE_ADDRESS).await.and_then(|l| l.local_addr()).unwrap();
     let backend = backend.to_string();
     let member = start("d", dir.path(), &backend, Some(address.clone())).await;
@@ -297,7 +300,7 @@ async fn p10_interrupted_snapshot_is_retried_until_installed() {
     let cuts =
         vec![Cut::After(1), Cut::After(150), Cut::After(70_000), Cut::After(1_400_000), Cut::FinalResponse];
     let planned = cuts.len();
-    tokio::spawn(proxy(front, backend, cuts, Arc::clone(&stats)));
+    tokio::spawn(proxy(proxy_listener, backend, cuts, Arc::clone(&stats)));
     leader.raft.add_nonvoter("d".into(), address.into(), None).await.unwrap();
     expected.push("the last".to_owned());
     let last = leader.raft.propose("the last").await.unwrap().id.index;
@@ -315,7 +318,7 @@ async fn p10_interrupted_snapshot_is_retried_until_installed() {
     }
 }
 
-/// Waits until the receiver has persisted the bytes that arrived before the cut.
+/// Waits until the receiver has persisted the bytes that arrived before the cut, and so has a progress file (`held`).
 async fn wait_for_partial_snapshot(snapshots: &Path) {
     let is_persisted = || {
         let names = std::fs::read_dir(snapshots).unwrap();
@@ -337,14 +340,14 @@ async fn interrupted_snapshot_resumes_at_offset() {
         let size = leader.raft.snapshot().await.unwrap().size;
         assert!(size > 1_500_000);
 
-        let front = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = front.local_addr().unwrap().to_string();
+        let proxy_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = proxy_listener.local_addr().unwrap().to_string();
         let backend = TcpListener::bind(RESTARTABLE_ADDRESS).await.and_then(|l| l.local_addr()).unwrap();
         let backend = backend.to_string();
         let mut member = start("d", dir.path(), &backend, Some(address.clone())).await;
         let stats = Arc::new(ProxyStats::default());
         let cuts = vec![Cut::After(1_000_000)];
-        tokio::spawn(proxy(front, backend.clone(), cuts, Arc::clone(&stats)));
+        tokio::spawn(proxy(proxy_listener, backend.clone(), cuts, Arc::clone(&stats)));
         leader.raft.add_nonvoter("d".into(), address.clone().into(), None).await.unwrap();
         wait_until("the first cut", || stats.bytes.load(Ordering::SeqCst) > 0).await;
         if restarted {

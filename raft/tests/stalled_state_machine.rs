@@ -1,4 +1,6 @@
-//! Leaders whose state machine hangs or fails (catalogue L12).
+//! Leaders whose state machine hangs or fails.
+//!
+//! Test name prefixes such as `l12_` are ids in `tests/simulation/catalogue.md`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

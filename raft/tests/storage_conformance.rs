@@ -168,6 +168,7 @@ fn write_for(step: &Step, state: &raft::storage::Recovered, term: u64) -> Write 
         Step::Compact { forward } => compact(term, (base + forward).min(last)),
         Step::Reset { index } => reset(term, *index),
         Step::Vote => {
+            // The disk id, which is stored with the vote.
             let incarnation = Incarnation(term % 3);
             let hard_state = HardState { term: Term(term), voted_for: Some("someone".into()), incarnation };
             Write { hard_state: Some(hard_state), ..Write::default() }

@@ -13,6 +13,7 @@ use raft::{Configuration, EntryId, LogIndex, Server};
 
 use crate::support::storage::{append, vote};
 
+/// The crash outcomes: `kept` says which unsynced file contents survive, and `names` whether directory entries do.
 const CRASHES: [Always; 3] = [
     Always { kept: Kept::NOTHING, names: false },
     Always { kept: Kept::NOTHING, names: true },
@@ -40,7 +41,7 @@ fn start(fs: &MemoryFileSystem) -> Result<(FileLog, Recovered, Option<EntryId>),
     Ok((log, recovered, snapshot))
 }
 
-/// A log of three segments, a snapshot and a checkpoint, all durable.
+/// A log of three segments, a snapshot and a checkpoint (the position of an on-disk state machine), all durable.
 fn populated_disk() -> MemoryFileSystem {
     let fs = MemoryFileSystem::new();
     let mut log = start(&fs).unwrap().0;

@@ -29,7 +29,7 @@ struct Pipes {
     ports: Ports,
     address: SocketAddr,
     incoming: Mutex<mpsc::Receiver<DuplexStream>>,
-    dialled: Arc<AtomicUsize>,
+    dial_count: Arc<AtomicUsize>,
 }
 
 impl Pipes {
@@ -37,7 +37,7 @@ impl Pipes {
         let address = address.parse().unwrap();
         let (sender, incoming) = mpsc::channel(16);
         ports.lock().unwrap().insert(address, sender);
-        Self { ports: Arc::clone(ports), address, incoming: Mutex::new(incoming), dialled: Arc::default() }
+        Self { ports: Arc::clone(ports), address, incoming: Mutex::new(incoming), dial_count: Arc::default() }
     }
 }
 
@@ -58,14 +58,14 @@ impl StreamLayer for Pipes {
     }
 
     fn dial(&self, to: &Peer) -> Handshake {
-        self.dialled.fetch_add(1, Ordering::SeqCst);
+        self.dial_count.fetch_add(1, Ordering::SeqCst);
         let address: SocketAddr = to.address.as_str().parse().unwrap();
         let listener = self.ports.lock().unwrap().get(&address).cloned();
         Box::pin(async move {
-            let (near, far) = duplex(4096);
+            let (local, remote) = duplex(4096);
             let listener = listener.ok_or(io::ErrorKind::ConnectionRefused)?;
-            listener.send(far).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
-            Ok(ByteStream::new(BufStream::new(near)))
+            listener.send(remote).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
+            Ok(ByteStream::new(BufStream::new(local)))
         })
     }
 
@@ -77,9 +77,9 @@ impl StreamLayer for Pipes {
 #[tokio::test]
 async fn custom_layer_carries_requests_and_snapshots() {
     let ports = Ports::default();
-    let (near, far) = (Pipes::at(&ports, "192.0.2.1:1"), Pipes::at(&ports, "192.0.2.2:1"));
-    let dialled = Arc::clone(&near.dialled);
-    let (mut a, mut b) = (Endpoint::over("a", near), Endpoint::over("b", far));
+    let (local, remote) = (Pipes::at(&ports, "192.0.2.1:1"), Pipes::at(&ports, "192.0.2.2:1"));
+    let dial_count = Arc::clone(&local.dial_count);
+    let (mut a, mut b) = (Endpoint::over("a", local), Endpoint::over("b", remote));
     assert_eq!(b.peer.address.as_str(), "192.0.2.2:1", "expected the layer's address");
     for _ in 0..3 {
         round_trip(&mut a, &mut b).await;
@@ -87,7 +87,7 @@ async fn custom_layer_carries_requests_and_snapshots() {
     // Many times the capacity of a pipe.
     a.transfer_snapshot(&mut b, &vec![7; 1 << 20]).await;
     assert_eq!(
-        dialled.load(Ordering::SeqCst),
+        dial_count.load(Ordering::SeqCst),
         2,
         "expected one connection for votes and one for the snapshot"
     );

@@ -35,7 +35,7 @@ fn name(vector: &Value) -> &str {
     vector["name"].as_str().unwrap()
 }
 
-fn unbase64(value: &Value) -> Bytes {
+fn decode_base64(value: &Value) -> Bytes {
     STANDARD.decode(value.as_str().unwrap()).unwrap().into()
 }
 
@@ -177,7 +177,7 @@ fn recorded(vector: &Value) -> Value {
 /// The newer time format has no zone, so times decode as UTC.
 fn in_utc(mut fields: Value) -> Value {
     for entry in fields["Entries"].as_array_mut().into_iter().flatten() {
-        let time = unbase64(&entry["AppendedAt_wire"]);
+        let time = decode_base64(&entry["AppendedAt_wire"]);
         let utc = [&[1], &time[1..13], &[0xff, 0xff]].concat();
         entry["AppendedAt_wire"] = STANDARD.encode(utc).into();
     }
@@ -216,8 +216,8 @@ const RESPONSES: [&str; 5] = [
 fn go_requests_round_trip() {
     for vector in REQUESTS.iter().flat_map(|file| vectors(file)) {
         let name = name(&vector);
-        let frame = unbase64(&vector["frame_base64"]);
-        let stream = vector.get("stream_base64").map(unbase64).unwrap_or_default();
+        let frame = decode_base64(&vector["frame_base64"]);
+        let stream = vector.get("stream_base64").map(decode_base64).unwrap_or_default();
         let mut buffer = buffer_with(&[&frame[..], &stream[..]].concat(), Limits::default());
         let request = buffer.take_request().expect(name).expect(name);
         assert_eq!(request.call(), call(&vector), "{name}");
@@ -231,7 +231,7 @@ fn go_requests_round_trip() {
 fn requests_with_newer_time_format_round_trip() {
     for vector in vectors("append_entries_newtime_request.jsonl") {
         let name = name(&vector);
-        let frame = unbase64(&vector["frame_base64"]);
+        let frame = decode_base64(&vector["frame_base64"]);
         let request = RequestFrame::decode(&frame, &Limits::default()).expect(name);
         assert_eq!(request_fields(&request), in_utc(recorded(&vector)), "{name}");
         assert_eq!(encoded(&request, TimeFormat::Timestamp), frame, "{name}");
@@ -242,7 +242,7 @@ fn requests_with_newer_time_format_round_trip() {
 fn go_responses_round_trip() {
     for vector in RESPONSES.iter().flat_map(|file| vectors(file)) {
         let name = name(&vector);
-        let frame = unbase64(&vector["frame_base64"]);
+        let frame = decode_base64(&vector["frame_base64"]);
         let mut buffer = buffer_with(&frame, Limits::default());
         let response = buffer.take_response(call(&vector)).expect(name).expect(name);
         assert_eq!(response_fields(response.body.as_ref()), vector["fields"], "{name}");
@@ -258,7 +258,7 @@ fn go_responses_round_trip() {
 fn go_configurations_round_trip() {
     for vector in vectors("configuration.jsonl") {
         let name = name(&vector);
-        let data = unbase64(&vector["data_base64"]);
+        let data = decode_base64(&vector["data_base64"]);
         let configuration = Configuration::decode(data.clone(), &Limits::default()).expect(name);
         let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
         let fields = configuration.servers.as_ref().map(|servers| {
@@ -276,7 +276,7 @@ fn go_configurations_round_trip() {
 fn go_peer_lists_round_trip() {
     for vector in vectors("peers.jsonl") {
         let name = name(&vector);
-        let data = unbase64(&vector["data_base64"]);
+        let data = decode_base64(&vector["data_base64"]);
         let peers = decode_peers(data.clone(), &Limits::default()).expect(name);
         let fields = peers.as_ref().map(|peers| peers.iter().map(|p| bytes(Some(p))).collect::<Vec<_>>());
         assert_eq!(json!({ "Peers": fields }), vector["fields"], "{name}");
@@ -288,7 +288,7 @@ fn go_peer_lists_round_trip() {
 fn frames_accepted_by_go_decode_identically() {
     for vector in vectors("decode_ok.jsonl") {
         let name = name(&vector);
-        let frame = unbase64(&vector["frame_base64"]);
+        let frame = decode_base64(&vector["frame_base64"]);
         if vector["direction"] == "response" {
             let response = ResponseFrame::decode(call(&vector), frame, &Limits::default()).expect(name);
             assert_eq!(response_fields(response.body.as_ref()), vector["fields"], "{name}");
@@ -306,7 +306,7 @@ fn invalid_and_incomplete_frames_match_go() {
     let (mut rejected, mut incomplete) = (0, 0);
     for vector in vectors("decode_err.jsonl") {
         let name = name(&vector);
-        let frame = unbase64(&vector["frame_base64"]);
+        let frame = decode_base64(&vector["frame_base64"]);
         let mut buffer = buffer_with(&frame, NO_LIMITS);
         let decoded = if vector["direction"] == "response" {
             buffer.take_response(call(&vector)).map(|decoded| decoded.map(drop))
@@ -332,7 +332,7 @@ fn invalid_and_incomplete_frames_match_go() {
 #[test]
 fn huge_lengths_are_rejected_without_allocating() {
     // Value headers that announce 2^32-1 bytes or items.
-    let bombs: [&[u8]; 7] = [
+    let length_headers: [&[u8]; 7] = [
         b"\xdb\xff\xff\xff\xff",
         b"\xc6\xff\xff\xff\xff",
         b"\xc9\xff\xff\xff\xff\x05",
@@ -341,9 +341,9 @@ fn huge_lengths_are_rejected_without_allocating() {
         b"\xdd\xff\xff\xff\xff\xdd\xff\xff\xff\xff",
         b"\xdf\xff\xff\xff\xff\xa0\xdf\xff\xff\xff\xff",
     ];
-    for bomb in bombs {
+    for length_header in length_headers {
         for field in [&b"\xa1x"[..], b"\xa7Entries", b"\xa2ID"] {
-            let frame = [b"\x00\x81", field, bomb].concat();
+            let frame = [b"\x00\x81", field, length_header].concat();
             let mut open = buffer_with(&frame, NO_LIMITS);
             assert!(matches!(open.take_request(), Ok(None)), "{frame:x?}");
             assert!(open.capacity() < 16 << 10, "{frame:x?}");
@@ -367,7 +367,7 @@ fn entries_beyond_limit_are_rejected() {
 fn small_frames() -> Vec<(Option<Call>, Bytes)> {
     let requests = REQUESTS.iter().flat_map(|file| vectors(file)).map(|v| (None, v));
     let responses = RESPONSES.iter().flat_map(|file| vectors(file)).map(|v| (Some(call(&v)), v));
-    let frames = requests.chain(responses).map(|(call, v)| (call, unbase64(&v["frame_base64"])));
+    let frames = requests.chain(responses).map(|(call, v)| (call, decode_base64(&v["frame_base64"])));
     let small: Vec<_> = frames.filter(|(_, frame)| frame.len() <= 4096).collect();
     assert!(small.len() > 50, "the sample has shrunk to {}", small.len());
     small

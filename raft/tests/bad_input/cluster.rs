@@ -175,8 +175,7 @@ impl LoadedCluster {
                 self.counters.iter().map(|counter| counter.0.load(Ordering::SeqCst)).collect();
             let commits: Vec<_> =
                 self.servers.iter().map(|server| server.raft.current_metrics().commit_index).collect();
-            counts.iter().all(|count| *count == counts[0])
-                && commits.iter().all(|wait_for_commits| *wait_for_commits == commits[0])
+            counts.iter().all(|count| *count == counts[0]) && commits.iter().all(|index| *index == commits[0])
         };
         wait_until("convergence", converged).await;
         for server in &self.servers {

@@ -34,7 +34,7 @@ use message::{
     APPEND_ENTRIES, CALLS, INSTALL_SNAPSHOT, Message, REQUEST_PRE_VOTE, REQUEST_VOTE, TIMEOUT_NOW,
 };
 
-/// The memory growth that the fault catalogue allows: twice the largest message.
+/// The allowed memory growth: twice the largest message.
 const MEMORY_LIMIT: u64 = 2 * (64 << 20);
 
 /// Runs [`exchange`] for each input, 16 at a time.
@@ -56,7 +56,7 @@ async fn exchange_all(address: SocketAddr, inputs: Vec<Vec<u8>>) -> Vec<Vec<u8>>
 }
 
 /// Every MessagePack header that can announce 2^32-1 bytes or items.
-const BOMBS: [&[u8]; 5] = [
+const HUGE_LENGTH_HEADERS: [&[u8]; 5] = [
     b"\xdb\xff\xff\xff\xff",
     b"\xc6\xff\xff\xff\xff",
     b"\xc9\xff\xff\xff\xff\x05",
@@ -67,15 +67,15 @@ const BOMBS: [&[u8]; 5] = [
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn huge_lengths_and_deep_nesting_are_rejected() {
     let cluster = LoadedCluster::start(TcpOptions::default(), Config::default()).await;
-    let mut bombs = Vec::new();
+    let mut payloads = Vec::new();
     for (_, kind) in CALLS {
-        for bomb in BOMBS {
+        for length_header in HUGE_LENGTH_HEADERS {
             for key in [&b"\xa1x"[..], b"\xa2ID", b"\xa7Entries", b"\xa4Term"] {
-                bombs.push([&[kind, 0x81][..], key, bomb].concat());
+                payloads.push([&[kind, 0x81][..], key, length_header].concat());
             }
         }
-        bombs.push([&[kind, 0x81][..], b"\xa1x", &vec![0x91; 1_000_000]].concat());
-        bombs.push([&[kind][..], &vec![0x81; 1_000_000]].concat());
+        payloads.push([&[kind, 0x81][..], b"\xa1x", &vec![0x91; 1_000_000]].concat());
+        payloads.push([&[kind][..], &vec![0x81; 1_000_000]].concat());
     }
     for address in cluster.addresses() {
         // Many connections announce a length within the limit and send no payload.
@@ -85,7 +85,7 @@ async fn huge_lengths_and_deep_nesting_are_rejected() {
             stream.write_all(b"\x00\x81\xa2ID\xdb\x03\xf0\x00\x00").await.unwrap();
             waiting.push(stream);
         }
-        for response in exchange_all(address, bombs.clone()).await {
+        for response in exchange_all(address, payloads.clone()).await {
             assert_eq!(response, b"", "an oversized message got a response");
         }
         cluster.assert_still_commits().await;
@@ -495,8 +495,8 @@ async fn unknown_peers_cannot_win_votes_or_depose_leader() {
         forged.push(Message::stale(TIMEOUT_NOW, id));
         forged.push(Message::stale(TIMEOUT_NOW, id).with("Term", message::number(term)));
         // No id, and no address to fall back on.
-        let nameless = long_log(Message::stale(REQUEST_VOTE, "")).with("Addr", b"\xa0".to_vec());
-        forged.push(nameless.with("Candidate", b"\xa0".to_vec()).with("Term", message::number(1 << 62)));
+        let anonymous = long_log(Message::stale(REQUEST_VOTE, "")).with("Addr", b"\xa0".to_vec());
+        forged.push(anonymous.with("Candidate", b"\xa0".to_vec()).with("Term", message::number(1 << 62)));
     }
     for address in cluster.addresses() {
         let inputs = forged.iter().map(Message::encode).collect();
@@ -505,12 +505,12 @@ async fn unknown_peers_cannot_win_votes_or_depose_leader() {
         }
     }
     // A second leader in the same term contacts the real leader.
-    let rival = Message::stale(APPEND_ENTRIES, "rival")
+    let second_leader = Message::stale(APPEND_ENTRIES, "rival")
         .with("Term", message::number(term))
         .with("PrevLogEntry", message::number(0))
         .with("PrevLogTerm", message::number(0))
         .with("Entries", message::list(&[message::entry(1, term, 0, b"forged")]));
-    let response = exchange(cluster.addresses()[leader], &rival.encode()).await;
+    let response = exchange(cluster.addresses()[leader], &second_leader.encode()).await;
     assert!(refused(APPEND_ENTRIES, response), "the leader followed a rival");
     cluster.assert_still_commits().await;
     assert_eq!((cluster.leader().await, cluster.term()), (leader, term), "the leader or term changed");
@@ -652,15 +652,15 @@ async fn endless_snapshot_does_not_block_leader_snapshot() {
     cluster.wait_for_commits(50).await;
     let leader = cluster.leader().await;
     let leader_id = cluster.servers[leader].raft.id().as_str();
-    let victim = cluster.addresses()[(leader + 1) % 3];
+    let follower_address = cluster.addresses()[(leader + 1) % 3];
     let snapshot = |id: &str, size: u64| {
         let message = Message::stale(INSTALL_SNAPSHOT, id).with("Term", message::number(cluster.term()));
         message.with("Size", message::number(size)).encode()
     };
-    let mut endless = TcpStream::connect(victim).await.unwrap();
+    let mut endless = TcpStream::connect(follower_address).await.unwrap();
     endless.write_all(&[&snapshot("x", 1 << 62)[..], &[0; 1 << 17]].concat()).await.unwrap();
     sleep(Duration::from_millis(100)).await;
-    let response = exchange(victim, &[&snapshot(leader_id, 5)[..], b"state"].concat()).await;
+    let response = exchange(follower_address, &[&snapshot(leader_id, 5)[..], b"state"].concat()).await;
     assert!(decode_response(INSTALL_SNAPSHOT, response).is_some(), "the leader's snapshot got no response");
     drop(endless);
     cluster.finish(MEMORY_LIMIT).await;

@@ -29,8 +29,8 @@ pub(crate) enum OperationKind {
     Read(usize),
 }
 
-/// C1: the state is the list of all commands, so the order is known. A history is linearizable if and only if no
-/// operation is ordered before one that had returned when it was invoked.
+/// Checks linearizability. The state is the list of all commands, so their order is known: a history is linearizable
+/// if and only if no operation is ordered before one that had returned when it was invoked.
 pub(crate) fn linearizable(history: &[Operation]) -> Result<(), String> {
     let mut events: Vec<(u64, bool, &Operation)> = Vec::new();
     for operation in history {
@@ -157,7 +157,7 @@ impl Checker {
         lock(&self.reads).push(read);
     }
 
-    /// S7: all servers apply the same commands in the same order.
+    /// Checks that all servers apply the same commands in the same order.
     pub(crate) fn applied(&self, id: &str, position: usize, value: u64) {
         let mut order = lock(&self.order);
         match order.get(position) {
@@ -174,7 +174,7 @@ impl Checker {
         lock(&self.order).clone()
     }
 
-    /// R2: a leader's heartbeats do not wait for disk, state machine or snapshots.
+    /// Checks that a leader's heartbeats do not wait for disk, state machine or snapshots.
     pub(crate) fn heartbeat(&self, id: &ServerId, term: Term, limit: Duration) {
         let now = Instant::now();
         let last = lock(&self.heartbeats).insert((id.clone(), term), now);
@@ -183,7 +183,7 @@ impl Checker {
         }
     }
 
-    /// S1: at most one leader per term, and a server's leadership terms never decrease.
+    /// Checks that each term has at most one leader, and that a server's leadership terms never decrease.
     pub(crate) async fn watch_leadership(self: Arc<Self>, raft: Raft) {
         let (mut watch, id) = (raft.leadership(), raft.id().clone());
         drop(raft);
@@ -202,8 +202,8 @@ impl Checker {
         }
     }
 
-    /// Checks the client history. C3: no acknowledged command is lost, and no rejected one is applied. C4: no command
-    /// is applied twice, however often it was sent.
+    /// Checks the client history: no acknowledged command is lost, no rejected one is applied, and none is applied
+    /// twice, however often it was sent.
     pub(crate) fn finish(&self) -> Outcome {
         let order = self.order();
         let positions: BTreeMap<u64, usize> =
@@ -272,10 +272,10 @@ fn linearizability_checker_classifies_known_histories() {
     assert_eq!(linearizable(&valid), Ok(()));
     let stale = [valid[0], operation(2, Some(3), read(0))];
     let backwards = [valid[0], operation(1, Some(2), read(1)), operation(3, Some(4), read(0))];
-    let overtaking = [operation(0, Some(1), write(1)), operation(2, Some(3), write(0))];
-    let from_the_future = [operation(0, Some(1), read(1)), operation(2, Some(3), write(0))];
+    let reordered = [operation(0, Some(1), write(1)), operation(2, Some(3), write(0))];
+    let read_before_write = [operation(0, Some(1), read(1)), operation(2, Some(3), write(0))];
     let late_unknown = [operation(0, Some(1), read(1)), operation(2, None, write(0))];
-    for invalid in [&stale[..], &backwards, &overtaking, &from_the_future, &late_unknown] {
+    for invalid in [&stale[..], &backwards, &reordered, &read_before_write, &late_unknown] {
         assert!(linearizable(invalid).is_err(), "{invalid:?}");
     }
 }

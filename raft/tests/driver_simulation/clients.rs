@@ -1,4 +1,4 @@
-//! Simulated clients: plain proposals, session requests, and every kind of read.
+//! Simulated clients: plain proposals, requests that a client session deduplicates, and every kind of read.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -30,7 +30,7 @@ fn parse_position(response: &Bytes) -> usize {
     String::from_utf8_lossy(response).parse().unwrap_or(usize::MAX)
 }
 
-/// R3: every call must complete. Reports a violation if this one does not.
+/// Every call must complete. Reports a violation if this one does not.
 async fn with_timeout<T>(checker: &Checker, what: &str, call: impl Future<Output = T>) -> Option<T> {
     let result = timeout(TIMEOUT, call).await;
     if result.is_err() {
@@ -83,7 +83,7 @@ async fn read(server: &RunningServer, checker: &Checker, random: &mut Random, co
     }
 }
 
-/// Runs one client. `confirmed: false` plants a defect: the client reads local state without confirming leadership.
+/// Runs one client. `confirmed: false` injects a bug: the client reads local state without confirming leadership.
 pub(crate) async fn client(servers: Servers, checker: Arc<Checker>, mut random: Random, confirmed: bool) {
     while !checker.stop.load(Ordering::Relaxed) {
         let position = random.random_range(0..SERVERS.len());

@@ -156,7 +156,7 @@ impl SimulatedCluster {
             inner: self.network.transport(address(host.id)),
             id: host.id.into(),
             checker: Arc::clone(&self.checker),
-            gap: (!self.options.threads).then_some(self.config.election_timeout / 2),
+            heartbeat_gap_max: (!self.options.threads).then_some(self.config.election_timeout / 2),
         };
         let log = SimulatedLog {
             log,
@@ -279,7 +279,7 @@ impl SimulatedCluster {
         }
     }
 
-    /// R1: the in-memory log stays within its limits.
+    /// Checks that the in-memory log stays within its limits.
     fn check_memory(&self) {
         for server in lock(&self.running).iter().flatten() {
             let bytes = server.raft.metrics().borrow().log_bytes;

@@ -7,11 +7,13 @@
 //!
 //! Each run checks that:
 //! * there is one leader per term, and all servers apply commands in the same order;
-//! * writes and reads (through the log, read index, lease or a follower) are linearizable (C1);
-//! * every call completes (C2, R3);
-//! * no acknowledged command is lost, no rejected one is applied (C3), and none is applied twice (C4);
-//! * memory is bounded (R1), heartbeats continue under load (R2), and no task leaks (R4);
+//! * writes and reads (through the log, read index, lease or a follower) are linearizable;
+//! * every call completes;
+//! * no acknowledged command is lost, no rejected one is applied, and none is applied twice;
+//! * memory is bounded, heartbeats continue under load, and no task leaks;
 //! * all servers converge once the faults end.
+//!
+//! A planted defect is a deliberate bug that these checks must detect.
 
 mod checker;
 mod clients;
@@ -82,7 +84,7 @@ async fn run_scenario(seed: u64, options: Options) -> Outcome {
     checker.finish()
 }
 
-/// R4: only deliberately hung tasks are still alive.
+/// Checks that only deliberately hung tasks are still alive.
 async fn check_no_leaked_tasks(outcome: &mut Outcome) {
     // Longer than the in-memory network's response timeout.
     tokio::time::sleep(Duration::from_secs(10)).await;

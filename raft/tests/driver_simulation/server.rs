@@ -86,12 +86,12 @@ impl Latency {
     }
 }
 
-/// A file log with injected latency and an optional planted defect.
+/// A file log with injected latency and an optional deliberate bug, which the checker must detect.
 pub(crate) struct SimulatedLog {
     pub(crate) log: FileLog,
     /// Set when running on threads, where the log itself sleeps. On a paused clock the executor adds the latency.
     pub(crate) thread_latency: Option<Arc<Mutex<Latency>>>,
-    /// Planted defect: the latest batch is acknowledged, but only written with the next one.
+    /// The deliberate bug: the latest batch is acknowledged, but only written with the next one.
     pub(crate) early_ack: bool,
     pub(crate) unwritten: Vec<Write>,
 }
@@ -113,7 +113,7 @@ impl LogStore for SimulatedLog {
     }
 }
 
-/// Keeps a random part of what was not synced.
+/// Simulates a crash that keeps a random part of the unsynced file contents and directory entries.
 pub(crate) struct RandomCrash<'a>(pub(crate) &'a mut Random);
 
 impl CrashChoice for RandomCrash<'_> {
@@ -133,14 +133,15 @@ pub(crate) struct RecordingTransport {
     pub(crate) id: ServerId,
     pub(crate) checker: Arc<Checker>,
     /// The maximum interval between a leader's heartbeats. Only checked on a simulated clock.
-    pub(crate) gap: Option<Duration>,
+    pub(crate) heartbeat_gap_max: Option<Duration>,
 }
 
 impl RecordingTransport {
     fn record_event(&self, to: &Peer, sequence: Sequence, request: &Request) {
         self.checker.record_event(&format!("{} {} {sequence:?} {request:?}", self.id, to.id));
-        if let (Request::Heartbeat { term, .. }, Some(gap)) = (request, self.gap) {
-            self.checker.heartbeat(&self.id, *term, gap);
+        if let (Request::Heartbeat { term, .. }, Some(heartbeat_gap_max)) = (request, self.heartbeat_gap_max)
+        {
+            self.checker.heartbeat(&self.id, *term, heartbeat_gap_max);
         }
     }
 }
@@ -154,9 +155,9 @@ impl Transport for RecordingTransport {
         self.inner.local_address()
     }
 
-    fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: ExpectedPeer) {
+    fn send(&self, to: &Peer, sequence: Sequence, request: Request, expected_peer: ExpectedPeer) {
         self.record_event(to, sequence, &request);
-        self.inner.send(to, sequence, request, regard);
+        self.inner.send(to, sequence, request, expected_peer);
     }
 
     fn send_snapshot(
@@ -164,12 +165,12 @@ impl Transport for RecordingTransport {
         to: &Peer,
         sequence: Sequence,
         request: Request,
-        regard: ExpectedPeer,
+        expected_peer: ExpectedPeer,
         state: SnapshotState,
         checksum: Option<u64>,
     ) {
         self.record_event(to, sequence, &request);
-        self.inner.send_snapshot(to, sequence, request, regard, state, checksum);
+        self.inner.send_snapshot(to, sequence, request, expected_peer, state, checksum);
     }
 
     fn retain(&self, members: &[ServerId]) {

@@ -55,9 +55,9 @@ impl Transport for CountingTransport {
         self.0.local_address()
     }
 
-    fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: ExpectedPeer) {
+    fn send(&self, to: &Peer, sequence: Sequence, request: Request, expected_peer: ExpectedPeer) {
         self.1.fetch_add(u64::from(matches!(request, Request::Heartbeat { .. })), Ordering::Relaxed);
-        self.0.send(to, sequence, request, regard);
+        self.0.send(to, sequence, request, expected_peer);
     }
 
     fn send_snapshot(
@@ -65,11 +65,11 @@ impl Transport for CountingTransport {
         to: &Peer,
         sequence: Sequence,
         request: Request,
-        regard: ExpectedPeer,
+        expected_peer: ExpectedPeer,
         state: SnapshotState,
         checksum: Option<u64>,
     ) {
-        self.0.send_snapshot(to, sequence, request, regard, state, checksum);
+        self.0.send_snapshot(to, sequence, request, expected_peer, state, checksum);
     }
 
     fn retain(&self, members: &[ServerId]) {

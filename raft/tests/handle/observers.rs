@@ -117,19 +117,19 @@ async fn observers_see_contact_changes_and_vote_requests() {
 
 #[tokio::test(start_paused = true)]
 async fn observers_are_warned_before_terms_run_out() {
-    for (before, alarmed) in [((1 << 62) - 3, false), ((1 << 62) - 1, true), ((1 << 63) - 10, true)] {
+    for (before, expect_warning) in [((1 << 62) - 3, false), ((1 << 62) - 1, true), ((1 << 63) - 10, true)] {
         let one = voters(&["a"]);
         let first = Entry::new(EntryId::new(1, 1), EntryKind::Configuration(one), Bytes::new());
         let hard_state = Some(HardState { term: Term(before), ..HardState::default() });
         let mut log = MemoryLog::new();
         log.write(&[Write { hard_state, entries: vec![first], ..Write::default() }]).unwrap();
         let raft = memory_builder("a", Journal::default()).log_store(log).start().await.unwrap();
-        let mut alarms = raft.observe(|observation| matches!(observation, Observation::TermsRunOut { .. }));
+        let mut warnings = raft.observe(|observation| matches!(observation, Observation::TermsRunOut { .. }));
         // No timeout: the paused clock would skip past it while the server's threads work.
         raft.metrics().wait_for(|metrics| metrics.ready).await.unwrap();
         raft.propose("still possible").await.unwrap();
         raft.shutdown().await;
-        assert_eq!(alarms.next().await.is_some(), alarmed, "after term {before}");
+        assert_eq!(warnings.next().await.is_some(), expect_warning, "after term {before}");
     }
 }
 

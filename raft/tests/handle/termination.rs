@@ -28,9 +28,9 @@ impl Transport for HangingTransport {
         self.0.local_address()
     }
 
-    fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: ExpectedPeer) {
+    fn send(&self, to: &Peer, sequence: Sequence, request: Request, expected_peer: ExpectedPeer) {
         if !self.1.load(Ordering::Relaxed) {
-            self.0.send(to, sequence, request, regard);
+            self.0.send(to, sequence, request, expected_peer);
         }
     }
 
@@ -39,12 +39,12 @@ impl Transport for HangingTransport {
         to: &Peer,
         sequence: Sequence,
         request: Request,
-        regard: ExpectedPeer,
+        expected_peer: ExpectedPeer,
         state: SnapshotState,
         checksum: Option<u64>,
     ) {
         if !self.1.load(Ordering::Relaxed) {
-            self.0.send_snapshot(to, sequence, request, regard, state, checksum);
+            self.0.send_snapshot(to, sequence, request, expected_peer, state, checksum);
         }
     }
 
@@ -232,7 +232,8 @@ async fn propose_until_unknown(cluster: &Cluster) -> Vec<(String, Result<Applied
     }
 }
 
-/// Catalogue R19: leaders are isolated and a server stops while hundreds of calls are pending.
+/// Leaders are isolated and a server stops while hundreds of calls are pending (R19 in
+/// `tests/simulation/catalogue.md`).
 #[tokio::test]
 async fn every_call_completes_once_with_accurate_outcome() {
     let config = Config { snapshot_threshold: 40, trailing_logs: 5, ..Config::default() };

@@ -48,12 +48,12 @@ impl CoreCluster {
                     Effect::Persist(write) => {
                         self.inputs.push_back((position, Input::Persisted { through: write.id }));
                     }
-                    Effect::Send { to, sequence, request, regard } => {
+                    Effect::Send { to, sequence, request, regard: expected_peer } => {
                         let (from, reply) =
                             (self.cores[position].me().clone(), ReplyToken(self.requests.len() as u64));
                         let to = to.id.as_str().parse().unwrap();
                         self.requests.push((position, sequence));
-                        let request = Input::Request { from, request, reply, regard: Some(regard) };
+                        let request = Input::Request { from, request, reply, regard: Some(expected_peer) };
                         self.inputs.push_back((to, request));
                     }
                     Effect::Respond { reply, response } => {
@@ -125,6 +125,7 @@ fn codec_allocates_only_per_decoded_command() {
         let bytes = bytes.freeze();
         let read = || {
             let frame = RequestFrame::decode(&bytes, &Limits::default()).unwrap();
+            // Converts the request for the core, and encodes it again.
             retell_request(frame, &Limits::default()).unwrap()
         };
         allocation_counter::measure(|| drop(read())).count_total

@@ -19,20 +19,20 @@ async fn slow_state_machine_applies_backpressure() {
     };
     let (raft, journal, gate) = start_on(config, MemoryLog::new(), MemorySnapshots::default()).await;
     gate.close();
-    let mut taken = 0;
+    let mut accepted = 0;
     let refused = loop {
         match raft.submit(vec![b'x'; 1000]).await {
-            Ok(_) => taken += 1,
+            Ok(_) => accepted += 1,
             Err(error) => break error,
         }
-        assert!(taken < 1000, "proposals were never rejected");
+        assert!(accepted < 1000, "proposals were never rejected");
     };
     assert_eq!(refused, ProposeError::Overloaded);
     raft.wait_for("the metrics", |m| m.log_bytes >= limit).await;
     assert!(raft.metrics().borrow().log_bytes <= limit + 2000);
     gate.open();
     propose_until_accepted(&raft, "again").await;
-    assert_eq!(journal.commands().len(), taken + 1);
+    assert_eq!(journal.commands().len(), accepted + 1);
 }
 
 /// Simultaneous proposals reach the leader in a single actor iteration.
@@ -52,9 +52,12 @@ async fn simultaneous_proposals_respect_memory_limit() {
         let raft = raft.clone();
         clients.spawn(async move { raft.submit(vec![b'x'; 1000]).await.is_ok() });
     }
-    let taken =
-        with_timeout("the responses", clients.join_all()).await.into_iter().filter(|taken| *taken).count();
-    let bytes = taken * 1000;
+    let accepted = with_timeout("the responses", clients.join_all())
+        .await
+        .into_iter()
+        .filter(|accepted| *accepted)
+        .count();
+    let bytes = accepted * 1000;
     assert!(bytes > limit / 2 && bytes < limit + (5 << 10), "{bytes} bytes of {limit}");
     gate.open();
 }

@@ -41,12 +41,13 @@ async fn unreachable_server_is_not_promoted() {
         "{refused:?}"
     );
     assert!(!refused.unwrap_err().may_be_applied());
+    // This call fails later: the server has not advertised support for joint consensus (`NotSpoken`).
     let unchecked = leader.change_membership_unchecked(both, None).await;
     assert!(
         matches!(unchecked, Err(ChangeError::NotSpoken { .. })),
         "expected the next check to fail: {unchecked:?}"
     );
-    // The server's incarnation is unknown until it responds, so even the unchecked call fails.
+    // A voter is recorded with the id of its disk, which is unknown until it responds. So even this call fails.
     let forced =
         with_timeout("the change", leader.add_voter_unchecked("dead".into(), "dead:1".into(), None)).await;
     assert!(matches!(forced, Err(ChangeError::NotCaughtUp { .. })), "{forced:?}");
@@ -65,8 +66,8 @@ async fn removed_server_stops_if_configured() {
         let mut cluster = Cluster::bootstrapped(&["a", "b", "c"], config).await;
         let removed = cluster.leader().await.id;
         let raft = cluster.leader().await.raft.clone();
-        // A leader becomes ready before all of its followers have responded.
-        let gone = async {
+        // A leader becomes ready before its followers have responded, and returns `VotersUnheard` until they do.
+        let removal = async {
             loop {
                 match raft.remove_server(removed.into(), None).await {
                     Err(ChangeError::VotersUnheard) => tokio::time::sleep(Duration::from_millis(5)).await,
@@ -74,7 +75,7 @@ async fn removed_server_stops_if_configured() {
                 }
             }
         };
-        with_timeout("the removal", gone).await.unwrap();
+        with_timeout("the removal", removal).await.unwrap();
         cluster.servers.retain(|server| server.id != removed);
         cluster.leader().await.raft.propose("x").await.expect("the remaining servers should commit");
         if shutdown_on_remove {

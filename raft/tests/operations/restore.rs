@@ -8,7 +8,9 @@ use std::time::Duration;
 use raft::core::SnapshotMeta;
 use raft::storage::{MemoryLog, MemorySnapshots, SnapshotStore};
 use raft::testing::{Faults, Operation};
-use raft::{Config, EntryId, Executor, LogIndex, Operation as Executed, ProposeError, Raft, RestoreError};
+use raft::{
+    Config, EntryId, Executor, LogIndex, Operation as ExecutorOperation, ProposeError, Raft, RestoreError,
+};
 
 use super::{follower, propose_until_accepted, start_on};
 use crate::support::{Cluster, Gate, Journal, RaftExt as _, Stores, TIMEOUT, start_single, with_timeout};
@@ -26,8 +28,8 @@ async fn external_snapshot_is_restored_on_every_server() {
     for n in 0..30 {
         origin.servers[0].raft.propose(format!("old {n}")).await.unwrap();
     }
-    let taken = origin.servers[0].raft.snapshot().await.unwrap();
-    let (meta, state) = origin.servers[0].raft.open_snapshot(taken.last).await.unwrap();
+    let snapshot = origin.servers[0].raft.snapshot().await.unwrap();
+    let (meta, state) = origin.servers[0].raft.open_snapshot(snapshot.last).await.unwrap();
 
     let mut cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let leader = cluster.leader().await;
@@ -112,9 +114,9 @@ async fn stalled_restore_can_be_cancelled() {
         let (raft, state) = (raft.clone(), BlockingReader(reader_gate.clone()));
         tokio::spawn(async move { raft.restore(external_snapshot(index, "x\n").0, state).await })
     };
-    let abandoned = restore(5);
+    let cancelled = restore(5);
     propose_until_overloaded(&raft).await;
-    abandoned.abort();
+    cancelled.abort();
     propose_until_accepted(&raft, "y").await;
     let waiting = restore(9);
     propose_until_overloaded(&raft).await;
@@ -135,9 +137,9 @@ async fn cancelled_restore_stores_nothing() {
     reader_gate.close();
     let (handle, state) =
         (raft.clone(), io::Cursor::new(b"x\n".to_vec()).chain(BlockingReader(reader_gate.clone())));
-    let abandoned = tokio::spawn(async move { handle.restore(external_snapshot(5, "x\n").0, state).await });
+    let cancelled = tokio::spawn(async move { handle.restore(external_snapshot(5, "x\n").0, state).await });
     propose_until_overloaded(&raft).await;
-    abandoned.abort();
+    cancelled.abort();
     propose_until_accepted(&raft, "y").await;
     reader_gate.open();
     raft.shutdown().await;
@@ -154,15 +156,15 @@ async fn cancelled_restore_does_not_remove_retried_snapshot() {
     let executor = {
         let slow = Arc::clone(&slow);
         Executor::tasks(move |operation| match operation {
-            Executed::Store if slow.load(Ordering::SeqCst) => TIMEOUT / 2,
+            ExecutorOperation::Store if slow.load(Ordering::SeqCst) => TIMEOUT / 2,
             _ => Duration::ZERO,
         })
     };
     let (raft, _) = start_simulated(log.clone(), snapshots.clone(), executor).await;
     let (handle, (meta, _)) = (raft.clone(), external_snapshot(1000, "x\n"));
-    let abandoned = tokio::spawn(async move { handle.restore(meta, io::empty()).await });
+    let cancelled = tokio::spawn(async move { handle.restore(meta, io::empty()).await });
     tokio::time::sleep(TIMEOUT / 8).await;
-    cancel_restore(&raft, &abandoned).await;
+    cancel_restore(&raft, &cancelled).await;
     slow.store(false, Ordering::SeqCst);
     let (meta, state) = external_snapshot(1000, "x\n");
     let restored = with_timeout("the restore", raft.restore(meta, state)).await.unwrap();
@@ -180,14 +182,14 @@ async fn cancelled_restore_does_not_remove_retried_snapshot() {
 async fn cancelled_restore_does_not_unblock_writes_during_retry() {
     let store_times = Arc::new(Mutex::new(vec![TIMEOUT / 2, TIMEOUT / 4]));
     let executor = Executor::tasks(move |operation| match operation {
-        Executed::Store => store_times.lock().unwrap().pop().unwrap_or_default(),
+        ExecutorOperation::Store => store_times.lock().unwrap().pop().unwrap_or_default(),
         _ => Duration::ZERO,
     });
     let (raft, _) = start_simulated(MemoryLog::new(), MemorySnapshots::default(), executor).await;
     let (handle, (meta, _)) = (raft.clone(), external_snapshot(1000, "x\n"));
-    let abandoned = tokio::spawn(async move { handle.restore(meta, io::empty()).await });
+    let cancelled = tokio::spawn(async move { handle.restore(meta, io::empty()).await });
     tokio::time::sleep(TIMEOUT / 8).await;
-    cancel_restore(&raft, &abandoned).await;
+    cancel_restore(&raft, &cancelled).await;
     let (next, (meta, state)) = (raft.clone(), external_snapshot(1000, "x\n"));
     let restored = tokio::spawn(async move { next.restore(meta, state).await });
     // Lets the first attempt finish.

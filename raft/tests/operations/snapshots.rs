@@ -28,8 +28,8 @@ async fn open_snapshot_survives_newer_snapshots() {
     );
     raft.propose("three").await.unwrap();
     raft.snapshot().await.unwrap();
-    let gone = raft.open_snapshot(first.last).await.err();
-    assert!(matches!(gone, Some(StorageError::NoSnapshot { last }) if last == first.last), "{gone:?}");
+    let error = raft.open_snapshot(first.last).await.err();
+    assert!(matches!(error, Some(StorageError::NoSnapshot { last }) if last == first.last), "{error:?}");
 }
 
 /// The server crashed after storing a leader's snapshot, but before resetting its log. No leader is left to resend it.

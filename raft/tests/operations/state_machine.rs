@@ -157,7 +157,7 @@ async fn commands_apply_during_snapshot_write() {
     assert_eq!(machine.journal.commands().len(), 21);
 }
 
-/// The style of the MIT labs: the application reads from a channel and keeps its own state.
+/// The application reads committed commands from a channel and keeps its own state, as with `applyCh` in MIT 6.824.
 #[tokio::test]
 async fn apply_stream_delivers_commands_and_snapshots() {
     let network = MemoryNetwork::new();

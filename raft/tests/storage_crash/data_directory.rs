@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use raft::core::SnapshotMeta;
 use raft::storage::{DataDirectory, LogOptions, LogStore, SnapshotStore, StorageError};
-use raft::testing::{Always, Kept, LostPages, MemoryFileSystem};
+use raft::testing::{LostPages, MemoryFileSystem};
 use raft::{Configuration, EntryId, LogIndex, Term};
 
 use super::crash_outcomes;
-use crate::support::storage::{append, vote};
+use crate::support::storage::{LOSE_UNSYNCED, append, vote};
 
 #[test]
 fn crash_during_directory_creation_is_recoverable() {
@@ -44,7 +44,6 @@ fn crash_during_directory_creation_is_recoverable() {
 
 #[test]
 fn failed_sync_during_directory_creation_is_recoverable() {
-    let lose_unsynced = Always { kept: Kept::NOTHING, names: false };
     let initialize = |fs: &MemoryFileSystem| -> Result<raft::storage::Recovered, StorageError> {
         let mut directory = DataDirectory::open_on(Arc::new(fs.clone()), "srv/data")?;
         directory.bind_id(&"a".into())?;
@@ -63,13 +62,13 @@ fn failed_sync_during_directory_creation_is_recoverable() {
                 break;
             }
             if power_failure {
-                fs.crash(&mut lose_unsynced.clone());
+                fs.crash(&mut LOSE_UNSYNCED.clone());
             } else {
                 fs.kill();
             }
             let found =
                 initialize(&fs).unwrap_or_else(|error| panic!("sync {failed}, {power_failure}: {error}"));
-            fs.crash(&mut lose_unsynced.clone());
+            fs.crash(&mut LOSE_UNSYNCED.clone());
             let again =
                 initialize(&fs).unwrap_or_else(|error| panic!("sync {failed}, {power_failure}: {error}"));
             assert_eq!(again.hard_state.term, found.hard_state.term.next(), "sync {failed}, {power_failure}");
@@ -83,7 +82,6 @@ fn failed_sync_during_directory_creation_is_recoverable() {
 /// directory sync, the next start relies on the page cache, and then power fails.
 #[test]
 fn recovered_state_survives_next_power_failure() {
-    let lose_unsynced = Always { kept: Kept::NOTHING, names: false };
     for operations in 0..70 {
         let fs = MemoryFileSystem::new();
         let open = || DataDirectory::open_on(Arc::new(fs.clone()), "srv/data");
@@ -119,7 +117,7 @@ fn recovered_state_survives_next_power_failure() {
         log.write(std::slice::from_ref(&next)).unwrap();
         found.entries.extend(next.entries);
         drop((log, snapshots));
-        fs.crash(&mut lose_unsynced.clone());
+        fs.crash(&mut LOSE_UNSYNCED.clone());
         let (_, snapshots, again) = stores().expect("the stores should open after a power failure");
         assert_eq!(again, found, "{operations} operations");
         assert_eq!(snapshots.latest().unwrap(), newest, "{operations} operations");

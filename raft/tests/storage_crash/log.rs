@@ -1,10 +1,12 @@
 //! The file log under crashes, failed syncs and a full disk.
+//!
+//! Test name prefixes such as `d11_` are ids in `tests/simulation/catalogue.md`.
 
 use raft::storage::{LogOptions, LogStore};
-use raft::testing::{Always, Kept, LostPages, MemoryFileSystem, Torn};
+use raft::testing::{LostPages, MemoryFileSystem, Torn};
 
 use super::{CrashOutcome, crash_outcomes};
-use crate::support::storage::{append, disk, layouts, log_on, log_with, script, states};
+use crate::support::storage::{LOSE_UNSYNCED, append, disk, layouts, log_on, log_with, script, states};
 
 /// Runs the script on a disk that stops after `operations`. Returns the number of acknowledged calls, and whether the
 /// script finished.
@@ -43,14 +45,14 @@ fn crash_keeps_writes_atomic_and_acknowledged_entries() {
                 assert!(candidates.contains(&found), "{}: {acknowledged} acknowledged, {found:?}", context());
 
                 // Recovered data must be durable, even if the call that wrote it never returned.
-                fs.crash(&mut Always { kept: Kept::NOTHING, names: false });
+                fs.crash(&mut LOSE_UNSYNCED.clone());
                 let mut log = log_with(&fs, options);
                 assert_eq!(log.recover().unwrap(), found, "{}", context());
 
                 // The log accepts new writes.
                 let last = found.entries.last().map_or(found.base.index, |entry| entry.id.index).0;
                 log.write(&[append(9, last + 1..=last + 1, 5)]).expect("the store should be usable");
-                fs.crash(&mut Always { kept: Kept::NOTHING, names: false });
+                fs.crash(&mut LOSE_UNSYNCED.clone());
                 let again = log_with(&fs, options).recover().unwrap();
                 assert_eq!(again.entries.len(), found.entries.len() + 1, "{}", context());
             }
@@ -67,7 +69,6 @@ fn crash_keeps_writes_atomic_and_acknowledged_entries() {
 fn failed_sync_poisons_log_without_losing_acknowledged_entries() {
     let calls = script();
     let states = states(&calls);
-    let lose_unsynced = Always { kept: Kept::NOTHING, names: false };
     for (options, pages) in layouts()
         .into_iter()
         .flat_map(|options| [LostPages::Kept, LostPages::Lost].map(|pages| (options, pages)))
@@ -81,9 +82,9 @@ fn failed_sync_poisons_log_without_losing_acknowledged_entries() {
             fs.fail_syncs_after(failed, 1, pages);
             let acknowledged = calls.iter().take_while(|call| log.write(call).is_ok()).count();
             if acknowledged == calls.len() {
-                // Either no sync was left to fail, or it belonged to a spare segment that is not needed yet.
+                // Either no sync was left to fail, or it belonged to a preallocated segment that is not needed yet.
                 drop(log);
-                fs.crash(&mut lose_unsynced.clone());
+                fs.crash(&mut LOSE_UNSYNCED.clone());
                 assert_eq!(log_with(&fs, options).recover().unwrap(), states[calls.len()], "{}", context());
                 (failed, clean_runs) = (failed + 1, clean_runs + 1);
                 if clean_runs == 3 {
@@ -105,7 +106,7 @@ fn failed_sync_poisons_log_without_losing_acknowledged_entries() {
             let last = found.entries.last().map_or(found.base.index, |entry| entry.id.index).0;
             let next = append(9, last + 1..=last + 1, 300);
             for step in 0..2 {
-                fs.crash(&mut lose_unsynced.clone());
+                fs.crash(&mut LOSE_UNSYNCED.clone());
                 let mut log = log_with(&fs, options);
                 let again = log.recover().unwrap_or_else(|error| panic!("{}: {error}", context()));
                 let mut expected = found.clone();
@@ -148,6 +149,7 @@ fn d11_write_to_full_disk_is_atomic_and_retryable() {
                     log.write(call).expect_err("the disk should be full");
                 }
                 drop(log);
+                // All unsynced directory entries survive.
                 let names = u32::MAX;
                 fs.crash(&mut CrashOutcome {
                     sixteenths,

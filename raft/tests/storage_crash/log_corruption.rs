@@ -1,4 +1,6 @@
-//! Recovery tells a damaged log from an interrupted write (catalogue D07).
+//! Recovery distinguishes a damaged log from an interrupted write.
+//!
+//! Test name prefixes such as `d07_` are ids in `tests/simulation/catalogue.md`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,7 +19,7 @@ fn contents(fs: &MemoryFileSystem) -> BTreeMap<String, Vec<u8>> {
         .collect()
 }
 
-/// Catalogue D07 (b) to (e): one flipped bit anywhere in a log that was synced.
+/// Flips one bit in each byte of a synced log in turn.
 #[test]
 fn d07_every_bit_flip_in_acknowledged_log_is_reported() {
     let fs = disk();
@@ -40,7 +42,7 @@ fn d07_every_bit_flip_in_acknowledged_log_is_reported() {
         for offset in 0..bytes.len() {
             fs.flip(&path, offset as u64, 1 << (offset % 8));
             let damaged = contents(&fs);
-            // The marker after the last frame was never synced and holds no data.
+            // The sync marker (an empty frame) after the last write was never synced and holds no data.
             if name == last && offset >= bytes.len() - 40 {
                 assert_eq!(
                     log_on(&fs, 400).recover().expect("damage to the marker should be harmless"),
@@ -103,7 +105,7 @@ fn damage_to_write_filling_segment_is_reported() {
     assert!(matches!(found, Err(StorageError::Corrupt { .. })), "{found:?}");
 }
 
-/// Catalogue D07 (a): only a record that was never acknowledged may be truncated silently.
+/// Only a record that was never acknowledged may be truncated silently.
 #[test]
 fn d07_damaged_unsynced_record_is_truncated() {
     let fs = disk();

@@ -1,4 +1,6 @@
-//! Crashes after every disk operation, with every choice of which data survives (catalogue D01, D05, D08, D09, D16).
+//! Crashes after every disk operation, with every choice of which data survives.
+//!
+//! Covers D01, D05, D08, D09 and D16 of `tests/simulation/catalogue.md`.
 
 mod data_directory;
 mod log;
@@ -16,9 +18,11 @@ struct CrashOutcome {
     /// How many sixteenths of the unsynced bytes are kept. `extra` adds single bytes to that.
     sixteenths: u64,
     extra: u64,
+    /// What the rest of a partly written sector contains.
     torn: Torn,
+    /// Whether the first sector of the surviving data is lost, as if later ones had been written first.
     hole: bool,
-    /// Bit n decides whether the nth unsynced name is kept.
+    /// Bit n decides whether the nth unsynced directory entry survives.
     names: u32,
     names_decided: u32,
 }

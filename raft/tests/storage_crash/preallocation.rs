@@ -1,11 +1,13 @@
 //! Preallocated log segments under damage, crashes and a full disk.
+//!
+//! The spare is the next segment, filled with zeros in advance. The marker is the empty frame that follows each sync.
 
 use std::path::{Path, PathBuf};
 
 use raft::storage::{FileSystem, LogOptions, LogStore, StorageError};
-use raft::testing::{Always, Kept, MemoryFileSystem};
+use raft::testing::MemoryFileSystem;
 
-use crate::support::storage::{DIRECTORY, append, disk, log_with};
+use crate::support::storage::{DIRECTORY, LOSE_UNSYNCED, append, disk, log_with};
 
 /// A log whose last segment is preallocated and holds one acknowledged call.
 fn preallocated_segment() -> (MemoryFileSystem, LogOptions, PathBuf) {
@@ -78,7 +80,7 @@ fn full_disk_reclaims_spare_segment() {
             .is_full()
     );
     log.write(&[large]).expect("deleting the spare segment should free enough space");
-    fs.crash(&mut Always { kept: Kept::NOTHING, names: false });
+    fs.crash(&mut LOSE_UNSYNCED.clone());
     assert_eq!(log_with(&fs, options).recover().unwrap().entries.len(), 5);
 }
 
@@ -93,7 +95,7 @@ fn segment_closed_on_full_disk_survives_power_failure() {
         fs.set_capacity(Some(fs.used()));
         let written =
             (5..=6).take_while(|index| log.write(&[append(1, *index..=*index, size)]).is_ok()).count();
-        fs.crash(&mut Always { kept: Kept::NOTHING, names: false });
+        fs.crash(&mut LOSE_UNSYNCED.clone());
         fs.set_capacity(None);
         let recovered = log_with(&fs, options).recover().unwrap_or_else(|error| panic!("{size}: {error}"));
         assert_eq!(recovered.entries.len(), 4 + written, "{size}");

@@ -1,4 +1,6 @@
 //! File snapshots, complete and partial, under crashes, damage and a full disk.
+//!
+//! Test name prefixes such as `d05_` are ids in `tests/simulation/catalogue.md`.
 
 use std::io::{Read, Write as _};
 use std::path::Path;
@@ -10,7 +12,7 @@ use raft::testing::{Always, Kept, LostPages, MemoryFileSystem};
 use raft::{Configuration, EntryId, LogIndex, Server};
 
 use super::crash_outcomes;
-use crate::support::storage::{DIRECTORY, disk};
+use crate::support::storage::{DIRECTORY, LOSE_UNSYNCED, disk};
 
 fn meta(term: u64, index: u64) -> SnapshotMeta {
     SnapshotMeta {
@@ -56,6 +58,7 @@ fn large_snapshot_is_synced_incrementally() {
         sink.write_all(&[1; 64 << 10]).unwrap();
     }
     let crashed = fs.image();
+    // Only synced file contents survive, but all directory entries do.
     crashed.crash(&mut Always { kept: Kept::NOTHING, names: true });
     let state = Path::new(DIRECTORY).join("2-5-1795176681949.tmp/state.bin");
     assert!(crashed.content(&state).unwrap().len() >= 3 << 20);
@@ -108,8 +111,8 @@ fn offered(index: u64) -> (SnapshotMeta, u64) {
 /// Receives `range`, which must start at the store's resume offset, and leaves the snapshot unfinished.
 fn receive(snapshots: &FileSnapshots, index: u64, range: std::ops::Range<usize>) -> Result<(), StorageError> {
     let (meta, checksum) = offered(index);
-    let (mut sink, held) = snapshots.resume(&meta, checksum)?;
-    assert_eq!(held, range.start as u64);
+    let (mut sink, offset) = snapshots.resume(&meta, checksum)?;
+    assert_eq!(offset, range.start as u64);
     for part in state(index)[range].chunks(50) {
         sink.write_all(part).map_err(|error| StorageError::io("write", "snapshot", error))?;
     }
@@ -119,11 +122,11 @@ fn receive(snapshots: &FileSnapshots, index: u64, range: std::ops::Range<usize>)
 /// Receives the remainder, and returns the offset at which it resumed.
 fn receive_rest(snapshots: &FileSnapshots, index: u64) -> u64 {
     let (meta, checksum) = offered(index);
-    let (mut sink, held) = snapshots.resume(&meta, checksum).expect("the store should be usable");
-    sink.write_all(&state(index)[usize::try_from(held).unwrap()..]).unwrap();
+    let (mut sink, offset) = snapshots.resume(&meta, checksum).expect("the store should be usable");
+    sink.write_all(&state(index)[usize::try_from(offset).unwrap()..]).unwrap();
     sink.finish().expect("the final checksum should match");
     assert_eq!(load(snapshots), Some((index, state(index))));
-    held
+    offset
 }
 
 fn partial_snapshots(fs: &MemoryFileSystem) -> Vec<String> {
@@ -149,17 +152,17 @@ fn crash_leaves_valid_partial_snapshot_or_none() {
             fs.crash(&mut { outcome });
             let snapshots = snapshots_on(&fs).unwrap();
             assert!(partial_snapshots(&fs).len() <= 1, "{:?} {outcome:?}", partial_snapshots(&fs));
-            let held = receive_rest(&snapshots, 3);
-            assert!(held <= 440, "{held} {outcome:?}");
+            let offset = receive_rest(&snapshots, 3);
+            assert!(offset <= 440, "{offset} {outcome:?}");
             // The last chunk becomes durable after the call returns, which takes a few more operations.
             if completed && operations > 100 {
                 assert_eq!(
-                    held, 440,
+                    offset, 440,
                     "the bytes received before the disconnect should be durable: {outcome:?}"
                 );
             }
             assert_eq!(partial_snapshots(&fs), [""; 0], "{outcome:?}");
-            fs.crash(&mut Always { kept: Kept::NOTHING, names: false });
+            fs.crash(&mut LOSE_UNSYNCED.clone());
             assert_eq!(load(&snapshots_on(&fs).unwrap()), Some((3, state(3))), "{outcome:?}");
         }
         if completed && operations > 101 {
@@ -180,8 +183,13 @@ fn mismatched_or_outdated_partial_snapshot_is_discarded() {
         (SnapshotMeta { size: 701, ..meta.clone() }, checksum),
         (SnapshotMeta { last: EntryId::new(2, 4), ..meta }, checksum),
     ] {
-        let (mut sink, held) = snapshots.resume(&other, other_checksum).expect("the store should be usable");
-        assert_eq!((held, partial_snapshots(&fs).len()), (0, 1), "expected a single empty partial snapshot");
+        let (mut sink, offset) =
+            snapshots.resume(&other, other_checksum).expect("the store should be usable");
+        assert_eq!(
+            (offset, partial_snapshots(&fs).len()),
+            (0, 1),
+            "expected a single empty partial snapshot"
+        );
         sink.write_all(&[7; 10]).unwrap();
         assert!(snapshots.resume(&other, other_checksum).is_err(), "a concurrent resume should fail");
     }
@@ -204,6 +212,7 @@ fn damaged_partial_snapshot_is_received_again() {
         receive(&snapshots_on(&fs).unwrap(), 3, 0..500).unwrap();
         fs
     };
+    // `held` is the progress file, which records how many bytes are durable.
     for damaged in ["state.bin", "held"] {
         let fs = disk_with_prefix();
         fs.flip(&part(&fs).join(damaged), 1, 1);
@@ -213,8 +222,8 @@ fn damaged_partial_snapshot_is_received_again() {
     let fs = disk_with_prefix();
     let snapshots = snapshots_on(&fs).unwrap();
     let (meta, checksum) = offered(3);
-    let (mut sink, held) = snapshots.resume(&meta, checksum).expect("the store should be usable");
-    sink.write_all(&vec![9; 700 - usize::try_from(held).unwrap()]).unwrap();
+    let (mut sink, offset) = snapshots.resume(&meta, checksum).expect("the store should be usable");
+    sink.write_all(&vec![9; 700 - usize::try_from(offset).unwrap()]).unwrap();
     let refused = sink.finish().expect_err("the checksum should not match").to_string();
     assert!(refused.contains("checksum"), "{refused}");
     assert_eq!((load(&snapshots), partial_snapshots(&fs)), (None, Vec::new()));
@@ -233,7 +242,6 @@ fn damaged_partial_snapshot_is_received_again() {
 /// Fails every sync in turn: of the state, the metadata, either directory, and the removal of older snapshots.
 #[test]
 fn failed_sync_leaves_complete_snapshot() {
-    let lose_unsynced = Always { kept: Kept::NOTHING, names: false };
     let mut failed = 0;
     for skip in 0..12 {
         for pages in [LostPages::Kept, LostPages::Lost] {
@@ -249,7 +257,7 @@ fn failed_sync_leaves_complete_snapshot() {
                 assert_eq!(load(&snapshots), Some((newest, state(newest))), "{}", context());
                 drop(snapshots);
                 if power_failure {
-                    fs.crash(&mut lose_unsynced.clone());
+                    fs.crash(&mut LOSE_UNSYNCED.clone());
                 } else {
                     fs.kill();
                 }
@@ -258,7 +266,7 @@ fn failed_sync_leaves_complete_snapshot() {
                 // A snapshot whose save failed may reappear if its name had already become durable.
                 assert!(found == Some(newest) || found == Some(3), "{}: {found:?}", context());
                 save(&snapshots, 4).unwrap();
-                fs.crash(&mut lose_unsynced.clone());
+                fs.crash(&mut LOSE_UNSYNCED.clone());
                 let snapshots = snapshots_on(&fs).unwrap();
                 assert_eq!(load(&snapshots), Some((4, state(4))), "{}", context());
             }
@@ -297,7 +305,6 @@ fn damaged_snapshot_is_skipped() {
 /// After a save fails past its rename, the leftover may have been deleted only in the page cache.
 #[test]
 fn removal_is_durable_even_if_already_unlinked() {
-    let lose_unsynced = Always { kept: Kept::NOTHING, names: false };
     let fs = disk();
     let snapshots = snapshots_on(&fs).unwrap();
     save(&snapshots, 1).unwrap();
@@ -305,16 +312,15 @@ fn removal_is_durable_even_if_already_unlinked() {
     let names = fs.list(Path::new(DIRECTORY)).unwrap();
     fs.remove_dir_all(&Path::new(DIRECTORY).join(&names[0])).unwrap();
     snapshots.remove(last).unwrap();
-    fs.crash(&mut lose_unsynced.clone());
+    fs.crash(&mut LOSE_UNSYNCED.clone());
     assert_eq!(snapshots_on(&fs).unwrap().latest().unwrap(), None);
 }
 
 #[test]
 fn snapshot_in_new_directory_survives_power_failure() {
-    let lose_unsynced = Always { kept: Kept::NOTHING, names: false };
     let fs = MemoryFileSystem::new();
     let open = || FileSnapshots::open_on(Arc::new(fs.clone()), "srv/raft/snapshots", 2).unwrap();
     save(&open(), 3).unwrap();
-    fs.crash(&mut lose_unsynced.clone());
+    fs.crash(&mut LOSE_UNSYNCED.clone());
     assert_eq!(load(&open()).map(|(index, _)| index), Some(3));
 }

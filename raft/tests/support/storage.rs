@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raft::core::{Entry, EntryKind, HardState, Write, WriteId};
 use raft::storage::{FileLog, FileSystem, LogOptions, LogStore, MemoryLog, Recovered};
-use raft::testing::MemoryFileSystem;
+use raft::testing::{Always, Kept, MemoryFileSystem};
 use raft::{Configuration, EntryId, LogIndex, Server, Term};
 
 pub(crate) fn command(term: u64, index: u64, length: usize) -> Entry {
@@ -58,7 +58,7 @@ pub(crate) fn script() -> Vec<Vec<Write>> {
         vec![compact(3, 6)],
         vec![truncate_and_append(9, 4, 12), compact(3, 8)],
         vec![append(4, 13..=13, 10)],
-        // A snapshot from the leader far ahead of the log, and later one far behind it (catalogue D15).
+        // A snapshot from the leader far ahead of the log, and later one far behind it.
         vec![reset(5, 1000), append(5, 1001..=1003, 100)],
         vec![append(5, 1004..=1030, 25), compact(5, 1020)],
         vec![compact(5, 1030)],
@@ -83,14 +83,17 @@ pub(crate) fn states(calls: &[Vec<Write>]) -> Vec<Recovered> {
     states
 }
 
+/// A crash that loses all unsynced file contents and directory entries.
+pub(crate) const LOSE_UNSYNCED: Always = Always { kept: Kept::NOTHING, names: false };
+
 pub(crate) const DIRECTORY: &str = "log";
 
-/// An empty directory on a new disk.
+/// A new simulated disk with an empty, durable log directory.
 pub(crate) fn disk() -> MemoryFileSystem {
     let fs = MemoryFileSystem::new();
     fs.create_dir(Path::new(DIRECTORY)).unwrap();
-    // A crash that keeps all names makes the directory durable before the test begins.
-    fs.crash(&mut raft::testing::Always { kept: raft::testing::Kept::NOTHING, names: true });
+    // Makes the directory durable by simulating a crash in which all directory entries (`names`) survive.
+    fs.crash(&mut Always { kept: Kept::NOTHING, names: true });
     fs
 }
 

@@ -20,7 +20,7 @@ async fn layer(files: &CertFiles) -> TlsLayer {
 }
 
 /// A server whose certificate has its id.
-async fn authentic_endpoint(ca: &TestCa, id: &str) -> Endpoint {
+async fn endpoint_with_id(ca: &TestCa, id: &str) -> Endpoint {
     Endpoint::over(id, layer(&ca.issue(&[NAME, id])).await)
 }
 
@@ -41,16 +41,16 @@ fn requests() -> Vec<Request> {
 #[tokio::test]
 async fn certificate_cannot_impersonate_another_server() {
     let ca = TestCa::new();
-    let mut a = authentic_endpoint(&ca, "a").await;
-    let mut forger = Endpoint::over("b", layer(&ca.issue(&[NAME, "c"])).await);
+    let mut a = endpoint_with_id(&ca, "a").await;
+    let mut impersonator = Endpoint::over("b", layer(&ca.issue(&[NAME, "c"])).await);
     let assert_refused = |error: SendError| {
         let text = error.to_string();
         assert!(matches!(error, SendError::Refused(_)), "{text}");
         assert!(text.contains("claims to be b but is authenticated as raft.example, c"), "{text}");
     };
     for (number, request) in (100..).zip(requests()) {
-        forger.transport.send(&a.peer, Sequence(number), request, ExpectedPeer::default());
-        assert_refused(forger.expect_failure(Sequence(number)).await);
+        impersonator.transport.send(&a.peer, Sequence(number), request, ExpectedPeer::default());
+        assert_refused(impersonator.expect_failure(Sequence(number)).await);
     }
     let state = vec![7; 100_000];
     let meta = SnapshotMeta {
@@ -62,12 +62,19 @@ async fn certificate_cannot_impersonate_another_server() {
     for (number, checksum) in [(200, None), (201, Some(7))] {
         let request = Request::InstallSnapshot { term: Term(3), meta: meta.clone() };
         let (sequence, state) = (Sequence(number), Box::new(io::Cursor::new(state.clone())));
-        forger.transport.send_snapshot(&a.peer, sequence, request, ExpectedPeer::default(), state, checksum);
-        assert_refused(forger.expect_failure(sequence).await);
+        impersonator.transport.send_snapshot(
+            &a.peer,
+            sequence,
+            request,
+            ExpectedPeer::default(),
+            state,
+            checksum,
+        );
+        assert_refused(impersonator.expect_failure(sequence).await);
     }
     assert!(a.inbox.try_recv().is_err(), "a rejected request reached the server");
 
-    let mut b = authentic_endpoint(&ca, "b").await;
+    let mut b = endpoint_with_id(&ca, "b").await;
     round_trip(&mut b, &mut a).await;
     b.transfer_snapshot(&mut a, &state).await;
 }
@@ -75,7 +82,7 @@ async fn certificate_cannot_impersonate_another_server() {
 #[tokio::test]
 async fn dialled_server_must_have_expected_id() {
     let ca = TestCa::new();
-    let mut a = authentic_endpoint(&ca, "a").await;
+    let mut a = endpoint_with_id(&ca, "a").await;
     // It claims to be b, but has the certificate of c.
     let mut impostor = Endpoint::over("b", layer(&ca.issue(&[NAME, "c"])).await);
     let error = a.send_expecting_failure(&impostor.peer).await;
@@ -88,7 +95,7 @@ async fn dialled_server_must_have_expected_id() {
 #[tokio::test]
 async fn server_keeps_id_at_new_address() {
     let ca = TestCa::new();
-    let mut a = authentic_endpoint(&ca, "a").await;
+    let mut a = endpoint_with_id(&ca, "a").await;
     // An id that is not a valid DNS name.
     let id = "10.0.0.1:8300";
     let files = ca.issue_uri(&[NAME], &format!("raft:{id}"));
@@ -107,13 +114,13 @@ async fn server_keeps_id_at_new_address() {
 #[tokio::test]
 async fn id_check_applies_to_peers_without_it() {
     let ca = TestCa::new();
-    let mut a = authentic_endpoint(&ca, "a").await;
+    let mut a = endpoint_with_id(&ca, "a").await;
     let name = ServerName::try_from(NAME).unwrap();
     let without_id_check = async |files: CertFiles| files.layer("127.0.0.1:0").await.with_name(name.clone());
     let mut b = Endpoint::over("b", without_id_check(ca.issue(&[NAME, "b"])).await);
     round_trip(&mut b, &mut a).await;
     round_trip(&mut a, &mut b).await;
-    let mut nameless = Endpoint::over("c", without_id_check(ca.issue(&[NAME])).await);
-    assert!(matches!(nameless.send_expecting_failure(&a.peer).await, SendError::Refused(_)));
-    assert!(matches!(a.send_expecting_failure(&nameless.peer).await, SendError::Unreachable { .. }));
+    let mut without_id = Endpoint::over("c", without_id_check(ca.issue(&[NAME])).await);
+    assert!(matches!(without_id.send_expecting_failure(&a.peer).await, SendError::Refused(_)));
+    assert!(matches!(a.send_expecting_failure(&without_id.peer).await, SendError::Unreachable { .. }));
 }

@@ -29,8 +29,8 @@ async fn certificate_must_match_dialled_host() {
     round_trip(&mut client, &mut server).await;
     client.transfer_snapshot(&mut server, &vec![7; 1 << 20]).await;
     // Uses another id, because an existing connection to the same id would be closed first.
-    let nameless = Peer { id: "nameless".into(), address: "no name:1".into() };
-    assert_dial_fails(&mut client, &nameless, "not a valid TLS server name").await;
+    let invalid_name = Peer { id: "nameless".into(), address: "no name:1".into() };
+    assert_dial_fails(&mut client, &invalid_name, "not a valid TLS server name").await;
 }
 
 #[tokio::test]

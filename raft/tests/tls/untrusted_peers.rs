@@ -76,7 +76,7 @@ async fn expired_certificate_is_rejected() {
 #[tokio::test]
 async fn revoked_certificate_is_rejected_with_crl() {
     let ca = TestCa::new();
-    let (stolen, list) = ca.issue_revoked(&["127.0.0.1"]);
+    let (revoked_files, list) = ca.issue_revoked(&["127.0.0.1"]);
     let files = ca.issue(&["127.0.0.1"]);
     let provider = raft::transport::tls::crypto_provider();
     let verifier = WebPkiClientVerifier::builder_with_provider(files.roots().into(), Arc::clone(&provider));
@@ -89,8 +89,8 @@ async fn revoked_certificate_is_rejected_with_crl() {
     let layer = TlsLayer::new(tcp, config.into(), files.load().client);
     let server = TcpTransport::over(layer, TcpOptions::default()).unwrap();
     let mut server = Endpoint::start("server", server);
-    let mut thief = Endpoint::start("thief", stolen.transport(TcpOptions::default()).await);
-    let reason = thief.send_expecting_failure(&server.peer).await.to_string();
+    let mut revoked_client = Endpoint::start("thief", revoked_files.transport(TcpOptions::default()).await);
+    let reason = revoked_client.send_expecting_failure(&server.peer).await.to_string();
     assert!(reason.contains("CertificateRevoked"), "unexpected error: {reason}");
     assert!(server.inbox.try_recv().is_err(), "a rejected request reached the server");
     let mut peer = Endpoint::start("peer", files.transport(TcpOptions::default()).await);
