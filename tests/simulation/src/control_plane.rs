@@ -1,5 +1,13 @@
-//! The simulated control plane: the pure rounds of [`autopilot::core`] on the current leader, an application whose
-//! gossip can be late, incomplete or wrong, and machines that join, leave and are lost.
+//! The simulated control plane: [`autopilot::core`] on the current leader, an application whose gossip can be late,
+//! incomplete or wrong, and machines that join, leave and are lost.
+//!
+//! * A *round* is one iteration of autopilot's control loop. It yields a state and at most one *step*: a membership
+//!   change or a leadership transfer.
+//! * A *probe* is a no-op entry that shows which servers can persist.
+//! * The *ledger* is autopilot's state that survives a failover, including operator overrides.
+//! * A *witness* is a server that is asked to confirm another's failure.
+//! * A process's *generation* is a number that each restart raises.
+//! * The `reference()` settings are those of hashicorp/raft-autopilot.
 //!
 //! Events take the place of the tokio driver's tasks and deadlines. This module defines the state and the events;
 //! [`crate::world`] handles them.

@@ -1,4 +1,5 @@
-//! Tracks which regions of the fault catalogue a run enters. A passing run says nothing about regions that it missed.
+//! Tracks which regions of the fault catalogue (`tests/simulation/catalogue.md`) a run enters. A passing run says
+//! nothing about regions that it missed.
 //!
 //! A region is the situation in which a catalogued fault can occur, not the defect itself. [`Regions`] observes every
 //! core step, crash and start; [`regions`] defines the conditions.

@@ -2,8 +2,8 @@
 //!
 //! [`Disk`] models what must be durable, and the invariants are checked against it. The real stores ([`files`]) run
 //! underneath. They are read back at every start and must match the model, with or without the whole interrupted batch.
-//! Without the stores the model itself acts as the disk, which is faster and lets planted defects alter what a restart
-//! recovers.
+//! Without the stores the model itself acts as the disk, which is faster and lets planted defects (deliberate bugs for
+//! mutation testing) alter what a restart recovers.
 
 pub mod files;
 
@@ -124,7 +124,7 @@ pub struct Disk {
     pub log: LogImage,
     /// Durable snapshots, oldest first.
     pub snapshots: Vec<Snapshot>,
-    /// The snapshot that represents a checkpoint.
+    /// The snapshot that represents a checkpoint: the position of a state machine that is itself durable.
     pub checkpoint: Option<EntryId>,
     /// Pending writes, which a crash may lose.
     pub queue: VecDeque<Write>,

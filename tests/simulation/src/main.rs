@@ -1,4 +1,5 @@
-//! The simulator's command line: `swarm`, `replay`, `mutants`, `explore`.
+//! The simulator's command line: `swarm` runs many seeds, `replay` traces one, `mutants` runs mutation tests with
+//! planted defects (deliberate bugs), and `explore` model-checks the specification.
 #![allow(clippy::disallowed_methods, reason = "the wall clock only measures the simulator's speed")]
 
 mod explore;

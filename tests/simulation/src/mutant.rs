@@ -1,4 +1,5 @@
-//! Planted defects, which show that the checkers can fail.
+//! Planted defects: deliberate bugs for mutation testing, which show that the checkers can fail. Ids in parentheses
+//! refer to `tests/simulation/catalogue.md` and to the invariants in `tests/simulation/README.md`.
 //!
 //! Most variants break a guarantee that the core gets from its environment, as a faulty driver, disk or network would.
 //! [`Mutant::Core`], [`Mutant::Autopilot`] and [`Mutant::Policy`] refer to [`crate::defects`], which exist only in the

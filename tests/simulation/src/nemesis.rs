@@ -1,5 +1,6 @@
-//! Injects random faults: crashes, restarts, partitions, pauses, clock faults, bursts of message loss, and disks that
-//! slow down, stall, fail to sync, fill up or corrupt data.
+//! The fault injector (a nemesis, as in Jepsen): crashes, restarts, partitions, pauses, clock faults, bursts of message
+//! loss, and disks that slow down, stall, fail to sync, fill up or corrupt data. Ids in parentheses refer to
+//! `tests/simulation/catalogue.md`.
 
 mod compound_faults;
 

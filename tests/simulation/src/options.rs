@@ -83,7 +83,7 @@ pub struct Options {
     pub skip: Option<std::collections::BTreeSet<u64>>,
     /// If set, the failures of all other checkers are ignored.
     pub only_checker: Option<&'static str>,
-    /// The planted defect.
+    /// The planted defect: a deliberate bug that the checkers should detect.
     pub mutant: Option<Mutant>,
     /// Whether to print every event.
     pub trace: bool,

@@ -1,4 +1,5 @@
-//! Runs cargo on a copy of the repository that contains the planted defects ([`crate::defects`]).
+//! Runs cargo on a copy of the repository that contains the planted defects ([`crate::defects`]): deliberate bugs for
+//! mutation testing.
 //!
 //! The copy is in `target/planted` and is built once for all defects. Unchanged files are not rewritten, which keeps
 //! rebuilds short.

@@ -1,4 +1,5 @@
-//! An operator who runs a cluster for up to hours, with autopilot's default limits and intervals.
+//! A simulated operator who performs routines (tasks such as an upgrade or a resize) on a cluster for up to hours, with
+//! autopilot's default limits and intervals.
 //!
 //! Unlike the [nemesis](crate::nemesis), the operator causes one failure at a time, so the cluster has to stay
 //! available throughout. `observer` advances time and checks the [ground truth](crate::check::truth), `procedures`

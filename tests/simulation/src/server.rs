@@ -97,7 +97,7 @@ pub struct PendingRestore {
 /// The contents of a disk that was lost or rolled back. Its acknowledgements may still count towards a quorum.
 #[derive(Clone, Debug)]
 pub struct LostDisk {
-    /// The disk's incarnation.
+    /// The disk's incarnation: the random number that identifies it.
     pub incarnation: Incarnation,
     /// The durable term.
     pub term: Term,

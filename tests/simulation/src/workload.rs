@@ -532,6 +532,7 @@ impl World {
         }
     }
 
+    // Fails the proposals from this index on with an unknown outcome.
     pub(crate) fn abandon_from(&mut self, node: usize, from: LogIndex) {
         let lost = self.servers[node].pending_proposals.split_off(&from);
         self.abandon_proposals(lost);

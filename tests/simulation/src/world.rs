@@ -1,5 +1,8 @@
 //! One simulation run: the event queue, the virtual clock and the servers. Events are handled one at a time in time
 //! order, and schedule their consequences as new events.
+//!
+//! An event carries its server's generation, a number that each start and crash raises, so that events for an earlier
+//! process are dropped. A mutant is a deliberately planted bug that the checkers should detect.
 
 mod autopilot_driver;
 mod compaction;
@@ -70,7 +73,7 @@ pub struct World {
     pub network: Network,
     /// The checkers.
     pub checks: Checks,
-    /// Which regions of the catalogue were entered.
+    /// The coverage regions entered: situations in which a catalogued fault can occur.
     pub regions: Regions,
     /// Checks the run against the specification.
     pub specification: Trace,

@@ -1,4 +1,4 @@
-//! S10: a server acknowledges only what is durable. S3: the term of a response survives a crash.
+//! Checks that a server acknowledges only what is durable (S10), and that the term of a response survives a crash (S3).
 
 use raft::core::{Request, Response};
 use raft::{EntryId, Term};

@@ -1,9 +1,10 @@
-//! Autopilot's invariants. The checkers record the inputs of each autopilot task, and compute health, probation, grace
-//! periods and failure tolerance independently of the library.
+//! Autopilot's invariants. The checkers record the inputs of each autopilot task (the control loop of one leader in one
+//! term), and compute health, stabilization times, grace periods and failure tolerance independently of the library. A
+//! round is one iteration of that loop, and the ledger is autopilot's state that survives a failover.
 //!
 //! * [`observations`] tracks the health of each member.
 //! * [`decision`] and [`limits`] check every round.
-//! * [`guarantees`] checks operator overrides, budgets, tombstones and stop approvals across failovers.
+//! * [`guarantees`] checks operator overrides, budgets, removal records and stop approvals across failovers.
 //! * [`policies`] checks the built-in policies.
 //! * [`accepted`] checks every change that the engine accepts.
 //! * [`goal`] checks the final state.
@@ -45,9 +46,9 @@ pub struct TaskChecks {
     pub stable_size: Option<usize>,
     /// The flap history of each member.
     pub flaps: BTreeMap<ServerId, Flaps>,
-    /// The end of the suspension of removals and demotions.
+    /// Until when removals and demotions are suspended, because the leader itself may be faulty.
     pub suspended_until: Time,
-    /// This round's witness reports about servers that the application does not report as alive.
+    /// What other servers (witnesses) report in this round about servers that the application does not report as alive.
     pub witness_reports: BTreeMap<ServerId, Vec<WitnessReport>>,
 }
 

@@ -1,5 +1,5 @@
-//! C3: an acknowledged command is never lost, a refused one is never applied, and none is applied twice.
-//! C2: every client request completes.
+//! Checks that an acknowledged command is never lost, a refused one is never applied, and none is applied twice (C3),
+//! and that every client request completes (C2).
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,8 @@ pub enum CommandStatus {
 #[derive(Debug, Default)]
 pub struct Clients {
     statuses: BTreeMap<u64, CommandStatus>,
-    /// The history and the index at which each command was applied.
+    /// The history and the index at which each command was applied. Restoring a backup starts a new history, identified
+    /// by the entry id of its snapshot.
     applied: BTreeMap<u64, (EntryId, LogIndex)>,
 }
 

@@ -1,6 +1,7 @@
-//! M16: a server never stores or serves another cluster's data, and every cluster is bootstrapped with a cluster id.
+//! Checks that a server never stores or serves another cluster's data, and that every cluster is bootstrapped with a
+//! cluster id (M16).
 //!
-//! Liveness (V1 to V7) is checked separately for each cluster.
+//! Liveness is checked separately for each cluster.
 
 use raft::core::{EntryKind, Write};
 use raft::{Configuration, LogIndex};

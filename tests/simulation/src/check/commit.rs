@@ -1,5 +1,5 @@
-//! S8: the committed log only grows, and is the same on all servers. S9: a committed entry is durable on a quorum (of
-//! both sets of voters, if joint), and the last entry that a leader commits is from its own term.
+//! Checks that the committed log only grows, and is the same on all servers (S8). A committed entry is durable on a
+//! quorum (of both sets of voters, if joint), and the last entry that a leader commits is from its own term (S9).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -220,7 +220,7 @@ impl Commit {
                 core.me().id
             ));
         }
-        // Only the incarnation in the configuration counts.
+        // Only the disk whose incarnation (its random identifier) is in the configuration counts.
         let durable = |id: &raft::ServerId| {
             let incarnation = configuration.voter_or_member(id).map(|server| server.incarnation);
             step.servers.iter().any(|server| {

@@ -1,8 +1,8 @@
 //! A leader's contact with a quorum.
 //!
-//! * L8: a leader confirms no read before it has committed an entry of its own term.
-//! * E14: a leader steps down in time if no quorum of voters responds.
-//! * L05: a response proves contact at the time its request was sent, not when it arrives. So a read is confirmed only
+//! * A leader confirms no read before it has committed an entry of its own term (L8).
+//! * A leader steps down in time if no quorum of voters responds (E14).
+//! * A response proves contact at the time its request was sent, not when it arrives (L05). So a read is confirmed only
 //!   by requests sent after the read arrived, and a lease starts when the requests behind it were sent.
 
 use std::collections::BTreeMap;
@@ -18,7 +18,8 @@ use crate::server::{CoreState, SimServer};
 /// Tracks when requests were sent, and which received a response.
 #[derive(Debug, Default)]
 pub struct Contact {
-    /// The receiver and send time of each pending request, by sender, process generation and sequence number.
+    /// The receiver and send time of each pending request, by sender, process generation (raised by each restart) and
+    /// sequence number.
     pending: BTreeMap<(usize, u64, Sequence), (usize, SendTime)>,
     /// For each leader and follower, the send time of the newest request that received a response.
     last_contact: BTreeMap<(usize, usize), SendTime>,
@@ -104,7 +105,7 @@ impl Contact {
         servers: &[SimServer],
         arrived: Time,
     ) -> Verdict {
-        // L8: until it commits in its own term, a leader may not know all that earlier leaders committed.
+        // Until it commits in its own term, a leader may not know all that earlier leaders committed (L8).
         if servers[leader.0].log.term_at(core.commit_index()) != Some(core.term()) {
             let id = &core.me().id;
             return Err(format!("{id} confirms a read before committing an entry of term {}", core.term()));

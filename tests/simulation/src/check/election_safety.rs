@@ -1,4 +1,5 @@
-//! S1: a term has at most one leader. M7: a quorum of voters elected it (of both sets, if joint).
+//! Checks that a term has at most one leader (S1), and that a quorum of voters (of both sets, if joint) elected it
+//! (M7).
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,8 @@
-//! M11: only the incarnation in the candidate's configuration votes for it, and not after losing its data (decision
-//! 13). A bootstrap member that lost its data may vote only in the election that bootstraps the cluster.
+//! Checks votes against incarnations (M11). An incarnation is a random number that identifies a server's disk; the
+//! initial members share a fixed bootstrap value.
+//!
+//! Only the incarnation in the candidate's configuration votes for it, and not after losing its data. A bootstrap
+//! member that lost its data may vote only in the election that bootstraps the cluster.
 
 use std::collections::BTreeMap;
 

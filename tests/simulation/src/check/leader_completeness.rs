@@ -1,4 +1,4 @@
-//! S6: a leader holds every entry that was committed in an earlier term.
+//! Checks that a leader holds every entry that was committed in an earlier term (S6).
 
 use raft::core::Role;
 
@@ -19,6 +19,7 @@ pub fn check_step(step: &Step<'_>, commit: &Commit) -> Verdict {
         }
         // A deposed candidate may still win an old term; it need not hold entries committed in newer terms.
         let Some(last) = commit.before(core.term()) else { continue };
+        // Restoring a backup starts a new history, which supersedes the entries of the previous one.
         let history = server.machine.restored;
         let is_complete = if history == last.history {
             server.log.covers(last.id)

@@ -1,6 +1,7 @@
-//! L4: a server has no lease before it commits in its term, during a leadership transfer, for the rest of a term in
-//! which it sent TimeoutNow, or while its disk is stalled. Nor does a non-leader, a newly started server or one whose
-//! disk has failed. `leases` checks expiry under clock drift, and `reads` that no lease is used after a pause.
+//! Checks the cases in which a leader lease is invalid (L4). A server has no lease before it commits in its term,
+//! during a leadership transfer, for the rest of a term in which it sent TimeoutNow, or while its disk is stalled. Nor
+//! does a non-leader, a newly started server or one whose disk has failed. `leases` checks expiry under clock drift,
+//! and `reads` that no lease is used after a pause.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! L1: in true time, at most one server holds a valid lease. L2: while it does, no other server leads a newer term or
-//! commits new entries. Clocks drift as far as the configuration allows.
+//! Checks that in true time, at most one server holds a valid lease (L1). While it does, no other server leads a newer
+//! term or commits new entries (L2). Clocks drift as far as the configuration allows.
 
 use raft::Time;
 use raft::core::{RaftCore, Role};

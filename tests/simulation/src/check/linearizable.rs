@@ -1,4 +1,4 @@
-//! C1: the clients' history of register reads and writes is linearizable.
+//! Checks that the clients' history of register reads and writes is linearizable (C1).
 //!
 //! The history is recorded during the run and checked at the end by [`crate::linearizable`]. A restore splits it: the
 //! operations on the states before and after are checked separately, the latter starting from the restored values.

@@ -1,5 +1,5 @@
-//! V1, V2, V3, V7: once the faults end, a leader is elected, a new command commits, and all members converge.
-//! V5: the cluster then stays stable. V6: no joint configuration remains.
+//! Checks that once the faults end, a leader is elected (V1), a new command commits (V2), and all members converge (V3,
+//! V7). The cluster then stays stable (V5), and no joint configuration remains (V6).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -44,7 +44,7 @@ const LEADER_CHANGES_MAX: u64 = 1;
 /// How many snapshots one server may be sent in that time.
 const SNAPSHOTS_MAX: u64 = 2;
 
-/// V5: checks that the activity in a hundred fault-free election timeouts is not a livelock.
+/// Checks that the activity in a hundred fault-free election timeouts is not a livelock (V5).
 ///
 /// # Errors
 /// A limit is exceeded.
@@ -58,7 +58,7 @@ pub fn check_stable(term_growth: u64, leaders: u64, snapshots: u64) -> Verdict {
     Ok(())
 }
 
-/// The ready leader with the highest term, if any (V1).
+/// The leader with the highest term among those that are ready (have committed an entry of their term), if any.
 #[must_use]
 pub fn ready_leader(servers: &[SimServer]) -> Option<usize> {
     let cores = servers.iter().enumerate().filter_map(|(node, server)| Some((node, server.core.as_ref()?)));
@@ -66,7 +66,7 @@ pub fn ready_leader(servers: &[SimServer]) -> Option<usize> {
     leaders.max_by_key(|(_, core)| core.term()).map(|(node, _)| node)
 }
 
-/// V3, V7: checks that all members, except the permanently broken ones, hold and have applied the leader's log.
+/// Checks that all members, except the permanently broken ones, hold and have applied the leader's log (V3, V7).
 ///
 /// # Errors
 /// A member is behind or in a different state.

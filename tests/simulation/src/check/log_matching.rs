@@ -1,4 +1,4 @@
-//! S5: entries with the same term and index are identical, and so are all entries before them.
+//! Checks that entries with the same term and index are identical, and so are all entries before them (S5).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! R09, S16: a follower's match index never decreases within a leader's term.
+//! Checks that a follower's match index never decreases within a leader's term (R09, S16), unless the follower has a
+//! new incarnation (the random number that identifies its disk).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,7 +57,7 @@ impl MatchGrows {
                 && term == core.term()
                 && incarnation == view.incarnation
                 && matched.index > view.matched.index
-                // A follower that finds itself on an abandoned restore withdraws its acknowledgements.
+                // A follower withdraws its acknowledgements if it installed a restored backup that never committed.
                 && !(view.matched.index == LogIndex::ZERO && commit.has_undecided())
             {
                 return Err(format!(

@@ -1,10 +1,10 @@
 //! The safety of membership changes.
 //!
-//! * M1: a leader's log has at most one uncommitted configuration, so a joint one is committed before it is left.
-//! * M2: any two quorums of consecutive configurations intersect. A joint configuration leads from its old voters to
-//!   its new ones.
-//! * M3: a leader makes no change before committing an entry of its own term.
-//! * M8: a leader steps down once a configuration without its vote is committed.
+//! * A leader's log has at most one uncommitted configuration, so a joint one is committed before it is left (M1).
+//! * Any two quorums of consecutive configurations intersect. A joint configuration leads from its old voters to its
+//!   new ones (M2).
+//! * A leader makes no change before committing an entry of its own term (M3).
+//! * A leader steps down once a configuration without its vote is committed (M8).
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,6 @@
-//! The invariant checkers, one per file. Their ids are those of `tests/simulation/README.md`: S safety, M membership,
-//! L leases and reads, C clients, V liveness, R resources.
+//! The invariant checkers, one per file. Invariant ids are defined in `tests/simulation/README.md`: S
+//! safety, M membership, L leases and reads, C clients, V liveness, R resources, A autopilot. Ids padded to two digits,
+//! and all that start with E (elections) or D (disks), are items of `tests/simulation/catalogue.md`.
 //!
 //! [`crate::world::World`] reports every event to the checkers, which keep their state for the whole run, across
 //! crashes. A `record_*` method only updates that state; a `check_*` function also returns a [`Verdict`].
@@ -110,35 +111,35 @@ impl<'a> Step<'a> {
 /// The checkers that keep state.
 #[derive(Debug, Default)]
 pub struct Checks {
-    /// S1.
+    /// A term has at most one leader.
     pub election_safety: election_safety::ElectionSafety,
-    /// S2.
+    /// A server votes once per term.
     pub one_vote: one_vote::OneVote,
-    /// M11.
+    /// A server that lost its disk does not vote under its old identity.
     pub incarnation: incarnation::Incarnations,
-    /// S5.
+    /// Entries with the same term and index are identical, and so are their prefixes.
     pub log_matching: log_matching::LogMatching,
-    /// S7, S13.
+    /// All state machines and snapshots go through the same states.
     pub state_machine_safety: state_machine_safety::StateMachineSafety,
-    /// S8, S9.
+    /// The committed log only grows, and is durable on a quorum.
     pub commit: commit::Commit,
-    /// R09.
+    /// A follower's match index never decreases.
     pub match_grows: match_grows::MatchGrows,
-    /// L4.
+    /// A leader has no lease while one would be unsafe, such as during a leadership transfer.
     pub lease_void: lease_void::LeaseVoid,
-    /// E14, L05.
+    /// Leadership, reads and leases rest on recent responses from a quorum.
     pub contact: contact::Contact,
-    /// L01, L02.
+    /// A leadership transfer gets a response in time.
     pub transfers: transfer::Transfers,
-    /// A5, C2.
+    /// A membership change is refused if it is stale, and otherwise completes only once committed.
     pub changes: changes::Changes,
-    /// M16.
+    /// No data crosses between clusters.
     pub clusters: clusters::Clusters,
-    /// C2, C3.
+    /// Acknowledged commands are applied exactly once, and refused ones never.
     pub clients: clients::Clients,
-    /// L3.
+    /// A read sees all earlier acknowledged writes.
     pub reads: reads::Reads,
-    /// C1.
+    /// The client history is linearizable.
     pub linearizable: linearizable::Linearizable,
 }
 

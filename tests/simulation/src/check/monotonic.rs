@@ -1,5 +1,6 @@
-//! S11: compacted ≤ snapshot ≤ applied ≤ commit ≤ last, and neither these nor the term decrease within a process.
-//! S4, S14: a leader removes no entries, and no server removes committed ones. S12: there is no gap before the log.
+//! Checks that compacted ≤ snapshot ≤ applied ≤ commit ≤ last, and that neither these nor the term decrease within a
+//! process (S11). A leader removes no entries, and no server removes committed ones (S4, S14). There is no gap before
+//! the log (S12).
 
 use raft::LogIndex;
 use raft::core::{Role, Write};
@@ -18,8 +19,8 @@ pub fn check_step(step: &Step<'_>) -> Verdict {
         let highest = before.term.max(server.announced_term);
         return Err(format!("{id} goes back from term {highest} to {}", core.term()));
     }
-    // A server that abandons an undecided restore is left with only the leader's snapshot. Whether it may do so is
-    // checked when its state machine restores that snapshot.
+    // A server that abandons a restored backup that never committed is left with only the leader's snapshot. Whether it
+    // may do so is checked when its state machine restores that snapshot.
     let snapshot_last = core.snapshot().map(|meta| meta.last);
     let reset_to_snapshot = snapshot_last == Some(core.last()) && server.log.base == core.last();
     let decreased = core.commit_index() < before.commit || core.applied_index() < before.applied;

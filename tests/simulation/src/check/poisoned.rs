@@ -1,4 +1,5 @@
-//! D01: a server whose disk has failed sends no requests and acknowledges nothing. It may still refuse a read.
+//! Checks that a server whose disk has failed sends no requests and acknowledges nothing (D01). It may still refuse a
+//! read.
 
 use std::fmt::Debug;
 

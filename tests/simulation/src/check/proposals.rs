@@ -1,5 +1,5 @@
-//! L01: a leader accepts no command during a leadership transfer. R20: nor while its uncommitted entries, from any
-//! term, are at the size limit.
+//! Checks that a leader accepts no command during a leadership transfer (L01), nor while its uncommitted entries, from
+//! any term, are at the size limit (R20).
 
 use raft::EntryId;
 use raft::core::{Entry, RaftCore};

@@ -1,10 +1,10 @@
 //! Requests that must not disrupt a server.
 //!
-//! * S15: a request from an older term changes nothing.
-//! * E10, M10: a pre-vote changes no term, and is granted only if a vote would be.
-//! * E13, E19: a server in contact with its leader ignores other candidates.
-//! * E18: only the leader of the current term can send an effective TimeoutNow.
-//! * R03: committed entries never conflict.
+//! * A request from an older term changes nothing (S15).
+//! * A pre-vote changes no term, and is granted only if a vote would be (E10, M10).
+//! * A server in contact with its leader ignores other candidates (E13, E19).
+//! * Only the leader of the current term can send an effective TimeoutNow (E18).
+//! * Committed entries never conflict (R03).
 
 use std::cmp::Ordering;
 
@@ -102,7 +102,8 @@ impl IncomingRequest {
             return Err(format!("{me} changes state on a stale request from {from}: {:?}", self.request));
         }
         match (&self.request, response) {
-            // A server that learns that it has lost data starts a new incarnation, and abandons its campaign.
+            // A server that learns that it has lost data takes a new disk identity (`StartedOver`), and abandons its
+            // campaign.
             (Request::PreVote { .. }, _)
                 if (after.term, after.role)
                     != (term_before, if started_over { Role::Follower } else { self.before.role }) =>

@@ -1,5 +1,5 @@
-//! D03: a leader steps down once its oldest write has been pending for longer than the limit, and no server campaigns
-//! while its disk is stalled.
+//! Checks that a leader steps down once its oldest write has been pending for longer than the limit, and that no server
+//! campaigns while its disk is stalled (D03).
 
 use raft::core::Role;
 use raft::{Config, Time};

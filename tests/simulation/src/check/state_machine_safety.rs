@@ -1,4 +1,5 @@
-//! S7: all state machines go through the same states, without gaps. S13: so do snapshots.
+//! Checks that all state machines go through the same states, without gaps (S7), and that snapshots do too (S13).
+//! Restoring a backup starts a new history: a separate sequence of states.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! L01, L02: leadership is transferred only to an up-to-date voter, and the caller gets a response in time.
-//! `proposals` checks that nothing is appended meanwhile, and `lease_void` that the lease is void.
+//! Checks that leadership is transferred only to an up-to-date voter, and that the caller gets a response in time (L01,
+//! L02). `proposals` checks that nothing is appended meanwhile, and `lease_void` that the leader has no lease.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

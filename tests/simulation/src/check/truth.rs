@@ -1,4 +1,5 @@
-//! Availability, checked against the actual state of disks, links and processes rather than autopilot's observations.
+//! Availability, checked against the ground truth: the actual state of disks, links and processes, rather than
+//! autopilot's observations.
 //!
 //! The time bounds assume the default configuration and intervals, and an application that detects a dead server
 //! within 5 s.

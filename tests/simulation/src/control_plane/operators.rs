@@ -1,5 +1,6 @@
-//! Simulated operators, and the guarantees that autopilot gives them. Once a leader's ledger is replicated, its
-//! guarantees bind all later leaders too.
+//! Simulated operators, and the guarantees that autopilot gives them. Once a leader's ledger (autopilot's state that
+//! survives a failover) is replicated, its guarantees bind all later leaders too. A task is the autopilot of one leader
+//! in one term.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,7 +45,7 @@ pub enum GuaranteeKind {
     Paused,
     /// A maintenance window for one server, or for all.
     Maintenance(Option<ServerId>),
-    /// The server was removed in this process generation, if known.
+    /// The server was removed in this process generation (a number that each restart raises), if known.
     Tombstoned(ServerId, Option<u64>),
     /// The server was approved as safe to stop.
     StopApproved(ServerId),
@@ -160,7 +161,7 @@ impl Operators {
     }
 }
 
-/// A fault that makes a witness give the same report about every server.
+/// A fault that makes a witness (a server asked to confirm another's failure) give the same report about every server.
 #[derive(Clone, Copy, Debug)]
 pub struct WitnessLie {
     /// When the fault ends.

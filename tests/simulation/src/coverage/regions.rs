@@ -1,4 +1,5 @@
-//! The region definitions, by catalogue id.
+//! The coverage regions. A region is the situation in which a known fault can occur, and has that fault's id in
+//! `tests/simulation/catalogue.md`. [`REGIONS`] describes each id used below.
 
 use raft::core::{Effect, EntryKind, Event, Input, Outcome, RaftCore, Refusal, Request, Response, Role};
 use raft::{Configuration, LogIndex, Suffrage, Time};

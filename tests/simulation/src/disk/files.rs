@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A crash interrupts the stores at a random operation, then keeps a random part of the unsynced data. The next start
-//! recovers through the stores' own code.
+//! recovers through the stores' own code. Probabilities passed to `chance` are per mille.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -64,11 +64,12 @@ pub struct RecoveredState {
 pub struct Damage {
     /// The file and offset.
     pub location: String,
-    /// Whether it hit the length field of a record (D06).
+    /// Whether it hit the length field of a record.
     pub in_length_field: bool,
 }
 
-/// Keeps a random part of the unsynced data in a crash.
+/// Keeps a random part of the unsynced data in a crash: `file` chooses how much of a file's unsynced data survives, and
+/// `name` whether an unsynced directory entry does.
 struct RandomCrash<'a>(&'a mut Random);
 
 impl CrashChoice for RandomCrash<'_> {
@@ -249,6 +250,7 @@ impl Files {
     /// As [`Files::start`].
     pub fn after_power_failure(&mut self, id: &ServerId) -> Result<RecoveredState, StorageError> {
         self.open = None;
+        // The same choice for every file: no unsynced data and no unsynced directory entry survives.
         self.fs.crash(&mut Always { kept: Kept::NOTHING, names: false });
         self.recover(id)
     }
@@ -368,7 +370,7 @@ impl Files {
         (length > 0).then_some((path, length))
     }
 
-    /// A random log segment, and the length of its prefix that a later write proves durable.
+    /// A random log segment, and the length of its sealed prefix: the part that a later write proves durable.
     fn random_sealed_range(&self, random: &mut Random) -> Option<(PathBuf, u64)> {
         let directory = Path::new(DATA_DIR).join("log");
         let mut names = self.fs.list(&directory).ok()?;

@@ -1,4 +1,5 @@
-//! Multi-step faults that target the moments at which leases, reads and joint configurations are vulnerable.
+//! Multi-step faults that target the moments at which leases, reads and joint configurations are vulnerable. Ids in
+//! parentheses refer to `tests/simulation/catalogue.md`.
 
 use std::time::Duration;
 

@@ -87,7 +87,7 @@ impl Operator {
         let ends_at = self.world.now + duration;
         self.note(name);
         self.inject(node, fault, duration);
-        // A leader that accepts no connections still commits, so no probe reveals it.
+        // A leader that accepts no connections still commits, so autopilot's test write does not reveal it.
         let earliest = if fault == Fault::Undialable { DETECTION } else { Duration::ZERO };
         let latest = if chance(&mut self.random, 400) { earliest } else { DETECTION * 2 };
         let delay = between(&mut self.random, earliest, latest);

@@ -1,4 +1,4 @@
-//! Advances time, writes as a client, and checks the ground truth.
+//! Advances time, writes as a client, and checks availability against the actual state of the servers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -131,7 +131,8 @@ impl Operator {
         target.unwrap_or(usize::MAX).min(working).saturating_sub(1) / 2
     }
 
-    /// A terminated voter that the floor keeps, because there is no standby to replace it.
+    /// A terminated voter that autopilot keeps to preserve the minimum voter count (the floor), because there is no
+    /// non-voter to replace it.
     fn kept_by_floor(&self) -> Option<usize> {
         let mut dead = self.world.fleet.terminated.iter().copied().filter(|node| self.world.is_voter(*node));
         let no_standby = self.eligible().iter().all(|node| self.world.is_voter(*node));

@@ -1,4 +1,5 @@
-//! Planned work: replacing, upgrading, adding and removing servers.
+//! Planned work: replacing, upgrading, adding and removing servers. A server's slot determines its zone and role, and
+//! passes to its replacement.
 
 use std::sync::Arc;
 use std::time::Duration;

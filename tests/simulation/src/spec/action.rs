@@ -1,4 +1,7 @@
 //! The actions of the specification: the precondition and the effect of each.
+//!
+//! A *restore* loads a backup into the running cluster, as a snapshot above the leader's log. A server *abandons* it if
+//! a later leader continues without it.
 
 use raft::Term;
 

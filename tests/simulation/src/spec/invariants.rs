@@ -87,7 +87,7 @@ fn configurations(log: &[Entry]) -> impl Iterator<Item = (usize, Members)> {
     })
 }
 
-/// M1: no log holds two uncommitted configurations.
+/// No log holds two uncommitted configurations (M1).
 fn one_uncommitted_change(state: &State, rules: Rules) -> Option<String> {
     let has_two =
         |log: &[Entry]| configurations(log).filter(|(index, _)| *index > state.committed.len()).count() > 1;
@@ -99,7 +99,7 @@ fn one_uncommitted_change(state: &State, rules: Rules) -> Option<String> {
     Some(format!("the log of {node} holds two uncommitted configurations"))
 }
 
-/// M2: any two quorums of consecutive configurations intersect.
+/// Any two quorums of consecutive configurations intersect (M2).
 fn consecutive_quorums_intersect(state: &State, rules: Rules) -> Option<String> {
     if !rules.joint_needs_both || !rules.one_server_at_a_time {
         return None;
@@ -132,7 +132,7 @@ pub fn have_disjoint_quorums(a: Members, b: Members) -> bool {
     }
 }
 
-/// M3: a configuration follows an entry of its own term.
+/// A configuration follows an entry of its own term (M3).
 fn own_term_entry_before_change(state: &State, rules: Rules) -> Option<String> {
     if !rules.own_term_before_change {
         return None;

@@ -8,6 +8,9 @@
 //!
 //! **The cores are not trusted.** Votes and acknowledgements are counted from the messages sent, not from what a core
 //! claims to have received, and durability from the completed writes.
+//!
+//! **Servers and nodes.** A server gets a new incarnation (the random number that identifies its disk) when it loses
+//! its data. Each incarnation is a separate [`Node`] of the specification.
 
 mod input;
 
@@ -51,7 +54,7 @@ const fn term_and_index(id: EntryId) -> (Term, usize) {
 /// A completed step of a core.
 #[derive(Debug)]
 pub struct CoreStep<'a> {
-    /// The server's number.
+    /// The server's number in the simulator, not its node in the specification.
     pub node: usize,
     /// The core.
     pub core: &'a RaftCore,

@@ -1,5 +1,5 @@
-//! Lease reads (catalogue L07). The client gets an index and the lease's expiry, reads the state after a delay, and
-//! checks the server's clock last.
+//! Lease reads. The client gets an index and the lease's expiry, reads the state after a delay, and checks the server's
+//! clock last, because the process may have been paused meanwhile (catalogue L07).
 
 use std::time::Duration;
 

@@ -1,4 +1,12 @@
-//! Runs autopilot on the leader. The library orders the operations, and this module carries them out as events.
+//! Runs autopilot on the leader. The library decides the sequence of operations, and this module carries them out as
+//! events.
+//!
+//! * A *round* is one iteration of the control loop. It yields a state and at most one *step*: a membership change or a
+//!   leadership transfer.
+//! * A *probe* is a no-op entry that shows which servers can persist.
+//! * The *ledger* is autopilot's state that survives a failover.
+//! * A server's *supervisor* starts an autopilot task when it becomes leader, and stops it afterwards.
+//! * A process's *generation* (`incarnation` in the library) is a number that each restart raises.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -271,6 +279,7 @@ impl World {
             task.run.record_responses(at, Some(config), known);
             task.run.measured(latencies, links);
             let capabilities = CAPABILITIES;
+            // The library calls the operator overrides `hand`.
             let gathered = Gathered {
                 view,
                 capabilities,

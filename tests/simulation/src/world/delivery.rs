@@ -45,6 +45,7 @@ impl World {
         }
         self.report_cluster_id(node, &received);
         self.servers[node].received.insert(reply, received);
+        // `regard` is the identity that the sender expects the receiver to have.
         self.step(node, Input::Request { from, request, reply, regard: expected_peer });
         if let Some(last) = stored {
             self.discard_if_rejected(node, last);

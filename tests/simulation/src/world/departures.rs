@@ -1,4 +1,6 @@
-//! Requests to leave or to remove a member. Servers only leave healthy clusters, so a leave needs no probe.
+//! Requests to leave or to remove a member, decided on an extra round of autopilot's control loop. A removal may first
+//! need a probe: a no-op entry that shows which servers can persist. Servers only leave healthy clusters, so a leave
+//! needs none.
 
 use autopilot::core::{Inputs, Performed};
 use autopilot::core::{Leave, Probe, Purpose, leave};
@@ -19,11 +21,16 @@ impl World {
         }
         let id = self.servers[node].id().clone();
         match leave(&inputs, &round.state, &id) {
+            // It is no longer a member.
             Leave::Gone => return true,
+            // It is the last voter, or the quorum needs it, so it has to wait.
             Leave::Last | Leave::Needed { .. } => {}
+            // This non-voter must be promoted first.
             Leave::Replace { id, address } => {
                 self.change_membership(leader, ConfigurationChange::AddVoter { id, address });
             }
+            // It may be removed, but a leader first transfers leadership. Until `LEAVING` has passed it counts as
+            // leaving, and the stored ledger (autopilot's replicated state) passes that to the next leader.
             Leave::Free if node == leader => {
                 if let Some(task) = self.fleet.tasks.get_mut(&leader) {
                     task.overrides.leaving.insert(id, inputs.now + Overrides::LEAVING);
@@ -70,6 +77,7 @@ impl World {
         let accepted =
             self.servers[leader].core.as_ref().is_some_and(|core| core.configuration().server(id).is_none());
         let Some(task) = self.fleet.tasks.get_mut(&leader).filter(|_| accepted) else { return };
+        // Report the removal to autopilot, and have its state stored for later leaders.
         let performed = Performed {
             at: inputs.now,
             term: inputs.term,

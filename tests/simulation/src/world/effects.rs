@@ -1,4 +1,5 @@
-//! Performs a core's effects, as the real driver does.
+//! Performs a core's effects, as the real driver does. A mutant is a deliberately planted bug that the checkers should
+//! detect, and a checkpoint is the position of a state machine that is itself durable.
 
 use std::time::Duration;
 
@@ -32,6 +33,7 @@ impl World {
             Effect::Commit { through } => self.commit(node, through),
             Effect::Restore { meta } => self.restore(node, &meta),
             Effect::Resolve { request, outcome } => self.resolve(node, before, request, outcome),
+            // The outcome of the proposals from this index on is unknown.
             Effect::Abandon { from } => self.abandon_from(node, from),
             Effect::Notify(_) => {}
         }
@@ -258,6 +260,7 @@ impl World {
             self.check("reads", verdict);
         }
         let response = self.forge(response);
+        // This process generation marks a request that a scenario injected.
         if received.generation == u64::MAX {
             self.injected_responses.push((node, response));
         } else if self.hold_responses == Some((node, received.from)) {

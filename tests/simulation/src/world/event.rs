@@ -1,4 +1,5 @@
-//! The events of a simulation, and their order in the queue.
+//! The events of a simulation, and their order in the queue. A process generation is a number that each start and crash
+//! of a server raises, so that events for an earlier process can be dropped.
 
 use raft::core::{Input, Response, Sequence, WriteId};
 use raft::{ClusterId, EntryId, LogIndex, Time};
@@ -69,7 +70,7 @@ pub enum Event {
         generation: u64,
         /// The last completed write.
         through: WriteId,
-        /// Whether to notify the core. Only a planted defect separates completion from notification.
+        /// Whether to notify the core. Only a deliberately planted bug separates completion from notification.
         notify: bool,
     },
     /// A delayed write completion reaches the core.

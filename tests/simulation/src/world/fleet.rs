@@ -1,5 +1,6 @@
-//! The environment of autopilot: machines that join, leave, flap, reboot and are terminated, manual membership changes,
-//! and applications whose gossip is late, incomplete or wrong.
+//! The fleet (the machines that autopilot manages) and its faults: machines that join, leave, flap, reboot and are
+//! terminated, manual membership changes, and applications whose gossip is late, incomplete or wrong. Gossip carries
+//! each process's generation (`incarnation` in the library), a number that each restart raises.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -398,7 +399,7 @@ impl World {
         }
     }
 
-    /// A03: restarts all servers in turn, at an interval that may be shorter or longer than the stabilization time.
+    /// Restarts all servers in turn, at an interval that may be shorter or longer than the stabilization time (A03).
     fn rolling_reboot(&mut self, stabilization: Duration) {
         self.cover("machines: rolling reboots");
         let random = &mut self.fleet.random;
@@ -565,15 +566,15 @@ impl World {
         }
     }
 
-    /// V4 and A15: checks that the membership converges to the policy's goal, and that the reported state becomes
-    /// accurate.
+    /// Checks that the membership converges to the policy's goal (V4), and that the reported state becomes accurate
+    /// (A15).
     pub fn check_fleet_convergence(&mut self) {
         let Some(settings) = self.options.autopilot.clone() else { return };
         self.lift_some_overrides();
         let election = liveness::phase_timeout(&self.options, &self.servers);
         let change_delay = settings.change_delay_max();
         let changes = u32::try_from(self.servers.len() * 2 + 4).unwrap_or(u32::MAX);
-        // A server that was approved to stop is not promoted until its hold expires.
+        // A server that was approved to stop is not promoted until the approval expires.
         let hold_time = if settings.operator_every.is_zero() { Duration::ZERO } else { Overrides::LEAVING };
         // An upgrade may replace the whole cluster meanwhile.
         let upgrade_factor = if settings.policy.builtin().is_some() { 3 } else { 1 };

@@ -1,4 +1,7 @@
 //! Disks that are wiped or rolled back, and servers that change their address.
+//!
+//! An incarnation is a random number that identifies a server's disk; the initial voters share a fixed bootstrap value.
+//! A server that lost its data is *readmitted* once the configuration accepts its new incarnation.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

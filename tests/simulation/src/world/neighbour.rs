@@ -1,5 +1,5 @@
-//! A second cluster on the same network (M16). Both use the same server ids, and operator mistakes bring them into
-//! contact.
+//! A second cluster, the neighbour, on the same network (catalogue M16). Both use the same server ids, and operator
+//! mistakes (mix-ups) bring them into contact. Servers and messages of the other cluster are *foreign*.
 //!
 //! Each cluster is a separate [`World`] with its own checkers. The first owns the second, runs whichever event is due
 //! first, and forwards messages between them. A server's identity is its disk, so moving a disk to a machine of the

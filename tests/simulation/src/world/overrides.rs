@@ -1,5 +1,13 @@
-//! Operator overrides and queries, and the ledger that passes from one leader to the next through the replicated state,
-//! as in the agent.
+//! Operator overrides (cordons, drains, pauses and maintenance windows; `hand` in the library) and safe-to-stop
+//! queries.
+//!
+//! * The *ledger* is autopilot's state that survives a failover. It passes from one leader to the next through the
+//!   replicated state, as in the agent.
+//! * A *round* is one iteration of the control loop, and a *probe* a no-op entry that shows which servers can persist.
+//! * A *hold* is a stop approval: the server counts as down until it restarts, for at most `Overrides::LEAVING`.
+//! * A *witness* is a server that is asked to confirm another's failure.
+//! * A *tombstone* records a removed server and its *generation* (`incarnation` in the library), a number that each
+//!   restart raises.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

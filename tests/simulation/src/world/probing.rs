@@ -1,4 +1,5 @@
-//! Polls the engine for the library's write probes.
+//! Runs autopilot's probes. A probe is a no-op entry that shows which servers can persist; the engine is polled until
+//! they have. It runs periodically, or before a step, a stop approval or a removal (its `Purpose`).
 
 use autopilot::core::{Outcome, Probe, Probing, Purpose};
 use raft::Time;

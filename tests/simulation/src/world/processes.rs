@@ -1,4 +1,7 @@
 //! Process starts and crashes, and the completion of disk writes.
+//!
+//! Each start and crash raises the server's generation, so that events for an earlier process are dropped. `regions`
+//! tracks which catalogued fault situations the run covers, and a mutant is a deliberately planted bug.
 
 use std::time::Duration;
 
@@ -17,7 +20,7 @@ use crate::server::CoreState;
 const POWER_FAILURE_CHECK_EVERY: u64 = 50;
 
 impl World {
-    /// Starts a server from its disk.
+    /// Starts a server from its disk, unless it is permanently down (`lost`).
     pub fn start(&mut self, node: usize) {
         if self.servers[node].lost {
             return;
@@ -145,8 +148,8 @@ impl World {
     }
 
     /// Notifies the core that all writes up to `through` are durable. With `unordered_completions` the notification may
-    /// be late, repeated or merged with the next one, so that it can arrive out of order (R10). It never claims more
-    /// than the disk holds.
+    /// be late, repeated or merged with the next one, so that it can arrive out of order. It never claims more than the
+    /// disk holds.
     fn report_durable(&mut self, node: usize, through: WriteId) {
         let generation = self.servers[node].generation;
         let random = &mut self.completion_random;
@@ -178,8 +181,8 @@ impl World {
         self.step(node, Input::Persisted { through });
     }
 
-    /// S5, S12, M4: checks that a server without pending writes acts on its durable state. Periodically also checks
-    /// that the real stores would recover that state after a power failure.
+    /// Checks that the log and configuration of a server without pending writes match its disk. Periodically also
+    /// checks that the real stores would recover that state after a power failure.
     fn check_durable_state(&mut self, node: usize) {
         let server = &self.servers[node];
         let verdict = configuration_in_force::check_disk(server);

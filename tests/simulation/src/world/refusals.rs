@@ -13,6 +13,7 @@ impl World {
         let ReceivedRequest { from, generation, sequence, expected_peer, .. } = *received;
         let Some(core) = &self.servers[node].core else { return };
         let campaigns = matches!(received.request, Request::PreVote { .. } | Request::Vote { .. });
+        // `epoch` is the sender's cluster id, or zero if it has none.
         let refuses = expected_peer.is_some_and(|expected_peer| expected_peer.epoch == 0 || campaigns)
             && !core.accepts_peer(&self.servers[from].peer, expected_peer);
         let Some(cluster) = core.cluster().filter(|_| refuses) else { return };

@@ -29,7 +29,7 @@ pub struct Report {
     pub hash: u64,
     /// The coverage counters.
     pub coverage: BTreeMap<&'static str, u64>,
-    /// How often each region of the catalogue was entered.
+    /// How often the run entered each coverage region: a situation in which a catalogued fault can occur.
     pub regions: BTreeMap<&'static str, u64>,
     /// The number of faults started, including skipped ones.
     pub faults: u64,

@@ -1,5 +1,5 @@
 //! The operator takes backups and occasionally restores one into the running cluster. Servers that miss a restore have
-//! to recover without help.
+//! to recover without help. Each restore starts a new *history*, which is *decided* once an entry after it commits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -290,7 +290,7 @@ impl World {
         }
     }
 
-    /// S11: checks that a server only moves back to an earlier index if it abandons a restore that never committed.
+    /// Checks that a server only moves back to an earlier index if it abandons a restore that never committed (S11).
     pub(super) fn check_rollback(
         &mut self,
         node: usize,

@@ -156,6 +156,7 @@ impl World {
         };
         let from = self.servers[from].peer.clone();
         self.servers[to].received.insert(reply, received);
+        // `regard` is the identity that the sender expects the receiver to have.
         self.step(to, Input::Request { from, request, reply, regard: expected_peer });
     }
 

@@ -1,5 +1,5 @@
-//! V5: a cluster that has converged stays stable. This detects livelocks, which look healthy at any instant: there is a
-//! leader and commands commit, but leaders keep changing or the same snapshot is sent repeatedly.
+//! Checks that a cluster that has converged stays stable (V5). This detects livelocks, which look healthy at any
+//! instant: there is a leader and commands commit, but leaders keep changing or the same snapshot is sent repeatedly.
 
 use raft::Term;
 

@@ -1,4 +1,5 @@
-//! Steps a core, and feeds the step to the checkers, the specification and the coverage regions.
+//! Steps a core, and feeds the step to the checkers, the specification and the coverage regions (the situations in
+//! which a catalogued fault can occur).
 
 use raft::Time;
 use raft::core::{Effect, Input, Role};

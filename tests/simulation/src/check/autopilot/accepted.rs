@@ -1,4 +1,4 @@
-//! A4, A5, A10, A13: checks a change against the server's actual state at the moment the engine accepts it.
+//! Checks a membership change against the server's actual state at the moment the Raft engine accepts it.
 
 use std::time::Duration;
 

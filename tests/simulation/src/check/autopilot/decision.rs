@@ -1,5 +1,9 @@
-//! Checks the step that a round decides. A1 to A3, A5, A6, A9, A11, A12, A14 and A15 are checked against the task's
-//! observations, A7 and A16 by rerunning the round. Disabled features must stay off.
+//! Checks the step (a membership change or leadership transfer) that one round of autopilot's control loop decides.
+//! Safety is checked against the checker's own observations, convergence and determinism by rerunning the round.
+//!
+//! `Mode::Watch` only observes, and `Mode::Prune` is an operator's request to remove dead servers at once. A removal
+//! pass is a series of voter removals during which no other voter dies or recovers, and none is promoted. Ids such as
+//! A5 refer to `tests/simulation/README.md`.
 
 use std::time::Duration;
 
@@ -122,7 +126,7 @@ impl Decision<'_> {
             .map_err(|error| format!("{} cannot be applied: {error}", self.step()))
     }
 
-    /// A5: a task acts only as the leader of its own term, after committing an entry in that term, and only on a
+    /// A task acts only as the leader of its own term, after committing an entry in that term (A5), and only on a
     /// committed configuration that is not joint (A4, A13).
     fn check_fencing(&self) -> Verdict {
         let view = &self.inputs.view;
@@ -147,7 +151,7 @@ impl Decision<'_> {
         }
     }
 
-    /// A1: the healthy voters are a quorum before and after the step, and the voters do not drop below `min_quorum`.
+    /// The healthy voters are a quorum before and after the step, and the voters do not drop below `min_quorum` (A1).
     fn check_quorum(&self) -> Verdict {
         let after = self.after()?;
         let healthy = |id: &ServerId| self.checks.observations.is_healthy(id);
@@ -162,7 +166,7 @@ impl Decision<'_> {
         Ok(())
     }
 
-    /// A2: only the policy or a drain demotes a healthy voter, and nothing demotes the leader. Leadership is
+    /// Only the policy or a drain demotes a healthy voter, and nothing demotes the leader (A2). Leadership is
     /// transferred only to a healthy voter.
     fn check_healthy_voters_stay(&self) -> Verdict {
         let subject = self.removed_id().unwrap_or_else(|| self.id());
@@ -229,8 +233,8 @@ impl Decision<'_> {
         self.config.health.flap_limit > 0 && removed(id) && (even || returned.count() > 1)
     }
 
-    /// A3: a promoted server was healthy in every round of the stabilization time, counting inherited ledgers, unless
-    /// it has returned and is needed.
+    /// A promoted server was healthy in every round of the stabilization time, including the time recorded by earlier
+    /// leaders, unless it has returned after a removal and is needed (A3).
     fn check_probation(&self) -> Verdict {
         let Some(id) = self.promoted_id() else { return Ok(()) };
         let member = self.before().server(id);
@@ -261,8 +265,8 @@ impl Decision<'_> {
         }
     }
 
-    /// A3 for removals (A03, A08): a removed server was neither healthy nor in contact with the leader during the grace
-    /// period, unless it left.
+    /// A removed server was neither healthy nor in contact with the leader during the grace period, unless it left (A3;
+    /// catalogue A03, A08).
     fn check_grace_period(&self) -> Verdict {
         let exempt = self.inputs.mode == Mode::Prune || self.has_left();
         let (Some(id), false) = (self.removed_id(), exempt) else { return Ok(()) };
@@ -273,7 +277,8 @@ impl Decision<'_> {
         let ago = |at: Time| self.inputs.now.since(at);
         let unhealthy_for = member.unhealthy_since.map_or(Duration::ZERO, ago);
         let silent_for = member.last_contact.map_or(Duration::MAX, ago);
-        // A server in doubt counts as healthy here, but the library may already count it as unhealthy.
+        // A server that failed a single health check counts as healthy here, but the library may already count it as
+        // unhealthy.
         if unhealthy_for + self.inputs.stats_age_max * 2 >= required && silent_for >= required {
             return Ok(());
         }
@@ -282,7 +287,7 @@ impl Decision<'_> {
         ))
     }
 
-    /// A6: no promotion or removal lowers the failure tolerance.
+    /// No promotion or removal lowers the failure tolerance (A6).
     fn check_tolerance(&self) -> Verdict {
         if !matches!(self.step(), Step::Promote { .. } | Step::Remove { .. } | Step::Swap { .. }) {
             return Ok(());
@@ -297,8 +302,8 @@ impl Decision<'_> {
         Err(format!("{} lowers the failure tolerance from {before} to {after}", self.step()))
     }
 
-    /// A12: a leader that removes a server has had quorum contact throughout the grace period, apart from the start of
-    /// its term.
+    /// A leader that removes a server has had quorum contact throughout the grace period, apart from the start of its
+    /// term (A12).
     fn check_quorum_contact(&self) -> Verdict {
         let Some(removed_id) = self.removed_id() else { return Ok(()) };
         let required = match self.inputs.mode == Mode::Prune || self.has_left() {
@@ -313,7 +318,8 @@ impl Decision<'_> {
         Err(format!("{}, but the leader has had quorum contact only since {since:?}", self.step()))
     }
 
-    /// A13: the last failed step is not retried during its cool-down, unless it is a repair while a voter is unhealthy.
+    /// The last failed step is not retried during its cool-down, unless it is a repair while a voter is unhealthy
+    /// (A13).
     fn check_cool_down(&self, state: &State) -> Verdict {
         if is_repair(state, self.step()) && state.healthy_voters_count() < state.voters.len() {
             return Ok(());
@@ -325,7 +331,7 @@ impl Decision<'_> {
         }
     }
 
-    /// A14: an unknown node status justifies neither a removal nor a promotion.
+    /// An unknown node status justifies neither a removal nor a promotion (A14).
     fn check_node_status(&self) -> Verdict {
         let known = &self.inputs.known;
         let status = |id: &ServerId| known.servers.get(id).map(|server| server.node_status);
@@ -347,7 +353,7 @@ impl Decision<'_> {
         }
     }
 
-    /// A9: a task never decides on an older configuration than before.
+    /// A task never decides on an older configuration than before (A9).
     fn check_configuration_index(&self) -> Verdict {
         let index = self.inputs.view.configuration_index;
         if index >= self.checks.decided_index {
@@ -360,7 +366,7 @@ impl Decision<'_> {
         ))
     }
 
-    /// A11: one pass removes fewer than half of its initial voters.
+    /// One pass removes fewer than half of its initial voters (A11).
     fn check_removal_budget(&self) -> Verdict {
         let is_voter = |id: &ServerId| self.before().is_voter(id);
         if !matches!(self.step(), Step::Remove { id, .. } if is_voter(id)) {
@@ -379,7 +385,7 @@ impl Decision<'_> {
     }
 }
 
-/// A15: the reported tolerance does not exceed the observed one, and the reported quorum is the configuration's.
+/// The reported tolerance does not exceed the observed one, and the reported quorum is the configuration's (A15).
 fn check_reported_tolerance(checks: &TaskChecks, inputs: &Inputs, round: &Round) -> Verdict {
     let configuration = &inputs.view.configuration;
     if configuration.is_joint() {
@@ -400,7 +406,7 @@ fn check_reported_tolerance(checks: &TaskChecks, inputs: &Inputs, round: &Round)
     Ok(())
 }
 
-/// A16: rerunning the round gives the same result, and reordering the members gives the same step.
+/// Rerunning the round gives the same result, and reordering the members gives the same step (A16).
 ///
 /// # Errors
 /// The results differ.
@@ -419,7 +425,7 @@ pub fn check_determinism(inputs: &Inputs, round: &Round, promoter: &dyn Promoter
     Err(("a16_pure", format!("the rounds differ: {original:?}, rerun {rerun:?}, reordered {reordered:?}")))
 }
 
-/// A7: without new events, a dry run ends within `steps_per_server` steps per member, plus two.
+/// Without new events, a dry run ends within `steps_per_server` steps per member, plus two (A7).
 ///
 /// # Errors
 /// It takes more steps, or does not end.

@@ -1,4 +1,5 @@
-//! V4: once the faults end, the membership converges to the policy's goal. A15: the reported state is then exact.
+//! Checks that once the faults end, the membership converges to what the promotion policy requires (V4), and that the
+//! reported state is then exact (A15).
 
 use std::collections::BTreeSet;
 
@@ -100,7 +101,8 @@ fn check_drained(task: &AutopilotTask, configuration: &Configuration, leader: &S
     Ok(())
 }
 
-/// Checks that dead voters stay only if removing them would go below the voter floor.
+/// Checks that dead voters stay only if removing them would go below the floor: the minimum voter count that dead
+/// server cleanup preserves.
 fn check_dead_removed(
     config: &Config,
     configuration: &Configuration,
@@ -122,7 +124,7 @@ fn check_dead_removed(
     removable.map_or(Ok(()), |server| Err(format!("{} is terminated, but still a member", server.id)))
 }
 
-/// A15: checks that the reported health and failure tolerance are exact.
+/// Checks that the reported health and failure tolerance are exact (A15).
 ///
 /// # Errors
 /// They differ from the actual ones.

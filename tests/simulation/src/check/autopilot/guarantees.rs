@@ -1,5 +1,9 @@
-//! The guarantees that operators rely on across failovers: no step violates an override, budgets and rate limits stay
-//! spent, a removed server does not rejoin by itself, and a server approved to stop can stop safely.
+//! The guarantees that operators rely on across failovers: no step violates an operator override (a cordon, drain,
+//! pause or maintenance window), budgets and rate limits stay spent, a removed server does not rejoin by itself, and a
+//! server approved to stop can stop safely.
+//!
+//! They pass to the next leader in the ledger, autopilot's replicated state. A tombstone is its record of a removed
+//! server, and applies until that server restarts, which raises its generation.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,7 +24,8 @@ pub fn has_history(stored: &StoredLedger, inputs: &Inputs, age: Duration) -> boo
     recent && stored.term < inputs.term && stored.configuration <= inputs.view.configuration_index
 }
 
-/// Checks a step against the guarantees that bind the task. A repair is exempt from limits, but not from overrides.
+/// Checks a step against the guarantees that bind the task. A repair (a step that replaces an unhealthy voter or
+/// leader) is exempt from limits, but not from overrides.
 ///
 /// # Errors
 /// The first violated guarantee.

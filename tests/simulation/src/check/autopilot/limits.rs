@@ -1,6 +1,10 @@
-//! The limits on automatic changes. A flapping server is promoted only if its vote is needed, and dead voters are
-//! removed only down to the floor. A suspended leader removes and demotes no server, and witnesses must confirm that
-//! a server is dead.
+//! The limits on automatic changes, checked in every round (one iteration of autopilot's control loop).
+//!
+//! * A flapping server is promoted only if its vote is needed.
+//! * Dead voters are removed only down to the floor, which is the stable size: the number of voters that were last all
+//!   stable at once.
+//! * Removals and demotions are suspended for a while if the leader itself may be faulty.
+//! * Witnesses (other servers that the leader queries) must confirm that a server is dead.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! What one autopilot task observed, round by round: each member's health by the documented rules, how long it has
-//! lasted, and the member's last contact with the leader.
+//! What one leader's autopilot task observed in each round (one iteration of its control loop): each member's health by
+//! the documented rules, how long it has lasted, and the member's last contact with the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -39,7 +39,7 @@ pub struct Observations {
     pub members: BTreeMap<ServerId, Member>,
     /// Since when the leader has had quorum contact in every round.
     pub quorum_since: Option<Time>,
-    /// How long the task has waited for probes since the last round.
+    /// How long the task has waited since the last round for probes: no-op entries that show which servers can persist.
     probe_wait: Duration,
 }
 

@@ -1,5 +1,6 @@
-//! The guarantees of the built-in policies, recomputed from a round's state. [`PolicyView::check_step`] checks every
-//! step, and [`PolicyView::check_converged`] the final state.
+//! The guarantees of the built-in promotion policies, recomputed from the cluster state that autopilot reports in one
+//! round of its control loop. [`PolicyView::check_step`] checks every step, and [`PolicyView::check_converged`] the
+//! final state.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -42,8 +42,8 @@ fn figure_8_is_found() {
     assert_eq!(violation.invariant, "leader completeness");
 }
 
-/// M01: two leaders each remove a different server of four, and each commits with half of the cluster. The first leader
-/// is already elected here; `sim explore` finds the same violation from the initial state.
+/// Two leaders each remove a different server of four, and each commits with half of the cluster (catalogue M01). The
+/// first leader is already elected here; `sim explore` finds the same violation from the initial state.
 #[test]
 #[ignore = "slow"]
 fn change_before_own_term_commit_splits_four_servers() {

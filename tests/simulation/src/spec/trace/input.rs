@@ -1,4 +1,5 @@
-//! Translates a core's inputs for the specification.
+//! Translates a core's inputs for the specification, in which each incarnation (disk identity) of a server is a
+//! separate node.
 
 use raft::Term;
 use raft::core::{Entry as RealEntry, EntryKind, Input, Request, Response};
