@@ -148,7 +148,7 @@ impl Regions {
 
     /// Enters the regions that are tied to this coverage counter.
     pub fn on_counter(&mut self, counter: &str) {
-        for (region, name) in regions::COUNTED {
+        for (region, name) in regions::BY_COUNTER {
             self.enter_if(region, *name == counter);
         }
     }

@@ -83,11 +83,11 @@ impl World {
             77..=81 => self.pause(node, duration / 2),
             82..=84 => self.disturb_clock(node, duration / 4),
             85..=88 => {
-                self.cover("slow disks");
+                self.record_coverage("slow disks");
                 self.servers[node].disk.slow_until = self.now + duration;
             }
             89..=90 => {
-                self.cover("stalled disks");
+                self.record_coverage("stalled disks");
                 let disk = &mut self.servers[node].disk;
                 disk.busy_until = disk.busy_until.max(self.now + duration);
             }
@@ -96,7 +96,7 @@ impl World {
             94 => self.corrupt_disk(node, duration),
             95 => self.wipe_for(node, duration),
             _ => {
-                self.cover("bursts of loss");
+                self.record_coverage("bursts of loss");
                 self.network.loss = 400;
                 self.schedule(duration, Event::HealNetwork);
             }
@@ -153,13 +153,13 @@ impl World {
     }
 
     fn isolate_for(&mut self, node: usize, duration: Duration) {
-        self.cover("isolations");
+        self.record_coverage("isolations");
         self.isolate(node);
         self.schedule(duration, Event::HealNetwork);
     }
 
     fn partition_for(&mut self, duration: Duration) {
-        self.cover("partitions");
+        self.record_coverage("partitions");
         let sides: u32 = self.nemesis.random.random();
         for a in 0..self.servers.len() {
             for b in 0..a {
@@ -172,7 +172,7 @@ impl World {
     }
 
     fn cut_one_way_links_for(&mut self, duration: Duration) {
-        self.cover("one-way cuts");
+        self.record_coverage("one-way cuts");
         for from in 0..self.servers.len() {
             for to in 0..self.servers.len() {
                 if from != to && chance(&mut self.nemesis.random, 250) {
@@ -186,7 +186,7 @@ impl World {
     /// Starts a leadership transfer and then isolates the old leader, which keeps believing that it leads.
     fn transfer_and_isolate_for(&mut self, duration: Duration) {
         let Some(leader) = self.servers.iter().position(crate::server::SimServer::leads) else { return };
-        self.cover("leaders isolated during a transfer");
+        self.record_coverage("leaders isolated during a transfer");
         let inbound_only = chance(&mut self.nemesis.random, 500);
         self.transfer_leadership(leader, None);
         let after = between(&mut self.nemesis.random, Duration::ZERO, self.options.delay.1 * 2);
@@ -218,13 +218,13 @@ impl World {
             return;
         }
         let term = raft::Term(core.term().0 - terms_behind);
-        self.cover("stray TimeoutNow");
+        self.record_coverage("stray TimeoutNow");
         self.inject(from, to, raft::core::Request::TimeoutNow { term: Some(term) });
         self.injected_responses.clear();
     }
 
     fn pause(&mut self, node: usize, duration: Duration) {
-        self.cover("pauses");
+        self.record_coverage("pauses");
         self.regions.on_pause(&self.servers[node], self.options.config.lease_reads);
         self.servers[node].paused_until = self.now + duration;
     }
@@ -233,7 +233,7 @@ impl World {
         if !self.servers[node].is_up() || self.servers[node].disk.failed {
             return;
         }
-        self.cover("failed disks");
+        self.record_coverage("failed disks");
         self.servers[node].disk.failed = true;
         self.step(node, Input::StorageFailed);
         // The operator restarts the server later, unless it has restarted by then.
@@ -257,7 +257,7 @@ impl World {
             "full disks"
         };
         let generation = server.generation;
-        self.cover(counter);
+        self.record_coverage(counter);
         self.schedule(duration, Event::ReplaceDisk { node, generation });
     }
 
@@ -274,9 +274,9 @@ impl World {
         let Some(files) = &mut server.disk.files else { return };
         if let Some(damage) = files.corrupt(&mut self.nemesis.random) {
             self.trace(|| format!("{node}: damage at {}", damage.location));
-            self.cover("disk corruptions");
+            self.record_coverage("disk corruptions");
             if damage.in_length_field {
-                self.cover("corrupted record lengths");
+                self.record_coverage("corrupted record lengths");
             }
         }
         let generation = self.servers[node].generation;
@@ -295,14 +295,14 @@ impl World {
         if drift > 0 && (!may_jump || chance(random, 500)) {
             let drift = crate::random::drift(random, drift);
             self.servers[node].clock.set_drift(now, drift);
-            self.cover("clock rate changes");
+            self.record_coverage("clock rate changes");
         } else if !has_leases && self.options.autopilot.is_none() && chance(random, 300) {
             self.servers[node].clock.suspend(now, by);
             self.servers[node].paused_until = now + by;
-            self.cover("clock suspensions");
+            self.record_coverage("clock suspensions");
         } else if may_jump {
             self.servers[node].clock.jump(by);
-            self.cover("clock jumps");
+            self.record_coverage("clock jumps");
         }
         self.schedule_wake(node);
     }

@@ -66,10 +66,10 @@ impl Operator {
             14 => ("routines: crash loops", Self::crash_loop),
             _ => ("routines: faults of a member", Self::break_member),
         };
-        self.note(name);
+        self.trace_and_count(name);
         let idle = chance(&mut self.random, 300);
         if idle {
-            self.note("routines: idle periods");
+            self.trace_and_count("routines: idle periods");
         }
         self.set_writing(!idle);
         routine(self);
@@ -77,9 +77,9 @@ impl Operator {
         self.remove_terminated();
     }
 
-    fn note(&mut self, counter: &'static str) {
+    fn trace_and_count(&mut self, counter: &'static str) {
         self.world.trace(|| counter.to_owned());
-        self.world.cover(counter);
+        self.world.record_coverage(counter);
     }
 
     /// The servers that have not been terminated, oldest first.

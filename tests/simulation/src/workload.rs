@@ -177,7 +177,7 @@ impl World {
         if leaders.len() > 1 && chance(random, 600) {
             let term = |node: &usize| self.servers[*node].core.as_ref().map(raft::core::RaftCore::term);
             let oldest = leaders.into_iter().min_by_key(term).unwrap_or(node);
-            self.cover("reads at a deposed leader");
+            self.record_coverage("reads at a deposed leader");
             self.read(oldest);
             return;
         }
@@ -194,7 +194,7 @@ impl World {
             !server.leads() && !self.checks.commit.is_decided(server.machine.restored)
         });
         if let Some(undecided) = undecided.filter(|_| chance(&mut self.workload.register_random, 300)) {
-            self.cover("reads at a server with an uncommitted restore");
+            self.record_coverage("reads at a server with an uncommitted restore");
             self.read(undecided);
             return;
         }
@@ -351,7 +351,7 @@ impl World {
     }
 
     pub(crate) fn resolve(&mut self, node: usize, before: CoreState, request: RequestId, outcome: Outcome) {
-        self.cover(outcome_counter(&outcome));
+        self.record_coverage(outcome_counter(&outcome));
         let pending = self.workload.pending.remove(&request);
         self.checks.transfers.record_response(request);
         let values = match &pending {
@@ -372,7 +372,7 @@ impl World {
             }
             Outcome::Read { index } | Outcome::LeaseRead { index, .. } => {
                 if !self.servers[node].leads() {
-                    self.cover("reads confirmed for followers");
+                    self.record_coverage("reads confirmed for followers");
                 }
                 if let Some((_, ClientRequest::Read { min_index, key, began })) = pending {
                     let lease = (Time::ZERO, Time::NEVER);
@@ -480,7 +480,7 @@ impl World {
                 self.check_read(node, &pending);
                 self.serve_read(node, key, began);
             } else {
-                self.cover("leases expired before the response");
+                self.record_coverage("leases expired before the response");
             }
         }
     }
@@ -494,7 +494,7 @@ impl World {
         let same_cluster = self.checks.clusters.check_state(id, &server.machine);
         self.check("reads", verdict);
         self.check("clusters", same_cluster);
-        self.cover("reads served");
+        self.record_coverage("reads served");
     }
 
     fn record_status(&mut self, value: u64, status: CommandStatus) {
@@ -516,13 +516,13 @@ impl World {
         self.checks.reads.record_visible(entry.id.index);
         let operation = self.workload.pending.remove(&proposal.request);
         if let Some((_, ClientRequest::Barrier { key, began })) = operation {
-            self.cover("reads by log");
+            self.record_coverage("reads by log");
             self.serve_read(node, key, began);
         }
         if let Some(value) = proposal.value {
             self.record_status(value, CommandStatus::Acknowledged);
             if let Some(response) = response {
-                self.cover(if response == Output::Swapped(false) {
+                self.record_coverage(if response == Output::Swapped(false) {
                     "compare-and-set mismatches"
                 } else {
                     "writes acknowledged"

@@ -303,7 +303,7 @@ impl World {
     }
 
     /// Increments a coverage counter.
-    pub fn cover(&mut self, counter: &'static str) {
+    pub fn record_coverage(&mut self, counter: &'static str) {
         self.regions.on_counter(counter);
         *self.coverage.entry(counter).or_default() += 1;
     }

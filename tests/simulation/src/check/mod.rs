@@ -1,6 +1,6 @@
-//! The invariant checkers, one per file. Invariant ids are defined in `tests/simulation/README.md`: S
-//! safety, M membership, L leases and reads, C clients, V liveness, R resources, A autopilot. Ids padded to two digits,
-//! and all that start with E (elections) or D (disks), are items of `tests/simulation/catalogue.md`.
+//! The invariant checkers, one per file. Invariant ids are defined in `tests/simulation/README.md`: S safety,
+//! M membership, L leases and reads, C clients, V liveness, R resources, A autopilot. Ids padded to two digits, and all
+//! that start with E (elections) or D (disks), are items of `tests/simulation/catalogue.md`.
 //!
 //! [`crate::world::World`] reports every event to the checkers, which keep their state for the whole run, across
 //! crashes. A `record_*` method only updates that state; a `check_*` function also returns a [`Verdict`].

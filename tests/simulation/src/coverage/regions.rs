@@ -155,7 +155,7 @@ pub const AUTOPILOT: &[(&str, &str, &str)] = &[
 ];
 
 /// Regions that are entered whenever a coverage counter is incremented.
-pub(super) const COUNTED: &[(&str, &str)] = &[
+pub(super) const BY_COUNTER: &[(&str, &str)] = &[
     ("R08", "responses to an earlier process generation"),
     ("R10", "write completions reported out of order or twice"),
     ("D01", "disks that fail to sync"),
@@ -252,8 +252,11 @@ impl Regions {
         let (before, server) = (&step.before, step.server());
         let end = prev.0 + entries.len() as u64;
         let log_unchanged = step.core.last() == before.last;
-        let held = entries.iter().all(|entry| server.log.covers(entry.id));
-        self.enter_if("R02", !entries.is_empty() && held && log_unchanged && end < before.last.index.0);
+        let already_stored = entries.iter().all(|entry| server.log.covers(entry.id));
+        self.enter_if(
+            "R02",
+            !entries.is_empty() && already_stored && log_unchanged && end < before.last.index.0,
+        );
         self.enter_if("R03", prev < server.log.base.index);
         self.enter_if("P14", prev == LogIndex::ZERO && server.log.base.index > LogIndex::ZERO);
         self.enter_if("P08", prev > LogIndex::ZERO && prev == server.log.base.index);

@@ -133,7 +133,7 @@ impl World {
         let server = &self.servers[follower];
         let Some(core) = &server.core else { return };
         let until_campaign = server.clock.global(core.next_wake()).max(self.now).since(self.now);
-        self.cover("restarts during a partition");
+        self.record_coverage("restarts during a partition");
         self.network.cut(leader, follower);
         let timeout = self.options.config.election_timeout;
         let lead_time = between(&mut self.nemesis.random, Duration::ZERO, timeout / 3);
@@ -161,7 +161,7 @@ impl World {
         if voters.is_empty() || !self.servers[leader].leads() {
             return;
         }
-        self.cover("leaders deposed during reads");
+        self.record_coverage("leaders deposed during reads");
         let timeout = self.options.config.election_timeout;
         let random = &mut self.nemesis.random;
         let delay = between(random, timeout / 20, timeout / 2);
@@ -190,7 +190,7 @@ impl World {
         if let Some(new_leader) =
             liveness::ready_leader(&self.servers).filter(|new_leader| *new_leader != node)
         {
-            self.cover("reads at a leader while another one writes");
+            self.record_coverage("reads at a leader while another one writes");
             self.propose(new_leader);
             self.read(node);
         }
@@ -222,7 +222,7 @@ impl World {
             }
             return;
         }
-        self.cover("joint configurations with one side cut off");
+        self.record_coverage("joint configurations with one side cut off");
         side.into_iter().for_each(|node| self.network.cut(leader, node));
         let timeout = self.options.config.election_timeout;
         let duration = between(&mut self.nemesis.random, timeout / 2, timeout * 4);
@@ -239,17 +239,17 @@ impl World {
         let is_candidate = |node: &usize| {
             self.servers[*node].core.as_ref().is_some_and(|core| core.role() == Role::Candidate)
         };
-        let backers: Vec<usize> = others.iter().copied().filter(|node| !is_candidate(node)).collect();
-        if backers.len() < others.len() {
-            self.cover("restarts of followers that back a lease");
-            for node in backers {
+        let followers: Vec<usize> = others.iter().copied().filter(|node| !is_candidate(node)).collect();
+        if followers.len() < others.len() {
+            self.record_coverage("restarts of followers that back a lease");
+            for node in followers {
                 self.crash(node);
                 let generation = self.servers[node].generation;
                 self.schedule(Duration::from_millis(1), Event::Restart { node, generation });
             }
             return true;
         }
-        self.cover("leases challenged");
+        self.record_coverage("leases challenged");
         let single_link = chance(&mut self.nemesis.random, 500);
         let victim =
             if single_link { self.nemesis.random.random_range(0..others.len().max(1)) } else { others.len() };

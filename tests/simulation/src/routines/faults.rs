@@ -85,7 +85,7 @@ impl Operator {
         let Some(&(fault, name)) = FAULTS.choose(&mut self.random) else { return };
         let duration = between(&mut self.random, Duration::from_secs(30), Duration::from_secs(120));
         let ends_at = self.world.now + duration;
-        self.note(name);
+        self.trace_and_count(name);
         self.inject(node, fault, duration);
         // A leader that accepts no connections still commits, so autopilot's test write does not reveal it.
         let earliest = if fault == Fault::Undialable { DETECTION } else { Duration::ZERO };
@@ -93,7 +93,7 @@ impl Operator {
         let delay = between(&mut self.random, earliest, latest);
         self.wait(delay);
         match self.pick_working().filter(|_| chance(&mut self.random, 700)) {
-            Some(other) if self.ask_safe_to_stop(other) => self.restart_approved(other),
+            Some(other) if self.query_safe_to_stop(other) => self.restart_approved(other),
             _ if fault == Fault::HungDisk && ends_at.since(self.world.now) > RECOVERY => self.recover(),
             _ => {}
         }

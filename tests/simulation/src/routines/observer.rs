@@ -109,7 +109,7 @@ impl Operator {
 
     /// Stops a server that safe-to-stop approved, and checks that the cluster still commits.
     pub(super) fn stop_approved(&mut self, node: usize) {
-        self.note("routines: servers stopped after approval");
+        self.trace_and_count("routines: servers stopped after approval");
         self.world.crash(node);
         let writing = self.observer.writing;
         self.observer =
@@ -158,7 +158,7 @@ impl Operator {
     /// Removes a terminated voter that only an operator may remove.
     pub(super) fn remove_terminated(&mut self) {
         if let Some(node) = self.kept_by_floor() {
-            self.note("routines: dead voters removed by the operator");
+            self.trace_and_count("routines: dead voters removed by the operator");
             self.wait_until(DETECTION, |this| this.world.request_leave(node));
             self.recover();
         }

@@ -94,7 +94,7 @@ impl Operator {
             }
             return self.recover();
         }
-        self.note("routines: scale-ins");
+        self.trace_and_count("routines: scale-ins");
         for _ in 3..self.eligible().len() {
             let Some(&node) = self.eligible().choose(&mut self.random) else { return };
             self.decommission(node);
@@ -125,7 +125,7 @@ impl Operator {
             if this.world.leads(node) {
                 this.world.transfer_leadership(node, None);
             }
-            this.ask_safe_to_stop(node)
+            this.query_safe_to_stop(node)
         });
         if approved {
             self.restart_approved(node);
@@ -142,7 +142,7 @@ impl Operator {
         self.world.start(node);
     }
 
-    pub(super) fn ask_safe_to_stop(&mut self, node: usize) -> bool {
+    pub(super) fn query_safe_to_stop(&mut self, node: usize) -> bool {
         self.world.query_safe_to_stop(node) == Some(true)
     }
 

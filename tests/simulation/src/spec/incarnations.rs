@@ -92,7 +92,7 @@ impl Incarnations {
     }
 
     /// Records that a server starts a new incarnation. Returns its previous and its new node.
-    pub(super) fn record_start_over(&mut self, server: usize, incarnation: Incarnation) -> (Node, Node) {
+    pub(super) fn record_new_incarnation(&mut self, server: usize, incarnation: Incarnation) -> (Node, Node) {
         let old = self.current(server);
         let is_unassigned = old >= BOOTSTRAP_NODES && !self.nodes.values().any(|node| *node == old);
         let new = if is_unassigned { old } else { self.allocate(server) };

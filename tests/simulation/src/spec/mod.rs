@@ -427,7 +427,7 @@ impl Server {
     }
 
     /// The oldest last entry that a candidate may have to get this server's vote.
-    pub(crate) fn vote_floor(&self) -> (Term, usize) {
+    pub(crate) fn min_candidate_log(&self) -> (Term, usize) {
         last(&self.log).max(self.abandoned_restore)
     }
 

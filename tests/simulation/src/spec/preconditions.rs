@@ -26,7 +26,7 @@ pub(super) fn may_vote(state: &State, server: &Server, candidate: Node, rules: R
     };
     require(server.voted_for.is_none_or(|voted_for| voted_for == candidate), "a server votes once per term")?;
     require(server.role != Role::Leader, "a leader has voted for itself")?;
-    let is_up_to_date = *candidate_last >= server.vote_floor();
+    let is_up_to_date = *candidate_last >= server.min_candidate_log();
     require(is_up_to_date || !rules.newer_log_wins, "the candidate's log is older than the voter's")
 }
 

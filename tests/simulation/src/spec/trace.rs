@@ -88,8 +88,8 @@ impl Trace {
     /// The server's current node. Creates the nodes on first use, and stops checking if they are used up.
     fn current_node(&mut self, server: usize) -> Node {
         if self.state.servers.is_empty() {
-            let blank = Server { disk: Some(Disk::default()), ..Server::default() };
-            self.state.servers.resize(NODES_MAX, blank);
+            let empty_server = Server { disk: Some(Disk::default()), ..Server::default() };
+            self.state.servers.resize(NODES_MAX, empty_server);
         }
         self.disabled |= self.incarnations.is_full();
         self.incarnations.current(server)
@@ -161,7 +161,7 @@ impl Trace {
         self.current_node(step.node);
         for effect in step.effects {
             if let Effect::Notify(Event::StartedOver { incarnation }) = effect {
-                let nodes = self.incarnations.record_start_over(step.node, *incarnation);
+                let nodes = self.incarnations.record_new_incarnation(step.node, *incarnation);
                 self.switch_node(nodes);
             }
         }

@@ -134,7 +134,7 @@ impl World {
         if settings.stores_ledgers && !self.has_caught_up(node) {
             return;
         }
-        self.cover("autopilot: tasks started");
+        self.record_coverage("autopilot: tasks started");
         let local = self.servers[node].clock.local(self.now);
         self.fleet.last_task_id += 1;
         let task_id = self.fleet.last_task_id;
@@ -216,9 +216,9 @@ impl World {
                 }
             }
             Operation::Defer { refused: true, .. } => {
-                self.cover("autopilot: steps that a probe did not confirm");
+                self.record_coverage("autopilot: steps that a probe did not confirm");
             }
-            Operation::Defer { .. } => self.cover("autopilot: stale decisions"),
+            Operation::Defer { .. } => self.record_coverage("autopilot: stale decisions"),
             Operation::StoreLedger => {
                 task.run.stored(local);
                 // This application skips some ledgers, but never the one before a transfer.
@@ -339,7 +339,7 @@ impl World {
             self.race_with_step(node, &planned.step);
         }
         if let Some(duration) = self.fleet.pause_before_next_step.take() {
-            self.cover("autopilot: leaders paused between decision and step");
+            self.record_coverage("autopilot: leaders paused between decision and step");
             self.servers[node].paused_until = self.now + duration;
         }
         self.continue_after(latency, node, task_id, library::Outcome::Done);
@@ -388,9 +388,9 @@ impl World {
         let refused: BTreeSet<_> = refused.collect();
         new_refusals.extend(refused.difference(&task.refusals).map(|(_, _, code)| *code));
         task.refusals = refused;
-        self.cover("autopilot: rounds");
+        self.record_coverage("autopilot: rounds");
         for code in new_refusals {
-            self.cover(refusal_counter(code));
+            self.record_coverage(refusal_counter(code));
         }
         if let Err((checker, message)) = verdict {
             self.check(checker, Err(format!("{}: {message}", self.servers[node].id())));
@@ -436,7 +436,7 @@ impl World {
                 "accepted",
                 engine.check_accepted(&plan, local, settings.update_interval, transferring),
             );
-            self.count_misjudgements(node, &step);
+            self.count_stale_steps(node, &step);
             if let Some(task) = self.fleet.tasks.get_mut(&node) {
                 decision::record_change(&mut task.checks, &step, &configuration);
             }
@@ -470,7 +470,7 @@ impl World {
 
     fn on_change_timeout(&mut self, node: usize, task_id: u64, request: RequestId) {
         if self.has_task(node, task_id) && self.workload.outcome(request).is_none() {
-            self.cover("autopilot: changes of unknown outcome");
+            self.record_coverage("autopilot: changes of unknown outcome");
             self.notify_autopilot(node, request, &Outcome::Refused(Refusal::LeadershipLost));
         }
     }
@@ -496,7 +496,7 @@ impl World {
                 task.run.reconcile_soon(local);
                 self.clear_tombstone(node, &id);
             }
-            self.cover(if failure.is_none() {
+            self.record_coverage(if failure.is_none() {
                 "autopilot: servers added"
             } else {
                 "autopilot: additions that failed"
@@ -546,7 +546,7 @@ impl World {
     }
 
     fn count_step(&mut self, failure: Option<&ClusterError>, step: &Step) {
-        self.cover(match (failure, step) {
+        self.record_coverage(match (failure, step) {
             (None, Step::Promote { .. }) => "autopilot: promotions",
             (None, Step::Demote { .. }) => "autopilot: demotions",
             (None, Step::Remove { class, .. }) if class.is_failed() => {
@@ -635,7 +635,7 @@ impl World {
 
     /// Counts steps that were based on wrong liveness information. These are unavoidable, because observations are
     /// always somewhat stale.
-    fn count_misjudgements(&mut self, node: usize, step: &Step) {
+    fn count_stale_steps(&mut self, node: usize, step: &Step) {
         let up = |id: &ServerId| {
             self.servers.iter().position(|server| server.id() == id).is_some_and(|at| {
                 let server = &self.servers[at];
@@ -650,10 +650,10 @@ impl World {
         let quorum = alive >= configuration.quorum();
         let removed_alive = step.demoted_or_removed().is_some_and(up);
         if !quorum {
-            self.cover("autopilot: changes without a live quorum");
+            self.record_coverage("autopilot: changes without a live quorum");
         }
         if removed_alive {
-            self.cover("autopilot: running servers demoted or removed");
+            self.record_coverage("autopilot: running servers demoted or removed");
         }
     }
 }

@@ -21,7 +21,7 @@ impl World {
             core.evict_applied();
             self.step(node, Input::Tick);
             if self.servers[node].core.as_ref().is_some_and(raft::core::RaftCore::has_evicted) {
-                self.cover("entries evicted");
+                self.record_coverage("entries evicted");
             }
         }
     }
@@ -36,7 +36,7 @@ impl World {
             let on_demand = core.wants_snapshot() && core.first_index().0 > 1;
             self.step(node, Input::SnapshotTaken { meta });
             if on_demand {
-                self.cover("snapshots taken on demand");
+                self.record_coverage("snapshots taken on demand");
             }
             return;
         }
@@ -46,7 +46,7 @@ impl World {
         server.disk.checkpoint = Some(meta.last);
         core.compact_to_checkpoint(meta, core.first_index().previous().max(oldest));
         self.step(node, Input::Tick);
-        self.cover("checkpoints stored");
+        self.record_coverage("checkpoints stored");
     }
 
     /// Turns the snapshot back into a checkpoint, and leaves some committed entries to be applied from the disk.
@@ -68,10 +68,10 @@ impl World {
             server.to_apply.extend(Some(entry).filter(|entry| entry.id.index > origin.index));
         }
         if persisted.base.index > origin.index {
-            self.cover("restarts that replay from the disk");
+            self.record_coverage("restarts that replay from the disk");
         }
         if prefix.checkpoint.is_some() {
-            self.cover("restarts from a checkpoint");
+            self.record_coverage("restarts from a checkpoint");
         }
         (prefix, persisted)
     }

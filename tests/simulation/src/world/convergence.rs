@@ -26,7 +26,7 @@ impl World {
                 let order = leader.into_iter().chain(0..self.servers.len());
                 let victim = order.into_iter().find(|node| self.can_lose(&BTreeSet::from([*node])));
                 let Some(node) = victim else { return };
-                self.cover("servers that stay dead after the faults");
+                self.record_coverage("servers that stay dead after the faults");
                 self.crash(node);
                 self.broken.insert(node);
             }
@@ -59,7 +59,7 @@ impl World {
             }
         }
         if !self.broken.is_empty() {
-            self.cover("endings with a bare quorum");
+            self.record_coverage("endings with a bare quorum");
         }
     }
 
@@ -177,17 +177,19 @@ impl World {
     pub(super) fn check_history(&mut self) {
         match self.checks.linearizable.check_history() {
             Ok(true) => {
-                self.cover("histories checked");
+                self.record_coverage("histories checked");
                 let any = |names: &[&str]| names.iter().any(|name| self.count(name) > 0);
                 let all_fault_kinds = any(&["isolations", "partitions", "one-way cuts"])
                     && any(&["crashes"])
                     && any(&["pauses"])
                     && any(&["membership changes committed"]);
                 if all_fault_kinds {
-                    self.cover("histories checked with partitions, crashes, pauses and membership changes");
+                    self.record_coverage(
+                        "histories checked with partitions, crashes, pauses and membership changes",
+                    );
                 }
             }
-            Ok(false) => self.cover("histories too complex to check"),
+            Ok(false) => self.record_coverage("histories too complex to check"),
             Err(message) => self.check("linearizable", Err(message)),
         }
     }

@@ -61,7 +61,7 @@ impl World {
                 self.check("specification", verdict);
             }
             Ok(None) => {
-                self.cover("snapshots that could not be stored");
+                self.record_coverage("snapshots that could not be stored");
                 return false;
             }
             Err(message) => self.check("disk", Err(message)),
@@ -86,7 +86,7 @@ impl World {
         response: Response,
     ) {
         if !self.is_current(node, generation) {
-            return self.cover("responses to an earlier process generation");
+            return self.record_coverage("responses to an earlier process generation");
         }
         self.checks.contact.record_response(
             node,
@@ -95,7 +95,7 @@ impl World {
             self.servers[node].clock.local(self.now),
         );
         if self.servers[node].sent.remove(&sequence).is_none() {
-            self.cover("responses after a timeout");
+            self.record_coverage("responses after a timeout");
         }
         let mut sequence = sequence;
         if self.options.mutant == Some(Mutant::ResponsesMixedUp)

@@ -68,7 +68,7 @@ impl World {
         let check = || Purpose::Removal(id.clone()).check(&task.state, &task.overrides, probe, inputs.now);
         match Mutant::with_enabled(self.options.mutant, check) {
             Ok(()) => self.remove_on_request(leader, id, inputs),
-            Err(_) => self.cover("autopilot: requested removals that were refused"),
+            Err(_) => self.record_coverage("autopilot: requested removals that were refused"),
         }
     }
 

@@ -28,7 +28,7 @@ impl World {
             Effect::Ignore { reply } => {
                 // The sender gets no response and times out.
                 self.servers[node].received.remove(&reply);
-                self.cover("requests ignored");
+                self.record_coverage("requests ignored");
             }
             Effect::Commit { through } => self.commit(node, through),
             Effect::Restore { meta } => self.restore(node, &meta),
@@ -50,10 +50,10 @@ impl World {
         }
         self.cover_joint(node, &write);
         if write.truncate_from.is_some() {
-            self.cover("truncations");
+            self.record_coverage("truncations");
         }
         if write.compact_through.is_some() {
-            self.cover("compactions");
+            self.record_coverage("compactions");
         }
         let applied = self.servers[node].log.apply(&write);
         self.check("disk", applied);
@@ -87,7 +87,7 @@ impl World {
             if let EntryKind::Configuration(configuration) = &entry.kind
                 && configuration.is_joint()
             {
-                self.cover(if leads {
+                self.record_coverage(if leads {
                     "joint configurations begun"
                 } else {
                     "joint configurations followed"
@@ -128,7 +128,7 @@ impl World {
         let timeout = self.options.request_timeout;
         self.schedule(timeout, Event::RequestFailed { node, generation, sequence });
         if matches!(request, Request::InstallSnapshot { .. }) && snapshot.is_none() {
-            self.cover("snapshots deleted before they were sent");
+            self.record_coverage("snapshots deleted before they were sent");
             return;
         }
         if self.network.undialable == Some(target) {
@@ -193,7 +193,7 @@ impl World {
             );
         };
         let occupant = self.servers.iter().position(|server| server.peer.address == to.address);
-        self.cover(if occupant.is_some() {
+        self.record_coverage(if occupant.is_some() {
             "requests refused by another server"
         } else {
             "requests to an old address"
@@ -211,7 +211,7 @@ impl World {
 
     pub(super) fn snapshot_for(&mut self, node: usize, request: &Request) -> Option<Snapshot> {
         let Request::InstallSnapshot { meta, .. } = request else { return None };
-        self.cover("snapshots sent");
+        self.record_coverage("snapshots sent");
         if self.servers[node].disk.checkpoint == Some(meta.last) {
             self.check(
                 "snapshots",
@@ -412,7 +412,7 @@ impl World {
         }
         self.servers[node].snapshotting = false;
         self.check_snapshot(node, &snapshot);
-        self.cover("snapshots taken");
+        self.record_coverage("snapshots taken");
         self.servers[node].disk.snapshot_in_progress = None;
         match self.servers[node].disk.store_snapshot(snapshot) {
             Ok(Some(meta)) => {
@@ -420,13 +420,13 @@ impl World {
                 self.check("specification", verdict);
                 self.report_stored(node, meta);
             }
-            Ok(None) => self.cover("snapshots that could not be stored"),
+            Ok(None) => self.record_coverage("snapshots that could not be stored"),
             Err(message) => self.check("disk", Err(message)),
         }
     }
 
     pub(super) fn restore(&mut self, node: usize, meta: &SnapshotMeta) {
-        self.cover("snapshots installed");
+        self.record_coverage("snapshots installed");
         let server = &mut self.servers[node];
         let Ok(Some(snapshot)) = server.disk.read_snapshot(meta.last) else {
             let message =
@@ -443,7 +443,7 @@ impl World {
         self.check_rollback(node, (before, applied), index);
         // A confirmed read must not be served from a different state.
         if !self.servers[node].pending_reads.is_empty() {
-            self.cover("reads overtaken by a snapshot");
+            self.record_coverage("reads overtaken by a snapshot");
         }
         if self.options.mutant != Some(Mutant::ReadsOutliveRestore) {
             self.servers[node].pending_reads.clear();
@@ -454,7 +454,7 @@ impl World {
         let mut latency = between(&mut self.disk_random, Duration::ZERO, self.options.apply_time);
         if self.has_faults() && chance(&mut self.disk_random, 100) {
             latency += self.options.request_timeout * 3;
-            self.cover("restores that are slower than a request's timeout");
+            self.record_coverage("restores that are slower than a request's timeout");
         }
         self.schedule(latency, Event::Restored { node, generation, index });
     }

@@ -24,7 +24,7 @@ impl World {
         let others = core.configuration().all_servers().filter_map(|member| {
             let progress = core.follower(&member.id)?;
             let stats = ServerStats {
-                // `heard`: whether the follower has responded to this leader at all.
+                // `heard`: whether the follower has responded in this term.
                 last_contact: progress.heard.then(|| local.since(progress.contact)),
                 last_term: progress.matched.term,
                 last_index: progress.matched.index,

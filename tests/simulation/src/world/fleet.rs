@@ -184,14 +184,14 @@ impl World {
         let node = self.servers.len();
         let server = self.new_server(node);
         self.servers.push(server);
-        self.cover("machines: started");
+        self.record_coverage("machines: started");
         self.start(node);
         node
     }
 
     /// Terminates a machine permanently.
     pub fn terminate(&mut self, node: usize) {
-        self.cover("machines: terminated");
+        self.record_coverage("machines: terminated");
         self.trace(|| format!("{} is terminated", self.servers[node].id()));
         self.crash(node);
         let server = &mut self.servers[node];
@@ -202,7 +202,7 @@ impl World {
 
     /// Makes a server announce that it is leaving and wait for its removal.
     pub fn leave(&mut self, node: usize) {
-        self.cover("machines: leaving");
+        self.record_coverage("machines: leaving");
         self.fleet.leaving.insert(node);
         let deadline = self.now + LEAVE_TIMEOUT;
         self.schedule(LEAVE_POLL_INTERVAL, Event::Control(Box::new(ControlEvent::Depart { node, deadline })));
@@ -218,7 +218,7 @@ impl World {
         });
         // The membership may have changed since the announcement, so that the quorum now needs this server.
         if removed || (self.now >= deadline && self.survives_without(&BTreeSet::from([node]))) {
-            self.cover(if removed {
+            self.record_coverage(if removed {
                 "machines: left after their removal"
             } else {
                 "machines: left before their removal"
@@ -234,8 +234,8 @@ impl World {
 
     pub(super) fn crash_temporarily(&mut self, node: usize, duration: Duration) {
         // Scripted scenarios have no fault injection phase, but their own crashes must still happen.
-        let directed = self.options.fault_every.is_zero();
-        if (!self.faults_enabled && !directed) || !self.servers[node].is_up() {
+        let is_scripted = self.options.fault_every.is_zero();
+        if (!self.faults_enabled && !is_scripted) || !self.servers[node].is_up() {
             return;
         }
         self.crash(node);
@@ -365,7 +365,7 @@ impl World {
             }
             94..=95 => self.fleet.disabled_until = self.now + duration * 2,
             _ => {
-                self.cover("engine: changes refused");
+                self.record_coverage("engine: changes refused");
                 let id = self.servers[node].id().clone();
                 self.fleet.rejected_server = Some((id, self.now + duration * 3));
             }
@@ -401,7 +401,7 @@ impl World {
 
     /// Restarts all servers in turn, at an interval that may be shorter or longer than the stabilization time (A03).
     fn rolling_reboot(&mut self, stabilization: Duration) {
-        self.cover("machines: rolling reboots");
+        self.record_coverage("machines: rolling reboots");
         let random = &mut self.fleet.random;
         let interval = between(random, stabilization / 8, stabilization + stabilization / 2);
         let duration = between(random, Duration::from_millis(10), interval);
@@ -415,7 +415,7 @@ impl World {
 
     /// Restarts a server repeatedly, at an interval shorter than the stabilization time.
     fn flap(&mut self, node: usize, stabilization: Duration) {
-        self.cover("machines: flapping");
+        self.record_coverage("machines: flapping");
         let random = &mut self.fleet.random;
         let interval = between(random, stabilization / 4, stabilization);
         let duration = between(random, Duration::from_millis(10), interval / 2);
@@ -426,7 +426,7 @@ impl World {
 
     /// Suspends the whole cluster, as on a laptop. A single-voter cluster does not notice.
     fn suspend_all(&mut self, duration: Duration) {
-        self.cover("machines: all suspended at once");
+        self.record_coverage("machines: all suspended at once");
         let until = self.now + duration;
         for server in &mut self.servers {
             server.paused_until = server.paused_until.max(until);
@@ -457,7 +457,7 @@ impl World {
             Some(Suffrage::Nonvoter) if self.is_steady() => ConfigurationChange::AddVoter { id, address },
             _ => return,
         };
-        self.cover("operators: manual changes");
+        self.record_coverage("operators: manual changes");
         self.change_membership(leader, change);
     }
 
@@ -477,7 +477,7 @@ impl World {
             }
         });
         let Some(change) = change else { return };
-        self.cover("operators: changes just before a step");
+        self.record_coverage("operators: changes just before a step");
         self.change_membership(leader, change);
     }
 
@@ -532,7 +532,7 @@ impl World {
                 "application: wrong status"
             }
         };
-        self.cover(counter);
+        self.record_coverage(counter);
     }
 
     /// Ends all machine and application faults, and terminates the leaving servers.
@@ -560,7 +560,7 @@ impl World {
         }
         for node in nodes {
             if !self.fleet.terminated.contains(node) && self.survives_without(&BTreeSet::from([*node])) {
-                self.cover("machines: terminated after the faults");
+                self.record_coverage("machines: terminated after the faults");
                 self.terminate(*node);
             }
         }
@@ -575,10 +575,11 @@ impl World {
         let change_delay = settings.change_delay_max();
         let changes = u32::try_from(self.servers.len() * 2 + 4).unwrap_or(u32::MAX);
         // A server that was approved to stop is not promoted until the approval expires.
-        let hold_time = if settings.operator_every.is_zero() { Duration::ZERO } else { Overrides::LEAVING };
+        let approval_time =
+            if settings.operator_every.is_zero() { Duration::ZERO } else { Overrides::LEAVING };
         // An upgrade may replace the whole cluster meanwhile.
         let upgrade_factor = if settings.policy.builtin().is_some() { 3 } else { 1 };
-        let limit = (election * 2 + change_delay * changes) * upgrade_factor + hold_time;
+        let limit = (election * 2 + change_delay * changes) * upgrade_factor + approval_time;
         let began = self.now;
         let mut verdict = Ok(());
         let mut checked_round = None;

@@ -29,13 +29,13 @@ impl World {
     pub fn wipe(&mut self, node: usize) {
         self.crash(node);
         self.trace(|| format!("{} loses its disk", self.servers[node].peer.id));
-        self.cover("disks wiped");
+        self.record_coverage("disks wiped");
         let empty = self.new_server(node).disk;
         let old_disk = &self.servers[node].disk;
-        let blank = old_disk.hard_state == HardState::default()
+        let was_empty = old_disk.hard_state == HardState::default()
             && old_disk.log.last() == EntryId::default()
             && old_disk.newest_snapshot().is_none();
-        self.servers[node].wiped |= !blank;
+        self.servers[node].wiped |= !was_empty;
         self.specification.record_wipe(node);
         self.swap_disk(node, empty);
     }
@@ -54,7 +54,7 @@ impl World {
     pub fn roll_back_disk(&mut self, node: usize, copy: Disk) {
         self.crash(node);
         self.trace(|| format!("the disk of {} is rolled back", self.servers[node].peer.id));
-        self.cover("disks rolled back");
+        self.record_coverage("disks rolled back");
         self.specification.record_disk_rollback(node);
         self.swap_disk(node, copy);
     }
@@ -91,7 +91,7 @@ impl World {
         let server = &self.servers[node];
         let address = self.address(&server.peer.id, server.generation);
         self.set_address(node, address.as_str());
-        self.cover("address changes");
+        self.record_coverage("address changes");
         self.servers[node].moved = true;
         self.schedule(ADDRESS_CHECK_INTERVAL, Event::UpdateAddress { node });
     }
@@ -210,10 +210,10 @@ impl World {
             }
         }
         for _ in 0..undetected {
-            self.cover("undetected disk rollbacks");
+            self.record_coverage("undetected disk rollbacks");
         }
         for _ in 0..readmitted {
-            self.cover("servers readmitted");
+            self.record_coverage("servers readmitted");
         }
     }
 

@@ -202,7 +202,7 @@ impl World {
         response: &Response,
     ) -> bool {
         let Some(origin) = received.from.checked_sub(FOREIGN_OFFSET) else { return false };
-        self.cover("clusters: responses to foreign requests");
+        self.record_coverage("clusters: responses to foreign requests");
         let (from, origin) =
             (self.servers[node].peer.id.clone(), (origin, received.generation, received.sequence));
         self.enqueue_foreign(ForeignMessage::Response { origin, from, response: *response });
@@ -210,7 +210,7 @@ impl World {
     }
 
     /// Whether a request came from the other cluster.
-    pub(super) const fn is_foreign(received: &ReceivedRequest) -> bool {
+    pub(super) const fn is_from_other_cluster(received: &ReceivedRequest) -> bool {
         received.from >= FOREIGN_OFFSET
     }
 
@@ -239,7 +239,7 @@ impl World {
                 if core.commit_index() == LogIndex::ZERO && core.last().index == LogIndex(1) {
                     return;
                 }
-                self.cover("clusters: foreign requests");
+                self.record_coverage("clusters: foreign requests");
                 let stored = snapshot.as_ref().map(|snapshot| snapshot.meta.last).filter(|_| accepted);
                 if let Some(snapshot) = snapshot.filter(|_| accepted)
                     && !self.store_received_snapshot(node, *snapshot)
@@ -341,7 +341,7 @@ impl World {
     pub fn add_foreign_server(&mut self, leader: usize, foreign: usize, as_voter: bool) -> RequestId {
         let Peer { id, address } =
             self.neighbour.as_ref().expect("the run has a second cluster").servers[foreign].peer.clone();
-        self.cover("clusters: foreign servers added");
+        self.record_coverage("clusters: foreign servers added");
         if let Some(server) = self.servers.get_mut(foreign).filter(|server| !server.moved) {
             server.moved = true;
             self.schedule(CHECK_INTERVAL, Event::UpdateAddress { node: foreign });
@@ -379,7 +379,7 @@ impl World {
     /// # Panics
     /// If there is no other cluster with a server of this id.
     pub fn swap_addresses(&mut self, node: usize) {
-        self.cover("clusters: addresses swapped");
+        self.record_coverage("clusters: addresses swapped");
         self.crash(node);
         let own_address = self.servers[node].peer.address.clone();
         let mut other_address = None;
@@ -397,10 +397,10 @@ impl World {
         self.schedule(CHECK_INTERVAL, Event::RemoveForeignMembers);
         let Some(leader) = liveness::ready_leader(&self.servers) else { return };
         let Some(core) = &self.servers[leader].core else { return };
-        let is_foreign =
+        let is_from_other_cluster =
             |member: &&raft::Server| self.servers.iter().all(|server| server.peer.id != member.id);
         let foreign_id =
-            core.configuration().servers().iter().find(is_foreign).map(|member| member.id.clone());
+            core.configuration().servers().iter().find(is_from_other_cluster).map(|member| member.id.clone());
         if let Some(id) = foreign_id {
             self.change_membership(leader, ConfigurationChange::RemoveServer { id });
         }

@@ -91,7 +91,7 @@ impl World {
     fn make_witness_lie(&mut self, node: usize, duration: Duration) {
         let dead = chance(&mut self.fleet.operators.random, 700);
         self.fleet.lying_witnesses.insert(node, WitnessLie { until: self.now + duration, dead });
-        self.cover("witnesses: lies");
+        self.record_coverage("witnesses: lies");
     }
 
     /// Queues an override, which is submitted as soon as a leader is idle.
@@ -156,7 +156,7 @@ impl World {
         }
         task.run.reconcile_soon(local);
         self.record_override(node, request, &previous);
-        self.cover(match request {
+        self.record_coverage(match request {
             OverrideRequest::Cordon { .. } => "operators: cordons",
             OverrideRequest::Uncordon { .. } => "operators: cordons lifted",
             OverrideRequest::Drain { .. } => "operators: drains",
@@ -275,7 +275,7 @@ impl World {
             healthy_for: task.checks.healthy_for(local),
             size: task.checks.stable_size,
         };
-        self.cover("ledgers: stored");
+        self.record_coverage("ledgers: stored");
         if let Some(task) = self.fleet.tasks.get_mut(&node) {
             task.ledger_stored_at = self.now;
         }
@@ -320,7 +320,7 @@ impl World {
                 )
             });
         }
-        self.cover(counter);
+        self.record_coverage(counter);
     }
 
     /// Asks whether this server is safe to stop, and waits for the response; `None` if no leader responds.
@@ -373,7 +373,7 @@ impl World {
                 );
             }
             self.fleet.operators.lift(|kind| *kind == GuaranteeKind::StopApproved(id.clone()));
-            self.cover("autopilot: holds ended by a restart");
+            self.record_coverage("autopilot: holds ended by a restart");
         }
     }
 
@@ -399,7 +399,7 @@ impl World {
         let summary = format!("responds to safe-to-stop for {server}: {reasons:?}");
         if !response.safe {
             self.trace(|| format!("{} {summary}", self.servers[leader].id()));
-            self.cover("operators: stops denied");
+            self.record_coverage("operators: stops denied");
             return;
         }
         if task.overrides.leaving.len() < Overrides::OVERRIDES_MAX {
@@ -419,7 +419,7 @@ impl World {
             (Duration::ZERO, Overrides::LEAVING),
         );
         self.store_ledger(leader);
-        self.cover("operators: stops approved");
+        self.record_coverage("operators: stops approved");
         if self.options.routines.is_none() {
             self.stop_and_check_quorum(node, &approved);
         }
@@ -441,7 +441,7 @@ impl World {
         let lost = self.fleet.terminated.iter().map(|index| self.servers[*index].id());
         let steady = self.is_steady() && lost.into_iter().all(|id| !self.is_voter_id(id));
         if chance(&mut self.fleet.operators.random, 500) {
-            self.cover("operators: servers stopped after approval");
+            self.record_coverage("operators: servers stopped after approval");
             let duration = between(&mut self.fleet.operators.random, RETRY_INTERVAL, Duration::from_secs(2));
             self.crash_temporarily(node, duration);
         }
@@ -463,7 +463,7 @@ impl World {
             )),
             false => Ok(()),
         };
-        self.cover("operators: stops approved in a steady cluster");
+        self.record_coverage("operators: stops approved in a steady cluster");
         self.check("a_safe_to_stop", verdict);
     }
 
@@ -494,16 +494,16 @@ impl World {
             let dead = reports.iter().filter(|report| report.dead).count();
             Witnesses { dead, alive: reports.len() - dead }
         };
-        let mut counted: BTreeMap<_, _> =
+        let mut witness_counts: BTreeMap<_, _> =
             reports.iter().map(|(id, reports)| (id.clone(), count(reports))).collect();
         if self.network.undialable == Some(node) {
             let dead = self.servers.iter().filter(|server| server.is_up()).count() - 1;
-            counted.insert(self.servers[node].id().clone(), Witnesses { dead, alive: 0 });
+            witness_counts.insert(self.servers[node].id().clone(), Witnesses { dead, alive: 0 });
         }
         if let Some(task) = self.fleet.tasks.get_mut(&node) {
             task.checks.witness_reports = reports;
         }
-        counted
+        witness_counts
     }
 
     fn witness_reports(&mut self, leader: usize, id: &ServerId) -> Vec<WitnessReport> {
@@ -560,7 +560,7 @@ impl World {
             (!tombstoned || readmit) && !self.fleet.excluded.contains(candidate)
         });
         if refused {
-            self.cover("autopilot: admissions blocked by a tombstone");
+            self.record_coverage("autopilot: admissions blocked by a tombstone");
         }
         joiner
     }
@@ -572,7 +572,7 @@ impl World {
         let generation = known.iter().find(|known| known.id == id).and_then(|known| known.incarnation);
         let local = self.servers[node].clock.local(self.now);
         if self.fleet.operators.to_readmit.contains(&joiner) {
-            self.cover("operators: servers readmitted");
+            self.record_coverage("operators: servers readmitted");
         } else {
             let verdict = guarantees::check_admission(&self.binding_guarantees(node, local), &id, generation);
             self.check("a_tombstones", verdict);

@@ -28,7 +28,7 @@ impl World {
             (probing.next_pause(), ControlEvent::PollProbe { node, task_id: task.id, began: local });
         task.probing = Some(probing);
         self.schedule_control(pause, poll);
-        self.cover("autopilot: probes");
+        self.record_coverage("autopilot: probes");
         self.submit(node, ClientRequest::Barrier { key: 0, began: self.now }, |request| Input::Barrier {
             request,
         });

@@ -79,7 +79,7 @@ impl World {
                 server.core = Some(core);
                 let resets = |effect: &Effect| matches!(effect, Effect::Persist(w) if w.reset_to.is_some());
                 if effects.iter().any(resets) {
-                    self.cover("logs reset to a newer snapshot at a restart");
+                    self.record_coverage("logs reset to a newer snapshot at a restart");
                 }
                 let spec_verdict = spec_verdict.and_then(|()| self.check_specification(node, None, &effects));
                 self.perform_effects(node, before, effects);
@@ -99,7 +99,7 @@ impl World {
         self.regions.on_crash(node, &self.servers);
         self.abandon_clients_of(node);
         for received in std::mem::take(&mut self.servers[node].received).into_values() {
-            if Self::is_foreign(&received) {
+            if Self::is_from_other_cluster(&received) {
                 continue;
             }
             let after = self.options.delay.1;
@@ -114,12 +114,12 @@ impl World {
         }
         let crashed = self.servers[node].disk.crash(&mut self.disk_random);
         match crashed {
-            Ok(true) => self.cover("torn writes"),
+            Ok(true) => self.record_coverage("torn writes"),
             Ok(false) => {}
             Err(message) => self.check("disk", Err(message)),
         }
         self.servers[node].reset_volatile_state();
-        self.cover("crashes");
+        self.record_coverage("crashes");
     }
 
     pub(super) fn disk_done(&mut self, node: usize, generation: u64, through: WriteId, notify: bool) {
@@ -133,7 +133,7 @@ impl World {
             match self.servers[node].disk.complete(through) {
                 Ok(true) => {}
                 Ok(false) => {
-                    self.cover("writes that failed");
+                    self.record_coverage("writes that failed");
                     return self.step(node, Input::StorageFailed);
                 }
                 Err(message) => return self.check("disk", Err(message)),
@@ -160,7 +160,7 @@ impl World {
         let late = Event::Persisted { node, generation, through };
         match random.random_range(0..3) {
             0 if !self.servers[node].disk.queue.is_empty() => {
-                self.cover("write completions merged with the next");
+                self.record_coverage("write completions merged with the next");
             }
             0 | 1 => self.schedule(after, late),
             _ => {
@@ -176,7 +176,7 @@ impl World {
         }
         let unconfirmed = &self.servers[node].unconfirmed_writes;
         if unconfirmed.front().is_none_or(|(oldest, _)| *oldest > through) {
-            self.cover("write completions reported out of order or twice");
+            self.record_coverage("write completions reported out of order or twice");
         }
         self.step(node, Input::Persisted { through });
     }

@@ -40,7 +40,7 @@ impl World {
             .as_mut()
             .is_some_and(|core| core.learn_from_refusal(&refuser, Some(cluster)))
         {
-            self.cover("clusters: ids learned from a refusal");
+            self.record_coverage("clusters: ids learned from a refusal");
         }
         self.fail_request(node, generation, sequence);
     }

@@ -100,7 +100,7 @@ impl World {
             // Servers with the same divergence can form a majority.
             3..=6 if diverged_count == 0 || roll == 3 => {
                 self.servers[node].machine.divergence = self.repairs_random.random_range(1..3);
-                self.cover("states diverged");
+                self.record_coverage("states diverged");
             }
             _ => {}
         }
@@ -114,7 +114,7 @@ impl World {
         if let Some(files) = &mut disk.files {
             let verdict = files.damage_and_rewrite(&mut self.repairs_random, &state);
             self.check("repair", verdict);
-            self.cover("logs rewritten");
+            self.record_coverage("logs rewritten");
         }
     }
 
@@ -146,7 +146,7 @@ impl World {
         self.check("repair", replaced.map_err(|error| error.to_string()));
         self.wipe(node);
         (self.servers[node].disk.files, self.servers[node].disk.snapshots) = (Some(files), vec![snapshot]);
-        self.cover("damaged servers rejoined");
+        self.record_coverage("damaged servers rejoined");
         self.start(node);
     }
 
@@ -178,7 +178,7 @@ impl World {
                 let own = digests.get(self.servers[leader].id());
                 digests.iter().filter(|(_, digest)| Some(*digest) != own).map(|(id, _)| id.clone()).collect()
             }
-            _ => return self.cover("differences only reported"),
+            _ => return self.record_coverage("differences only reported"),
         };
         let is_correct = |id: &ServerId| states.get(id).is_some_and(|(_, divergence)| *divergence == 0);
         let is_diverged = |id: &ServerId| states.get(id).is_some_and(|(_, divergence)| *divergence != 0);
@@ -229,7 +229,7 @@ impl World {
                 self.step(node, Input::SnapshotTaken { meta });
                 self.servers[node].core.iter_mut().for_each(raft::core::RaftCore::compact_to_snapshot);
                 self.step(node, Input::Tick);
-                self.cover("diverged states rebuilt");
+                self.record_coverage("diverged states rebuilt");
             }
             stored => self.check("repair", stored.map(drop)),
         }

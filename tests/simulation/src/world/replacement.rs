@@ -22,7 +22,7 @@ impl World {
     /// Marks a server that detected corruption as permanently down, and schedules its replacement.
     pub(super) fn mark_lost(&mut self, node: usize, error: &StorageError) {
         self.trace(|| format!("{} refuses to start: {error}", self.servers[node].peer.id));
-        self.cover("servers lost to corruption");
+        self.record_coverage("servers lost to corruption");
         self.servers[node].lost = true;
         self.schedule(POLL_INTERVAL, Event::ReplaceServer { lost: node, replacement: None });
     }
@@ -97,7 +97,7 @@ impl World {
             let suffrage = core.configuration().server(&peer.id).map(|server| server.suffrage);
             if suffrage == Some(Suffrage::Voter) {
                 self.servers[lost].replaced = true;
-                return self.cover("servers replaced");
+                return self.record_coverage("servers replaced");
             }
             self.change_membership(
                 leader,

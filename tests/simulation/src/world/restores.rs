@@ -86,7 +86,7 @@ impl World {
         if others.is_empty() || !self.servers[leader].leads() || !chance(&mut self.operator_random, 300) {
             return;
         }
-        self.cover("restores with a stalled follower");
+        self.record_coverage("restores with a stalled follower");
         let node = others[self.operator_random.random_range(0..others.len())];
         let max = self.options.config.election_timeout + self.options.write_time.1 * 40;
         let duration = between(&mut self.operator_random, Duration::ZERO, max);
@@ -138,7 +138,7 @@ impl World {
     pub(crate) fn store_backup(&mut self, node: usize, meta: SnapshotMeta, backup_number: usize) {
         let backup = Arc::clone(&self.backups[backup_number]);
         if backup.configuration.0 < meta.configuration_index {
-            self.cover("restores of a backup with another membership");
+            self.record_coverage("restores of a backup with another membership");
         }
         let last = meta.last;
         let state = backup.restored_as(&meta);
@@ -164,7 +164,7 @@ impl World {
         if !self.faults_enabled || !chance(&mut self.operator_random, 400) {
             return;
         }
-        self.cover("leaders disrupted during a restore");
+        self.record_coverage("leaders disrupted during a restore");
         let timeout = self.options.config.election_timeout;
         let after = between(&mut self.operator_random, Duration::ZERO, self.options.delay.1);
         let duration = between(&mut self.operator_random, timeout, timeout * 5);
@@ -188,7 +188,7 @@ impl World {
         // The write races with its cancellation.
         let cancelled = chance(&mut self.operator_random, if leads { 50 } else { 500 });
         if cancelled {
-            self.cover("restores cancelled");
+            self.record_coverage("restores cancelled");
             return self.report_backup_stored(node, last, None);
         }
         match self.servers[node].disk.store_snapshot(snapshot) {
@@ -217,7 +217,7 @@ impl World {
     }
 
     fn fail_disk(&mut self, node: usize) {
-        self.cover("disk failures during a restore");
+        self.record_coverage("disk failures during a restore");
         self.servers[node].disk.failed = true;
         self.step(node, Input::StorageFailed);
     }
@@ -242,7 +242,7 @@ impl World {
             server.core.as_ref().and_then(|core| core.snapshot()).is_some_and(|meta| meta.last == last);
         if in_use {
             server.pending_restore = None;
-            self.cover("restores adopted by a leader");
+            self.record_coverage("restores adopted by a leader");
             self.maybe_disrupt_restore(node);
         } else if size.is_some() {
             let (generation, after) = (self.servers[node].generation, self.long_disk_delay());
@@ -255,7 +255,7 @@ impl World {
         if self.must_keep_snapshot(node, last) {
             return;
         }
-        self.cover("snapshots stored and refused");
+        self.record_coverage("snapshots stored and refused");
         let generation = self.servers[node].generation;
         if chance(&mut self.disk_random, 500) {
             return self.delete_rejected_snapshot(node, generation, last);
@@ -300,7 +300,7 @@ impl World {
         if to >= applied {
             return;
         }
-        self.cover("restores abandoned for the leader's shorter state");
+        self.record_coverage("restores abandoned for the leader's shorter state");
         if self.checks.commit.is_decided(history) {
             let id = &self.servers[node].peer.id;
             let message = format!(
@@ -315,7 +315,7 @@ impl World {
         if !self.is_storing(node, generation, last) {
             return;
         }
-        self.cover("restores that came too late");
+        self.record_coverage("restores that came too late");
         if self.options.mutant == Some(Mutant::RestoreLeftLying) {
             return self.report_backup_stored(node, last, None);
         }
@@ -328,7 +328,7 @@ impl World {
     /// Counts the cases in which a snapshot replaces the state of an uncommitted restore.
     pub(super) fn count_restore_recovery(&mut self, from: EntryId, to: &StateMachine) {
         if !self.checks.commit.is_decided(from) && self.checks.commit.is_decided(to.restored) {
-            self.cover("uncommitted restores replaced by a snapshot");
+            self.record_coverage("uncommitted restores replaced by a snapshot");
         }
     }
 }

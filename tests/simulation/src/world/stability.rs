@@ -27,7 +27,7 @@ impl World {
             }
             self.run_until(self.options.config.election_timeout * 10, |_| false);
         }
-        self.cover("stability checks");
+        self.record_coverage("stability checks");
         let term_growth = self.highest_member_term().0.saturating_sub(term.0);
         let leader_changes = self.checks.election_safety.elections() - elections;
         let snapshots = self.snapshots_sent.values().max().copied().unwrap_or(0);

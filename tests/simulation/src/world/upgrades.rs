@@ -54,7 +54,7 @@ impl World {
         self.schedule_control(POLL_INTERVAL, ControlEvent::PollUpgrade);
         if self.fleet.latest_version == INITIAL_VERSION {
             if self.has_faults() {
-                self.cover("upgrades: begun");
+                self.record_coverage("upgrades: begun");
                 self.fleet.latest_version += 1;
             }
             return;
@@ -115,7 +115,7 @@ impl World {
         if !self.servers[node].is_up() {
             return;
         }
-        self.cover("upgrades: rolling restarts");
+        self.record_coverage("upgrades: rolling restarts");
         self.fleet.upgrading.insert(node);
         self.crash(node);
         let generation = self.servers[node].generation;
@@ -184,7 +184,7 @@ impl World {
             self.active_servers().find(|node| self.is_old(*node)).filter(|_| self.fleet.leaving.is_empty());
         // It only shuts down after its removal, so without faults the quorum cannot need it.
         if let Some(old) = old.filter(|old| !self.has_faults() || self.can_terminate(*old)) {
-            self.cover("upgrades: old servers removed");
+            self.record_coverage("upgrades: old servers removed");
             self.leave(old);
         }
     }

@@ -39,7 +39,7 @@ pub fn check_round(checks: &mut TaskChecks, inputs: &Inputs, round: &Round) -> N
     named("a_switches", decision.check_enabled())?;
     named("a1_quorum", decision.check_quorum())?;
     named("a2_healthy_stay", decision.check_healthy_voters_stay())?;
-    named("a3_probation", decision.check_probation())?;
+    named("a3_probation", decision.check_stabilization_time())?;
     named("a3_grace", decision.check_grace_period())?;
     named("a6_tolerance", decision.check_tolerance())?;
     named("a12_contact", decision.check_quorum_contact())?;
@@ -235,7 +235,7 @@ impl Decision<'_> {
 
     /// A promoted server was healthy in every round of the stabilization time, including the time recorded by earlier
     /// leaders, unless it has returned after a removal and is needed (A3).
-    fn check_probation(&self) -> Verdict {
+    fn check_stabilization_time(&self) -> Verdict {
         let Some(id) = self.promoted_id() else { return Ok(()) };
         let member = self.before().server(id);
         if member.is_none_or(|member| member.suffrage != Suffrage::Nonvoter) {

@@ -217,9 +217,9 @@ impl<'a> PolicyView<'a> {
         let voters: Vec<&ServerState> = self.voters(None).collect();
         let old = voters.iter().filter(|voter| !self.is_new(voter)).count();
         let (domains, zones) = self.placement(&voters);
-        let crowded = self.zone(demoted).is_some_and(|zone| zones[&zone] > 1)
+        let shares_domain = self.zone(demoted).is_some_and(|zone| zones[&zone] > 1)
             || self.domains(demoted).iter().any(|domain| domains[domain] > 1);
-        old > size || (voters.len() == size + 1 && crowded)
+        old > size || (voters.len() == size + 1 && shares_domain)
     }
 
     /// Checks that the new-version voters match the old ones in number and in zones, and that one of them has been
@@ -385,18 +385,19 @@ impl<'a> PolicyView<'a> {
     /// Whether `voters` of these servers can vote without any domain holding a majority.
     fn can_spread(&self, voters: usize, eligible: &[&ServerState]) -> bool {
         let domain_max = voters.saturating_sub(1) / 2;
-        let mut seated: BTreeMap<String, usize> = BTreeMap::new();
-        let seats = eligible.iter().filter(|server| {
+        let mut voters_by_domain: BTreeMap<String, usize> = BTreeMap::new();
+        let selected = eligible.iter().filter(|server| {
             let domains = self.domains(server);
-            let is_free =
-                domains.iter().all(|domain| seated.get(domain).copied().unwrap_or_default() < domain_max);
+            let is_free = domains
+                .iter()
+                .all(|domain| voters_by_domain.get(domain).copied().unwrap_or_default() < domain_max);
             domains
                 .into_iter()
                 .filter(|_| is_free)
-                .for_each(|domain| *seated.entry(domain).or_default() += 1);
+                .for_each(|domain| *voters_by_domain.entry(domain).or_default() += 1);
             is_free
         });
-        seats.count() >= voters
+        selected.count() >= voters
     }
 
     fn check_leader(&self, voters: &[&ServerState]) -> Verdict {
