@@ -1,4 +1,4 @@
-//! The names of earlier releases. They keep compiling, and rustdoc does not show them.
+//! Deprecated aliases for the names of earlier releases. They keep compiling, and rustdoc does not show them.
 
 use crate::Agent;
 use crate::kv::KvStore;

@@ -1,4 +1,6 @@
 //! A buffer of the local autopilot's recent events, and of the audit log of earlier leaders.
+//!
+//! Autopilot runs only on the leader, so a run lasts from an election to the loss of leadership.
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -1,4 +1,7 @@
 //! What the operator API needs from the program that runs autopilot.
+//!
+//! That program is called the host. A promoter is the policy that selects voters, and [`Rules`] are the settings that
+//! configure the built-in ones.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,7 +74,8 @@ pub trait Host: Send + Sync + 'static {
         autopilot.state()
     }
 
-    /// Returns autopilot's findings. A host may adapt their advice to its engine.
+    /// Returns autopilot's findings: conditions that need an operator, such as a slow disk. A host may adapt their
+    /// advice to its Raft engine.
     fn findings(&self, autopilot: &Autopilot) -> Vec<Reason> {
         autopilot.findings().iter().map(|finding| Reason::new(&finding.code, &finding.text)).collect()
     }

@@ -1,5 +1,5 @@
-//! An on-disk journal of this server's autopilot rounds, so that they can be replayed under another configuration even
-//! after a failover.
+//! An on-disk journal of this server's autopilot rounds (control loop iterations), so that they can be replayed under
+//! another configuration even after a failover.
 //!
 //! It is a directory of gzip files with one round per line, each named after its creation time in milliseconds. Rounds
 //! are similar, so each takes a few hundred bytes. Nothing is synced: a power failure loses the last seconds.
@@ -37,7 +37,7 @@ struct Line<'a> {
     unix_ms: u64,
     inputs: &'a Inputs,
     step: &'a Option<PlannedStep>,
-    /// The [`Rules`](crate::settings::Rules), unless they are the default.
+    /// The policy settings ([`Rules`](crate::settings::Rules)), unless they are the default.
     #[serde(skip_serializing_if = "Option::is_none")]
     rules: Option<Value>,
 }

@@ -1,6 +1,7 @@
 //! The operator HTTP API, events, metrics and web UI of autopilot, for any Raft engine.
 //!
-//! An [`Operator`] serves them for a [`Host`], which is at least a [`Supervisor`](autopilot::Supervisor):
+//! An [`Operator`] serves them for a [`Host`], the program that runs autopilot. The simplest host is a
+//! [`Supervisor`](autopilot::Supervisor):
 //!
 //! ```
 //! use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! The entry point: routes and background tasks.
+//!
+//! The host is the program that runs autopilot. A round is one iteration of autopilot's control loop, and the journal
+//! records rounds on disk. A route's [`Place`] says which server responds.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -89,8 +92,8 @@ impl Operator {
         http::router(self.standalone_endpoints(), &Arc::new(Direct)).merge(ui::web_ui())
     }
 
-    /// Returns [`Operator::endpoints`], and the probes, leader, members and leadership transfer for a host that has
-    /// none of its own.
+    /// Returns [`Operator::endpoints`], and the liveness and readiness probes, leader, members and leadership transfer
+    /// for a host that has none of its own.
     #[must_use]
     pub fn standalone_endpoints(&self) -> Vec<Endpoint> {
         let standalone_routes = Routes::new(Arc::clone(&self.0))

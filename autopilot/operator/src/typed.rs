@@ -1,4 +1,4 @@
-//! Cleans up values that come from shells and text files.
+//! Cleans up user input: values that were typed into shells and text files.
 
 use std::io;
 use std::path::Path;

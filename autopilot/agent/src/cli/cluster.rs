@@ -125,6 +125,7 @@ pub(crate) fn reload(common: &CommonArgs) -> Result<Outcome, CommandError> {
     Ok(Outcome::from_response(common.format(), &body, "Configuration reload triggered"))
 }
 
+/// Explains a refused leave, from the response of the safe-to-stop check.
 fn refusal_text(stop: &Stop) -> String {
     let reasons: String = stop.reasons.iter().map(|reason| sentence(reason) + "\n").collect();
     let server = sanitize(&stop.server);

@@ -6,7 +6,8 @@
 //!
 //! Exit codes: 0 for success, 1 for any error, 2 for a usage error. `members` also exits with 2 if nothing matches (as
 //! in Consul), `operator autopilot health` if the cluster is unhealthy, `apply` if a step could not be performed, and
-//! `replay` if a round would have acted differently. `safe-to-stop` exits with 1 if the server must not be stopped.
+//! `replay` if a round (one iteration of autopilot's control loop) would have acted differently. `safe-to-stop` exits
+//! with 1 if the server must not be stopped.
 
 pub(crate) mod about;
 mod access;

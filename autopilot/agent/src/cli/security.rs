@@ -84,6 +84,7 @@ fn display_paths(paths: &[&Path]) -> String {
 pub(crate) fn tls(command: &TlsCommand) -> Result<Outcome, CommandError> {
     let TlsCommand::Init(InitArgs { servers, clients, dir, days }) = command;
     let issued = make(dir, servers, clients, *days)?;
+    // `authority` is the CA certificate, and `known` means that it existed already.
     let (ca, key) = (issued.authority.as_path(), issued.authority_key.as_path());
     let mut text = if issued.known {
         format!("Signed by the existing CA in {}\n", display_paths(&[ca]))

@@ -1,7 +1,7 @@
 //! `autopilot dev`: a local demo cluster of real server processes.
 //!
-//! Plain `dev` starts servers and displays them until Ctrl-C. `dev --story` runs a scripted scenario and reports how
-//! long each phase took. Everything runs on loopback, in a directory that is removed on exit.
+//! Plain `dev` starts servers and displays them until Ctrl-C. `dev --story` runs a scripted scenario (a "story" in the
+//! CLI) and reports how long each phase took. Everything runs on loopback, in a directory that is removed on exit.
 
 mod directory;
 mod keys;

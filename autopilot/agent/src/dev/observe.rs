@@ -391,6 +391,7 @@ mod tests {
 
     #[test]
     fn plan_shows_server_names_and_delays() {
+        // A failed voter, which `Config::reference()` removes immediately, as `hashicorp/raft-autopilot` does.
         let situation = autopilot::testing::Situation::new("id-n1").voter("id-n2").voter("id-n3");
         let mut inputs = situation.failed("id-n3").inputs;
         inputs.config = Some(autopilot::Config::reference());

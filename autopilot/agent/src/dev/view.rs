@@ -260,6 +260,7 @@ fn remark(server: &ServerInfo, member: Option<&ServerState>, has_state: bool) ->
         (ProcessStatus::Running, None) => one("not a member yet".to_owned(), Style::Waiting),
         (ProcessStatus::Running, Some(member)) => {
             let unhealthy = |reason: &Reason| (format!("unhealthy: {}", reason.sentence()), Style::Bad);
+            // `doubts` are failed health checks that do not make the server unhealthy yet.
             let doubtful = |reason: &Reason| (format!("suspect: {}", reason.sentence()), Style::Waiting);
             let blocked = member.blocked_by.as_ref().filter(|_| !member.is_voter());
             let blocked = blocked.map(|by| match (&*by.code, &*member.node_type) {

@@ -23,7 +23,7 @@ use crate::kv::KvStore;
 use crate::kv::command::VALUE_BYTES_MAX;
 pub use autopilot_operator::duration;
 
-/// Returns the endpoints, and starts the task that expires sessions.
+/// Returns the endpoints, and starts the task that expires sessions. A route's [`Place`] says which server responds.
 pub(crate) fn endpoints(node: Node<Controlled<KvStore>>) -> Vec<Endpoint> {
     let keys = Permission::Resources(kv::accessed_keys);
     let service = Arc::new(Service { store: node.store(), node, timers: parking_lot::Mutex::default() });

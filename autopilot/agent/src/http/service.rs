@@ -19,6 +19,7 @@ use crate::kv::{Command, KvStore, Outcome};
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct Service {
+    /// The server. `Controlled` means that the store also holds autopilot's replicated state.
     pub(super) node: Node<Controlled<KvStore>>,
     pub(super) store: KvStore,
     pub(super) timers: Mutex<Timers>,
@@ -38,7 +39,8 @@ impl Service {
         self.replicate(SessionCommand::decode(&bytes).err(), bytes, command.extensions()).await
     }
 
-    /// A server of an earlier version would stop at a long key.
+    /// Refuses a long key unless every server supports its data format. An earlier version would halt on such a
+    /// command.
     async fn check_key_length(&self, bytes: usize) -> Result<(), ApiError> {
         if bytes <= SHORT_KEY_BYTES_MAX || self.store.format_in_use() >= FORMAT_LONG_KEYS {
             return Ok(());

@@ -1,4 +1,4 @@
-//! `/v1/session`, and the acquisition and release of keys.
+//! `/v1/session`: Consul's sessions, which own locks, and the acquisition and release of keys.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -58,7 +58,8 @@ pub(super) async fn create(service: Arc<Service>, call: Arc<Call>) -> Result<Rep
     if current(&service).await?.index == 0 {
         service.node.check_support(FORMAT_SESSIONS).await.map_err(|remedy| refusal("sessions", remedy))?;
     }
-    // Replicas must agree, so the details are stored only if every server keeps them.
+    // Earlier data formats lack the fields in `details`, such as the part of a name beyond the old length limit.
+    // Replicas must agree, so these fields are stored only if every server supports them.
     if session.details.as_ref().is_some_and(|details| !details.rest_of_name.is_empty()) {
         let supported = service.node.check_support(FORMAT_SESSION_DETAILS).await;
         supported.map_err(|remedy| refusal("long names", remedy))?;
@@ -76,7 +77,8 @@ pub(super) async fn create(service: Arc<Service>, call: Arc<Call>) -> Result<Rep
     }
 }
 
-/// Defaults `Node` to the server that the client asked. A session without a TTL ends with the server of that name.
+/// Defaults `Node` to the server that received the request. A session without a TTL ends when the server of that name
+/// fails.
 fn tie_to_server(service: &Service, call: &Call, session: &mut Session) {
     let receiver = service.node.receiver(call);
     let server = if session.node.is_empty() || session.node == receiver {

@@ -55,6 +55,7 @@ impl Timers {
         mut is_dead: impl FnMut(&str) -> bool,
     ) -> Due {
         let (mut due, mut active) = (Due::default(), 0);
+        // A session ends after its TTL, or after the death of the server that it is bound to.
         let by_ttl = state.ttls().map(|(id, ttl)| (id, ttl * TTL_FACTOR, None));
         for (id, lifetime, server) in
             by_ttl.chain(state.tied().map(|(id, server)| (id, DEAD_SERVER_GRACE, Some(server))))

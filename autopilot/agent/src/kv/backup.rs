@@ -1,7 +1,9 @@
 //! Reads the state in a backup record by record, to inspect it or to restore it into a running cluster.
 //!
-//! A restore replaces the keys, the sessions and the autopilot configuration. The cluster keeps its own operator
-//! overrides, tombstones and removal records, because those in the backup describe other machines or an earlier time.
+//! Besides keys and sessions, a backup holds the control state: the autopilot configuration, the ledger (autopilot's
+//! state that survives a failover, such as operator overrides), and the servers that an operator removed. A restore
+//! replaces the keys, the sessions and the configuration. The cluster keeps its own ledger and removed servers, because
+//! those in the backup describe other machines or an earlier time.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -121,15 +123,18 @@ mod tests {
         run(&mut machine, 3, &put(key, "1", None));
         let settings = AutopilotSettings { min_quorum, ..AutopilotSettings::default() };
         run(&mut machine, 4, &Command::SetAutopilot { settings: Box::new(settings), cas: None });
+        // Records that an operator removed generation 50 of the server. Each start of a process raises its generation.
         run(&mut machine, 5, &Command::KeepOut { id: server.into(), life: 50 });
         let version = LedgerVersion { term: 2, sequence: 3 };
         let ledger = Bytes::copy_from_slice(server.as_bytes());
+        // Stores the ledger, with its version in `made`.
         run(&mut machine, 6, &Command::KeepLedger { ledger, unix_ms: 9, made: version });
         (machine, store)
     }
 
     fn staged_snapshot(backup: &[u8], current: &KvStore) -> Result<Vec<u8>, StateError> {
         let (mut rest, mut staged) = (backup, Vec::new());
+        // `frame` returns the bytes that go before and after the staged records.
         let (prefix, suffix) = stage(&mut rest, &mut staged)?.frame(&current.control())?;
         Ok([prefix, staged, suffix].concat())
     }
@@ -143,6 +148,7 @@ mod tests {
         assert_eq!(store.keys("", None).value, ["of the backup"]);
         assert_eq!(store.autopilot().expect("stored settings").value.min_quorum, 7);
         assert_eq!(store.ledger().expect("a stored ledger").ledger, "new");
+        // Only the current cluster's server is still marked as removed.
         assert!(store.is_kept_out("new", 50) && !store.is_kept_out("old", 50));
     }
 

@@ -5,7 +5,8 @@
 //! copies anything, so that all servers decode a command the same way.
 //!
 //! A server that cannot decode a command stops participating. For rolling upgrades to work, servers must be able to
-//! read a new command or ledger format one release before any server writes it.
+//! read a new format of a command or of the ledger (autopilot's state that survives a failover) one release before any
+//! server writes it.
 
 pub use crate::deprecated::kv::*;
 pub use autopilot_node::control::encoding::{DecodeError, Outcome};
@@ -54,12 +55,12 @@ pub enum Command {
         /// Check-and-set: the required modify index, or 0 if there must be no configuration yet.
         cas: Option<u64>,
     },
-    /// Record that an operator removed a live server, so that leaders do not readmit this generation of it.
+    /// Exclude a live server that an operator removed, so that leaders do not readmit it until it restarts.
     #[doc(alias = "exclude server")]
     KeepOut {
         /// The server id.
         id: String,
-        /// The removed generation; 0 clears the record.
+        /// The removed generation (a number that each start of the process raises); 0 clears the record.
         life: u64,
     },
     /// Store the autopilot ledger, including operator overrides, for the next leader.
@@ -78,7 +79,7 @@ pub enum Command {
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const DELETE_PREFIX: u8 = 3;
-// All other tags are those of a `ControlCommand`.
+// All other tags are those of a `ControlCommand`, which changes autopilot's replicated state.
 const TRANSACTION: u8 = 8;
 
 impl Command {

@@ -1,5 +1,7 @@
 //! The replicated state: keys and values, sessions, the autopilot configuration and the autopilot ledger.
 //!
+//! The ledger is autopilot's state that survives a failover, such as health history and operator overrides.
+//!
 //! [`command`] defines the log entries, `state` applies them to `entries`, and [`transaction`] groups operations.
 //! [`store`] holds the state machine and its read handle, `snapshot` encodes the state, and `backup` reads backups.
 //! `session` holds sessions and locks, `session_command` their log entries, and `locking` applies those.

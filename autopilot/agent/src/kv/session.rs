@@ -19,7 +19,7 @@ const DELAY_IGNORED: Duration = Duration::from_millis(1);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Session {
     pub(crate) name: String,
-    /// The name of the server that the client asked, or the one that it gave.
+    /// The name of the server that received the request, or the name that the client specified.
     pub(crate) node: String,
     /// The name of the token that created it; empty without one.
     pub(crate) owner: String,
@@ -28,14 +28,14 @@ pub(crate) struct Session {
     pub(crate) lock_delay: Duration,
     /// Whether its keys are deleted when it ends, instead of released.
     pub(crate) deletes: bool,
-    /// `None` if a member ran an earlier version when it was created.
+    /// The fields that were added in a later format. `None` if a member ran an earlier version when it was created.
     pub(crate) details: Option<Details>,
 }
 
-/// The fields that follow those of release 17c2dac, which ignores them.
+/// The session fields that were added after release 17c2dac, which ignores them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Details {
-    /// What does not fit into [`Session::name`].
+    /// The part of the name beyond the length limit of [`Session::name`].
     pub(crate) rest_of_name: String,
     /// The TTL as the client wrote it.
     pub(crate) ttl_text: String,

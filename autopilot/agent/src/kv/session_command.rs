@@ -1,6 +1,6 @@
 //! The commands of sessions and locks. They extend [`Command`](super::Command) and [`Operation`], which are exhaustive.
 //!
-//! Earlier versions stop at them, so none is written before every member supports sessions.
+//! Earlier versions halt on them, so none is written before every member supports sessions.
 
 use autopilot_node::control::encoding::{DecodeError, Reader, put_bytes};
 use bytes::{BufMut, Bytes, BytesMut};

@@ -75,6 +75,7 @@ impl<W: Write> Records<W> {
         })
     }
 
+    /// Writes the control state: the autopilot configuration, its state that survives a failover, and removed servers.
     pub(super) fn control(&mut self, control: &ControlState) -> io::Result<()> {
         control.records().iter().try_for_each(|record| self.copy(record))
     }
@@ -251,6 +252,7 @@ mod tests {
         run(&mut machine, 5, &Command::Delete { key: "a".into(), cas: None });
         let settings = Box::new(AutopilotSettings { min_quorum: 3, ..AutopilotSettings::default() });
         run(&mut machine, 6, &Command::SetAutopilot { settings, cas: Some(0) });
+        // Excludes generation 50 of a removed server, then stores autopilot's failover state (the ledger).
         run(&mut machine, 7, &Command::KeepOut { id: "id-1".into(), life: 50 });
         run(
             &mut machine,

@@ -15,6 +15,8 @@ use super::transaction::{Failure, Found, Operation, RESULT_BYTES_MAX, RESULT_OVE
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct State {
     pub(super) entries: Entries,
+    /// The autopilot configuration, the ledger (autopilot's state that survives a failover), and the servers that an
+    /// operator removed.
     pub(super) control: ControlState,
     pub(super) sessions: Sessions,
     /// The index of the last change of any key, deletions included.
@@ -59,9 +61,11 @@ impl State {
             Command::SetAutopilot { settings, cas } => {
                 self.control.apply(index, ControlCommand::Configure { settings, policy: policy.into(), cas })
             }
+            // Stores the ledger; `made` is its version.
             Command::KeepLedger { ledger, unix_ms, made } => {
                 self.control.apply(index, ControlCommand::KeepLedger(KeptLedger { ledger, unix_ms, made }))
             }
+            // Excludes a removed server; `life` is its generation, which each start of the process raises.
             Command::KeepOut { id, life } => self.control.apply(index, ControlCommand::KeepOut { id, life }),
         };
         outcome.encode()

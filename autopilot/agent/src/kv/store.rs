@@ -70,7 +70,7 @@ impl KvStore {
         self.sessions_changed.clone()
     }
 
-    /// Returns the blocking-query index of a prefix.
+    /// Returns the blocking-query index of a prefix: the index of the last change to any key under it.
     #[must_use]
     pub fn index_below(&self, prefix: &str) -> u64 {
         self.published.read().index_below(prefix)
@@ -116,19 +116,20 @@ impl KvStore {
         self.published.read().control.autopilot.as_deref().cloned()
     }
 
-    /// Returns the autopilot ledger that the last leader stored.
+    /// Returns the ledger (autopilot's state that survives a failover) that the last leader stored.
     #[must_use]
     pub fn ledger(&self) -> Option<KeptLedger> {
         self.published.read().control.ledger.clone()
     }
 
-    /// Returns the generation of a server that an operator last removed, if any.
+    /// Returns the generation of a server that an operator last removed, if any. Each start of a server's process
+    /// raises its generation.
     #[must_use]
     pub fn removed_generation(&self, id: &str) -> Option<u64> {
         self.published.read().control.kept_out.get(id).copied()
     }
 
-    /// Returns whether an operator removed this generation of a server, or a later one.
+    /// Returns whether a server is excluded, because an operator removed this generation of it or a later one.
     #[must_use]
     pub fn is_kept_out(&self, id: &str, generation: u64) -> bool {
         self.published.read().control.kept_out.get(id).is_some_and(|removed| generation <= *removed)
@@ -401,6 +402,7 @@ mod tests {
     #[test]
     fn removed_generation_is_excluded_but_not_the_next() {
         let (mut machine, store) = KvMachine::new();
+        // `KeepOut` records a removal, and its `life` is the removed generation.
         for generation in 1..=KEPT_OUT_MAX as u64 + 1 {
             run(
                 &mut machine,

@@ -42,7 +42,8 @@ async fn server_joins_is_promoted_and_leaves() {
     }
 }
 
-/// Two witnesses are required, but only one server remains besides the leader.
+/// A witness is a server that confirms another's failure. Two are required, but only one server remains besides the
+/// leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removal_waits_for_enough_witnesses() {
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -196,6 +197,7 @@ async fn leader_removed_by_operator_stays_removed() {
     let path = format!("/v1/operator/raft/peer?id={}&by=night", removed.id());
     let response = call(&removed, "DELETE", &path, "").await;
     assert_eq!(response.status, StatusCode::OK, "{}", response.text());
+    // A tombstone is the record of a removed server.
     let tombstones = wait_for(&agents[0], "/v1/operator/autopilot/tombstones", |response| {
         response.status == StatusCode::OK && response.json()[0]["ID"] == removed.id().as_str()
     })

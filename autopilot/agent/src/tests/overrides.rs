@@ -1,4 +1,4 @@
-//! Operator overrides through the HTTP API.
+//! Operator overrides, such as cordons and drains, through the HTTP API.
 
 use axum::http::StatusCode;
 

@@ -1,4 +1,6 @@
 //! Changes to the policy of a running cluster.
+//!
+//! The policy (the `Promoter`) selects the voters. A standby is a healthy non-voter that can replace one.
 
 use std::path::Path;
 
@@ -164,6 +166,7 @@ async fn old_server_and_policy_exclude_each_other() {
     // The server is excluded even after the policy is unset, because the policy remains in the log.
     assert_eq!(update_config(&agent, json!({"Policy": null})).await.text(), "true");
     let old = Agent::start(old_version_config(dir.path(), "p", &[&agent])).await.expect("the agent starts");
+    // `LockedOut` lists the running servers that were refused membership.
     let health = wait_for_json(&agent, "/v1/operator/autopilot/health", |body| body["LockedOut"].is_array());
     let health = health.await;
     let reason = health["LockedOut"][0]["Reason"].as_str().expect("a reason");

@@ -1,4 +1,7 @@
 //! Autopilot's responses: health, state, reasons, overrides and events.
+//!
+//! A round is one iteration of autopilot's control loop. An operator override is a cordon, drain, pause or maintenance
+//! window; the API calls it an order.
 
 use std::collections::BTreeMap;
 
@@ -26,6 +29,7 @@ pub struct Health {
     pub notes: Vec<Reason>,
 }
 
+/// A running server that was refused membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
@@ -75,11 +79,11 @@ pub struct AutopilotState {
     /// Extension: how many failure domains may be lost. Omitted if no server names its domain.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub domain_tolerance: Option<DomainTolerance>,
-    /// Extension: the severity, in which non-voters weigh less.
+    /// Extension: how serious the cluster's condition is. Unhealthy non-voters weigh less than voters.
     pub severity: String,
     /// Extension: the quorum size.
     pub quorum: usize,
-    /// Extension: the policy.
+    /// Extension: the name of the policy that selects voters.
     pub promoter: String,
     /// Extension: the log index of the configuration.
     pub configuration_index: u64,
@@ -98,18 +102,23 @@ pub struct AutopilotState {
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
 pub struct DomainTolerance {
+    /// The number if the least favourable domains fail.
     pub worst: usize,
+    /// The number if the most favourable domains fail.
     pub best: usize,
     pub domains: BTreeMap<String, Domain>,
 }
 
+/// A failure domain, such as a zone or rack.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
 pub struct Domain {
     pub voters: usize,
     pub healthy_voters: usize,
+    /// The healthy non-voters that are eligible for promotion.
     pub standbys: usize,
+    /// Whether the cluster tolerates the loss of this domain.
     pub expendable: bool,
 }
 
@@ -249,7 +258,7 @@ pub struct ServerState {
     /// Extension: why the server is unhealthy.
     #[serde(deserialize_with = "none_is_default", skip_serializing_if = "Vec::is_empty")]
     pub reasons: Vec<Reason>,
-    /// Extension: problems in the last measurement that do not make the server unhealthy yet.
+    /// Extension: why the server is suspect: failed health checks that do not make it unhealthy yet.
     #[serde(deserialize_with = "none_is_default", skip_serializing_if = "Vec::is_empty")]
     pub doubts: Vec<Reason>,
     /// Extension: how much longer it counts as joining.
@@ -267,6 +276,7 @@ impl ServerState {
     }
 }
 
+/// An action that a round chose, deferred or refused for a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
@@ -277,7 +287,7 @@ pub struct Decision {
     pub reason: Reason,
 }
 
-/// One entry of `operator/autopilot/explain`.
+/// The explanation of a server's status: one entry of `operator/autopilot/explain`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
@@ -288,6 +298,7 @@ pub struct Explained {
     pub facts: Vec<Fact>,
 }
 
+/// One statement of an explanation, about a server's health, suffrage or removal.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
@@ -295,7 +306,7 @@ pub struct Fact {
     pub topic: String,
     pub code: String,
     pub text: String,
-    /// Omitted if unknown.
+    /// The minimum time until this may change. Omitted if unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub earliest_in: Option<GoDuration>,
 }
@@ -319,7 +330,7 @@ pub struct Event {
     pub term: u64,
     /// Whether this is an audit event: a change, an attempt or an override.
     pub change: bool,
-    /// The configuration the decision was based on.
+    /// The log index of the Raft configuration on which the decision was based.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decided_on: Option<u64>,
     /// The log index of the resulting configuration.
@@ -330,14 +341,18 @@ pub struct Event {
     pub inputs: Option<String>,
 }
 
-/// One entry of `agent/autopilot/rounds`.
+/// A journal file of recorded rounds: one entry of `agent/autopilot/rounds`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
 pub struct RoundsPart {
+    /// The name by which to fetch it.
     pub name: String,
+    /// The creation time.
     pub begun_unix_ms: u64,
+    /// The time of the last write.
     pub written_unix_ms: u64,
+    /// The file size.
     pub bytes: u64,
 }
 
@@ -350,11 +365,11 @@ pub struct Orders {
     pub cordoned: Vec<Ordered>,
     pub drained: Vec<Ordered>,
     pub maintenance: Vec<Maintenance>,
-    /// Servers cleared to stop. Checks for other servers count them as down.
+    /// The stop approvals. Checks for other servers count these servers as down.
     pub leaving: Vec<Leaving>,
 }
 
-/// Who set an override, why and when.
+/// The attribution of an override: who set it, why and when.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
@@ -364,15 +379,18 @@ pub struct Given {
     pub since: String,
 }
 
+/// A pause of automatic changes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
 pub struct Paused {
+    /// The remaining time.
     pub left: GoDuration,
     #[serde(flatten)]
     pub given: Given,
 }
 
+/// An override for one server: a cordon or drain.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
@@ -382,6 +400,7 @@ pub struct Ordered {
     pub given: Given,
 }
 
+/// A maintenance window.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
@@ -390,20 +409,23 @@ pub struct Maintenance {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server: Option<String>,
     pub starts_in: GoDuration,
+    /// The remaining time until its end.
     pub left: GoDuration,
     #[serde(flatten)]
     pub given: Given,
 }
 
+/// A stop approval: the server counts as down until it restarts or the approval expires.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
 pub struct Leaving {
     pub server: String,
+    /// The remaining time.
     pub left: GoDuration,
 }
 
-/// The response of `operator/autopilot/safe-to-stop`.
+/// Whether a server is safe to stop: the response of `operator/autopilot/safe-to-stop`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
@@ -414,7 +436,7 @@ pub struct Stop {
     pub reasons: Vec<Reason>,
 }
 
-/// One entry of `operator/autopilot/tombstones`.
+/// A tombstone, the record of a removed server: one entry of `operator/autopilot/tombstones`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
@@ -428,7 +450,7 @@ pub struct Removed {
     /// The log index of the removal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub index: Option<u64>,
-    /// The removed incarnation. A later one, after a restart, is admitted.
+    /// The removed generation, a number that each start of the process raises. A later one is admitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<u64>,
 }

@@ -45,8 +45,10 @@ pub(crate) struct Health {
     recovery_percent: u32,
     flap_limit: u32,
     flap_half_life: GoDuration,
+    /// How long removals and demotions are suspended when the leader itself may be faulty.
     suspension: GoDuration,
     joining: GoDuration,
+    /// How many other servers must confirm a failure.
     witnesses: usize,
 }
 
@@ -54,8 +56,10 @@ pub(crate) struct Health {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
 pub(crate) struct Removal {
+    /// Whether the minimum voter count that cleanup preserves follows from the cluster's size.
     floor_from_size: bool,
     only_when_replaced: bool,
+    /// Whether a dead voter is replaced in one configuration change.
     swap: bool,
     voter_after: Option<GoDuration>,
     nonvoter_after: Option<GoDuration>,

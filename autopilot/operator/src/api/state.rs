@@ -10,7 +10,7 @@ use crate::clock::date;
 use crate::duration::GoDuration;
 
 impl AutopilotState {
-    /// Converts the state, leaving out notes and the policy's zones and upgrades.
+    /// Converts the state, leaving out the notes for operators and the policy's zones and upgrades.
     pub fn new(state: &State, plan: &Plan, now: Time) -> Self {
         let decisions = plan.decisions.iter().map(|decision| Decision {
             server: decision.server.to_string(),
@@ -46,7 +46,9 @@ fn domain_tolerance(tolerance: &autopilot::health::DomainTolerance) -> DomainTol
     let domain = |domain: &autopilot::health::DomainState| Domain {
         voters: domain.voters,
         healthy_voters: domain.healthy_voters,
+        // Healthy non-voters that are eligible for promotion.
         standbys: domain.standbys,
+        // Whether the cluster tolerates the loss of this domain.
         expendable: domain.expendable,
     };
     DomainTolerance {
@@ -86,6 +88,7 @@ fn server_state(server: &autopilot::ServerState, now: Time) -> ServerState {
         stable_for: healthy.then(|| GoDuration::of_millis(stable_for)),
         joining_for: server.joining_for(now).map(GoDuration::of_millis),
         reasons: reasons(&server.health.reasons),
+        // Failed health checks that do not make the server unhealthy yet.
         doubts: reasons(&server.health.doubts),
         blocked_by: server.blocked_by.as_ref().map(|blocked| Reason::new(blocked.code(), blocked)),
     }

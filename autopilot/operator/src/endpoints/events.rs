@@ -21,6 +21,7 @@ pub(crate) async fn events(context: Arc<Context>, call: Arc<Call>) -> Result<Rep
         ApiError::Busy("too many blocking queries; retry later or use another server".to_owned())
     })?;
     let mut last_index = context.events.watch();
+    // Changes whenever autopilot starts or stops in this process.
     let mut runs = context.host.runs();
     // Ignore earlier leader changes.
     runs.mark_unchanged();

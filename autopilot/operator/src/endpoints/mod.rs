@@ -28,15 +28,16 @@ use crate::metrics::Metrics;
 
 /// The state shared by the handlers.
 pub(crate) struct Context {
+    /// The program that runs autopilot.
     pub(crate) host: Arc<dyn Host>,
     pub(crate) events: EventLog,
     pub(crate) history: History,
     pub(crate) metrics: Metrics,
-    /// The journal directory, if enabled.
+    /// The directory in which autopilot's control loop iterations are recorded, if enabled.
     pub(crate) journal: Option<PathBuf>,
     /// Permits for blocking queries.
     pub(crate) blocking_queries: Arc<Semaphore>,
-    /// Serializes the claims of rolling restarts.
+    /// Serializes the claims (leases on a server) of rolling restarts.
     pub(crate) restart_claim_lock: Mutex<()>,
     pub(crate) stopping: CancellationToken,
 }

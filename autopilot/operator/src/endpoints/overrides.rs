@@ -1,6 +1,7 @@
 //! `/v1/operator/autopilot`: operator overrides, safe-to-stop checks and tombstones. Consul has no equivalent.
 //!
-//! The response to an override is sent once it is replicated, so that it survives a failover.
+//! An override (`Orders` in the API) is a cordon, drain, pause or maintenance window. Its response is sent once it is
+//! replicated, so that it survives a failover. A tombstone (`Removed`) is the record of a removed server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +23,12 @@ use crate::http::{ApiError, Call, Reply};
 /// The default length of a pause or maintenance window.
 const DEFAULT_DURATION: Duration = Duration::from_secs(30 * 60);
 
+/// Returns who set an override, why and when.
 fn attribution(entry: &Override, now: Time) -> Given {
     Given { by: entry.by.to_string(), why: entry.why.clone(), since: date(entry.at, now, true) }
 }
 
+/// Converts overrides to their API form, in which `left` is the remaining time and `leaving` lists the stop approvals.
 fn overrides_response(overrides: &Overrides, now: Time) -> Orders {
     let remaining = |until: Time| GoDuration::of_millis(until.since(now));
     let server_override = |(server, entry): (&ServerId, &Override)| Ordered {
@@ -161,6 +164,7 @@ pub(crate) async fn unschedule(context: Arc<Context>, call: Arc<Call>) -> Result
 pub(crate) async fn safe_to_stop(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot()?.acting_as(call.actor()?);
     let server = required_server(&context, &autopilot, &call)?;
+    // The program that runs autopilot may forbid writes, and then no approval can be recorded.
     let read_only = context.host.read_only(&autopilot);
     let StopResponse { server, safe, failure_tolerance, reasons } = match read_only {
         None => autopilot.safe_to_stop(server).await?,
@@ -191,6 +195,7 @@ fn tombstone_response(tombstone: &Tombstone, now: Time) -> Removed {
         since: date(tombstone.at, now, true),
         term: tombstone.term.0,
         index: tombstone.index.map(|index| index.0),
+        // The generation, which each start of the server's process raises.
         incarnation: tombstone.incarnation,
     }
 }

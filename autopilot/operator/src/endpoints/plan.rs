@@ -1,4 +1,7 @@
 //! `/v1/operator/autopilot`: explanations, plans and past rounds. Consul has no equivalent.
+//!
+//! A round is one iteration of autopilot's control loop, and the journal records rounds on disk. An explanation is a
+//! list of facts, each a statement with a reason code. A tombstone is the record of a removed server.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;

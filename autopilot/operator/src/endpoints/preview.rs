@@ -1,6 +1,9 @@
 //! `PUT /v1/operator/autopilot/preview`: a dry run of a configuration change.
 //!
 //! It is not a parameter of the configuration endpoint, because an older leader would ignore that and store the change.
+//!
+//! The host is the program that runs autopilot. A promoter is the policy that selects voters: either the host's own, or
+//! the one that the [`Rules`] describe.
 
 use std::sync::Arc;
 
@@ -28,6 +31,7 @@ pub(crate) async fn preview(context: Arc<Context>, call: Arc<Call>) -> Result<Re
         .or(custom_promoter)
         .map(|promoter| Arc::new(promoter) as Arc<dyn Promoter>);
     let autopilot = context.autopilot()?;
+    // `proposal` is the dry-run plan, and `state` the state after its steps.
     let autopilot::plan::Preview { proposal, state, .. } = autopilot.preview(config, promoter).await?;
 
     let rule_warnings = rules.iter().flat_map(|rules| rules.warnings(&state));

@@ -1,7 +1,8 @@
 //! `/v1/operator/autopilot/restart`: the server side of a rolling restart.
 //!
-//! A run claims a server with a short maintenance window, which it renews. The window keeps autopilot from replacing
-//! the server, excludes other runs, survives a failover, and expires if the client disappears.
+//! Each rolling restart (a run) holds a claim on its current server: a lease in the form of a short maintenance window,
+//! which it renews. The window keeps autopilot from replacing the server, excludes other runs, survives a failover, and
+//! expires if the client disappears.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +41,7 @@ pub(crate) async fn claim(context: Arc<Context>, call: Arc<Call>) -> Result<Repl
     }
     let _guard = context.restart_claim_lock.lock().await;
     let (overrides, now) = (autopilot.overrides().await?, autopilot.now());
+    // A window's `order` holds its author and reason.
     let is_other_claim = |window: &&MaintenanceWindow| {
         window.until > now && window.order.why.starts_with(CLAIM_REASON_PREFIX) && window.order.why != why
     };
@@ -67,11 +69,12 @@ pub(crate) async fn release(context: Arc<Context>, call: Arc<Call>) -> Result<Re
     apply_override(&call, &autopilot, OverrideRequest::EndWindow { server, why }).await
 }
 
-/// Observes a server now, instead of returning the last round's state.
+/// Observes a server now, instead of returning the state of the last control loop iteration.
 pub(crate) async fn status(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot()?;
     let id = required_server(&context, &autopilot, &call)?;
-    // Read first, so that the state is at least as new as the generation.
+    // Each start of the server's process raises its generation (`incarnation`). Read it first, so that the state is at
+    // least as new.
     let generation = autopilot.known_server(id.clone()).await?.and_then(|known| known.incarnation);
     let state = autopilot.compute_state().await?;
     let mut status =
@@ -79,6 +82,7 @@ pub(crate) async fn status(context: Arc<Context>, call: Arc<Call>) -> Result<Rep
     match state.server(&id) {
         None => status.problems.push(Reason::new("not-member", &autopilot::Reason::NotMember)),
         Some(server) => {
+            // `doubts` are failed health checks that do not make the server unhealthy yet.
             let problems = server.health.reasons.iter().chain(&server.health.doubts);
             status.problems = problems.map(|reason| Reason::new(reason.code(), reason)).collect();
             status.last_index = server.stats.last_index.0;

@@ -1,4 +1,7 @@
-//! The endpoints that `autopilot-node` serves from Raft and gossip, derived from autopilot's state for other hosts.
+//! The status, member and Raft endpoints for programs that use the operator API standalone: without `autopilot-node`.
+//!
+//! That crate serves them from Raft and gossip; here they are derived from autopilot's state. `context.host` is the
+//! program that runs autopilot.
 
 use std::sync::Arc;
 

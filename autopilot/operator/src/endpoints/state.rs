@@ -1,4 +1,6 @@
 //! `/v1/operator/autopilot`: the shared configuration, health and the whole state with its reasons.
+//!
+//! The host is the program that runs autopilot. A promoter is the policy that selects voters.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -147,6 +149,7 @@ pub(crate) async fn health(context: Arc<Context>, call: Arc<Call>) -> Result<Rep
         healthy: state.healthy,
         failure_tolerance: state.failure_tolerance,
         servers: servers.collect(),
+        // Running servers that were refused membership.
         locked_out: context.host.locked_out(),
         notes: notes(&context, &autopilot, &state),
     };
@@ -198,7 +201,8 @@ fn zone_of(policies: &Policies, state: &State, id: &ServerId) -> Option<String> 
     policies.zones.as_ref()?.zone(state.server(id)?).map(str::to_owned)
 }
 
-/// Returns what needs an operator's attention, most urgent first.
+/// Returns what needs an operator's attention, most urgent first: autopilot's findings, such as a slow disk, then the
+/// host's notes and the policy's warnings.
 fn notes(context: &Context, autopilot: &Autopilot, state: &State) -> Vec<Reason> {
     let mut notes = context.host.findings(autopilot);
     notes.extend(context.host.notes(state));

@@ -47,14 +47,15 @@ impl NameIndex {
     }
 }
 
-/// Resolves `id_or_name` among members, servers known to gossip and targets of overrides. An id takes precedence over a
-/// name, and an ambiguous name matches nothing.
+/// Resolves `id_or_name` among members, servers known to gossip and targets of operator overrides, such as cordons. An
+/// id takes precedence over a name, and an ambiguous name matches nothing.
 pub(crate) fn find(
     context: &Context,
     autopilot: Option<&Autopilot>,
     id_or_name: &str,
 ) -> Result<ServerId, ApiError> {
     let mut index = NameIndex::default();
+    // The program that runs autopilot may know further servers.
     for server in context.host.names() {
         index.add(server.id.as_str(), &server.name);
         if server.gone {

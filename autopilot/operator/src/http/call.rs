@@ -1,4 +1,4 @@
-//! A request that has been read.
+//! A fully read HTTP request. The gateway, which fills in its permissions, is the middleware that authorizes it.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

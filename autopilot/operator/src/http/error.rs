@@ -129,7 +129,7 @@ impl From<RequestError> for ApiError {
             RequestError::NotRunning | RequestError::Cluster(ClusterError::NotLeader { .. }) => {
                 Self::NoLeader
             }
-            // Each guarantees that nothing was changed.
+            // Each guarantees that nothing was changed. The ledger is autopilot's state that survives a failover.
             RequestError::Overloaded
             | RequestError::LedgerUnread { .. }
             | RequestError::Cluster(

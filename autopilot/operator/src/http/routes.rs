@@ -20,7 +20,7 @@ use super::reply::Reply;
 /// The default limit of a request body.
 const BODY_BYTES_MAX: usize = 64 * 1024;
 
-/// Which server responds.
+/// The routing mode of an endpoint: which server responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Place {

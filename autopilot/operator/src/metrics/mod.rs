@@ -76,7 +76,7 @@ pub(crate) fn count_event(event: &Event) {
     counter!(EVENTS, &labels).increment(1);
 }
 
-/// Counts each step that a round chose, deferred or refused.
+/// Counts each step that autopilot's control loop chose, deferred or refused. `runs` yields the running autopilot.
 pub(crate) async fn count_decisions(mut runs: watch::Receiver<Option<Autopilot>>) {
     loop {
         let current = runs.borrow_and_update().clone();

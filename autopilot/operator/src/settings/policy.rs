@@ -1,5 +1,5 @@
-//! The policy that all servers share: who should vote, and who should lead. It is JSON in the log, in snapshots, in
-//! recorded rounds and over HTTP. The configuration file uses the same names in snake case.
+//! The policy that all servers share: who should vote, and who should lead. It is JSON in the log, in snapshots, in the
+//! replay journal and over HTTP. The configuration file uses the same names in snake case.
 
 use std::time::Duration;
 
@@ -48,7 +48,8 @@ pub struct Policy {
     #[serde(alias = "upgrade")]
     /// How new versions replace old ones.
     pub upgrade: Upgrade,
-    /// The settings of the program's own promoter, by field. An omitted field keeps the program's value.
+    /// The settings of the program's own promoter (its policy for selecting voters), by field. An omitted field keeps
+    /// the program's value.
     #[serde(alias = "promoter", skip_serializing_if = "Map::is_empty")]
     pub promoter: Map<String, Value>,
 }
@@ -120,10 +121,10 @@ impl Policy {
 #[non_exhaustive]
 pub struct Leader {
     #[serde(alias = "preferred")]
-    /// Preferred places, each a server or `KEY=VALUE`.
+    /// The preferred leaders, each a server or a `KEY=VALUE` selector on metadata.
     pub preferred: Vec<String>,
     #[serde(alias = "avoided")]
-    /// Places to avoid, in the same form.
+    /// The leaders to avoid, in the same form.
     pub avoided: Vec<String>,
     /// The minimum time that a leader keeps leadership.
     #[serde(alias = "settle")]

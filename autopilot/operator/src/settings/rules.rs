@@ -1,4 +1,4 @@
-//! Selects the promotion policy: the server's startup promoter, or the cluster's configured policies.
+//! Selects the promoter (the policy that picks voters): the one the server started with, or the configured policies.
 
 use std::sync::Arc;
 
@@ -170,7 +170,7 @@ impl ByRules {
     #[must_use]
     pub fn custom(inner: Arc<dyn Promoter>) -> Self {
         let mut rules = Rules::default();
-        // Recorded with each round.
+        // Recorded with each control loop iteration, for replay.
         let settings = inner.settings().and_then(|json| serde_json::from_str(&json).ok());
         rules.policy.promoter = settings.unwrap_or_default();
         Self { rules, inner }

@@ -48,11 +48,12 @@ pub struct AutopilotSettings {
 
 impl AutopilotSettings {
     /// Returns the default removal policy. As in Consul, a dead server is removed after `server_stabilization_time`,
-    /// even without a replacement, if the quorum and `min_quorum` allow. Removals are rate-limited, and a spare takes
-    /// over the vote in one step. With three voters, `min_quorum` has to allow it.
+    /// even without a replacement, if the quorum and `min_quorum` allow. Removals are rate-limited, and a healthy
+    /// non-voter replaces a voter in one step (`swap`). With three voters, `min_quorum` has to allow it.
     #[must_use]
     pub fn removal_default() -> RemovalPolicy {
         let library = RemovalPolicy::default();
+        // `reference()` behaves like `hashicorp/raft-autopilot`.
         RemovalPolicy {
             swap: library.swap,
             budget: library.budget,

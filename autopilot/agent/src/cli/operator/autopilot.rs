@@ -1,4 +1,7 @@
 //! `operator autopilot`: the subcommand list, `state` and `health`.
+//!
+//! An operator override (an "order" in the CLI) is a cordon, drain, pause or maintenance window. A tombstone is the
+//! record of a removed server.
 
 use autopilot_operator::api::autopilot::{AutopilotState, Health, LockedOut, ServerState, Upgrade, Zone};
 use autopilot_operator::duration;
@@ -222,6 +225,7 @@ fn state_text(state: &AutopilotState) -> String {
         block.heading(0, "Failure Domains:");
         for (name, domain) in &domains.domains {
             let (healthy, voters) = (domain.healthy_voters, domain.voters);
+            // `expendable`: the cluster keeps its quorum without this domain.
             let lost = if domain.expendable { "may be lost" } else { "must not be lost" };
             let standbys = domain.standbys;
             let line = format!("{name}: {healthy} of {voters} voters healthy, {standbys} on standby; {lost}");
@@ -298,6 +302,7 @@ fn server_text(block: &mut Block, id: &str, server: &ServerState) {
     if let Some(joining) = &server.joining_for {
         field("Joining For", joining);
     }
+    // `doubts` are failed health checks that do not make the server unhealthy yet.
     for doubt in &server.doubts {
         field("Doubtful", &doubt.sentence());
     }
@@ -353,7 +358,7 @@ fn health(client: &Client, format: Format, palette: Palette) -> Result<Outcome, 
     Ok(Outcome::text(text).with_code(if health.healthy { 0 } else { 2 }))
 }
 
-/// Returns a blank line and then one line per server that is alive but not a member.
+/// Returns a blank line and then one line per locked-out server: one that runs, but was refused membership.
 fn locked_out(health: &Health) -> String {
     let line =
         |server: &LockedOut| format!("Locked out: {} ({}): {}\n", server.name, server.id, server.reason);

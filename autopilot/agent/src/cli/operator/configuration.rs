@@ -1,4 +1,6 @@
 //! The `operator autopilot get-config|set-config` subcommands.
+//!
+//! A promoter is the policy that selects voters. A place is a server, or a `KEY=VALUE` selector on server metadata.
 
 use std::fmt::Write;
 

@@ -1,5 +1,8 @@
 //! Operator overrides: `operator autopilot
 //! cordon|uncordon|drain|pause|resume|maintenance|orders|safe-to-stop|tombstones|readmit`.
+//!
+//! An override (`Orders` in the API) restricts what autopilot may do, and `Given` holds its author, reason and time.
+//! `Stop` is the response of the safe-to-stop check. A tombstone (`Removed`) is the record of a removed server.
 
 use std::io::Write;
 use std::time::{Duration, Instant};
@@ -162,6 +165,7 @@ pub(super) fn list(client: &Client, format: Format) -> Result<Outcome, CommandEr
     })
 }
 
+/// Formats one line per override. In the API, `left` is the remaining time and `leaving` lists the stop approvals.
 fn overrides_text(overrides: &Orders) -> String {
     let mut lines = Vec::new();
     let short = |left: GoDuration| duration::short(left.0);

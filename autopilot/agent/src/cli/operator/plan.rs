@@ -1,4 +1,6 @@
 //! The `operator autopilot explain|plan|apply` subcommands.
+//!
+//! An explanation is a list of facts: statements about a server's health, suffrage or removal, each with a reason code.
 
 use std::io::{self, Read};
 use std::path::Path;

@@ -10,7 +10,8 @@ fn text(outcome: &Outcome) -> &str {
     std::str::from_utf8(&outcome.out).expect("valid UTF-8")
 }
 
-/// A failed voter under the reference configuration, which removes it immediately.
+/// Builds autopilot's inputs with a failed voter. `Config::reference()` behaves like `hashicorp/raft-autopilot`, and
+/// removes it immediately.
 fn failed_voter() -> Situation {
     let mut situation = Situation::new("n1").voter("n2").voter("n3").failed("n3");
     situation.inputs.config = Some(Config::reference());

@@ -1,4 +1,8 @@
 //! `operator autopilot replay`: checks whether another configuration would have acted differently.
+//!
+//! It reruns recorded rounds. A round is one iteration of autopilot's control loop, and chooses at most one step.
+//! [`Rules`] are the settings that select the promoter (the policy that picks voters), and [`ByRules`] is that
+//! promoter.
 
 use std::fmt::Write;
 use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
@@ -243,6 +247,7 @@ fn fetch_rounds(client: &Client, since_unix_ms: u64) -> Result<(Vec<Source>, Vec
     Ok((found.into_iter().map(|(_, source)| source).collect(), warnings))
 }
 
+/// Downloads one server's recent round files, each with its creation time.
 fn rounds_of(
     client: &Client,
     member: &Member,
@@ -329,7 +334,8 @@ fn decide(
     Ok((rounds, dates))
 }
 
-/// A round without a timestamp is shown with its offset from the first round.
+/// Describes how the replayed step differs from the recorded one (`then`). A round without a timestamp is shown with
+/// its offset from the first round.
 fn difference(round: &ReplayedRound, unix_ms: Option<u64>, start: Time) -> String {
     let step = |planned: &Option<autopilot::plan::PlannedStep>| {
         planned.as_ref().map_or_else(|| String::from("nothing"), |planned| planned.step.to_string())

@@ -1,4 +1,6 @@
 //! Tests of the replay, over files and against a fake server.
+//!
+//! A round is one iteration of autopilot's control loop, and a `Situation` builds its inputs.
 
 use std::io::Write as _;
 
@@ -16,7 +18,7 @@ fn text(outcome: &Outcome) -> &str {
     std::str::from_utf8(&outcome.out).expect("valid UTF-8")
 }
 
-/// A failed voter under the reference configuration, which removes it immediately.
+/// A failed voter under the configuration that behaves like `hashicorp/raft-autopilot`, which removes it immediately.
 fn failed_voter() -> Situation {
     Situation::plain("n1").voter("n2").voter("n3").failed("n3")
 }
@@ -89,7 +91,7 @@ fn replayed(files: &[&str], flags: &[&str]) -> Outcome {
     run(&line.args).expect("replayed")
 }
 
-/// Consecutive rounds that carry their memory forward, one per line, two seconds apart.
+/// Consecutive rounds, one per line, two seconds apart. Each passes its health history (`memory`) to the next.
 fn consecutive_rounds(mut situation: Situation, rounds: u64, from_unix_ms: u64) -> String {
     let mut lines = String::new();
     let start = situation.inputs.now;

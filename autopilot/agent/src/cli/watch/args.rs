@@ -107,6 +107,7 @@ impl EtcdArgs {
 
     pub(super) fn options(&self, settings: &Settings) -> anyhow::Result<Options> {
         let mut options = Options::new(self.endpoints.iter().map(|endpoint| plain(endpoint)));
+        // The CA certificate, then the client certificate with its key.
         options.authority.clone_from(&self.cacert);
         options.identity = self.cert.clone().zip(self.key.clone());
         options.user = self.user.as_deref().map(|user| self.login(user)).transpose()?;

@@ -1,4 +1,4 @@
-//! Connects the operator API to a watcher.
+//! Connects the operator API to the watcher, the process that runs autopilot beside an etcd cluster.
 
 use std::sync::Arc;
 
@@ -14,7 +14,9 @@ use tokio::sync::watch;
 
 use super::metrics::Gauges;
 
+/// The backend ([`Host`]) from which the operator API gets its data.
 pub(super) struct WatchHost {
+    /// The running autopilot, if any.
     runs: watch::Receiver<Option<Autopilot>>,
     config: Config,
     pub(super) metrics: Metrics,
@@ -71,6 +73,7 @@ impl Host for WatchHost {
     }
 
     fn read_only(&self, autopilot: &Autopilot) -> Option<String> {
+        // `duty` is the watcher's mode: read-only, active, or waiting to become active.
         let mode = self.latest.lock().0.as_ref().map(|report| report.duty.clone());
         (!autopilot.is_reconciliation_enabled()).then(|| match mode {
             Some(WatcherMode::Watching) => {
@@ -81,7 +84,8 @@ impl Host for WatchHost {
         })
     }
 
-    /// They include the findings, adapted to etcd.
+    /// Returns the notes for operators. They include autopilot's findings (conditions that need an operator), adapted
+    /// to etcd.
     fn notes(&self, _: &autopilot::State) -> Vec<Reason> {
         self.latest.lock().1.clone()
     }

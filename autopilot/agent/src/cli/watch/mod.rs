@@ -1,4 +1,4 @@
-//! `autopilot watch`: runs autopilot alongside an external cluster.
+//! `autopilot watch`: the watcher, a process that polls an external etcd cluster and runs autopilot for it.
 
 mod args;
 mod host;
@@ -47,12 +47,13 @@ pub(crate) fn run(WatchCommand::Etcd(args): &WatchCommand) -> ExitCode {
 fn watch(args: &EtcdArgs) -> anyhow::Result<ExitCode> {
     let settings = args.settings()?;
     let pause = settings.intervals.update.min(Watcher::PAUSE_MAX);
-    // Autopilot needs a few rounds beyond the stall timeout to reach its verdict.
+    // Autopilot needs a few control loop iterations beyond the stall timeout to mark a member unhealthy.
     let stall_wait = settings.config.stall_timeout().unwrap_or_default() + pause * 4;
     let config = settings.config.clone();
     let mut watcher = Watcher::new(EtcdCluster::new(args.options(&settings)?)?, settings);
     watcher.set_zones(args.zones.load()?);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    // The backend of the operator API, which follows the running autopilot.
     let host = WatchHost::new(watcher.runs(), config);
     let api = runtime.block_on(serve::start(args, &host))?;
     let interrupt = Interrupt::listen()?;

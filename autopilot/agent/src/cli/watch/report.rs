@@ -1,4 +1,4 @@
-//! The result of one poll, as JSON and as text.
+//! The result of one poll by the watcher (the process that runs autopilot beside etcd), as JSON and as text.
 
 use autopilot::plan::Plan;
 use autopilot::{ClusterError, Event, EventKind, State};
@@ -15,6 +15,7 @@ use crate::cli::render::{Cell, Palette, Style, Table, sanitize, truncate};
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct PollReport {
+    /// The watcher's mode: `watching`, `acting`, `waiting` or `unreachable`.
     duty: Reason,
     #[serde(flatten)]
     pub(super) state: AutopilotState,
@@ -41,7 +42,8 @@ pub(super) struct EventRecord {
 
 impl PollReport {
     pub(super) fn new(poll: &Result<Report, ClusterError>, events: &[Event]) -> Self {
-        // Refusals are already listed as decisions. The health in a watcher's ledger is usually stale, by design.
+        // Refusals are already listed as decisions. Events about the ledger (autopilot's state that survives a
+        // failover) are omitted too: the health in a watcher's ledger is usually stale, by design.
         let events = events.iter().filter(|event| {
             !matches!(event.what, EventKind::Refused | EventKind::LedgerTaken | EventKind::LedgerRefused)
         });
@@ -70,6 +72,7 @@ impl PollReport {
             WatcherMode::Acting => Reason::new("acting", &"this watcher holds the lock"),
             WatcherMode::Waiting(reason) => Reason::new("waiting", reason),
         };
+        // `proposal` is the dry-run plan.
         let steps = report.proposal.iter().flat_map(|proposal| &proposal.steps).map(|step| Step {
             action: step.planned.step.action().to_string(),
             server: step.planned.step.id().to_string(),

@@ -1,4 +1,5 @@
-//! The watcher's listeners: the operator API and the plain metrics port.
+//! The listeners of the watcher, the process that runs autopilot beside an etcd cluster: the operator API and the plain
+//! metrics port.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
     TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))
 }
 
+/// Updates and renders the metrics. `host` is the backend ([`Host`]) from which the operator API gets its data.
 fn scrape(host: &WatchHost) -> String {
     host.metrics.record(|| host.report_metrics());
     host.metrics.render()
@@ -41,6 +43,7 @@ pub(super) async fn start(args: &EtcdArgs, host: &Arc<WatchHost>) -> anyhow::Res
             "Warning: {address} does not require both TLS and a token; keep it inside a trusted network"
         );
     }
+    // `Place::Local`: this process responds itself, without forwarding.
     let metrics = Routes::new(Arc::clone(host)).route(
         Method::GET,
         "/metrics",

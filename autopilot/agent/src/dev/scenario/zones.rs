@@ -1,4 +1,5 @@
-//! The zones scenario: each of three zones has a voter and a standby. A voter fails, then a whole zone.
+//! The zones scenario: each of three zones has a voter and a standby (a healthy non-voter that can replace it). A voter
+//! fails, then a whole zone.
 
 use super::phase::{Phase, PhaseError, PhaseTimeout, Scenario};
 use super::steps::no_response;

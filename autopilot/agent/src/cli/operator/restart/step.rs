@@ -1,4 +1,8 @@
 //! One server of a rolling restart: claim it, get approval, run the command, and wait for its recovery.
+//!
+//! A claim is a lease on a server, which excludes other rolling restarts and keeps autopilot from replacing it. An
+//! approval is the leader's confirmation that the server is safe to stop. A restart is detected by the server's
+//! generation, a number that each start of its process raises.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -59,6 +63,7 @@ fn host(address: &str) -> &str {
     }
 }
 
+/// One run of `rolling-restart`.
 pub(super) struct Run<'a> {
     args: &'a RestartArgs,
     pub(super) cluster: Failover,
@@ -118,7 +123,7 @@ impl<'a> Run<'a> {
         loop {
             let error = self.release_all_but(0).err()?;
             if is_final(&error) || Instant::now() >= deadline {
-                // A final refusal means that the claim was refused too.
+                // A permanent error means that the claim was refused too.
                 return (!is_final(&error))
                     .then(|| format!("The claim was not released, and expires within a minute: {error}"));
             }
@@ -151,6 +156,7 @@ impl<'a> Run<'a> {
         self.cluster.json(&self.request(Method::Get, "restart", server))
     }
 
+    /// Requests approval to stop a server.
     fn safe_to_stop(&self, server: &str) -> Result<Stop, RequestError> {
         let request = self.request(Method::Put, "safe-to-stop", server);
         let response = self.cluster.send(&request, Some(409))?;
@@ -162,6 +168,8 @@ impl<'a> Run<'a> {
         let state = self.state()?;
         let overrides: Orders =
             self.cluster.json(&Request::new(Method::Get, "/operator/autopilot/orders"))?;
+        // `doubts` are failed health checks that do not make a server unhealthy yet. Among the operator overrides
+        // (`Orders`), `leaving` lists the stop approvals.
         for other in state.servers.values().filter(|other| other.is_voter() && other.id != id) {
             if let Some(problem) = other.reasons.iter().chain(&other.doubts).next() {
                 return Err(Pending::Waiting(format!("voter {}: {}", name(other), problem.sentence())));
