@@ -64,7 +64,7 @@ impl EventLog {
     }
 
     /// Adds the audit log of earlier leaders, except for terms in which this process led.
-    pub(crate) fn inherit(&self, autopilot: &Autopilot) {
+    pub(crate) fn import_audit_log(&self, autopilot: &Autopilot) {
         let mut ring = self.ring.lock();
         let known_terms: BTreeSet<u64> = ring.changes.iter().map(|event| event.term).collect();
         let mut previous = 0;
@@ -80,7 +80,7 @@ impl EventLog {
     }
 
     /// Adds a change that did not pass through autopilot to the audit log.
-    pub(crate) fn note_change(
+    pub(crate) fn record_change(
         &self,
         term: u64,
         kind: &str,

@@ -194,7 +194,7 @@ impl Operator {
         let autopilot = self.0.autopilot()?.acting_as(by.clone());
         let term = self.0.state().ok_or(ApiError::NoLeader)?.term.0;
         autopilot.add_server_note(kind, server.clone(), &reason.code, &reason.text)?;
-        self.0.events.note_change(term, kind, server.as_str(), by, reason);
+        self.0.events.record_change(term, kind, server.as_str(), by, reason);
         Ok(())
     }
 

@@ -82,7 +82,7 @@ impl Failover {
         });
         let servers = &mut *self.0.lock();
         // Another thread may have moved on already.
-        if response.as_ref().is_err_and(|error| !is_final(error))
+        if response.as_ref().is_err_and(|error| !is_permanent(error))
             && servers.clients[servers.current].base() == client.base()
         {
             servers.current = (servers.current + 1) % servers.clients.len();
@@ -105,7 +105,7 @@ impl Failover {
 }
 
 /// Returns whether a retry would fail in the same way on every server.
-pub(super) fn is_final(error: &RequestError) -> bool {
+pub(super) fn is_permanent(error: &RequestError) -> bool {
     match error {
         RequestError::Refused { status: 408 | 429, .. } => false,
         // Consul's status for this mistake is 500.

@@ -22,7 +22,7 @@ pub(crate) fn quorum_at_risk(state: &AutopilotState) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::filled;
+    use crate::tests::with_fields;
 
     #[test]
     fn quorum_warning_names_unhealthy_voters() {
@@ -30,7 +30,7 @@ mod tests {
             let id = format!("id-{name}");
             (
                 id.clone(),
-                filled!(ServerState { id, name: name.to_owned(), status: "voter".to_owned(), healthy }),
+                with_fields!(ServerState { id, name: name.to_owned(), status: "voter".to_owned(), healthy }),
             )
         };
         let mut unhealthy_nonvoter = voter("n4", false);
@@ -38,7 +38,7 @@ mod tests {
         let servers = [voter("n1", true), voter("n2", true), voter("n3", false), unhealthy_nonvoter]
             .into_iter()
             .collect();
-        let mut state = filled!(AutopilotState { failure_tolerance: 1, servers });
+        let mut state = with_fields!(AutopilotState { failure_tolerance: 1, servers });
         state.leader = "id-n2".to_owned();
         assert_eq!(quorum_at_risk(&state), None);
         state.failure_tolerance = 0;

@@ -55,7 +55,7 @@ pub(crate) struct Observer {
 const PLAN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reason code for a server that the policy keeps as a non-voter. `explain` reports why.
-pub(crate) const NOT_WANTED: &str = "not-wanted";
+pub(crate) const NONVOTER_BY_POLICY: &str = "not-wanted";
 
 /// Most steps of a plan that are shown.
 const STEPS_MAX: usize = 3;
@@ -254,7 +254,7 @@ pub(crate) fn changes(before: Option<&AutopilotState>, now: &AutopilotState) -> 
         }
         let was_blocked = earlier.and_then(|server| server.blocked_by.as_ref());
         if let Some(blocked) = &server.blocked_by
-            && blocked.code != NOT_WANTED
+            && blocked.code != NONVOTER_BY_POLICY
             && was_blocked.is_none_or(|was| was.code != blocked.code)
         {
             record(None, id, format!("{name} is not promoted yet: {}", blocked.sentence()));
@@ -275,12 +275,12 @@ pub(crate) fn changes(before: Option<&AutopilotState>, now: &AutopilotState) -> 
 mod tests {
     use super::*;
     use crate::cli::fake_server::FakeServer;
-    use crate::tests::filled;
+    use crate::tests::with_fields;
     use autopilot_operator::api::Reason;
     use autopilot_operator::api::autopilot::Upgrade;
 
     fn server(name: &str, status: &str) -> ServerState {
-        filled!(ServerState {
+        with_fields!(ServerState {
             id: format!("id-{name}"),
             name: name.to_owned(),
             status: status.to_owned(),
@@ -289,7 +289,7 @@ mod tests {
     }
 
     fn cluster(servers: &[&ServerState]) -> AutopilotState {
-        filled!(AutopilotState {
+        with_fields!(AutopilotState {
             leader: servers.iter().find(|s| s.status == "leader").map_or_else(String::new, |s| s.id.clone()),
             servers: servers.iter().map(|server| (server.id.clone(), (*server).clone())).collect()
         })
@@ -309,10 +309,10 @@ mod tests {
         let (leader, voter) = (server("n1", "leader"), server("n2", "voter"));
         let mut waiting = server("n3", "non-voter");
         waiting.blocked_by =
-            Some(filled!(Reason { code: "probation".into(), text: "probation, 2s left".into() }));
+            Some(with_fields!(Reason { code: "probation".into(), text: "probation, 2s left".into() }));
         let mut still_waiting = waiting.clone();
         still_waiting.blocked_by =
-            Some(filled!(Reason { code: "probation".into(), text: "probation, 1s left".into() }));
+            Some(with_fields!(Reason { code: "probation".into(), text: "probation, 1s left".into() }));
 
         check([&leader], [&leader, &voter], &["n2 is a voter"]);
         check(
@@ -334,8 +334,8 @@ mod tests {
     fn upgrade_progress_is_reported_on_change() {
         let at = |status: &str, needs: Option<&str>| {
             let (status, needs) = (status.to_owned(), needs.map(str::to_owned));
-            let upgrade = filled!(Upgrade { status, needs, target_version: "2.0".to_owned() });
-            filled!(AutopilotState { upgrade: Some(upgrade), ..cluster(&[&server("n1", "leader")]) })
+            let upgrade = with_fields!(Upgrade { status, needs, target_version: "2.0".to_owned() });
+            with_fields!(AutopilotState { upgrade: Some(upgrade), ..cluster(&[&server("n1", "leader")]) })
         };
         let (idle, promoting) = (at("idle", None), at("promoting", None));
         let waiting = at("await-new-servers", Some("id-n1 may restart"));
@@ -354,7 +354,8 @@ mod tests {
     fn autopilot_event_supersedes_matching_change() {
         let (waiting, voter) = (server("n1", "non-voter"), server("n1", "voter"));
         let observed = changes(Some(&cluster(&[&waiting])), &cluster(&[&voter]));
-        let event = |kind: &str, server: &str| filled!(Event { kind: kind.into(), server: server.into() });
+        let event =
+            |kind: &str, server: &str| with_fields!(Event { kind: kind.into(), server: server.into() });
         assert!(observed[0].is_covered_by(&[event("removed", "id-n1"), event("promoted", "id-n1")]));
         assert!(!observed[0].is_covered_by(&[event("promoted", "id-n2"), event("removed", "id-n1")]));
         let elected = changes(None, &cluster(&[&server("n1", "leader")]));

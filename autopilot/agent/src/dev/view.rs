@@ -6,7 +6,7 @@ use autopilot_operator::api::Reason;
 use autopilot_operator::api::autopilot::{AutopilotState, ServerState};
 use autopilot_operator::duration;
 
-use super::observe::NOT_WANTED;
+use super::observe::NONVOTER_BY_POLICY;
 use crate::cli::quorum::quorum_at_risk;
 use crate::cli::render::{Cell, Palette, Style, Table, sanitize, truncate};
 
@@ -261,17 +261,17 @@ fn remark(server: &ServerInfo, member: Option<&ServerState>, has_state: bool) ->
         (ProcessStatus::Running, Some(member)) => {
             let unhealthy = |reason: &Reason| (format!("unhealthy: {}", reason.sentence()), Style::Bad);
             // `doubts` are failed health checks that do not make the server unhealthy yet.
-            let doubtful = |reason: &Reason| (format!("suspect: {}", reason.sentence()), Style::Waiting);
+            let suspect = |reason: &Reason| (format!("suspect: {}", reason.sentence()), Style::Waiting);
             let blocked = member.blocked_by.as_ref().filter(|_| !member.is_voter());
             let blocked = blocked.map(|by| match (&*by.code, &*member.node_type) {
-                (NOT_WANTED, "zone-standby") => {
+                (NONVOTER_BY_POLICY, "zone-standby") => {
                     (format!("standby for zone {}", member.redundancy_zone), Style::Dim)
                 }
-                (NOT_WANTED, _) => ("non-voter by policy".to_owned(), Style::Dim),
+                (NONVOTER_BY_POLICY, _) => ("non-voter by policy".to_owned(), Style::Dim),
                 _ => (format!("not promoted yet: {}", by.sentence()), Style::Waiting),
             });
             let reasons = member.reasons.iter().filter(|_| !member.healthy).map(unhealthy);
-            reasons.chain(member.doubts.iter().map(doubtful)).chain(blocked).collect()
+            reasons.chain(member.doubts.iter().map(suspect)).chain(blocked).collect()
         }
         (_, Some(_)) => one(format!("{description}; autopilot has not removed it yet"), Style::Bad),
         (_, None) if has_state => one(format!("{description}; removed from the cluster"), Style::Dim),

@@ -3,7 +3,7 @@
 use autopilot_operator::duration::GoDuration;
 
 use super::*;
-use crate::tests::filled;
+use crate::tests::with_fields;
 
 fn server_infos(name: &str, process_status: ProcessStatus) -> ServerInfo {
     ServerInfo {
@@ -17,11 +17,11 @@ fn server_infos(name: &str, process_status: ProcessStatus) -> ServerInfo {
 }
 
 fn reason(code: &str, text: &str) -> Reason {
-    filled!(Reason { code: code.to_owned(), text: text.to_owned() })
+    with_fields!(Reason { code: code.to_owned(), text: text.to_owned() })
 }
 
 fn member(name: &str, status: &str, stable_for: &str) -> ServerState {
-    filled!(ServerState {
+    with_fields!(ServerState {
         id: format!("id-{name}"),
         name: name.to_owned(),
         status: status.to_owned(),
@@ -45,7 +45,7 @@ fn sample() -> (Vec<ServerInfo>, AutopilotState) {
     let mut waiting = member("n4", "non-voter", "1.234567s");
     waiting.blocked_by = Some(reason("probation", "probation, 1.8s left of 3s"));
     let members = [member("n1", "voter", "1m2s"), member("n2", "leader", "61s"), unhealthy, waiting];
-    let state = filled!(AutopilotState {
+    let state = with_fields!(AutopilotState {
         healthy: true,
         failure_tolerance: 1,
         servers: members.into_iter().map(|member| (member.id.clone(), member)).collect()
@@ -96,7 +96,7 @@ fn table_fits_eighty_columns() {
     (server.http, server.pid) = ("127.0.0.1:65535".to_owned(), 4_194_304);
     let mut member = member("n1", "voter", "59m59s");
     member.healthy = false;
-    let state = filled!(AutopilotState { servers: [(member.id.clone(), member)].into_iter().collect() });
+    let state = with_fields!(AutopilotState { servers: [(member.id.clone(), member)].into_iter().collect() });
     let widest = table(&[server], Some(&state)).text(Palette::PLAIN).lines().map(|l| l.chars().count()).max();
     assert!(widest.is_some_and(|widest| widest <= 80), "{widest:?}");
 }
@@ -122,14 +122,15 @@ fn standby_is_not_shown_as_pending() {
     let mut standby = member("n2", "non-voter", "5s");
     standby.node_type = "zone-standby".into();
     standby.redundancy_zone = "b".into();
-    standby.blocked_by = Some(filled!(Reason { code: NOT_WANTED.into(), text: "nobody asks for it".into() }));
+    standby.blocked_by =
+        Some(with_fields!(Reason { code: NONVOTER_BY_POLICY.into(), text: "nobody asks for it".into() }));
     let first_remark = |member: &ServerState| {
         remark(&server_infos("n2", ProcessStatus::Running), Some(member), true).remove(0).0
     };
     assert_eq!(first_remark(&standby), "standby for zone b");
     standby.node_type = "voter".into();
     assert_eq!(first_remark(&standby), "non-voter by policy");
-    standby.blocked_by = Some(filled!(Reason { code: "probation".into(), text: "2s left".into() }));
+    standby.blocked_by = Some(with_fields!(Reason { code: "probation".into(), text: "2s left".into() }));
     assert_eq!(first_remark(&standby), "not promoted yet: 2s left");
 }
 

@@ -10,7 +10,7 @@ use parking_lot::MutexGuard;
 use raft::{Leadership, Term};
 
 use super::service::Service;
-use super::timers::{Due, Timers};
+use super::timers::{Expired, Timers};
 use crate::kv::session_command::{BATCH_MAX, SessionCommand};
 
 /// How often the timers are checked. A timer may start and fire late by this much.
@@ -67,14 +67,14 @@ fn is_dead(service: &Service, id: &str) -> bool {
 
 /// Expires the sessions and lock delays that are due. Returns whether any can become due without a session change.
 async fn expire(service: &Service, term: Term) -> bool {
-    let Due { sessions, delays } = {
+    let Expired { sessions, delays } = {
         let (mut timers, sessions, mut dead_cache) =
             (timers(service, term), service.store.sessions(), BTreeMap::new());
         let due = timers.due(&sessions, Instant::now(), |server| match dead_cache.get(server) {
             Some(cached) => *cached,
             None => *dead_cache.entry(server.to_owned()).or_insert(is_dead(service, server)),
         });
-        if timers.is_empty() && sessions.tied().next().is_none() {
+        if timers.is_empty() && sessions.server_bound().next().is_none() {
             return false;
         }
         due

@@ -11,7 +11,7 @@ use super::kv_list::KeyList;
 use super::service::Service;
 use super::{blocking, session};
 use crate::kv::command::KEY_BYTES_MAX;
-use crate::kv::session_command::Locking;
+use crate::kv::session_command::LockRequest;
 use crate::kv::store::Reading;
 use crate::kv::{Command, Outcome};
 
@@ -109,8 +109,9 @@ pub(super) async fn put(service: Arc<Service>, call: Arc<Call>) -> Result<Reply,
     let command = match (call.params.get("acquire"), call.params.get("release"), cas) {
         (None, None, _) => Command::Put { key, value, flags, cas },
         (acquire @ Some(id), None, None) | (acquire @ None, Some(id), None) => {
-            let locking = Locking { acquires: acquire.is_some(), session: id.to_owned(), key, value, flags };
-            return session::lock(&service, &call, locking).await;
+            let lock_request =
+                LockRequest { acquires: acquire.is_some(), session: id.to_owned(), key, value, flags };
+            return session::lock(&service, &call, lock_request).await;
         }
         _ => {
             return Err(ApiError::BadRequest(

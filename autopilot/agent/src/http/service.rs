@@ -45,9 +45,9 @@ impl Service {
         if bytes <= SHORT_KEY_BYTES_MAX || self.store.format_in_use() >= FORMAT_LONG_KEYS {
             return Ok(());
         }
-        self.node.check_support(FORMAT_LONG_KEYS).await.map_err(|remedy| {
+        self.node.check_support(FORMAT_LONG_KEYS).await.map_err(|hint| {
             ApiError::Conflict(format!(
-                "nothing was changed: a key above {SHORT_KEY_BYTES_MAX} bytes needs support on every server; {remedy}"
+                "nothing was changed: a key above {SHORT_KEY_BYTES_MAX} bytes needs support on every server; {hint}"
             ))
         })
     }

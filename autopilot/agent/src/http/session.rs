@@ -13,7 +13,7 @@ use super::{blocking, expiry};
 use crate::kv::Outcome;
 use crate::kv::limits::{FORMAT_SESSION_DETAILS, FORMAT_SESSIONS};
 use crate::kv::session::{SESSIONS_MAX, Session, Sessions};
-use crate::kv::session_command::{INVALID_SESSION, Locking, SessionCommand};
+use crate::kv::session_command::{INVALID_SESSION, LockRequest, SessionCommand};
 
 /// Returns a random UUID.
 fn new_id() -> String {
@@ -27,7 +27,11 @@ pub(super) async fn current(service: &Service) -> Result<Sessions, ApiError> {
 }
 
 /// Returns a session if it exists. Every reader of a key sees its id, so only its own token or an operator may use it.
-pub(super) fn owned(sessions: &Sessions, call: &Call, id: &str) -> Result<Option<(Session, u64)>, ApiError> {
+pub(super) fn authorized_session(
+    sessions: &Sessions,
+    call: &Call,
+    id: &str,
+) -> Result<Option<(Session, u64)>, ApiError> {
     let Some((session, index)) = sessions.get(id) else { return Ok(None) };
     let is_owner = if session.owner.is_empty() {
         call.may_write
@@ -48,21 +52,19 @@ pub(super) async fn create(service: Arc<Service>, call: Arc<Call>) -> Result<Rep
     }
     let mut session = session_body::parse(&call.body)?;
     session.owner = call.principal.clone().unwrap_or_default();
-    tie_to_server(&service, &call, &mut session);
+    bind_to_server(&service, &call, &mut session);
     service.node.check_disk_space()?;
-    let refusal = |feature: &str, remedy| {
-        ApiError::Conflict(format!(
-            "no session was created: {feature} need support on every server; {remedy}"
-        ))
+    let refusal = |feature: &str, hint| {
+        ApiError::Conflict(format!("no session was created: {feature} need support on every server; {hint}"))
     };
     if current(&service).await?.index == 0 {
-        service.node.check_support(FORMAT_SESSIONS).await.map_err(|remedy| refusal("sessions", remedy))?;
+        service.node.check_support(FORMAT_SESSIONS).await.map_err(|hint| refusal("sessions", hint))?;
     }
     // Earlier data formats lack the fields in `details`, such as the part of a name beyond the old length limit.
     // Replicas must agree, so these fields are stored only if every server supports them.
-    if session.details.as_ref().is_some_and(|details| !details.rest_of_name.is_empty()) {
+    if session.details.as_ref().is_some_and(|details| !details.name_overflow.is_empty()) {
         let supported = service.node.check_support(FORMAT_SESSION_DETAILS).await;
-        supported.map_err(|remedy| refusal("long names", remedy))?;
+        supported.map_err(|hint| refusal("long names", hint))?;
     } else if service.node.advertised_format() < FORMAT_SESSION_DETAILS {
         session.details = None;
     }
@@ -79,7 +81,7 @@ pub(super) async fn create(service: Arc<Service>, call: Arc<Call>) -> Result<Rep
 
 /// Defaults `Node` to the server that received the request. A session without a TTL ends when the server of that name
 /// fails.
-fn tie_to_server(service: &Service, call: &Call, session: &mut Session) {
+fn bind_to_server(service: &Service, call: &Call, session: &mut Session) {
     let receiver = service.node.receiver(call);
     let server = if session.node.is_empty() || session.node == receiver {
         session.node = receiver;
@@ -101,7 +103,7 @@ pub(super) async fn renew(service: Arc<Service>, call: Arc<Call>) -> Result<Repl
     let renew = || {
         let term = service.node.raft().current_metrics().term;
         let mut timers = expiry::timers(&service, term);
-        let found = owned(&service.store.sessions(), &call, &id)?;
+        let found = authorized_session(&service.store.sessions(), &call, &id)?;
         Ok(found
             .filter(|(session, _)| session.ttl.is_zero() || timers.renew(&id, session.ttl, Instant::now())))
     };
@@ -115,7 +117,7 @@ pub(super) async fn renew(service: Arc<Service>, call: Arc<Call>) -> Result<Repl
 /// Succeeds also if the session does not exist.
 pub(super) async fn destroy(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let id = call.path_after("/v1/session/destroy/")?;
-    if owned(&current(&service).await?, &call, &id)?.is_some() {
+    if authorized_session(&current(&service).await?, &call, &id)?.is_some() {
         service.propose_session(&SessionCommand::Destroy { id }).await?;
     }
     Ok(Reply::json(&call, &true))
@@ -155,16 +157,21 @@ pub(super) async fn list(service: Arc<Service>, call: Arc<Call>) -> Result<Reply
 }
 
 /// Serves `?acquire=` and `?release=`.
-pub(super) async fn lock(service: &Service, call: &Call, locking: Locking) -> Result<Reply, ApiError> {
+pub(super) async fn lock(
+    service: &Service,
+    call: &Call,
+    lock_request: LockRequest,
+) -> Result<Reply, ApiError> {
     // Patroni recognizes this status and the first two words.
-    let invalid = ApiError::Failed(format!("invalid session {:?}; nothing was changed", locking.session));
-    if owned(&current(service).await?, call, &locking.session)?.is_none() {
-        return if locking.acquires { Err(invalid) } else { Ok(Reply::json(call, &false)) };
+    let invalid =
+        ApiError::Failed(format!("invalid session {:?}; nothing was changed", lock_request.session));
+    if authorized_session(&current(service).await?, call, &lock_request.session)?.is_none() {
+        return if lock_request.acquires { Err(invalid) } else { Ok(Reply::json(call, &false)) };
     }
-    if locking.acquires {
+    if lock_request.acquires {
         service.node.check_disk_space()?;
     }
-    match service.propose_session(&SessionCommand::Locking(locking)).await? {
+    match service.propose_session(&SessionCommand::LockRequest(lock_request)).await? {
         response if response == INVALID_SESSION => Err(invalid),
         response => Ok(Reply::json(call, &(Outcome::decode(&response) == Outcome::Applied))),
     }

@@ -43,7 +43,7 @@ impl SessionEntry {
         });
         Self {
             id: id.to_owned(),
-            name: session.name + &details.rest_of_name,
+            name: session.name + &details.name_overflow,
             node: session.node,
             lock_delay: session.lock_delay.as_nanos(),
             behavior: if session.deletes { "delete" } else { "release" },
@@ -100,7 +100,7 @@ pub(super) fn parse(body: &[u8]) -> Result<Session, ApiError> {
         .find_map(|at| name.split_at_checked(at))
         .unwrap_or_default();
     let details = Details {
-        rest_of_name: rest.to_owned(),
+        name_overflow: rest.to_owned(),
         ttl_text: ttl_text.to_owned(),
         has_node_check,
         ..Details::default()

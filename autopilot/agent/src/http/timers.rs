@@ -27,7 +27,7 @@ pub(super) struct Timers {
 
 /// The sessions and lock delays that have expired.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Due {
+pub(super) struct Expired {
     pub(super) sessions: Vec<String>,
     pub(super) delays: Vec<(String, u64)>,
 }
@@ -53,12 +53,12 @@ impl Timers {
         state: &Sessions,
         now: Instant,
         mut is_dead: impl FnMut(&str) -> bool,
-    ) -> Due {
-        let (mut due, mut active) = (Due::default(), 0);
+    ) -> Expired {
+        let (mut due, mut active) = (Expired::default(), 0);
         // A session ends after its TTL, or after the death of the server that it is bound to.
         let by_ttl = state.ttls().map(|(id, ttl)| (id, ttl * TTL_FACTOR, None));
         for (id, lifetime, server) in
-            by_ttl.chain(state.tied().map(|(id, server)| (id, DEAD_SERVER_GRACE, Some(server))))
+            by_ttl.chain(state.server_bound().map(|(id, server)| (id, DEAD_SERVER_GRACE, Some(server))))
         {
             match self.sessions.get_mut(id) {
                 None if server.is_some_and(|server| !is_dead(server)) => continue,
@@ -102,9 +102,9 @@ mod tests {
         state.create(1, "timed", &Session { ttl, ..Session::default() });
         state.create(2, "unlimited", &Session::default());
 
-        assert_eq!(timers.due(&state, at(0), |_| true), Due::default());
+        assert_eq!(timers.due(&state, at(0), |_| true), Expired::default());
         assert!(timers.renew("timed", ttl, at(19)));
-        assert_eq!(timers.due(&state, at(38), |_| true), Due::default());
+        assert_eq!(timers.due(&state, at(38), |_| true), Expired::default());
         assert_eq!(timers.due(&state, at(39), |_| true).sessions, ["timed"]);
         assert!(!timers.renew("timed", ttl, at(39)), "the expiry may already be in the log");
         assert_eq!(timers.due(&state, at(40), |_| true).sessions, ["timed"], "a failed proposal is repeated");
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn tied_session_expires_after_its_server_dies() {
+    fn bound_session_expires_after_its_server_dies() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let (mut state, mut timers) = (Sessions::default(), Timers::default());
@@ -128,9 +128,9 @@ mod tests {
             let details = Some(Details { server: server.to_owned(), ..Details::default() });
             state.create(1, &format!("of {server}"), &Session { details, ..Session::default() });
         }
-        assert_eq!(timers.due(&state, at(0), |_| false), Due::default());
-        assert_eq!(timers.due(&state, at(100), |server| server == "n1"), Due::default());
-        assert_eq!(timers.due(&state, at(114), |_| false), Due::default());
+        assert_eq!(timers.due(&state, at(0), |_| false), Expired::default());
+        assert_eq!(timers.due(&state, at(100), |server| server == "n1"), Expired::default());
+        assert_eq!(timers.due(&state, at(114), |_| false), Expired::default());
         assert_eq!(
             timers.due(&state, at(115), |_| false).sessions,
             ["of n1"],

@@ -21,7 +21,7 @@ use super::service::Service;
 use super::session;
 use crate::kv::command::{DecodeError, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::kv::session::{Lock, Sessions};
-use crate::kv::session_command::{LockedOutcome, Locking, SessionCommand, Step};
+use crate::kv::session_command::{LockRequest, OutcomeWithLocks, SessionCommand, Step};
 use crate::kv::transaction::{Failure, Found, OPERATIONS_MAX};
 use crate::kv::{Command, Operation, TransactionOutcome};
 
@@ -121,7 +121,7 @@ pub(super) fn accessed_keys(call: &Call) -> Result<Vec<Access>, ApiError> {
             | Operation::Delete { key, .. }
             | Operation::DeleteTree { prefix: key },
         )
-        | Step::Locking(Locking { key, .. }) => Access::new(true, key),
+        | Step::LockRequest(LockRequest { key, .. }) => Access::new(true, key),
         Step::Plain(
             Operation::Get { key, .. }
             | Operation::GetTree { prefix: key }
@@ -137,7 +137,10 @@ pub(super) fn accessed_keys(call: &Call) -> Result<Vec<Access>, ApiError> {
 pub(super) async fn run(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let steps = parse(&call.body)?;
     let adds = |step: &Step| {
-        matches!(step, Step::Plain(Operation::Set { .. }) | Step::Locking(Locking { acquires: true, .. }))
+        matches!(
+            step,
+            Step::Plain(Operation::Set { .. }) | Step::LockRequest(LockRequest { acquires: true, .. })
+        )
     };
     if steps.iter().any(adds) {
         service.node.check_disk_space()?;
@@ -146,7 +149,7 @@ pub(super) async fn run(service: Arc<Service>, call: Arc<Call>) -> Result<Reply,
     let sessions = if is_plain { service.store.sessions() } else { session::current(&service).await? };
     let failures = unknown_sessions(&sessions, &call, &steps)?;
     if !failures.is_empty() {
-        return reply(&call, Ok(LockedOutcome(TransactionOutcome::RolledBack(failures), Vec::new())));
+        return reply(&call, Ok(OutcomeWithLocks(TransactionOutcome::RolledBack(failures), Vec::new())));
     }
     // Before the first session, a member may run a version that knows only the plain command.
     let (response, decode): (_, fn(&Bytes) -> _) = if sessions.index == 0 {
@@ -154,9 +157,9 @@ pub(super) async fn run(service: Arc<Service>, call: Arc<Call>) -> Result<Reply,
             .into_iter()
             .filter_map(|step| if let Step::Plain(operation) = step { Some(operation) } else { None });
         let response = service.propose(&Command::Transaction(plain.collect())).await?;
-        (response, |response| Ok(LockedOutcome(TransactionOutcome::decode(response)?, Vec::new())))
+        (response, |response| Ok(OutcomeWithLocks(TransactionOutcome::decode(response)?, Vec::new())))
     } else {
-        (service.propose_session(&SessionCommand::Transaction(steps)).await?, LockedOutcome::decode)
+        (service.propose_session(&SessionCommand::Transaction(steps)).await?, OutcomeWithLocks::decode)
     };
     let reply = if response.len() < PIECE_BYTES {
         reply(&call, decode(&response))
@@ -174,8 +177,8 @@ fn unknown_sessions(sessions: &Sessions, call: &Call, steps: &[Step]) -> Result<
     for (operation, step) in steps.iter().enumerate() {
         let (key, exists) = match step {
             Step::Plain(_) => continue,
-            Step::Locking(Locking { key, session, .. }) => {
-                (key, session::owned(sessions, call, session)?.is_some())
+            Step::LockRequest(LockRequest { key, session, .. }) => {
+                (key, session::authorized_session(sessions, call, session)?.is_some())
             }
             // A third party checks a holder's session to fence its writes.
             Step::CheckSession { key, session } => (key, sessions.exists(session)),
@@ -187,8 +190,8 @@ fn unknown_sessions(sessions: &Sessions, call: &Call, steps: &[Step]) -> Result<
 }
 
 /// Converts a transaction's outcome to an HTTP response.
-fn reply(call: &Call, outcome: Result<LockedOutcome, DecodeError>) -> Result<Reply, ApiError> {
-    let LockedOutcome(outcome, locks) = outcome.map_err(|error| {
+fn reply(call: &Call, outcome: Result<OutcomeWithLocks, DecodeError>) -> Result<Reply, ApiError> {
+    let OutcomeWithLocks(outcome, locks) = outcome.map_err(|error| {
         ApiError::OutcomeUnknown(format!("the transaction's response is malformed: {error}"))
     })?;
     let (status, body) = match outcome {
@@ -257,7 +260,7 @@ fn operation(requested: OperationBody) -> Result<Step, ApiError> {
     }
     Ok(Step::Plain(match verb.as_str() {
         "lock" | "unlock" => {
-            return Ok(Step::Locking(Locking {
+            return Ok(Step::LockRequest(LockRequest {
                 acquires: verb == "lock",
                 session,
                 key,

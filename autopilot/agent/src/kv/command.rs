@@ -209,7 +209,7 @@ mod tests {
 
     use super::super::testing::set_autopilot;
     use super::*;
-    use crate::tests::filled;
+    use crate::tests::with_fields;
 
     const SET_AUTOPILOT_PLAIN: u8 = 4;
     const SET_AUTOPILOT: u8 = 6;
@@ -283,7 +283,7 @@ mod tests {
         let settings = AutopilotSettings { min_quorum: 3, ..AutopilotSettings::default() };
         let plain = Command::SetAutopilot { settings: Box::new(settings.clone()), cas: Some(7) };
         assert_eq!(set_autopilot(settings.clone(), &Policy::default(), Some(7)), plain.encode());
-        let policy = filled!(Policy { spread: vec!["rack".to_owned()] });
+        let policy = with_fields!(Policy { spread: vec!["rack".to_owned()] });
         let bytes = set_autopilot(settings, &policy, Some(7));
         assert_eq!(bytes[1], SET_AUTOPILOT_AND_POLICY);
         assert_eq!(Command::decode(&bytes), Ok(plain.clone()), "the public decoder drops the policy");

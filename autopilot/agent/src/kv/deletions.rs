@@ -42,7 +42,7 @@ impl Deletions {
         let terminated = prefix.match_indices(TERMINATOR).map(|(at, _)| at + 1);
         let shorter = self.lengths.range(..prefix.len()).copied().chain(terminated);
         let ancestors = shorter.filter_map(|length| self.tombstones.get(prefix.get(..length)?));
-        ancestors.map(|entry| entry.modify_index).fold(self.tombstones.newest(prefix), u64::max)
+        ancestors.map(|entry| entry.modify_index).fold(self.tombstones.max_index(prefix), u64::max)
     }
 
     fn insert(&mut self, prefix: &str, index: u64) {

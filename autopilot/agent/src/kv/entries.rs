@@ -55,28 +55,34 @@ struct Node {
     left: Link,
     right: Link,
     count: usize,
-    newest: u64,
+    max_index: u64,
 }
 
 fn count(link: &Link) -> usize {
     link.as_ref().map_or(0, |node| node.count)
 }
 
-fn newest(link: &Link) -> u64 {
-    link.as_ref().map_or(0, |node| node.newest)
+fn max_index(link: &Link) -> u64 {
+    link.as_ref().map_or(0, |node| node.max_index)
 }
 
 impl Node {
     /// Recomputes the subtree's size and highest modify index.
     fn update_summary(&mut self) {
         self.count = count(&self.left) + count(&self.right) + 1;
-        self.newest = self.entry.modify_index.max(newest(&self.left)).max(newest(&self.right));
+        self.max_index = self.entry.modify_index.max(max_index(&self.left)).max(max_index(&self.right));
     }
 
     /// Copies this node with other children.
     fn with_children(&self, left: Link, right: Link) -> Arc<Self> {
-        let mut node =
-            Self { key: Arc::clone(&self.key), entry: self.entry.clone(), left, right, count: 0, newest: 0 };
+        let mut node = Self {
+            key: Arc::clone(&self.key),
+            entry: self.entry.clone(),
+            left,
+            right,
+            count: 0,
+            max_index: 0,
+        };
         node.update_summary();
         Arc::new(node)
     }
@@ -118,14 +124,14 @@ impl Entries {
     }
 
     /// Returns the highest modify index under a prefix, or 0 if no key matches.
-    pub(super) fn newest(&self, prefix: &str) -> u64 {
+    pub(super) fn max_index(&self, prefix: &str) -> u64 {
         let mut cursor = &self.root;
         while let Some(node) = cursor {
             cursor = match Side::of(&node.key, prefix) {
                 Side::Before => &node.right,
                 Side::After => &node.left,
                 Side::Within => {
-                    let outer = newest_from(&node.left, prefix).max(newest_to(&node.right, prefix));
+                    let outer = max_index_from(&node.left, prefix).max(max_index_to(&node.right, prefix));
                     return node.entry.modify_index.max(outer);
                 }
             };
@@ -192,13 +198,13 @@ impl Side {
 }
 
 /// Returns the highest modify index under a prefix, in a subtree with no keys after the prefix range.
-fn newest_from(mut cursor: &Link, prefix: &str) -> u64 {
+fn max_index_from(mut cursor: &Link, prefix: &str) -> u64 {
     let mut found = 0;
     while let Some(node) = cursor {
         if &*node.key < prefix {
             cursor = &node.right;
         } else {
-            found = found.max(node.entry.modify_index).max(newest(&node.right));
+            found = found.max(node.entry.modify_index).max(max_index(&node.right));
             cursor = &node.left;
         }
     }
@@ -206,11 +212,11 @@ fn newest_from(mut cursor: &Link, prefix: &str) -> u64 {
 }
 
 /// Returns the highest modify index under a prefix, in a subtree with no keys before the prefix range.
-fn newest_to(mut cursor: &Link, prefix: &str) -> u64 {
+fn max_index_to(mut cursor: &Link, prefix: &str) -> u64 {
     let mut found = 0;
     while let Some(node) = cursor {
         if node.key.starts_with(prefix) {
-            found = found.max(node.entry.modify_index).max(newest(&node.left));
+            found = found.max(node.entry.modify_index).max(max_index(&node.left));
             cursor = &node.right;
         } else {
             cursor = &node.left;
@@ -221,8 +227,9 @@ fn newest_to(mut cursor: &Link, prefix: &str) -> u64 {
 
 fn insert(cursor: &mut Link, key: &str, entry: Entry) {
     let Some(link) = cursor else {
-        let newest = entry.modify_index;
-        *cursor = Some(Arc::new(Node { key: key.into(), entry, left: None, right: None, count: 1, newest }));
+        let max_index = entry.modify_index;
+        *cursor =
+            Some(Arc::new(Node { key: key.into(), entry, left: None, right: None, count: 1, max_index }));
         return;
     };
     let node = Arc::make_mut(link);
@@ -426,7 +433,7 @@ mod tests {
         assert!(left + right <= 1 || (left <= DELTA * right && right <= DELTA * left), "{left} and {right}");
         let mut recomputed = Node::clone(node);
         recomputed.update_summary();
-        assert_eq!((recomputed.count, recomputed.newest), (node.count, node.newest));
+        assert_eq!((recomputed.count, recomputed.max_index), (node.count, node.max_index));
         height
     }
 
@@ -437,7 +444,11 @@ mod tests {
         assert_eq!(tree.len(), model.len());
         let matching = || model.iter().filter(|(key, _)| key.starts_with(prefix));
         assert!(tree.with_prefix(prefix).map(|(key, _)| key).eq(matching().map(|(key, _)| key.as_str())));
-        assert_eq!(tree.newest(prefix), matching().map(|(_, index)| *index).max().unwrap_or(0), "{prefix:?}");
+        assert_eq!(
+            tree.max_index(prefix),
+            matching().map(|(_, index)| *index).max().unwrap_or(0),
+            "{prefix:?}"
+        );
         for key in model.keys() {
             assert_eq!(tree.get(key).map(|entry| entry.modify_index), model.get(key).copied());
         }
@@ -483,7 +494,7 @@ mod tests {
         }
         assert!(check(&tree.root) <= 24, "{}", check(&tree.root));
         assert_eq!(tree.remove_prefix("04"), 1000);
-        assert_eq!(tree.newest("0"), 9999);
+        assert_eq!(tree.max_index("0"), 9999);
         check(&tree.root);
         let mut rest = tree.after(|key| key <= "03998").map(|(key, _)| key);
         assert_eq!((rest.next(), rest.next()), (Some("03999"), Some("05000")));

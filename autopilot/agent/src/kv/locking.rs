@@ -6,12 +6,12 @@ use raft::EntryId;
 use super::command::Outcome;
 use super::entries::Entry;
 use super::session::Lock;
-use super::session_command::{INVALID_SESSION, LockedOutcome, Locking, SessionCommand};
+use super::session_command::{INVALID_SESSION, LockRequest, OutcomeWithLocks, SessionCommand};
 use super::state::{State, compact_value, transaction};
 
 /// Why a key was not acquired or released.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Denied {
+pub(super) enum LockError {
     #[error("invalid session")]
     InvalidSession,
     #[error("another session holds the lock")]
@@ -48,15 +48,15 @@ impl State {
                 }
                 true
             }
-            SessionCommand::Locking(locking) => match self.lock(index, locking, size) {
-                Err(Denied::InvalidSession) => return INVALID_SESSION,
+            SessionCommand::LockRequest(lock_request) => match self.lock(index, lock_request, size) {
+                Err(LockError::InvalidSession) => return INVALID_SESSION,
                 done => done.is_ok(),
             },
             SessionCommand::Transaction(steps) => {
                 let outcome = transaction(self, index, steps, size);
                 let response = outcome.encode();
                 let Some(rest) = budget.checked_sub(response.len()) else {
-                    return LockedOutcome(outcome.0.without_results(), Vec::new()).encode();
+                    return OutcomeWithLocks(outcome.0.without_results(), Vec::new()).encode();
                 };
                 *budget = rest;
                 return response;
@@ -66,8 +66,13 @@ impl State {
     }
 
     /// Acquires or releases a key, and writes its value and flags.
-    pub(super) fn lock(&mut self, index: u64, locking: Locking, size: usize) -> Result<(), Denied> {
-        let Locking { acquires, session, key, value, flags } = locking;
+    pub(super) fn lock(
+        &mut self,
+        index: u64,
+        lock_request: LockRequest,
+        size: usize,
+    ) -> Result<(), LockError> {
+        let LockRequest { acquires, session, key, value, flags } = lock_request;
         let (current, value) = (self.sessions.lock(&key), compact_value(value, size));
         let holds = !session.is_empty() && current.session == session;
         let lock = match (acquires, holds) {
@@ -75,12 +80,12 @@ impl State {
                 self.put(index, &key, value, flags, None);
                 return Ok(());
             }
-            (true, false) if !self.sessions.exists(&session) => return Err(Denied::InvalidSession),
-            (true, false) if !current.session.is_empty() => return Err(Denied::Held),
-            (true, false) if self.sessions.is_delayed(&key) => return Err(Denied::Delayed),
+            (true, false) if !self.sessions.exists(&session) => return Err(LockError::InvalidSession),
+            (true, false) if !current.session.is_empty() => return Err(LockError::Held),
+            (true, false) if self.sessions.is_delayed(&key) => return Err(LockError::Delayed),
             (true, false) => Lock { index: current.index + 1, session },
             (false, true) => Lock { session: String::new(), ..current },
-            (false, false) => return Err(Denied::NotHeld),
+            (false, false) => return Err(LockError::NotHeld),
         };
         self.sessions.set_lock(&key, &lock);
         self.write(index, &key, value, flags);

@@ -15,8 +15,14 @@ struct Log {
     index: u64,
 }
 
-fn locking(acquires: bool, session: &str, key: &str) -> Locking {
-    Locking { acquires, session: session.to_owned(), key: key.to_owned(), value: "v".into(), flags: u64::MAX }
+fn lock_request(acquires: bool, session: &str, key: &str) -> LockRequest {
+    LockRequest {
+        acquires,
+        session: session.to_owned(),
+        key: key.to_owned(),
+        value: "v".into(),
+        flags: u64::MAX,
+    }
 }
 
 impl Log {
@@ -39,7 +45,7 @@ impl Log {
     }
 
     fn lock(&mut self, acquires: bool, session: &str, key: &str) -> bool {
-        self.succeeds(&SessionCommand::Locking(locking(acquires, session, key)))
+        self.succeeds(&SessionCommand::LockRequest(lock_request(acquires, session, key)))
     }
 
     fn destroy(&mut self, id: &str) {
@@ -70,7 +76,7 @@ fn lock_is_exclusive_and_counts_acquisitions() {
     log.destroy("a");
     log.state.put(11, "k", "plain".into(), 0, None);
     assert_eq!(log.lock_state("k"), Some(("b".to_owned(), 2, 11)));
-    assert_eq!(log.apply(&SessionCommand::Locking(locking(true, "a", "other"))), INVALID_SESSION);
+    assert_eq!(log.apply(&SessionCommand::LockRequest(lock_request(true, "a", "other"))), INVALID_SESSION);
 }
 
 #[test]
@@ -117,8 +123,8 @@ fn failed_transaction_leaves_no_lock() {
     let check = |session: &str| Step::CheckSession { key: "k".to_owned(), session: session.to_owned() };
     let get = Step::Plain(Operation::Get { key: "k".to_owned(), required: true });
     let run = |log: &mut Log, last: Step| {
-        let steps = vec![Step::Locking(locking(true, "a", "k")), get.clone(), last];
-        LockedOutcome::decode(&log.apply(&SessionCommand::Transaction(steps))).expect("decodes")
+        let steps = vec![Step::LockRequest(lock_request(true, "a", "k")), get.clone(), last];
+        OutcomeWithLocks::decode(&log.apply(&SessionCommand::Transaction(steps))).expect("decodes")
     };
     let before = log.state.clone();
     assert!(

@@ -36,7 +36,7 @@ pub(crate) struct Session {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Details {
     /// The part of the name beyond the length limit of [`Session::name`].
-    pub(crate) rest_of_name: String,
+    pub(crate) name_overflow: String,
     /// The TTL as the client wrote it.
     pub(crate) ttl_text: String,
     /// Whether the client asked for the check `serfHealth`.
@@ -52,7 +52,7 @@ impl Details {
 
     pub(super) fn put(&self, out: &mut impl BufMut) {
         out.put_u8(Self::VERSION);
-        for text in [&self.rest_of_name, &self.ttl_text, &self.server] {
+        for text in [&self.name_overflow, &self.ttl_text, &self.server] {
             put_bytes(out, text.as_bytes());
         }
         out.put_u8(self.has_node_check.into());
@@ -66,7 +66,7 @@ impl Details {
             version => return Err(DecodeError::Unknown { what: "session details", value: version? }),
         }
         Ok(Some(Self {
-            rest_of_name: reader.text("name", Self::TEXT_BYTES_MAX)?,
+            name_overflow: reader.text("name", Self::TEXT_BYTES_MAX)?,
             ttl_text: reader.text("TTL", Self::TEXT_BYTES_MAX)?,
             server: reader.text("server", Self::TEXT_BYTES_MAX)?,
             has_node_check: reader.flag("node check")?,
@@ -133,7 +133,7 @@ pub(crate) struct Sessions {
     /// By id. The value is the encoded session, and the flags are its TTL in nanoseconds.
     by_id: Entries,
     /// By id, the sessions that end with a server. The value is that server's id.
-    tied: Entries,
+    server_bound: Entries,
     /// By key. The value is the holder's id, and the flags are the lock index.
     locks: Entries,
     /// The keys of `locks` that have a holder, as `ID/KEY`.
@@ -165,8 +165,8 @@ impl Sessions {
     }
 
     /// Returns the sessions that end with a server, each with that server's id.
-    pub(crate) fn tied(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.tied.iter().filter_map(|(id, entry)| Some((id, str::from_utf8(&entry.value).ok()?)))
+    pub(crate) fn server_bound(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.server_bound.iter().filter_map(|(id, entry)| Some((id, str::from_utf8(&entry.value).ok()?)))
     }
 
     /// Returns the keys in a lock delay, each with the log index of its start and its length.
@@ -206,7 +206,7 @@ impl Sessions {
 
     fn insert(&mut self, id: &str, session: &Session, entry: Entry) {
         if let Some(details) = session.details.as_ref().filter(|details| !details.server.is_empty()) {
-            self.tied.insert(id, Entry { value: details.server.clone().into(), ..Entry::NONE });
+            self.server_bound.insert(id, Entry { value: details.server.clone().into(), ..Entry::NONE });
         }
         self.by_id.insert(id, entry);
     }
@@ -227,7 +227,7 @@ impl Sessions {
             }
         }
         self.by_id.remove(id);
-        self.tied.remove(id);
+        self.server_bound.remove(id);
         self.index = index;
         Some((session, keys))
     }
@@ -240,7 +240,7 @@ impl Sessions {
     }
 
     pub(super) fn set_lock(&mut self, key: &str, lock: &Lock) {
-        self.forget(key);
+        self.remove_lock(key);
         let value = Bytes::copy_from_slice(lock.session.as_bytes());
         self.locks.insert(key, Entry { value, flags: lock.index, ..Entry::NONE });
         if !lock.session.is_empty() {
@@ -249,15 +249,15 @@ impl Sessions {
     }
 
     /// Forgets the lock of a deleted key, so that the end of its holder leaves a later key of that name alone.
-    pub(super) fn forget(&mut self, key: &str) {
+    pub(super) fn remove_lock(&mut self, key: &str) {
         if self.locks.get(key).is_some() {
             self.held.remove(&format!("{}/{key}", self.lock(key).session));
             self.locks.remove(key);
         }
     }
 
-    pub(super) fn forget_prefix(&mut self, prefix: &str) {
-        self.locks.clone().with_prefix(prefix).for_each(|(key, _)| self.forget(key));
+    pub(super) fn remove_locks_under(&mut self, prefix: &str) {
+        self.locks.clone().with_prefix(prefix).for_each(|(key, _)| self.remove_lock(key));
     }
 
     /// Passes each snapshot record to `write`. There are none before the first session, so that earlier versions can

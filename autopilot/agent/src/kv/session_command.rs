@@ -19,16 +19,16 @@ pub(crate) const INVALID_SESSION: Bytes = Bytes::from_static(&[6]);
 const CREATE: u8 = 1;
 const DESTROY: u8 = 2;
 const EXPIRE: u8 = 3;
-const LOCKING: u8 = 4;
+const LOCK_REQUEST: u8 = 4;
 const TRANSACTION: u8 = 5;
 
 const STEP_PLAIN: u8 = 1;
-const STEP_LOCKING: u8 = 2;
+const STEP_LOCK_REQUEST: u8 = 2;
 const STEP_CHECK: u8 = 3;
 
 /// A write that acquires or releases a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Locking {
+pub(crate) struct LockRequest {
     pub(crate) acquires: bool,
     pub(crate) session: String,
     pub(crate) key: String,
@@ -40,7 +40,7 @@ pub(crate) struct Locking {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Plain(Operation),
-    Locking(Locking),
+    LockRequest(LockRequest),
     /// Fails unless this session holds the key.
     CheckSession {
         key: String,
@@ -64,8 +64,8 @@ pub(crate) enum SessionCommand {
         sessions: Vec<String>,
         delays: Vec<(String, u64)>,
     },
-    Locking(Locking),
-    /// Its response is a [`LockedOutcome`].
+    LockRequest(LockRequest),
+    /// Its response is an [`OutcomeWithLocks`].
     Transaction(Vec<Step>),
 }
 
@@ -92,7 +92,7 @@ fn key(reader: &mut Reader) -> Result<String, DecodeError> {
     reader.text("key", KEY_BYTES_MAX)
 }
 
-impl Locking {
+impl LockRequest {
     fn put(&self, out: &mut BytesMut) {
         out.put_u8(self.acquires.into());
         for field in [self.session.as_bytes(), self.key.as_bytes(), &self.value] {
@@ -120,9 +120,9 @@ impl Step {
                 out.put_u8(STEP_PLAIN);
                 transaction::put_operation(out, operation);
             }
-            Self::Locking(locking) => {
-                out.put_u8(STEP_LOCKING);
-                locking.put(out);
+            Self::LockRequest(lock_request) => {
+                out.put_u8(STEP_LOCK_REQUEST);
+                lock_request.put(out);
             }
             Self::CheckSession { key, session } => {
                 out.put_u8(STEP_CHECK);
@@ -135,7 +135,7 @@ impl Step {
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         Ok(match reader.u8()? {
             STEP_PLAIN => Self::Plain(transaction::operation(reader)?),
-            STEP_LOCKING => Self::Locking(Locking::read(reader)?),
+            STEP_LOCK_REQUEST => Self::LockRequest(LockRequest::read(reader)?),
             STEP_CHECK => Self::CheckSession { key: key(reader)?, session: id(reader)? },
             value => return Err(DecodeError::Unknown { what: "operation", value }),
         })
@@ -152,10 +152,10 @@ impl SessionCommand {
     pub(crate) fn longest_key(&self) -> usize {
         let key_length = |step: &Step| match step {
             Step::Plain(operation) => operation.key().len(),
-            Step::Locking(Locking { key, .. }) | Step::CheckSession { key, .. } => key.len(),
+            Step::LockRequest(LockRequest { key, .. }) | Step::CheckSession { key, .. } => key.len(),
         };
         match self {
-            Self::Locking(locking) => locking.key.len(),
+            Self::LockRequest(lock_request) => lock_request.key.len(),
             Self::Transaction(steps) => steps.iter().map(key_length).fold(0, usize::max),
             // A key in a lock delay has been written before.
             Self::Create { .. } | Self::Destroy { .. } | Self::Expire { .. } => 0,
@@ -199,9 +199,9 @@ impl SessionCommand {
                     out.put_u64_le(*start_index);
                 });
             }
-            Self::Locking(locking) => {
-                out.put_u8(LOCKING);
-                locking.put(&mut out);
+            Self::LockRequest(lock_request) => {
+                out.put_u8(LOCK_REQUEST);
+                lock_request.put(&mut out);
             }
             Self::Transaction(steps) => {
                 out.put_u8(TRANSACTION);
@@ -223,7 +223,7 @@ impl SessionCommand {
                 sessions: list(reader, BATCH_MAX, id)?,
                 delays: list(reader, BATCH_MAX, |reader| Ok((key(reader)?, reader.u64()?)))?,
             },
-            LOCKING => Self::Locking(Locking::read(reader)?),
+            LOCK_REQUEST => Self::LockRequest(LockRequest::read(reader)?),
             TRANSACTION => Self::Transaction(list(reader, OPERATIONS_MAX, Step::read)?),
             value => return Err(DecodeError::Unknown { what: "session command", value }),
         };
@@ -233,9 +233,9 @@ impl SessionCommand {
 
 /// A transaction's outcome, with the lock state of each result.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LockedOutcome(pub(crate) TransactionOutcome, pub(crate) Vec<Lock>);
+pub(crate) struct OutcomeWithLocks(pub(crate) TransactionOutcome, pub(crate) Vec<Lock>);
 
-impl LockedOutcome {
+impl OutcomeWithLocks {
     pub(super) fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         put_bytes(&mut out, &self.0.encode());

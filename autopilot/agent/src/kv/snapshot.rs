@@ -240,7 +240,7 @@ mod tests {
     use super::super::store::KvMachine;
     use super::super::testing::{put, run, run_bytes, set_autopilot, snapshot_bytes};
     use super::*;
-    use crate::tests::filled;
+    use crate::tests::with_fields;
     use autopilot_operator::settings::Policy;
 
     const RECORD_AUTOPILOT_PLAIN: u8 = 2;
@@ -283,7 +283,7 @@ mod tests {
     #[test]
     fn snapshot_has_policy_record_only_once_set() {
         let (mut machine, _) = KvMachine::new();
-        let policy = filled!(Policy { target: Some(3) });
+        let policy = with_fields!(Policy { target: Some(3) });
         for (index, requested, expected) in [
             (1, Policy::default(), None),
             (2, policy.clone(), Some(policy)),

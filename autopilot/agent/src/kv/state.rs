@@ -8,7 +8,7 @@ use super::command::{Command, Outcome};
 use super::deletions::Deletions;
 use super::entries::{Entries, Entry};
 use super::session::{Lock, Sessions};
-use super::session_command::{LockedOutcome, Step};
+use super::session_command::{OutcomeWithLocks, Step};
 use super::transaction::{Failure, Found, Operation, RESULT_BYTES_MAX, RESULT_OVERHEAD, TransactionOutcome};
 
 /// Cloning is O(1) in the number of keys.
@@ -44,7 +44,7 @@ impl State {
     ) -> Bytes {
         let outcome = match command {
             Command::Transaction(operations) => {
-                let LockedOutcome(outcome, _) =
+                let OutcomeWithLocks(outcome, _) =
                     transaction(self, index, operations.into_iter().map(Step::Plain), size);
                 let response = outcome.encode();
                 let Some(rest) = budget.checked_sub(response.len()) else {
@@ -111,7 +111,7 @@ impl State {
             return Outcome::Refused;
         }
         self.entries.remove(key);
-        self.sessions.forget(key);
+        self.sessions.remove_lock(key);
         self.deletions.add_key(key, index);
         self.kv_index = index;
         Outcome::Applied
@@ -119,7 +119,7 @@ impl State {
 
     pub(super) fn delete_prefix(&mut self, index: u64, prefix: &str) -> Outcome {
         if self.entries.remove_prefix(prefix) > 0 {
-            self.sessions.forget_prefix(prefix);
+            self.sessions.remove_locks_under(prefix);
             self.deletions.add_prefix(prefix, index);
             self.kv_index = index;
         }
@@ -127,8 +127,8 @@ impl State {
     }
 
     /// Returns the blocking-query index of a prefix: its highest modify index, or that of a later deletion under it.
-    pub(super) fn index_below(&self, prefix: &str) -> u64 {
-        self.entries.newest(prefix).max(self.deletions.prefix_index(prefix)).max(1)
+    pub(super) fn prefix_index(&self, prefix: &str) -> u64 {
+        self.entries.max_index(prefix).max(self.deletions.prefix_index(prefix)).max(1)
     }
 }
 
@@ -151,7 +151,7 @@ pub(super) fn transaction(
     index: u64,
     steps: impl IntoIterator<Item = Step>,
     size: usize,
-) -> LockedOutcome {
+) -> OutcomeWithLocks {
     let before = state.clone();
     let mut running =
         Transaction { state, index, size, found: Vec::new(), locks: Vec::new(), budget: RESULT_BYTES_MAX };
@@ -164,21 +164,21 @@ pub(super) fn transaction(
     }
     let Transaction { state, found, locks, .. } = running;
     if failures.is_empty() {
-        return LockedOutcome(TransactionOutcome::Done(found), locks);
+        return OutcomeWithLocks(TransactionOutcome::Done(found), locks);
     }
     *state = before;
-    LockedOutcome(TransactionOutcome::RolledBack(failures), Vec::new())
+    OutcomeWithLocks(TransactionOutcome::RolledBack(failures), Vec::new())
 }
 
 impl Transaction<'_> {
     fn step(&mut self, step: Step) -> Result<(), String> {
         match step {
             Step::Plain(operation) => self.operation(operation),
-            Step::Locking(locking) => {
-                let key = locking.key.clone();
+            Step::LockRequest(lock_request) => {
+                let key = lock_request.key.clone();
                 self.state
-                    .lock(self.index, locking, self.size)
-                    .map_err(|denied| format!("key {key:?}: {denied}"))?;
+                    .lock(self.index, lock_request, self.size)
+                    .map_err(|error| format!("key {key:?}: {error}"))?;
                 self.push_metadata(key)
             }
             Step::CheckSession { key, session } if self.state.sessions.lock(&key).session == session => {

@@ -73,7 +73,7 @@ impl KvStore {
     /// Returns the blocking-query index of a prefix: the index of the last change to any key under it.
     #[must_use]
     pub fn index_below(&self, prefix: &str) -> u64 {
-        self.published.read().index_below(prefix)
+        self.published.read().prefix_index(prefix)
     }
 
     /// Returns a point-in-time view of a prefix, which can be iterated without a lock.
@@ -81,7 +81,7 @@ impl KvStore {
         let state = self.published.read();
         Reading {
             value: View::new(state.entries.clone(), state.sessions.clone(), prefix),
-            index: state.index_below(prefix),
+            index: state.prefix_index(prefix),
         }
     }
 

@@ -18,16 +18,16 @@ mod reload;
 mod restart;
 
 /// A struct expression for a non-exhaustive type of another crate.
-macro_rules! filled {
+macro_rules! with_fields {
     ($type:ident { $($field:ident $(: $value:expr)?,)* ..$base:expr }) => {{
-        let mut filled: $type = $base;
-        $(filled.$field = $crate::tests::filled!(@ $field $($value)?);)*
-        filled
+        let mut result: $type = $base;
+        $(result.$field = $crate::tests::with_fields!(@ $field $($value)?);)*
+        result
     }};
     ($type:ident { $($field:ident $(: $value:expr)?),* $(,)? }) => {
-        $crate::tests::filled!($type { $($field $(: $value)?,)* ..$type::default() })
+        $crate::tests::with_fields!($type { $($field $(: $value)?,)* ..$type::default() })
     };
     (@ $field:ident) => { $field };
     (@ $field:ident $value:expr) => { $value };
 }
-pub(crate) use filled;
+pub(crate) use with_fields;

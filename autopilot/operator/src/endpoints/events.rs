@@ -11,7 +11,7 @@ pub(crate) async fn events(context: Arc<Context>, call: Arc<Call>) -> Result<Rep
     let after = call.params.number("index")?.unwrap_or(0);
     let audit = call.params.flag("audit");
     if let Ok(autopilot) = context.autopilot() {
-        context.events.inherit(&autopilot);
+        context.events.import_audit_log(&autopilot);
     }
     let new_events = || context.events.after(after, audit);
     let Some(wait) = call.params.wait()? else {

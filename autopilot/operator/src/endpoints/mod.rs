@@ -48,7 +48,7 @@ impl Context {
     }
 
     /// Returns the running autopilot for a change, acting in the name of the caller.
-    pub(crate) fn acting_for(&self, call: &Call) -> Result<Autopilot, ApiError> {
+    pub(crate) fn autopilot_for_write(&self, call: &Call) -> Result<Autopilot, ApiError> {
         let autopilot = self.autopilot()?;
         match self.host.read_only(&autopilot) {
             Some(reason) => Err(ApiError::Conflict(format!("nothing was changed: {reason}"))),
@@ -64,7 +64,7 @@ impl Context {
     pub(crate) fn audit(&self, kind: &str, by: &Actor, text: &str) {
         let state = self.autopilot().map(|autopilot| autopilot.state()).unwrap_or_default();
         let leader = state.leader.as_ref().map(ToString::to_string).unwrap_or_default();
-        self.events.note_change(state.term.0, kind, &leader, by, Reason::new("requested", &text));
+        self.events.record_change(state.term.0, kind, &leader, by, Reason::new("requested", &text));
         if let Ok(autopilot) = self.autopilot()
             && let Err(error) = autopilot.acting_as(by.clone()).add_audit_note(kind, text)
         {

@@ -104,48 +104,48 @@ pub(crate) async fn list(context: Arc<Context>, call: Arc<Call>) -> Result<Reply
 
 /// Excludes a server from promotion and leadership.
 pub(crate) async fn cordon(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.acting_for(&call)?;
+    let autopilot = context.autopilot_for_write(&call)?;
     let server = required_server(&context, &autopilot, &call)?;
     apply_override(&call, &autopilot, OverrideRequest::Cordon { server, why: stated_reason(&call)? }).await
 }
 
 /// Lifts a cordon.
 pub(crate) async fn uncordon(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.acting_for(&call)?;
+    let autopilot = context.autopilot_for_write(&call)?;
     let server = required_server(&context, &autopilot, &call)?;
     apply_override(&call, &autopilot, OverrideRequest::Uncordon { server }).await
 }
 
 /// Moves leadership and the vote off a server.
 pub(crate) async fn drain(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.acting_for(&call)?;
+    let autopilot = context.autopilot_for_write(&call)?;
     let server = required_server(&context, &autopilot, &call)?;
     apply_override(&call, &autopilot, OverrideRequest::Drain { server, why: stated_reason(&call)? }).await
 }
 
 /// Cancels a drain.
 pub(crate) async fn undrain(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.acting_for(&call)?;
+    let autopilot = context.autopilot_for_write(&call)?;
     let server = required_server(&context, &autopilot, &call)?;
     apply_override(&call, &autopilot, OverrideRequest::Undrain { server }).await
 }
 
 /// Suspends automatic changes for a time.
 pub(crate) async fn pause(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.acting_for(&call)?;
+    let autopilot = context.autopilot_for_write(&call)?;
     let lasts = duration_param(&call, "for", DEFAULT_DURATION)?;
     apply_override(&call, &autopilot, OverrideRequest::Pause { lasts, why: stated_reason(&call)? }).await
 }
 
 /// Ends a pause.
 pub(crate) async fn resume(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.acting_for(&call)?;
+    let autopilot = context.autopilot_for_write(&call)?;
     apply_override(&call, &autopilot, OverrideRequest::Resume).await
 }
 
 /// Sets a maintenance window for a server or the cluster.
 pub(crate) async fn schedule(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.acting_for(&call)?;
+    let autopilot = context.autopilot_for_write(&call)?;
     let server = optional_server(&context, &autopilot, &call)?;
     let lasts = duration_param(&call, "for", DEFAULT_DURATION)?;
     let starts_in = duration_param(&call, "in", Duration::ZERO)?;
@@ -155,7 +155,7 @@ pub(crate) async fn schedule(context: Arc<Context>, call: Arc<Call>) -> Result<R
 
 /// Cancels maintenance windows.
 pub(crate) async fn unschedule(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.acting_for(&call)?;
+    let autopilot = context.autopilot_for_write(&call)?;
     let server = optional_server(&context, &autopilot, &call)?;
     apply_override(&call, &autopilot, OverrideRequest::Unschedule { server }).await
 }

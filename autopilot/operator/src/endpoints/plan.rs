@@ -106,7 +106,7 @@ pub(crate) async fn plan(context: Arc<Context>, call: Arc<Call>) -> Result<Reply
 pub(crate) async fn apply(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let plan: DryRunPlan = serde_json::from_slice(&call.body)
         .map_err(|error| ApiError::BadRequest(format!("invalid plan request: {error}")))?;
-    match context.acting_for(&call)?.apply(plan).await {
+    match context.autopilot_for_write(&call)?.apply(plan).await {
         Ok(report) => Ok(Reply::json(&call, &report)),
         Err(ApplyError::Request(error)) => Err(error.into()),
         // Nothing was changed, and a retry fails again.
@@ -116,7 +116,7 @@ pub(crate) async fn apply(context: Arc<Context>, call: Arc<Call>) -> Result<Repl
 
 /// Removes dead servers now, and reports which were removed or kept.
 pub(crate) async fn prune(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.acting_for(&call)?;
+    let autopilot = context.autopilot_for_write(&call)?;
     let autopilot = if call.params.flag("force") { autopilot.force() } else { autopilot };
     let report = autopilot.remove_dead_servers().await.map_err(|error| match error {
         PruneError::Request(error) => error.into(),

@@ -30,7 +30,7 @@ fn claim_reason(call: &Call) -> Result<String, ApiError> {
 
 /// Claims a server or renews the claim. Returns 409 while another run has one.
 pub(crate) async fn claim(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let (autopilot, why) = (context.acting_for(&call)?, claim_reason(&call)?);
+    let (autopilot, why) = (context.autopilot_for_write(&call)?, claim_reason(&call)?);
     let server = required_server(&context, &autopilot, &call)?;
     if let Some(alarm) = context.host.notes(&autopilot.state()).into_iter().find(|note| note.code == "alarm")
     {
@@ -59,7 +59,7 @@ pub(crate) async fn claim(context: Arc<Context>, call: Arc<Call>) -> Result<Repl
 
 /// Ends a run's claim on a server, and with it the approval to stop that server.
 pub(crate) async fn release(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let (autopilot, why) = (context.acting_for(&call)?, claim_reason(&call)?);
+    let (autopilot, why) = (context.autopilot_for_write(&call)?, claim_reason(&call)?);
     let server = required_server(&context, &autopilot, &call)?;
     let is_own_claim =
         |window: &MaintenanceWindow| window.server.as_ref() == Some(&server) && window.order.why == why;

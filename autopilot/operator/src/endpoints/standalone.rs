@@ -48,7 +48,7 @@ pub(crate) async fn configuration(context: Arc<Context>, call: Arc<Call>) -> Res
 
 /// Transfers leadership to `id`, or to the best candidate.
 pub(crate) async fn transfer_leader(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.acting_for(&call)?;
+    let autopilot = context.autopilot_for_write(&call)?;
     let requested = call.params.get("id").filter(|id| !id.is_empty());
     let to = requested.map(|requested| target::find(&context, Some(&autopilot), requested)).transpose()?;
     if let Some(id) = &to

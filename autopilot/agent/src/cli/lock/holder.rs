@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::args::LockArgs;
 use super::session::{self, RETRY_PAUSE, Session};
 use crate::cli::client::{Method, Request, RequestError};
-use crate::cli::failover::{Failover, is_final};
+use crate::cli::failover::{Failover, is_permanent};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::kv;
 use crate::cli::render::sanitize;
@@ -37,7 +37,11 @@ enum AcquireError {
 
 impl From<RequestError> for AcquireError {
     fn from(error: RequestError) -> Self {
-        if is_final(&error) { Self::Permanent(error.to_string()) } else { Self::Request(error.to_string()) }
+        if is_permanent(&error) {
+            Self::Permanent(error.to_string())
+        } else {
+            Self::Request(error.to_string())
+        }
     }
 }
 
@@ -48,7 +52,7 @@ struct OtherHolder {
     observed_at: Instant,
 }
 
-pub(super) struct Holder<'a> {
+pub(super) struct LockClient<'a> {
     args: &'a LockArgs,
     cluster: Failover,
     key: String,
@@ -82,7 +86,7 @@ fn read(
     }
 }
 
-impl<'a> Holder<'a> {
+impl<'a> LockClient<'a> {
     pub(super) fn new(cluster: Failover, args: &'a LockArgs) -> Self {
         let key = format!("{}/.lock", args.prefix.trim_end_matches('/')).trim_start_matches('/').to_owned();
         Self { args, cluster, key, session: None, other_holder: None, wait_index: 0 }

@@ -17,7 +17,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 pub(crate) use self::args::LockArgs;
 use self::descendants::Descendants;
-use self::holder::{Holder, warn};
+use self::holder::{LockClient, warn};
 use self::job_control::JobControl;
 use super::args::http_client;
 use super::child::POLL_INTERVAL;
@@ -45,7 +45,7 @@ pub(crate) fn run(args: &LockArgs) -> Result<Outcome, CommandError> {
     let signals = JobControl::catch().and_then(|job_control| Ok((job_control, Interrupt::listen()?)));
     let (job_control, interrupt) =
         signals.map_err(|error| CommandError::Stopped(format!("nothing was run: {error}")))?;
-    let mut holder = Holder::new(cluster, args);
+    let mut holder = LockClient::new(cluster, args);
     let outcome =
         holder.acquire(&interrupt).and_then(|index| execute(args, &holder, index, job_control, &interrupt));
     if let Err(error) = holder.release() {
@@ -56,7 +56,7 @@ pub(crate) fn run(args: &LockArgs) -> Result<Outcome, CommandError> {
 
 fn execute(
     args: &LockArgs,
-    holder: &Holder<'_>,
+    holder: &LockClient<'_>,
     lock_index: u64,
     mut job_control: JobControl,
     interrupt: &Interrupt,

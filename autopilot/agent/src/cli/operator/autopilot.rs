@@ -303,8 +303,8 @@ fn server_text(block: &mut Block, id: &str, server: &ServerState) {
         field("Joining For", joining);
     }
     // `doubts` are failed health checks that do not make the server unhealthy yet.
-    for doubt in &server.doubts {
-        field("Doubtful", &doubt.sentence());
+    for suspicion in &server.doubts {
+        field("Doubtful", &suspicion.sentence());
     }
     field("Last Contact", &server.last_contact);
     field("Last Term", &server.last_term);
@@ -351,7 +351,7 @@ fn health(client: &Client, format: Format, palette: Palette) -> Result<Outcome, 
             health.healthy,
             health.failure_tolerance,
             health_table(&health).text(palette),
-            locked_out(&health),
+            locked_out_text(&health),
             notes(&health)
         ),
     };
@@ -359,7 +359,7 @@ fn health(client: &Client, format: Format, palette: Palette) -> Result<Outcome, 
 }
 
 /// Returns a blank line and then one line per locked-out server: one that runs, but was refused membership.
-fn locked_out(health: &Health) -> String {
+fn locked_out_text(health: &Health) -> String {
     let line =
         |server: &LockedOut| format!("Locked out: {} ({}): {}\n", server.name, server.id, server.reason);
     let lines: String = health.locked_out.iter().map(line).collect();

@@ -168,7 +168,7 @@ pub(super) fn list(client: &Client, format: Format) -> Result<Outcome, CommandEr
 /// Formats one line per override. In the API, `left` is the remaining time and `leaving` lists the stop approvals.
 fn overrides_text(overrides: &Orders) -> String {
     let mut lines = Vec::new();
-    let short = |left: GoDuration| duration::short(left.0);
+    let short = |time: GoDuration| duration::short(time.0);
     if let Some(pause) = &overrides.paused {
         lines.push(format!("Paused for {} more{}", short(pause.left), attribution(&pause.given)));
     }
@@ -185,9 +185,9 @@ fn overrides_text(overrides: &Orders) -> String {
         };
         lines.push(format!("Maintenance of {target} {when}{}", attribution(&window.given)));
     }
-    for leaving in &overrides.leaving {
-        let left = short(leaving.left);
-        lines.push(format!("Approved to stop: {}, counted as down for {left} more", leaving.server));
+    for approval in &overrides.leaving {
+        let remaining = short(approval.left);
+        lines.push(format!("Approved to stop: {}, counted as down for {remaining} more", approval.server));
     }
     if lines.is_empty() {
         lines.push("No operator overrides".to_owned());

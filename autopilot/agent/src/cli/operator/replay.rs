@@ -222,7 +222,7 @@ impl Source {
 
 /// Metadata recorded with a round.
 #[derive(Deserialize)]
-struct Stamp {
+struct RoundMetadata {
     /// The wall-clock time. Absent in records from other programs.
     #[serde(default)]
     unix_ms: Option<u64>,
@@ -238,7 +238,7 @@ fn fetch_rounds(client: &Client, since_unix_ms: u64) -> Result<(Vec<Source>, Vec
     let mut warnings = Vec::new();
     for member in &members {
         let Some(address) = member.tags.get("http_addr") else { continue };
-        match rounds_of(client, member, address, since_unix_ms) {
+        match fetch_server_rounds(client, member, address, since_unix_ms) {
             Ok(sources) => found.extend(sources),
             Err(error) => warnings.push(format!("skipped the rounds of {}: {error}", sanitize(&member.name))),
         }
@@ -248,7 +248,7 @@ fn fetch_rounds(client: &Client, since_unix_ms: u64) -> Result<(Vec<Source>, Vec
 }
 
 /// Downloads one server's recent round files, each with its creation time.
-fn rounds_of(
+fn fetch_server_rounds(
     client: &Client,
     member: &Member,
     address: &str,
@@ -275,7 +275,7 @@ pub(super) fn run(args: &ReplayArgs) -> Result<Outcome, CommandError> {
         Some(_) => fetch_rounds(&args.common.client()?, since)?,
         None => (Source::open_all(&args.files)?, Vec::new()),
     };
-    let (rounds, dates) = decide(sources, since, args, &mut warnings)?;
+    let (rounds, dates) = replay_rounds(sources, since, args, &mut warnings)?;
     let differing = || rounds.iter().zip(&dates).filter(|(round, _)| round.differs());
     let count = differing().count();
     let mut outcome = if args.common.format() == Format::Json {
@@ -303,7 +303,7 @@ const CUSTOM_PROMOTER_WARNING: &str =
     "the application's own promoter decided these rounds, but the replay uses the built-in policies";
 
 /// Replays line by line to limit memory use. Also returns each round's timestamp, if known.
-fn decide(
+fn replay_rounds(
     sources: Vec<Source>,
     since_unix_ms: u64,
     args: &ReplayArgs,
@@ -318,7 +318,7 @@ fn decide(
             continue;
         }
         let invalid = |error: serde_json::Error| unreadable(location.clone(), error.into());
-        let Stamp { unix_ms, rules } = serde_json::from_str(&line).map_err(invalid)?;
+        let RoundMetadata { unix_ms, rules } = serde_json::from_str(&line).map_err(invalid)?;
         if unix_ms.is_some_and(|at| at < since_unix_ms) {
             continue;
         }
@@ -346,8 +346,8 @@ fn difference(round: &ReplayedRound, unix_ms: Option<u64>, start: Time) -> Strin
     for decision in &round.decisions {
         let _ = writeln!(text, "   {decision}");
     }
-    if let (Some(blocked), Some(then)) = (&round.blocked_by, &round.then) {
-        let _ = writeln!(text, "   {} does not vote: {blocked} [{}]", then.step.id(), blocked.code());
+    if let (Some(blocked), Some(recorded)) = (&round.blocked_by, &round.then) {
+        let _ = writeln!(text, "   {} does not vote: {blocked} [{}]", recorded.step.id(), blocked.code());
     }
     text
 }

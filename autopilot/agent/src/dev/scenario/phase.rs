@@ -30,7 +30,7 @@ pub(super) enum PhaseError {
     UnexpectedExit(String),
     /// Servers were promoted without an observed stabilization period.
     #[error("these servers were promoted without an observed stabilization period: {0}")]
-    NoProbation(String),
+    NoStabilization(String),
     /// Acknowledged writes were lost.
     #[error(
         "{count} of {total} acknowledged keys are missing or changed on {server} ({read} read), the first is {first}"

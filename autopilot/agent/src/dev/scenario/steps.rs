@@ -21,7 +21,7 @@ const KEYS_PER_SERVER: usize = 20;
 const WRITES_BEFORE_KILL: Duration = Duration::from_millis(500);
 
 /// The reason code for a server that is still in its stabilization period.
-const PROBATION: &str = "probation";
+const STABILIZING: &str = "probation";
 
 impl Scenario {
     /// Polls the cluster until `done` succeeds. Its error describes the unmet condition.
@@ -65,7 +65,7 @@ impl Scenario {
         let mut reasons = vec![None; new.len()];
         self.wait_for(timeout, |session, observation| {
             for (id, reason) in new.iter().zip(&mut reasons) {
-                if let Some(text) = probation(observation, id) {
+                if let Some(text) = stabilization_reason(observation, id) {
                     reason.get_or_insert(text);
                 }
             }
@@ -78,7 +78,7 @@ impl Scenario {
             .map(|(id, _)| self.session.name(id))
             .collect();
         if !unobserved.is_empty() {
-            return Err(PhaseError::NoProbation(unobserved.join(", ")));
+            return Err(PhaseError::NoStabilization(unobserved.join(", ")));
         }
         let reason = reasons.into_iter().flatten().next().unwrap_or_default();
         Ok(format!("{} waited: {reason}", self.session.names(&new)))
@@ -307,27 +307,27 @@ pub(super) fn all_voters(observation: &Observation, expected: usize) -> Result<(
 }
 
 /// Returns the reason text for a non-voter in its stabilization period.
-fn probation(observation: &Observation, id: &str) -> Option<String> {
+fn stabilization_reason(observation: &Observation, id: &str) -> Option<String> {
     let server = observation.state.as_ref()?.servers.get(id).filter(|server| !server.is_voter())?;
-    let blocked = server.blocked_by.as_ref().filter(|blocked| blocked.code == PROBATION)?;
+    let blocked = server.blocked_by.as_ref().filter(|blocked| blocked.code == STABILIZING)?;
     Some(blocked.sentence().to_owned())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::filled;
+    use crate::tests::with_fields;
     use autopilot_operator::api::Reason;
     use autopilot_operator::api::autopilot::{AutopilotState, ServerState};
 
     fn member(name: &str, status: &str) -> ServerState {
-        filled!(ServerState { name: name.into(), status: status.into(), healthy: true })
+        with_fields!(ServerState { name: name.into(), status: status.into(), healthy: true })
     }
 
     fn observe(members: Vec<ServerState>) -> Observation {
         let leader = members.iter().find(|m| m.status == "leader").map_or(String::new(), |m| m.name.clone());
         let servers = members.into_iter().map(|member| (member.name.clone(), member)).collect();
-        let state = filled!(AutopilotState { healthy: true, leader, servers });
+        let state = with_fields!(AutopilotState { healthy: true, leader, servers });
         Observation { state: Some(state), ..Observation::default() }
     }
 
@@ -339,7 +339,7 @@ mod tests {
     #[test]
     fn unmet_conditions_are_described() {
         let mut waiting = member("n2", "non-voter");
-        waiting.blocked_by = Some(filled!(Reason { code: "probation".into(), text: "2s left".into() }));
+        waiting.blocked_by = Some(with_fields!(Reason { code: "probation".into(), text: "2s left".into() }));
         let mut unhealthy_leader = member("n1", "leader");
         unhealthy_leader.healthy = false;
         let check = |observation: &Observation, count, expected: &str| {
@@ -357,9 +357,9 @@ mod tests {
         unhealthy.state.as_mut().expect("a state").healthy = false;
         check(&unhealthy, 1, "autopilot reports the cluster as unhealthy");
         check(&Observation { problem: Some("n1: gone".into()), ..Observation::default() }, 1, "n1: gone");
-        assert_eq!(probation(&observe(vec![waiting.clone()]), "n2"), Some("2s left".to_owned()));
-        assert_eq!(probation(&observe(vec![member("n2", "voter")]), "n2"), None);
-        waiting.blocked_by = Some(filled!(Reason { code: "no-contact".into(), text: "silent".into() }));
-        assert_eq!(probation(&observe(vec![waiting]), "n2"), None);
+        assert_eq!(stabilization_reason(&observe(vec![waiting.clone()]), "n2"), Some("2s left".to_owned()));
+        assert_eq!(stabilization_reason(&observe(vec![member("n2", "voter")]), "n2"), None);
+        waiting.blocked_by = Some(with_fields!(Reason { code: "no-contact".into(), text: "silent".into() }));
+        assert_eq!(stabilization_reason(&observe(vec![waiting]), "n2"), None);
     }
 }

@@ -114,18 +114,18 @@ fn zone_voters(observation: &Observation) -> Result<Vec<String>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::filled;
+    use crate::tests::with_fields;
     use autopilot_operator::api::autopilot::{AutopilotState, Zone};
 
     #[test]
     fn each_zone_needs_voter_and_standby() {
         let zone = |name: &str, voters: usize, servers: usize| {
             let ids = |count| (0..count).map(|number| format!("{name}{number}")).collect();
-            (name.to_owned(), filled!(Zone { servers: ids(servers), voters: ids(voters) }))
+            (name.to_owned(), with_fields!(Zone { servers: ids(servers), voters: ids(voters) }))
         };
         let check = |healthy, zones: &[(String, Zone)], expected: Result<&[&str], &str>| {
             let redundancy_zones = zones.iter().cloned().collect();
-            let state = filled!(AutopilotState { healthy, redundancy_zones });
+            let state = with_fields!(AutopilotState { healthy, redundancy_zones });
             let found = zone_voters(&Observation { state: Some(state), ..Observation::default() });
             let expected = expected.map(|ids| ids.iter().map(|id| (*id).to_owned()).collect());
             assert_eq!(found, expected.map_err(str::to_owned));

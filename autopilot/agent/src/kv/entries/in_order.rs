@@ -25,7 +25,7 @@ impl InOrder {
             full = Some(Arc::new(node));
             height += 1;
         }
-        let node = Node { key: key.into(), entry, left: full, right: None, count: 0, newest: 0 };
+        let node = Node { key: key.into(), entry, left: full, right: None, count: 0, max_index: 0 };
         self.stack.push((node, height));
         true
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use autopilot_operator::api::autopilot::{AutopilotState, ServerState};
 
 pub(crate) use self::args::RestartArgs;
-use self::step::{Run, name, state_request};
+use self::step::{RollingRestart, name, state_request};
 use crate::cli::args::http_client;
 use crate::cli::failover::Failover;
 use crate::cli::outcome::{CommandError, Outcome};
@@ -59,7 +59,7 @@ pub(super) fn run(args: &RestartArgs) -> Result<Outcome, CommandError> {
         });
         return Ok(Outcome::text(lines.chain(["Dry run: nothing was run\n".to_owned()]).collect::<String>()));
     }
-    let mut run = Run::new(args, Failover::new(client))?;
+    let mut run = RollingRestart::new(args, Failover::new(client))?;
     let mut finished = 0;
     // The order is decided again for each server, because leadership may move.
     while let Some(server) = in_order(&state, &pending).into_iter().next() {

@@ -15,7 +15,7 @@ use autopilot_operator::duration::short;
 use super::args::RestartArgs;
 use crate::cli::child::{self, Child};
 use crate::cli::client::{Method, Request, RequestError};
-use crate::cli::failover::{Failover, is_final};
+use crate::cli::failover::{Failover, is_permanent};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::outcome::CommandError;
 use crate::cli::render::sanitize;
@@ -43,7 +43,7 @@ impl From<RequestError> for Pending {
             RequestError::Refused { status: 404, body, .. } if body.contains("endpoint") => {
                 Self::Failed(format!("{error}; the servers' version does not support rolling restarts"))
             }
-            error if is_final(error) => Self::Failed(error.to_string()),
+            error if is_permanent(error) => Self::Failed(error.to_string()),
             error => Self::Waiting(error.to_string()),
         }
     }
@@ -64,7 +64,7 @@ fn host(address: &str) -> &str {
 }
 
 /// One run of `rolling-restart`.
-pub(super) struct Run<'a> {
+pub(super) struct RollingRestart<'a> {
     args: &'a RestartArgs,
     pub(super) cluster: Failover,
     interrupt: Interrupt,
@@ -77,7 +77,7 @@ pub(super) struct Run<'a> {
     label: String,
 }
 
-impl<'a> Run<'a> {
+impl<'a> RollingRestart<'a> {
     pub(super) fn new(args: &'a RestartArgs, cluster: Failover) -> Result<Self, CommandError> {
         let interrupt = Interrupt::listen()
             .map_err(|error| CommandError::Stopped(format!("nothing was run: {error}")))?;
@@ -122,9 +122,9 @@ impl<'a> Run<'a> {
         let deadline = Instant::now() + RELEASE_TIMEOUT;
         loop {
             let error = self.release_all_but(0).err()?;
-            if is_final(&error) || Instant::now() >= deadline {
+            if is_permanent(&error) || Instant::now() >= deadline {
                 // A permanent error means that the claim was refused too.
-                return (!is_final(&error))
+                return (!is_permanent(&error))
                     .then(|| format!("The claim was not released, and expires within a minute: {error}"));
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -174,7 +174,7 @@ impl<'a> Run<'a> {
             if let Some(problem) = other.reasons.iter().chain(&other.doubts).next() {
                 return Err(Pending::Waiting(format!("voter {}: {}", name(other), problem.sentence())));
             }
-            if overrides.leaving.iter().any(|hold| hold.server == other.id) {
+            if overrides.leaving.iter().any(|approval| approval.server == other.id) {
                 return Err(Pending::Waiting(format!("voter {} is approved to stop", name(other))));
             }
         }
