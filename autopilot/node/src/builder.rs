@@ -17,7 +17,7 @@ use raft::StateMachine;
 use crate::application::Application;
 use crate::codec::{self, Encoder};
 use crate::config::{AgentConfig, ConfigError, Setup};
-use crate::control::{ControlStore, MARK};
+use crate::control::{CONTROL_MARKER, ControlStore};
 use crate::machine::envelope::Envelope;
 use crate::machine::progress::Progress;
 use crate::machine::typed::{self, CommandEncoder, Typed};
@@ -25,7 +25,7 @@ use crate::machine::{CommandCheck, Controlled, Raw, Replicated, SnapshotCheck};
 use crate::node::Node;
 use crate::node::leader_task::{self, LeaderTask};
 use crate::proposer::Proposer;
-use crate::server::{self, Machine, Plan, StartError};
+use crate::server::{self, Machine, ServerSpec, StartError};
 
 /// What opening a state machine needs.
 struct OpenContext<'a> {
@@ -41,7 +41,7 @@ type WithNode<S, T> = Box<dyn FnOnce(Node<S>) -> T + Send>;
 /// Configures a [`Node`]. The defaults are those of `autopilot agent`.
 #[must_use]
 pub struct Builder<S> {
-    pub(crate) plan: Plan,
+    pub(crate) spec: ServerSpec,
     open: Open<S>,
     is_controlled: bool,
     encoder: Arc<dyn Any + Send + Sync>,
@@ -60,7 +60,7 @@ fn wrap_in_envelope(machine: impl StateMachine, context: OpenContext<'_>) -> Mac
     Machine {
         machine: Box::new(envelope),
         store: Arc::new(store),
-        extensions: Bytes::from_static(MARK),
+        extensions: Bytes::from_static(CONTROL_MARKER),
         initial_state: None,
     }
 }
@@ -85,7 +85,7 @@ impl<S: Replicated> Node<S> {
             check_snapshot: Arc::new(typed::check_snapshot::<S>),
             ..Builder::new(name, Box::new(open))
         };
-        let application = &mut builder.plan.application;
+        let application = &mut builder.spec.application;
         application.state_type = Some(std::any::type_name::<S>());
         (application.checks_commands, application.checks_snapshots) = (true, true);
         builder
@@ -129,7 +129,7 @@ impl<R> Builder<Raw<R>> {
     /// Sets a check that runs before a command enters the log: on the proposing server, on the leader, and on every
     /// running member with another executable.
     pub fn check_command(mut self, check: impl Fn(&[u8]) -> io::Result<()> + Send + Sync + 'static) -> Self {
-        self.plan.application.checks_commands = true;
+        self.spec.application.checks_commands = true;
         Self { check_command: Arc::new(check), ..self }
     }
 
@@ -138,7 +138,7 @@ impl<R> Builder<Raw<R>> {
         mut self,
         check: impl Fn(&mut dyn Read) -> io::Result<()> + Send + Sync + 'static,
     ) -> Self {
-        self.plan.application.checks_snapshots = true;
+        self.spec.application.checks_snapshots = true;
         Self { check_snapshot: Arc::new(check), ..self }
     }
 }
@@ -146,7 +146,7 @@ impl<R> Builder<Raw<R>> {
 impl<S: Send + Sync + 'static> Builder<S> {
     fn new(name: &str, open: Open<S>) -> Self {
         Self {
-            plan: Plan {
+            spec: ServerSpec {
                 application: Application::new(name),
                 setup: AgentConfig::default().into(),
                 promoter: None,
@@ -169,8 +169,8 @@ impl<S: Send + Sync + 'static> Builder<S> {
 
     /// Applies the settings that a [`Setup`] names, including TLS and tokens, over those of earlier calls. The others stay.
     pub fn setup(mut self, setup: impl Into<Setup>) -> Self {
-        match setup.into().over(&self.plan.setup) {
-            Ok(setup) => self.plan.setup = setup,
+        match setup.into().over(&self.spec.setup) {
+            Ok(setup) => self.spec.setup = setup,
             Err(error) => drop(self.invalid.get_or_insert(error)),
         }
         self
@@ -178,7 +178,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
 
     /// Changes any setting of [`AgentConfig`], such as the zone, the ports or the timeouts.
     pub fn configure(mut self, change: impl FnOnce(&mut AgentConfig)) -> Self {
-        change(&mut self.plan.setup.config);
+        change(&mut self.spec.setup.config);
         self
     }
 
@@ -216,7 +216,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
 
     /// Sets the application's version, which the upgrade policies compare. The default is this library's.
     pub fn version(mut self, version: impl Into<String>) -> Self {
-        self.plan.application.version = version.into();
+        self.spec.application.version = version.into();
         self
     }
 
@@ -227,7 +227,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
     /// server starts or joins. [`Context::format`](crate::Context::format) tells `apply` which rules to use. For other
     /// state machines, see [`Node::check_format`].
     pub const fn format(mut self, format: u32) -> Self {
-        self.plan.application.format = format;
+        self.spec.application.format = format;
         self
     }
 
@@ -236,20 +236,20 @@ impl<S: Send + Sync + 'static> Builder<S> {
     ///
     /// The damaged files are kept. The start still fails unless a leader with a quorum responds within 15 s.
     pub const fn repair_at_start(mut self, repair: bool) -> Self {
-        self.plan.repair_at_start = Some(repair);
+        self.spec.repair_at_start = Some(repair);
         self
     }
 
     /// Adds a key to `Config` in the response of `/v1/agent/self`.
     pub fn describe(mut self, key: &'static str, value: impl Into<serde_json::Value>) -> Self {
-        self.plan.application.description.insert(key, value.into());
+        self.spec.application.description.insert(key, value.into());
         self
     }
 
     /// Sets the promoter, in place of the policies that operators configure. If it implements
     /// [`Promoter::with_settings`], operators change its settings with `set-config --promoter-settings`.
     pub fn promoter(mut self, promoter: impl Promoter + 'static) -> Self {
-        self.plan.promoter = Some(Arc::new(promoter));
+        self.spec.promoter = Some(Arc::new(promoter));
         self
     }
 
@@ -294,7 +294,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
     /// If two routers of the application have the same method and path.
     pub async fn start(self) -> Result<Node<S>, StartError> {
         let Self {
-            plan,
+            spec,
             open,
             is_controlled,
             encoder,
@@ -305,13 +305,13 @@ impl<S: Send + Sync + 'static> Builder<S> {
             endpoints,
             invalid,
         } = self;
-        invalid.map_or_else(|| plan.application.validate(is_controlled), Err)?;
+        invalid.map_or_else(|| spec.application.validate(is_controlled), Err)?;
         let metrics = Metrics::new();
         let open = |data_dir: &Path, application: &Application, progress| {
             open(OpenContext { data_dir, application, progress, check_snapshot })
         };
         let (server, listener, state) =
-            metrics.scope(Box::pin(server::start(plan, metrics.clone(), open))).await?;
+            metrics.scope(Box::pin(server::start(spec, metrics.clone(), open))).await?;
         let (proposer, mut all_endpoints) = Proposer::start(&server, check_command);
         if is_controlled {
             // Its state machine has no sessions, and no check for foreign commands.
@@ -335,6 +335,6 @@ impl<S: Send + Sync + 'static> Builder<S> {
 
 impl<S> fmt::Debug for Builder<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Builder").field("application", &self.plan.application).finish_non_exhaustive()
+        f.debug_struct("Builder").field("application", &self.spec.application).finish_non_exhaustive()
     }
 }

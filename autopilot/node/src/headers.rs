@@ -7,7 +7,7 @@ pub(crate) const CLUSTER: &str = "x-autopilot-cluster";
 /// Authenticates a server that has no certificate.
 pub(crate) const SERVER_TOKEN: &str = "x-autopilot-server-token";
 /// Marks a request that a server makes on its own behalf, not for a client.
-pub(crate) const OWN: &str = "x-autopilot-own";
+pub(crate) const INTERNAL: &str = "x-autopilot-own";
 /// How many servers have forwarded the request, which prevents loops.
 pub(crate) const HOPS: &str = "x-autopilot-hops";
 /// The percent-encoded id of the server that received a request from its client.

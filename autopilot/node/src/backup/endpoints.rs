@@ -128,23 +128,23 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
     let unpacked = unpacked.await.map_err(|error| ApiError::Failed(error.to_string()))?;
     let (_permit, (meta, staged, file)) = unpacked?;
     if staged.control.policy.is_some()
-        && let Some(obstacle) = earlier_version::policy_obstacle(membership)
+        && let Some(incompatibility) = earlier_version::policy_incompatibility(membership)
     {
-        return Err(ApiError::Conflict(format!("the snapshot contains a policy: {obstacle}")));
+        return Err(ApiError::Conflict(format!("the snapshot contains a policy: {incompatibility}")));
     }
-    let obstacle = match staged.control.format {
-        Some(format) => format::obstacle_to_restore(membership, format).await,
-        None => format::obstacle(membership, staged.format).await,
+    let incompatibility = match staged.control.format {
+        Some(format) => format::restore_incompatibility(membership, format).await,
+        None => format::incompatibility(membership, staged.format).await,
     };
-    if let Some(remedy) = obstacle {
+    if let Some(hint) = incompatibility {
         return Err(ApiError::Conflict(format!(
-            "nothing was restored: not every server can read this snapshot; {remedy}"
+            "nothing was restored: not every server can read this snapshot; {hint}"
         )));
     }
 
-    let frame = staged.frame(&membership.control.state()).map_err(write_error)?;
+    let (prefix, suffix) = staged.frame(&membership.control.state()).map_err(write_error)?;
     let actor = call.actor()?;
-    let restored = restore_from_file(&membership.raft, &meta, file, frame).await?;
+    let restored = restore_from_file(&membership.raft, &meta, file, (prefix, suffix)).await?;
     let what = if application.is_agent() { "keys" } else { "state" };
     operator.audit("restored", &actor, &format!("{what} and configuration replaced by snapshot {}", meta.id));
     tracing::warn!(

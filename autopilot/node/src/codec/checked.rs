@@ -62,7 +62,7 @@ impl<T: Serialize + DeserializeOwned> Encoder<T> {
         if digest != value.digest {
             return Err(explain());
         }
-        Ok(self.defaults.mark::<T>(value.bytes, &names))
+        Ok(self.defaults.flag_as_default::<T>(value.bytes, &names))
     }
 }
 

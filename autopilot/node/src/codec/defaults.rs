@@ -32,7 +32,11 @@ fn fields<'a>(bytes: &'a [u8], names: &Names, visit: impl FnMut(Field<'a>)) {
 
 impl Defaults {
     /// Marks each field that has its default value wherever it occurs in this encoded `T`.
-    pub(super) fn mark<T: Serialize + DeserializeOwned>(&self, bytes: Vec<u8>, names: &Names) -> Vec<u8> {
+    pub(super) fn flag_as_default<T: Serialize + DeserializeOwned>(
+        &self,
+        bytes: Vec<u8>,
+        names: &Names,
+    ) -> Vec<u8> {
         if names.is_empty() {
             return bytes;
         }
@@ -50,7 +54,7 @@ impl Defaults {
         let mut edits = Vec::new();
         fields(&bytes, names, |field| {
             if values.contains_key(&id(&field)) {
-                edits.extend(field.mark());
+                edits.extend(field.flag_as_default());
             }
         });
         msgpack::edit(&bytes, edits)

@@ -31,7 +31,7 @@ pub(super) type Edit = (Range<usize>, Vec<u8>);
 
 impl Field<'_> {
     /// Marks the field as having its default value: its name gets a 16-bit length, which it does not need.
-    pub(super) fn mark(&self) -> Option<Edit> {
+    pub(super) fn flag_as_default(&self) -> Option<Edit> {
         let length = u8::try_from(self.name.len()).ok()?;
         Some((self.key_start..self.value.start - self.name.len(), vec![Marker::Str16.to_u8(), 0, length]))
     }
@@ -82,7 +82,7 @@ struct Position {
     is_default: bool,
 }
 
-enum Head {
+enum Header {
     Map(u32),
     Array(u32),
     Text(u32),
@@ -91,46 +91,46 @@ enum Head {
 }
 
 /// Returns the head of the value at `offset`, and the position behind it.
-fn head(bytes: &[u8], offset: usize) -> Option<(Head, usize)> {
-    let sized = |width: usize, head: fn(u32) -> Head| {
+fn header(bytes: &[u8], offset: usize) -> Option<(Header, usize)> {
+    let sized = |width: usize, header: fn(u32) -> Header| {
         let length = bytes
             .get(offset + 1..offset + 1 + width)?
             .iter()
             .fold(0, |length, byte| length << 8 | u32::from(*byte));
-        Some((head(length), offset + 1 + width))
+        Some((header(length), offset + 1 + width))
     };
-    let extension = |length: u32| Head::Scalar(length.saturating_add(1));
-    let head = match Marker::from_u8(*bytes.get(offset)?) {
-        Marker::FixMap(length) => Head::Map(length.into()),
-        Marker::FixArray(length) => Head::Array(length.into()),
-        Marker::FixStr(length) => Head::Text(length.into()),
-        Marker::Map16 => return sized(2, Head::Map),
-        Marker::Map32 => return sized(4, Head::Map),
-        Marker::Array16 => return sized(2, Head::Array),
-        Marker::Array32 => return sized(4, Head::Array),
-        Marker::Str8 => return sized(1, Head::Text),
-        Marker::Str16 => return sized(2, Head::Text),
-        Marker::Str32 => return sized(4, Head::Text),
-        Marker::Bin8 => return sized(1, Head::Scalar),
-        Marker::Bin16 => return sized(2, Head::Scalar),
-        Marker::Bin32 => return sized(4, Head::Scalar),
+    let extension = |length: u32| Header::Scalar(length.saturating_add(1));
+    let header = match Marker::from_u8(*bytes.get(offset)?) {
+        Marker::FixMap(length) => Header::Map(length.into()),
+        Marker::FixArray(length) => Header::Array(length.into()),
+        Marker::FixStr(length) => Header::Text(length.into()),
+        Marker::Map16 => return sized(2, Header::Map),
+        Marker::Map32 => return sized(4, Header::Map),
+        Marker::Array16 => return sized(2, Header::Array),
+        Marker::Array32 => return sized(4, Header::Array),
+        Marker::Str8 => return sized(1, Header::Text),
+        Marker::Str16 => return sized(2, Header::Text),
+        Marker::Str32 => return sized(4, Header::Text),
+        Marker::Bin8 => return sized(1, Header::Scalar),
+        Marker::Bin16 => return sized(2, Header::Scalar),
+        Marker::Bin32 => return sized(4, Header::Scalar),
         Marker::Ext8 => return sized(1, extension),
         Marker::Ext16 => return sized(2, extension),
         Marker::Ext32 => return sized(4, extension),
         Marker::FixPos(_) | Marker::FixNeg(_) | Marker::Null | Marker::True | Marker::False => {
-            Head::Scalar(0)
+            Header::Scalar(0)
         }
-        Marker::U8 | Marker::I8 => Head::Scalar(1),
-        Marker::U16 | Marker::I16 | Marker::FixExt1 => Head::Scalar(2),
-        Marker::FixExt2 => Head::Scalar(3),
-        Marker::U32 | Marker::I32 | Marker::F32 => Head::Scalar(4),
-        Marker::FixExt4 => Head::Scalar(5),
-        Marker::U64 | Marker::I64 | Marker::F64 => Head::Scalar(8),
-        Marker::FixExt8 => Head::Scalar(9),
-        Marker::FixExt16 => Head::Scalar(17),
+        Marker::U8 | Marker::I8 => Header::Scalar(1),
+        Marker::U16 | Marker::I16 | Marker::FixExt1 => Header::Scalar(2),
+        Marker::FixExt2 => Header::Scalar(3),
+        Marker::U32 | Marker::I32 | Marker::F32 => Header::Scalar(4),
+        Marker::FixExt4 => Header::Scalar(5),
+        Marker::U64 | Marker::I64 | Marker::F64 => Header::Scalar(8),
+        Marker::FixExt8 => Header::Scalar(9),
+        Marker::FixExt16 => Header::Scalar(17),
         Marker::Reserved => return None,
     };
-    Some((head, offset + 1))
+    Some((header, offset + 1))
 }
 
 struct Walk<'a, N, V> {
@@ -142,14 +142,14 @@ struct Walk<'a, N, V> {
 impl<'a, N: Fn(&[u8]) -> bool, V: FnMut(Field<'a>)> Walk<'a, N, V> {
     /// Returns the end of the value that starts at `offset`.
     fn value(&mut self, offset: usize, position: Position) -> Option<usize> {
-        let (head, next) = head(self.bytes, offset).filter(|_| position.depth < DEPTH_MAX)?;
+        let (header, next) = header(self.bytes, offset).filter(|_| position.depth < DEPTH_MAX)?;
         let inner = Position { depth: position.depth + 1, ..position };
-        match head {
-            Head::Text(size) | Head::Scalar(size) => {
+        match header {
+            Header::Text(size) | Header::Scalar(size) => {
                 next.checked_add(size as usize).filter(|end| *end <= self.bytes.len())
             }
-            Head::Array(length) => (0..length).try_fold(next, |start, _| self.value(start, inner)),
-            Head::Map(length) => {
+            Header::Array(length) => (0..length).try_fold(next, |start, _| self.value(start, inner)),
+            Header::Map(length) => {
                 (0..length).try_fold(next, |start, _| self.entry(start, inner, offset..next, length))
             }
         }
@@ -163,17 +163,17 @@ impl<'a, N: Fn(&[u8]) -> bool, V: FnMut(Field<'a>)> Walk<'a, N, V> {
         siblings: u32,
     ) -> Option<usize> {
         let start = self.value(key_start, position)?;
-        let name = match head(self.bytes, key_start)? {
-            (Head::Text(_), text) => Some(&self.bytes[text..start]).filter(|name| (self.is_name)(name)),
+        let name = match header(self.bytes, key_start)? {
+            (Header::Text(_), text) => Some(&self.bytes[text..start]).filter(|name| (self.is_name)(name)),
             _ => None,
         };
         let Some(name) = name else {
             return self.value(start, Position { path: mix(position.path, 0), ..position });
         };
-        let is_marked = self.bytes[key_start] == Marker::Str16.to_u8() && name.len() < NAME_BYTES_MAX;
+        let is_flagged = self.bytes[key_start] == Marker::Str16.to_u8() && name.len() < NAME_BYTES_MAX;
         let position = Position {
             path: mix_bytes(position.path, name),
-            is_default: position.is_default || is_marked,
+            is_default: position.is_default || is_flagged,
             ..position
         };
         let (end, Position { path, depth, is_default }) = (self.value(start, position)?, position);

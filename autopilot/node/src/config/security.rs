@@ -10,7 +10,7 @@ use toml::de::DeTable;
 use super::error::ConfigError;
 use crate::security::certificates::{SERVER_NAME, Section, SettingError, TlsConfig, reject_world_accessible};
 use crate::security::limits::LimitsConfig;
-use crate::security::tokens::{ANONYMOUS, Hash, Rights, Secret, Token, Tokens};
+use crate::security::tokens::{ANONYMOUS, Hash, Permissions, Secret, Token, Tokens};
 
 /// Maximum bytes in a token name; every change records it.
 const NAME_BYTES_MAX: usize = 64;
@@ -26,7 +26,7 @@ pub(crate) struct SecurityConfig {
 impl SecurityConfig {
     /// Checks that a server that requires tokens can authenticate itself to its peers.
     pub(crate) fn check_server_identity(&self, has_peers: bool) -> Result<(), ConfigError> {
-        if has_peers && self.tokens.is_enabled() && self.tls.is_none() && self.tokens.own.is_none() {
+        if has_peers && self.tokens.is_enabled() && self.tls.is_none() && self.tokens.server_token.is_none() {
             let message = "servers with tokens must authenticate each other, or they cannot bootstrap or leave; configure [tls], or add a server token with: autopilot token new servers --servers";
             return invalid("token", message.to_owned());
         }
@@ -201,7 +201,7 @@ fn tokens(entries: Vec<TokenEntry>) -> Result<Tokens, ConfigError> {
     let mut tokens = Tokens::default();
     for entry in entries {
         let TokenEntry { name, hash, file, read, write, operate } = entry;
-        let rights = Rights { read, write, operate, server: file.is_some() };
+        let permissions = Permissions { read, write, operate, server: file.is_some() };
         if name.is_empty() || name.len() > NAME_BYTES_MAX || name.chars().any(char::is_control) {
             return invalid(
                 "token.name",
@@ -222,12 +222,14 @@ fn tokens(entries: Vec<TokenEntry>) -> Result<Tokens, ConfigError> {
                     ),
                 );
             }
-            tokens.anonymous = Some(rights);
+            tokens.anonymous = Some(permissions);
             continue;
         }
         let hash = match (hash, file) {
             (Some(hash), None) => parse_hash(&name, &hash)?,
-            (None, Some(file)) if tokens.own.is_none() => tokens.own.insert(read_token(&file)?).hash(),
+            (None, Some(file)) if tokens.server_token.is_none() => {
+                tokens.server_token.insert(read_token(&file)?).hash()
+            }
             (None, None) => {
                 return invalid(
                     "token.hash",
@@ -249,7 +251,7 @@ fn tokens(entries: Vec<TokenEntry>) -> Result<Tokens, ConfigError> {
                 format!("{name:?} has the same hash as another token; remove one of them"),
             );
         }
-        tokens.known.push(Token { name, hash, rights });
+        tokens.known.push(Token { name, hash, permissions });
     }
     Ok(tokens)
 }

@@ -13,7 +13,7 @@ use super::state::ControlState;
 use super::store::ControlStore;
 
 /// The extensions of a log entry that is a control command, unless the state machine is a controlled one.
-pub(crate) const MARK: &[u8] = b"APc1";
+pub(crate) const CONTROL_MARKER: &[u8] = b"APc1";
 /// After this time the outcome of a proposal counts as unknown.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -65,7 +65,7 @@ impl Control {
     }
 
     /// Keeps this generation of a server out of the cluster; 0 lets the server in again. Idempotent.
-    pub(crate) async fn keep_out(&self, id: &str, generation: u64) -> Result<(), ProposeError> {
+    pub(crate) async fn exclude_server(&self, id: &str, generation: u64) -> Result<(), ProposeError> {
         self.propose(&ControlCommand::KeepOut { id: id.to_owned(), life: generation }).await.map(drop)
     }
 }

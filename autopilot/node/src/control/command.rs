@@ -22,11 +22,11 @@ const GROUPS_BYTES_MAX: usize = 16 * 1024;
 const FORMAT: u8 = 1;
 /// Settings without groups; only read.
 const CONFIGURE_LEGACY: u8 = 4;
-const KEEP_OUT: u8 = 5;
+const EXCLUDE_SERVER: u8 = 5;
 const CONFIGURE: u8 = 6;
 /// A ledger without [`LedgerVersion`]; only read.
-const KEEP_LEDGER_LEGACY: u8 = 7;
-const KEEP_LEDGER: u8 = 9;
+const STORE_LEDGER_LEGACY: u8 = 7;
+const STORE_LEDGER: u8 = 9;
 /// Settings with a policy, which the first release cannot read.
 const CONFIGURE_WITH_POLICY: u8 = 10;
 const RAISE_FORMAT: u8 = 32;
@@ -101,12 +101,12 @@ impl ControlCommand {
                 put_cas(&mut out, *cas);
             }
             Self::KeepOut { id, life: generation } => {
-                out.put_u8(KEEP_OUT);
+                out.put_u8(EXCLUDE_SERVER);
                 put_bytes(&mut out, id.as_bytes());
                 out.put_u64_le(*generation);
             }
             Self::KeepLedger(ledger) => {
-                out.put_u8(KEEP_LEDGER);
+                out.put_u8(STORE_LEDGER);
                 put_ledger(&mut out, ledger);
             }
             Self::RaiseFormat(format) => {
@@ -139,8 +139,10 @@ impl ControlCommand {
                 },
                 cas: reader.cas()?,
             },
-            tag @ (KEEP_LEDGER | KEEP_LEDGER_LEGACY) => Self::KeepLedger(reader.ledger(tag == KEEP_LEDGER)?),
-            KEEP_OUT => Self::KeepOut { id: reader.text("id", ID_BYTES_MAX)?, life: reader.u64()? },
+            tag @ (STORE_LEDGER | STORE_LEDGER_LEGACY) => {
+                Self::KeepLedger(reader.ledger(tag == STORE_LEDGER)?)
+            }
+            EXCLUDE_SERVER => Self::KeepOut { id: reader.text("id", ID_BYTES_MAX)?, life: reader.u64()? },
             RAISE_FORMAT => Self::RaiseFormat(reader.u32()?),
             value => return Err(DecodeError::Unknown { what: "command", value }),
         };

@@ -13,7 +13,7 @@ mod state;
 mod store;
 
 pub use crate::deprecated::control::*;
-pub(crate) use client::{Control, MARK};
+pub(crate) use client::{CONTROL_MARKER, Control};
 pub use command::{ControlCommand, KeptLedger, LEDGER_BYTES_MAX, LedgerVersion};
 pub use encoding::{DecodeError, Outcome};
 pub use state::{ControlState, KEPT_OUT_MAX};

@@ -16,7 +16,7 @@ pub const KEPT_OUT_MAX: usize = 256;
 
 /// Settings without groups; only read.
 const RECORD_SETTINGS_LEGACY: u8 = 2;
-const RECORD_KEPT_OUT: u8 = 4;
+const RECORD_EXCLUDED_SERVER: u8 = 4;
 const RECORD_SETTINGS: u8 = 5;
 /// A ledger without [`LedgerVersion`]; only read.
 const RECORD_LEDGER_LEGACY: u8 = 6;
@@ -107,7 +107,7 @@ impl ControlState {
             record(RECORD_FORMAT, &|out| out.put_u32_le(format));
         }
         for (id, generation) in self.kept_out.iter() {
-            record(RECORD_KEPT_OUT, &|out| {
+            record(RECORD_EXCLUDED_SERVER, &|out| {
                 put_bytes(out, id.as_bytes());
                 out.put_u64_le(*generation);
             });
@@ -133,7 +133,7 @@ impl ControlState {
             tag @ (RECORD_LEDGER | RECORD_LEDGER_LEGACY) => {
                 self.ledger = Some(reader.ledger(tag == RECORD_LEDGER)?);
             }
-            RECORD_KEPT_OUT => {
+            RECORD_EXCLUDED_SERVER => {
                 let id = reader.text("id", ID_BYTES_MAX)?;
                 Arc::make_mut(&mut self.kept_out).insert(id, reader.u64()?);
             }

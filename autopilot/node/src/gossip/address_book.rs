@@ -59,7 +59,7 @@ pub(super) struct AddressBook {
     /// Servers that left gracefully and are not retried.
     left: BTreeSet<String>,
     /// Raft members never seen in gossip, with a gossip address guessed from their host.
-    guesses: BTreeMap<String, (SocketAddr, Retry)>,
+    guessed_addresses: BTreeMap<String, (SocketAddr, Retry)>,
 }
 
 impl AddressBook {
@@ -81,8 +81,8 @@ impl AddressBook {
             };
             (peer.id.clone(), entry)
         });
-        let (left, guesses) = (BTreeSet::new(), BTreeMap::new());
-        Self { local_address, forget_after, entries: entries.collect(), left, guesses }
+        let (left, guessed_addresses) = (BTreeSet::new(), BTreeMap::new());
+        Self { local_address, forget_after, entries: entries.collect(), left, guessed_addresses }
     }
 
     /// Returns the addresses to persist.
@@ -136,20 +136,20 @@ impl AddressBook {
                 (entry.last_contact, entry.retry) = (now, Retry::at(now));
             }
         }
-        self.guesses.retain(|id, _| !self.entries.contains_key(id) && !self.left.contains(id));
+        self.guessed_addresses.retain(|id, _| !self.entries.contains_key(id) && !self.left.contains(id));
         changed
     }
 
     /// Applies the Raft configuration. Unknown members are assumed to gossip on their Raft host, at the same port as
     /// this server.
     pub(super) fn follow_raft(&mut self, now: Instant, servers: &[(String, SocketAddr)]) {
-        let mut before = std::mem::take(&mut self.guesses);
+        let mut before = std::mem::take(&mut self.guessed_addresses);
         for (id, raft) in servers.iter().take(PEERS_MAX) {
             let gossip = SocketAddr::new(raft.ip(), self.local_address.port());
             let unknown = !self.entries.contains_key(id) && !self.left.contains(id);
             if unknown && gossip != self.local_address && gossip.is_ipv4() == self.local_address.is_ipv4() {
                 let known = before.remove(id).filter(|(address, _)| *address == gossip);
-                self.guesses.insert(id.clone(), known.unwrap_or((gossip, Retry::at(now))));
+                self.guessed_addresses.insert(id.clone(), known.unwrap_or((gossip, Retry::at(now))));
             }
         }
     }
@@ -165,7 +165,7 @@ impl AddressBook {
     pub(super) fn expects(&self, address: SocketAddr, id: &str, name: &str) -> bool {
         let mut peers = self.entries.values().map(|entry| &entry.peer);
         peers.any(|peer| peer.gossip == address && (peer.id == id || peer.name == name))
-            || self.guesses.get(id).is_some_and(|(guess, _)| *guess == address)
+            || self.guessed_addresses.get(id).is_some_and(|(guess, _)| *guess == address)
     }
 
     /// Removes a server and returns whether it had an entry.
@@ -176,7 +176,7 @@ impl AddressBook {
     /// Makes this server due at the next poll, regardless of its backoff.
     pub(super) fn expedite(&mut self, now: Instant, id: &str) {
         let known = self.entries.get_mut(id).filter(|entry| !entry.alive).map(|entry| &mut entry.retry);
-        if let Some(retry) = known.or_else(|| self.guesses.get_mut(id).map(|(_, retry)| retry)) {
+        if let Some(retry) = known.or_else(|| self.guessed_addresses.get_mut(id).map(|(_, retry)| retry)) {
             retry.next = retry.next.min(now);
         }
     }
@@ -191,9 +191,10 @@ impl AddressBook {
         let unresponsive = self.entries.values_mut().filter(|entry| !entry.alive);
         let unresponsive =
             unresponsive.filter_map(|entry| entry.retry.is_due(now).then_some(entry.peer.gossip));
-        let guesses = self.guesses.values_mut();
-        let guesses = guesses.filter_map(|(address, retry)| retry.is_due(now).then_some(*address));
-        (unresponsive.chain(guesses).collect(), before != self.entries.len())
+        let guessed_addresses = self.guessed_addresses.values_mut();
+        let guessed_addresses =
+            guessed_addresses.filter_map(|(address, retry)| retry.is_due(now).then_some(*address));
+        (unresponsive.chain(guessed_addresses).collect(), before != self.entries.len())
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) use cluster::ClusterMismatch;
 use driver::Driver;
 pub(crate) use encryption::{Key, KeyError, Keyring, PlaintextMode};
 use peer_file::KnownPeer;
-use swim::{Gossip, Published, Request};
+use swim::{Gossip, Request, Subscriptions};
 
 use autopilot_operator::clock::unix_ms;
 
@@ -129,7 +129,7 @@ pub enum JoinError {
 #[derive(Clone, Debug)]
 pub struct Members {
     requests: mpsc::Sender<Request>,
-    published: Published,
+    published: Subscriptions,
     /// The resolved join addresses; `None` until a name resolves.
     joins: watch::Receiver<Option<Vec<SocketAddr>>>,
     keyring: watch::Sender<Keyring>,

@@ -122,7 +122,7 @@ pub(super) struct Gossip {
     cluster: Option<ClusterId>,
     foreign_peers: ForeignPeers,
     /// The addresses at which another server than the expected one was reported.
-    reused: BTreeSet<SocketAddr>,
+    logged_addresses: BTreeSet<SocketAddr>,
     /// The ids in the Raft configuration.
     raft: BTreeMap<String, SocketAddr>,
     book: AddressBook,
@@ -138,7 +138,7 @@ pub(super) type Clusters = BTreeMap<String, Option<ClusterId>>;
 
 /// The watch channels that the gossip task publishes.
 #[derive(Clone, Debug)]
-pub(super) struct Published {
+pub(super) struct Subscriptions {
     pub(super) list: watch::Receiver<MemberList>,
     pub(super) clusters: watch::Receiver<Arc<Clusters>>,
     pub(super) peers: watch::Receiver<Arc<[KnownPeer]>>,
@@ -172,7 +172,7 @@ impl Gossip {
             joining: Vec::new(),
             cluster,
             foreign_peers: ForeignPeers::default(),
-            reused: BTreeSet::new(),
+            logged_addresses: BTreeSet::new(),
             raft: BTreeMap::new(),
             book,
             announcer: Announcer::default(),
@@ -183,8 +183,8 @@ impl Gossip {
         }
     }
 
-    pub(super) fn published(&self) -> Published {
-        Published {
+    pub(super) fn published(&self) -> Subscriptions {
+        Subscriptions {
             list: self.publish.subscribe(),
             clusters: self.clusters.subscribe(),
             duplicate: self.duplicate.subscribe(),

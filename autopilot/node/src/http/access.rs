@@ -21,22 +21,22 @@ use crate::security::tokens::{ANONYMOUS, Authentication, Secret};
 pub(super) fn admit(security: &Security, call: &mut Call, required: Permission) -> Result<(), ApiError> {
     // Once forwarded, a client's claim would pass for this server's.
     let mut caller = Caller::read(call);
-    caller.own &= caller.is_server(security);
+    caller.is_internal &= caller.is_server(security);
     call.extensions.insert(caller.clone());
     let tokens = security.tokens();
     (call.may_operate, call.may_write) = (!tokens.is_enabled(), !tokens.is_enabled());
     if !tokens.is_enabled() || matches!(required, Permission::None) {
         return Ok(());
     }
-    if caller.own {
+    if caller.is_internal {
         return match required {
             Permission::View | Permission::Server | Permission::OperateOrServer => Ok(()),
             _ => Err(denied("servers may not make this request on their own behalf")),
         };
     }
-    let (name, rights) = match tokens.authenticate(caller.token.as_ref()) {
+    let (name, permissions) = match tokens.authenticate(caller.token.as_ref()) {
         Authentication::Disabled => return Ok(()),
-        Authentication::Known { name, rights } => (name, rights),
+        Authentication::Known { name, permissions } => (name, permissions),
         Authentication::Unknown => {
             return Err(denied(
                 "this server does not know the token; every server needs a [[token]] entry for it",
@@ -51,17 +51,17 @@ pub(super) fn admit(security: &Security, call: &mut Call, required: Permission) 
     let missing = match required {
         Permission::None | Permission::View => None,
         Permission::Resources(resources) => {
-            resources(call)?.into_iter().find(|access| !rights.allow(access)).map(|access| {
+            resources(call)?.into_iter().find(|access| !permissions.allow(access)).map(|access| {
                 let right = if access.writes { "write" } else { "read" };
                 format!("has no {right} permission for key {:?}", access.key)
             })
         }
         Permission::Operate | Permission::OperateOrServer => {
-            (!rights.operate).then(|| "has no operate permission".to_owned())
+            (!permissions.operate).then(|| "has no operate permission".to_owned())
         }
         Permission::Everything => {
-            let writes_all_keys = rights.allow(&Access::new(true, String::new()));
-            (!rights.operate || !writes_all_keys)
+            let writes_all_keys = permissions.allow(&Access::new(true, String::new()));
+            (!permissions.operate || !writes_all_keys)
                 .then(|| "needs operate permission and write permission for all keys".to_owned())
         }
         _ => Some("is not a server token".to_owned()),
@@ -69,7 +69,7 @@ pub(super) fn admit(security: &Security, call: &mut Call, required: Permission) 
     if let Some(missing) = missing {
         return Err(denied(&format!("token {name:?} {missing}")));
     }
-    (call.may_operate, call.may_write) = (rights.operate, !rights.write.is_empty());
+    (call.may_operate, call.may_write) = (permissions.operate, !permissions.write.is_empty());
     call.principal = Some(name).filter(|name| name != ANONYMOUS);
     Ok(())
 }

@@ -63,14 +63,14 @@ impl ApiServer {
             }
             _ => return needs_restart("tls"),
         }
-        security.renew_tokens(config.tokens);
+        security.replace_tokens(config.tokens);
         security.limits.renew(config.limits);
         Ok(())
     }
 
     /// Returns a future that serves until it is dropped.
     pub fn serve(&self, listener: TcpListener, endpoints: Vec<Endpoint>) -> impl Future<Output = ()> + use<> {
-        let gateway = Arc::new(Authorizing(Arc::clone(&self.security)));
+        let gateway = Arc::new(AuthGateway(Arc::clone(&self.security)));
         let router = http::router(endpoints, &gateway)
             .merge(autopilot_operator::web_ui())
             .fallback(async || UNSUPPORTED);
@@ -78,10 +78,10 @@ impl ApiServer {
     }
 }
 
-struct Authorizing(Arc<Security>);
+struct AuthGateway(Arc<Security>);
 
 #[async_trait]
-impl Gateway for Authorizing {
+impl Gateway for AuthGateway {
     async fn serve(&self, mut call: Call, endpoint: &Endpoint) -> Result<Reply, ApiError> {
         admit(&self.0, &mut call, endpoint.permission)?;
         if unsupported::is_built_in(&call) {

@@ -21,7 +21,7 @@ use promoter_plugins::ReadReplicas;
 use raft::{ProposeError, Raft};
 use thiserror::Error;
 
-use super::links::LinkSurvey;
+use super::links::LinkPoller;
 use super::own_promoter::configured;
 use super::reachability::Reachability;
 use super::witnesses::witnesses;
@@ -54,7 +54,7 @@ pub(crate) struct Integration {
     /// How long witnesses have to report whether they reach a silent server.
     pub(crate) witness_timeout: Duration,
     pub(crate) reachability: Arc<Reachability>,
-    pub(crate) links: LinkSurvey,
+    pub(crate) links: LinkPoller,
     pub(crate) quarantined: Quarantined,
 }
 

@@ -65,9 +65,9 @@ impl Host for NodeHost {
         let control = &self.membership.control;
         if !policy.is_default()
             && control.state().policy.is_none()
-            && let Some(obstacle) = earlier_version::policy_obstacle(&self.membership)
+            && let Some(incompatibility) = earlier_version::policy_incompatibility(&self.membership)
         {
-            return Err(ApiError::Conflict(obstacle));
+            return Err(ApiError::Conflict(incompatibility));
         }
         Ok(control.configure(settings, policy, index).await?)
     }
@@ -241,7 +241,7 @@ fn application_notes(membership: &Membership) -> Vec<(&'static str, String)> {
             ("snapshots-fail", format!("{name} cannot take a snapshot, so its log grows: {error}"))
         }));
     }
-    notes.extend(membership.statuses.format_obstacle.lock().clone().map(|text| ("format-pending", text)));
+    notes.extend(membership.statuses.pending_format_note.lock().clone().map(|text| ("format-pending", text)));
     notes
 }
 

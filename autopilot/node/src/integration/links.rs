@@ -31,10 +31,10 @@ type Row = BTreeMap<ServerId, Option<Duration>>;
 
 /// Runs the surveys in the background, so that a member that does not respond delays no round.
 #[derive(Debug, Default)]
-pub(crate) struct LinkSurvey(Mutex<Surveys>);
+pub(crate) struct LinkPoller(Mutex<PollState>);
 
 #[derive(Debug, Default)]
-struct Surveys {
+struct PollState {
     term: Term,
     /// At most one survey.
     running: JoinSet<Links>,
@@ -42,26 +42,26 @@ struct Surveys {
     latest: Links,
 }
 
-impl LinkSurvey {
+impl LinkPoller {
     /// Starts a survey if one is due, and returns the latest result of this term.
     pub(crate) fn latest(&self, raft: &Raft, peers: &PeerClient, members: &Members) -> Links {
-        let (term, mut surveys) = (raft.current_metrics().term, self.0.lock());
-        if surveys.term != term {
-            *surveys = Surveys { term, ..Surveys::default() };
+        let (term, mut state) = (raft.current_metrics().term, self.0.lock());
+        if state.term != term {
+            *state = PollState { term, ..PollState::default() };
         }
-        if let Some(Ok(links)) = surveys.running.try_join_next() {
-            surveys.latest = links;
+        if let Some(Ok(links)) = state.running.try_join_next() {
+            state.latest = links;
         }
-        if surveys.running.is_empty() && surveys.started.is_none_or(|at| at.elapsed() >= INTERVAL) {
-            surveys.started = Some(Instant::now());
-            surveys.running.spawn(survey(raft.clone(), peers.clone(), members.clone()));
+        if state.running.is_empty() && state.started.is_none_or(|at| at.elapsed() >= INTERVAL) {
+            state.started = Some(Instant::now());
+            state.running.spawn(poll_links(raft.clone(), peers.clone(), members.clone()));
         }
-        surveys.latest.clone()
+        state.latest.clone()
     }
 }
 
 /// Asks each voter for its round trips. One that does not respond, or runs an older version, has no row.
-async fn survey(raft: Raft, peers: PeerClient, members: Members) -> Links {
+async fn poll_links(raft: Raft, peers: PeerClient, members: Members) -> Links {
     let (cluster, metrics, mut rows) = (cluster_of(&raft), raft.current_metrics(), JoinSet::new());
     for (id, peer) in others(&raft, &members).into_iter().filter(|(id, _)| metrics.configuration.is_voter(id))
     {

@@ -22,7 +22,7 @@ use super::SnapshotCheck;
 use super::packed::{self, PACKED};
 use super::progress::Progress;
 use crate::control::encoding::{DecodeError, Reader, put_bytes};
-use crate::control::{ControlCommand, ControlState, ControlStore, MARK, StagedBackup, StateError};
+use crate::control::{CONTROL_MARKER, ControlCommand, ControlState, ControlStore, StagedBackup, StateError};
 
 const MAGIC: &[u8; 8] = b"APNSNAP1";
 /// More than the largest control state.
@@ -100,10 +100,10 @@ impl StateMachine for Envelope {
 
     fn try_apply(&mut self, commands: &[Entry]) -> io::Result<Vec<Bytes>> {
         let mut responses = Vec::with_capacity(commands.len());
-        let is_plain = |entry: &Entry| entry.extensions != MARK && entry.extensions != PACKED;
+        let is_plain = |entry: &Entry| entry.extensions != CONTROL_MARKER && entry.extensions != PACKED;
         for run in commands.chunk_by(|one, next| is_plain(one) && is_plain(next)) {
             match run {
-                [entry] if entry.extensions == MARK => responses.push(self.apply_control(entry)?),
+                [entry] if entry.extensions == CONTROL_MARKER => responses.push(self.apply_control(entry)?),
                 [entry] if entry.extensions == PACKED => {
                     let commands = packed::unpack(entry).map_err(io::Error::other)?;
                     responses.push(packed::join_responses(&self.apply_commands(&commands)?));
@@ -120,7 +120,7 @@ impl StateMachine for Envelope {
 
     fn load_checkpoint(&mut self) -> io::Result<Option<Checkpoint>> {
         let Some(mut checkpoint) = self.inner.load_checkpoint()? else { return Ok(None) };
-        if let Some(record) = checkpoint.records.remove(MARK).flatten() {
+        if let Some(record) = checkpoint.records.remove(CONTROL_MARKER).flatten() {
             *self.control.write() = decode(record).map_err(io::Error::other)?;
         }
         Ok(Some(checkpoint))
@@ -129,7 +129,9 @@ impl StateMachine for Envelope {
     fn commit_checkpoint(&mut self, checkpoint: &Checkpoint) -> io::Result<()> {
         let mut checkpoint = checkpoint.clone();
         if std::mem::take(&mut self.changed) {
-            checkpoint.records.insert(Bytes::from_static(MARK), Some(encode(&self.control.read()).into()));
+            checkpoint
+                .records
+                .insert(Bytes::from_static(CONTROL_MARKER), Some(encode(&self.control.read()).into()));
         }
         self.inner.commit_checkpoint(&checkpoint)
     }

@@ -13,7 +13,7 @@ use autopilot_operator::api::autopilot::LockedOut;
 use raft::{ServerAddress, ServerId};
 
 use super::addresses::live_raft_address;
-use super::{Membership, earlier_version, format, survey};
+use super::{Membership, earlier_version, format, status_poller};
 use crate::gossip::MemberView;
 
 /// The initial backoff after a failure to add a server. It doubles while the error stays the same.
@@ -179,7 +179,7 @@ async fn admit(
             tombstones.iter().find(|tombstone| tombstone.id == id),
         )));
     }
-    format::prepare_for(membership, &id).await;
+    format::compact_log_for(membership, &id).await;
     let added = match autopilot.admit(id.clone(), address.clone(), Some(observed.generation)).await {
         Err(AddServerError::Removed { tombstone }) if observed.is_excluded_by(&tombstone) => {
             return Ok(Outcome::Excluded(exclusion_reason(&id, Some(&tombstone))));
@@ -194,13 +194,13 @@ async fn admit(
         }
         added => added,
     };
-    survey::update_uniformity(membership);
+    status_poller::update_all_same_build(membership);
     if added.map_err(|error| error.to_string())? != AddServerOutcome::Unchanged {
         tracing::info!(%id, %address, "added a server");
     }
     if removed_generation.is_some_and(|removed| removed > observed.generation) {
         // Clear the record, so that later generations need not wait.
-        membership.control.keep_out(id.as_str(), 0).await.map_err(|error| error.to_string())?;
+        membership.control.exclude_server(id.as_str(), 0).await.map_err(|error| error.to_string())?;
     }
     Ok(Outcome::Member)
 }

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use super::Membership;
 use super::bootstrap_agreement::BootstrapRequest;
 use crate::gossip::MemberView;
-use crate::headers::OWN;
+use crate::headers::INTERNAL;
 use crate::peer_client::{Peer, PeerClient};
 
 const PATH: &str = "/v1/agent/founding";
@@ -79,7 +79,7 @@ pub(crate) async fn send_to_candidates(
 }
 
 async fn send(peers: &PeerClient, method: Method, to: &Peer, body: Bytes) -> Option<Verdict> {
-    let request = peers.request(method, to, PATH).header(OWN, 1).body(Body::from(body)).ok()?;
+    let request = peers.request(method, to, PATH).header(INTERNAL, 1).body(Body::from(body)).ok()?;
     let (parts, body) = peers.send(request).await.ok()?.into_parts();
     let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.ok()?.to_bytes();
     Some(match parts.status {

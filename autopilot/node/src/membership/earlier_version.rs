@@ -6,7 +6,7 @@ use raft::ServerId;
 use super::Membership;
 
 /// Returns what to do before a policy can be set; `None` if every member can read it.
-pub(crate) fn policy_obstacle(membership: &Membership) -> Option<String> {
+pub(crate) fn policy_incompatibility(membership: &Membership) -> Option<String> {
     let configuration = membership.raft.configuration().configuration;
     let others = configuration.servers().iter().filter(|server| server.id != membership.id);
     let (mut old, mut unknown) = (Vec::new(), Vec::new());

@@ -12,7 +12,7 @@ use raft::{ProposeError, ServerId};
 use tokio::time::Instant;
 
 use super::statuses::Status;
-use super::{Membership, survey};
+use super::{Membership, status_poller};
 use crate::control::ControlCommand;
 use crate::machine::typed::INITIAL_STATE;
 
@@ -30,8 +30,9 @@ fn others(membership: &Membership) -> Vec<(String, ServerId)> {
 }
 
 async fn fetch_reports(membership: &Membership, members: Vec<(String, ServerId)>) -> Reports {
-    let fetch =
-        |(name, id): (String, ServerId)| async move { (name, survey::fetch_status(membership, &id).await) };
+    let fetch = |(name, id): (String, ServerId)| async move {
+        (name, status_poller::fetch_status(membership, &id).await)
+    };
     join_all(members.into_iter().map(fetch)).await
 }
 
@@ -47,22 +48,22 @@ fn last_reports(membership: &Membership) -> Reports {
         .collect()
 }
 
-fn remedy(reports: &Reports, suffices: impl Fn(&Status) -> bool) -> Option<String> {
-    let remedies = reports.iter().filter_map(|(name, status)| match status {
+fn upgrade_hint(reports: &Reports, suffices: impl Fn(&Status) -> bool) -> Option<String> {
+    let hints = reports.iter().filter_map(|(name, status)| match status {
         Some(status) if suffices(status) => None,
         Some(_) => Some(format!("upgrade {name}")),
         None => Some(format!("start or remove {name}, whose version is unknown")),
     });
-    Some(remedies.collect::<Vec<_>>().join("; ")).filter(|remedies| !remedies.is_empty())
+    Some(hints.collect::<Vec<_>>().join("; ")).filter(|hints| !hints.is_empty())
 }
 
 /// Returns what to do before this format can be used; `None` if every other member supports it.
-pub(crate) async fn obstacle(membership: &Membership, format: u32) -> Option<String> {
+pub(crate) async fn incompatibility(membership: &Membership, format: u32) -> Option<String> {
     if format == 0 {
         return None;
     }
     let unconfirmed = others(membership).into_iter().filter(|(_, id)| advertised(membership, id) < format);
-    remedy(&fetch_reports(membership, unconfirmed.collect()).await, |status| status.format >= format)
+    upgrade_hint(&fetch_reports(membership, unconfirmed.collect()).await, |status| status.format >= format)
 }
 
 /// The format that a member advertised when gossip last saw it, even in an earlier run of this server; 0 if unknown.
@@ -71,19 +72,21 @@ fn advertised(membership: &Membership, id: &ServerId) -> u32 {
 }
 
 /// The highest format that every member is known to support, without asking any.
-pub(crate) fn known_to_all(membership: &Membership) -> u32 {
+pub(crate) fn highest_advertised(membership: &Membership) -> u32 {
     others(membership)
         .iter()
         .map(|(_, id)| advertised(membership, id))
         .fold(membership.application.format, u32::min)
 }
 
-/// Like [`obstacle`], for a snapshot of a typed state machine that holds this format.
-pub(crate) async fn obstacle_to_restore(membership: &Membership, format: u32) -> Option<String> {
+/// Like [`incompatibility`], for a snapshot of a typed state machine that holds this format.
+pub(crate) async fn restore_incompatibility(membership: &Membership, format: u32) -> Option<String> {
     if format > membership.application.format {
         return Some(format!("upgrade every server to a version with format {format}"));
     }
-    remedy(&fetch_all_reports(membership).await, |status| status.build.is_some() && status.format >= format)
+    upgrade_hint(&fetch_all_reports(membership).await, |status| {
+        status.build.is_some() && status.format >= format
+    })
 }
 
 /// Returns why a server cannot join, if it is not known to read this cluster's data.
@@ -93,7 +96,7 @@ pub(crate) async fn refusal(membership: &Membership, id: &ServerId) -> Option<&'
     if format == 0 && !is_stored {
         return None;
     }
-    match survey::fetch_status(membership, id).await {
+    match status_poller::fetch_status(membership, id).await {
         Some(status) if status.format >= format && (status.build.is_some() || !is_stored) => None,
         Some(_) => Some("its version cannot read this cluster's data; upgrade it"),
         None => Some("its version is unknown, because its HTTP port does not respond"),
@@ -101,23 +104,24 @@ pub(crate) async fn refusal(membership: &Membership, id: &ServerId) -> Option<&'
 }
 
 /// Makes a server of another build start from the current state, so that it replays no command with other rules.
-pub(super) async fn prepare_for(membership: &Membership, id: &ServerId) {
+pub(super) async fn compact_log_for(membership: &Membership, id: &ServerId) {
     let Membership { application, members, statuses, .. } = membership;
     let Some(member) = members.member(id.as_str()).filter(|_| application.is_typed()) else { return };
     // A server that cannot be added must not cause a snapshot at each attempt.
     let is_first_attempt = {
-        let mut prepared_servers = statuses.prepared_servers.lock();
-        prepared_servers.retain(|id, _| members.member(id.as_str()).is_some());
-        prepared_servers.insert(id.clone(), member.life) != Some(member.life)
+        let mut compacted_for = statuses.compacted_for.lock();
+        compacted_for.retain(|id, _| members.member(id.as_str()).is_some());
+        compacted_for.insert(id.clone(), member.life) != Some(member.life)
     };
     if is_first_attempt
-        && survey::fetch_status(membership, id).await.and_then(|it| it.build) != Some(application.build)
+        && status_poller::fetch_status(membership, id).await.and_then(|it| it.build)
+            != Some(application.build)
     {
-        replace_log(membership).await;
+        snapshot_and_compact(membership).await;
     }
 }
 
-async fn replace_log(membership: &Membership) {
+async fn snapshot_and_compact(membership: &Membership) {
     // A failed snapshot is a finding, and must not keep a replacement out.
     let _ = membership.raft.snapshot().await;
     membership.raft.compact_log().await;
@@ -137,11 +141,11 @@ pub(super) async fn advance(membership: &Membership) {
     if !application.is_typed() {
         return;
     }
-    if !statuses.is_prepared.load(Ordering::Acquire) {
+    if !statuses.initial_state_proposed.load(Ordering::Acquire) {
         if let Err(error) = initialize(membership).await {
             return tracing::debug!(%error, "the initial state is not stored yet");
         }
-        statuses.is_prepared.store(true, Ordering::Release);
+        statuses.initial_state_proposed.store(true, Ordering::Release);
     }
     let is_higher = |format: &u32| *format > progress.format();
     let known = last_reports(membership);
@@ -154,10 +158,10 @@ pub(super) async fn advance(membership: &Membership) {
         tracing::info!("format {format} is in force");
     }
     let (own, in_force) = (application.format, progress.format());
-    let remedy =
-        remedy(&known, |status| status.build.is_some() && status.format >= own).filter(|_| own > in_force);
-    *statuses.format_obstacle.lock() = remedy.map(|remedy| {
-        format!("format {in_force} stays in force until every server supports format {own}: {remedy}")
+    let hint = upgrade_hint(&known, |status| status.build.is_some() && status.format >= own)
+        .filter(|_| own > in_force);
+    *statuses.pending_format_note.lock() = hint.map(|hint| {
+        format!("format {in_force} stays in force until every server supports format {own}: {hint}")
     });
 }
 
@@ -182,7 +186,7 @@ async fn initialize(membership: &Membership) -> Result<(), String> {
         .map_err(|error| error.to_string())?;
     match membership.raft.propose_with(initial, Bytes::from_static(INITIAL_STATE)).await {
         Ok(_) => {}
-        Err(ProposeError::TooLarge { .. }) => replace_log(membership).await,
+        Err(ProposeError::TooLarge { .. }) => snapshot_and_compact(membership).await,
         Err(error) => return Err(error.to_string()),
     }
     Ok(())

@@ -17,7 +17,7 @@ use super::addresses::live_raft_address;
 use super::admission::{ACTOR, Admission};
 use super::departure::Stage;
 use super::many_voters::ManyVoters;
-use super::{Membership, earlier_version, format, missing_voters, survey};
+use super::{Membership, earlier_version, format, missing_voters, status_poller};
 
 /// How often members are compared with the configuration when gossip reports no change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,12 +27,12 @@ pub(crate) async fn run(membership: Arc<Membership>) {
     let mut changes = membership.supervisor.changes();
     loop {
         let current = changes.borrow_and_update().clone();
-        survey::clear(&membership);
+        status_poller::clear(&membership);
         let work = async {
             match &current {
                 Some(autopilot) if membership.application.is_agent() => lead(&membership, autopilot).await,
                 Some(autopilot) => {
-                    tokio::join!(survey::run(&membership), lead(&membership, autopilot));
+                    tokio::join!(status_poller::run(&membership), lead(&membership, autopilot));
                 }
                 None => {
                     membership.findings.locked_out.lock().clear();
@@ -119,11 +119,13 @@ async fn seed_configuration(membership: &Membership) {
     if membership.control.state().autopilot.is_some() {
         return;
     }
-    let policy = match earlier_version::policy_obstacle(membership)
+    let policy = match earlier_version::policy_incompatibility(membership)
         .filter(|_| !membership.policy.is_default())
     {
-        Some(obstacle) => {
-            tracing::warn!("the cluster starts without the policy from the configuration file: {obstacle}");
+        Some(incompatibility) => {
+            tracing::warn!(
+                "the cluster starts without the policy from the configuration file: {incompatibility}"
+            );
             Policy::default()
         }
         None => membership.policy.clone(),

@@ -2,7 +2,7 @@
 //!
 //! `bootstrap` and `bootstrap_agreement` form a cluster. `leader` is the leader's work for the members, with `admission`
 //! for new servers and `address_changes` for moved ones. `leave` is how a server leaves, and `removed` how it learns of
-//! its removal. `survey` finds out which programs the members run, `format` acts on that, and `watchdog` notices a
+//! its removal. `status_poller` finds out which programs the members run, `format` acts on that, and `watchdog` notices a
 //! stalled one.
 
 pub(crate) mod addresses;
@@ -19,7 +19,7 @@ pub(crate) mod many_voters;
 pub(crate) mod readiness;
 pub(crate) mod removed;
 pub(crate) mod shutdown;
-pub(crate) mod survey;
+pub(crate) mod status_poller;
 pub(crate) mod transfer;
 pub(crate) mod watchdog;
 

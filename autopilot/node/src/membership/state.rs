@@ -131,9 +131,9 @@ impl Membership {
     }
 
     /// Prevents leaders from adding a server again before it restarts. Idempotent.
-    pub(super) async fn keep_out(&self, id: &ServerId) -> Result<(), ProposeError> {
+    pub(super) async fn exclude_server(&self, id: &ServerId) -> Result<(), ProposeError> {
         match self.members.member(id.as_str()) {
-            Some(member) => self.control.keep_out(id.as_str(), member.life).await,
+            Some(member) => self.control.exclude_server(id.as_str(), member.life).await,
             None => Ok(()),
         }
     }

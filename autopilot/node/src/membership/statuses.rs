@@ -41,11 +41,11 @@ pub(crate) struct Statuses {
     /// For each member, the gossip generation that was queried, and its report if it responded.
     pub(crate) members: Mutex<BTreeMap<ServerId, (u64, Option<Status>)>>,
     /// Whether no responding member runs another build, so that commands need no check.
-    pub(crate) is_uniform: AtomicBool,
+    pub(crate) all_same_build: AtomicBool,
     /// Whether this leader has tried to store the initial state.
-    pub(crate) is_prepared: AtomicBool,
+    pub(crate) initial_state_proposed: AtomicBool,
     /// The new servers for which this leader has replaced its log, each with its gossip generation.
-    pub(crate) prepared_servers: Mutex<BTreeMap<ServerId, u64>>,
+    pub(crate) compacted_for: Mutex<BTreeMap<ServerId, u64>>,
     /// What keeps this program's format out of force.
-    pub(crate) format_obstacle: Mutex<Option<String>>,
+    pub(crate) pending_format_note: Mutex<Option<String>>,
 }

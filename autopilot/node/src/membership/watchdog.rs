@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::readiness::QUARANTINED;
-use super::{Membership, survey};
+use super::{Membership, status_poller};
 use crate::peer_client::cluster_of;
 
 const TICK: Duration = Duration::from_millis(250);
@@ -94,7 +94,7 @@ async fn ping_leader(membership: &Membership) {
 async fn responds(membership: &Membership, id: &ServerId, path: &str) -> bool {
     let peer = membership.members.member(id.as_str()).and_then(|member| membership.leader.http_of(&member));
     let Some(peer) = peer else { return false };
-    membership.peers.get_ok(cluster_of(&membership.raft), &peer, path, survey::TIMEOUT).await.is_some()
+    membership.peers.get_ok(cluster_of(&membership.raft), &peer, path, status_poller::TIMEOUT).await.is_some()
 }
 
 /// Leadership stays if no other voter is ready, as when one slow command occupies all servers.

@@ -304,13 +304,13 @@ impl<S> Node<S> {
     /// # Errors
     /// As there.
     pub async fn check_support(&self, format: u32) -> Result<(), String> {
-        format::obstacle(&self.server.membership, format).await.map_or(Ok(()), Err)
+        format::incompatibility(&self.server.membership, format).await.map_or(Ok(()), Err)
     }
 
     /// Returns the highest format that every member has advertised. Unlike [`Node::check_support`], it asks no server.
     #[must_use]
     pub fn advertised_format(&self) -> u32 {
-        format::known_to_all(&self.server.membership)
+        format::highest_advertised(&self.server.membership)
     }
 
     /// Returns the name of the server to which the client sent this request. A client can forge it.

@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 use tokio_util::context::TokioContext;
 
 use super::connector::{Connector, Peer, base_url};
-use crate::headers::{CLUSTER, OWN, SERVER_TOKEN};
+use crate::headers::{CLUSTER, INTERNAL, SERVER_TOKEN};
 use crate::partition::Partition;
 use crate::security::Security;
 
@@ -58,7 +58,7 @@ impl PeerClient {
     pub(crate) fn request(&self, method: Method, to: &Peer, path: &str) -> request::Builder {
         let request = Request::builder().method(method);
         let request = request.uri(format!("{}{path}", base_url(to, self.security.certificates.is_some())));
-        match &self.security.tokens().own {
+        match &self.security.tokens().server_token {
             Some(token) => request.header(SERVER_TOKEN, token.reveal()),
             None => request,
         }
@@ -92,7 +92,7 @@ impl PeerClient {
             return None;
         }
         self.exchange(
-            with_cluster_header(self.request(Method::GET, to, path).header(OWN, 1), cluster),
+            with_cluster_header(self.request(Method::GET, to, path).header(INTERNAL, 1), cluster),
             timeout,
         )
         .await
@@ -109,7 +109,7 @@ impl PeerClient {
         body: Vec<u8>,
     ) -> Result<Incoming, String> {
         let no_response = || format!("{} does not respond", to.http);
-        let request = with_cluster_header(self.request(method, to, path).header(OWN, 1), cluster)
+        let request = with_cluster_header(self.request(method, to, path).header(INTERNAL, 1), cluster)
             .body(Body::from(body));
         let exchange = async {
             let response =

@@ -57,7 +57,7 @@ pub(super) struct Connector {
     certificates: Option<Arc<Certificates>>,
 }
 
-type Dialled = Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>>;
+type ConnectFuture = Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>>;
 
 impl Connector {
     pub(super) fn new(certificates: Option<Arc<Certificates>>) -> Self {
@@ -116,13 +116,13 @@ async fn secure(
 impl Service<Uri> for Connector {
     type Response = Stream;
     type Error = io::Error;
-    type Future = Dialled;
+    type Future = ConnectFuture;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.tcp.poll_ready(context).map_err(io::Error::other)
     }
 
-    fn call(&mut self, url: Uri) -> Dialled {
+    fn call(&mut self, url: Uri) -> ConnectFuture {
         Box::pin(self.clone().dial(url))
     }
 }

@@ -19,7 +19,7 @@ use raft::{ClusterId, Raft, Role};
 use super::client::{PeerClient, cluster_of, with_cluster_header};
 use super::connector::Peer;
 use crate::gossip::{ClusterMismatch, Liveness, MemberView, Members};
-use crate::headers::{CLUSTER, HOPS, OWN, TOKEN, VIA};
+use crate::headers::{CLUSTER, HOPS, INTERNAL, TOKEN, VIA};
 use crate::read::{EFFECTIVE_CONSISTENCY, READ_BY};
 use crate::security::caller::Caller;
 
@@ -99,7 +99,7 @@ impl LeaderClient {
     pub(crate) async fn call(&self, method: Method, path: &str, query: &str) -> Result<Reply, ApiError> {
         let endpoint = self.local.read().iter().find(|it| it.method == method && it.path == path).cloned();
         let endpoint = endpoint.ok_or_else(|| ApiError::Unavailable("this server has stopped".to_owned()))?;
-        self.at_leader(&Arc::new(own_call(method, path, query)?), &endpoint).await
+        self.at_leader(&Arc::new(internal_call(method, path, query)?), &endpoint).await
     }
 
     /// Like [`LeaderClient::call`], and any status but 200 is an error.
@@ -121,7 +121,7 @@ impl LeaderClient {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, ApiError> {
-        body_of(self.forward(peer, &own_call(Method::POST, path, "")?, body.into(), timeout).await?)
+        body_of(self.forward(peer, &internal_call(Method::POST, path, "")?, body.into(), timeout).await?)
     }
 
     /// Returns a member's HTTP endpoint; `None` if another server claims this server's address.
@@ -299,8 +299,8 @@ impl LeaderClient {
         let via = call.header(VIA).map_or_else(|| params::encode(self.raft.id().as_str(), ""), str::to_owned);
         let request = request.header(HOPS, hops(call) + 1).header(VIA, via);
         let caller = call.extensions.get::<Caller>();
-        let own = caller.is_some_and(|caller| caller.own);
-        let request = if own { request.header(OWN, 1) } else { request };
+        let is_internal = caller.is_some_and(|caller| caller.is_internal);
+        let request = if is_internal { request.header(INTERNAL, 1) } else { request };
         let request = match caller.and_then(|caller| caller.token.as_ref()) {
             Some(token) => request.header(TOKEN, token.reveal()),
             None => request,
@@ -315,7 +315,7 @@ impl LeaderClient {
                 if error.is_connect() { unreachable() } else { interrupted(call, to, &error.to_string()) }
             })?;
             let (parts, body) = response.into_parts();
-            let (prefix, rest) = read_prefix(body, if own { usize::MAX } else { BUFFERED_BYTES })
+            let (prefix, rest) = read_prefix(body, if is_internal { usize::MAX } else { BUFFERED_BYTES })
                 .await
                 .map_err(|error| interrupted(call, to, &error.to_string()))?;
             Ok::<_, ApiError>((parts, prefix, rest))
@@ -355,9 +355,9 @@ impl LeaderClient {
     }
 }
 
-fn own_call(method: Method, path: &str, query: &str) -> Result<Call, ApiError> {
+fn internal_call(method: Method, path: &str, query: &str) -> Result<Call, ApiError> {
     let mut call = Call::new(method, path, query)?;
-    call.extensions.insert(Caller::own());
+    call.extensions.insert(Caller::internal());
     Ok(call)
 }
 

@@ -73,7 +73,7 @@ pub fn with_environment(command: Command) -> Command {
 impl<S: Send + Sync + 'static> Builder<S> {
     /// Lets the node set the level of this log at a reload, report its dropped lines and flush it at a stop.
     pub fn log(mut self, log: Log) -> Self {
-        self.plan.logger = Some(Arc::new(log));
+        self.spec.logger = Some(Arc::new(log));
         self
     }
 
@@ -86,16 +86,16 @@ impl<S: Send + Sync + 'static> Builder<S> {
     /// Inside an async runtime. Use [`Args::setup`], [`Builder::start`] and [`Node::run_until`] there.
     #[must_use]
     pub fn run(mut self, args: &Args) -> ExitCode {
-        let setup = args.over(self.plan.setup.layers()).and_then(|setup| self.check_data_dir(args, setup));
+        let setup = args.over(self.spec.setup.layers()).and_then(|setup| self.check_data_dir(args, setup));
         let json = setup.as_ref().is_ok_and(|setup| setup.extra.log_json);
         let install = if json { Log::json_to_stderr } else { Log::to_stderr };
         if let Some(log) = setup.as_ref().ok().and_then(|setup| install(setup.config.log_level)) {
             self = self.log(log);
         }
-        let logger = self.plan.logger.clone();
+        let logger = self.spec.logger.clone();
         let result = setup.map_err(Box::from).and_then(|setup| {
-            self.plan.setup = setup;
-            self.plan.repair_at_start.get_or_insert(true);
+            self.spec.setup = setup;
+            self.spec.repair_at_start.get_or_insert(true);
             self.serve(args)
         });
         let message = match result.as_ref().map_err(|error| with_sources(&**error)) {
@@ -113,7 +113,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
     /// Like [`Builder::run`], for a program that has no flags of its own. Exits after `--help`, `--version` or a usage error.
     #[must_use]
     pub fn main(self) -> ExitCode {
-        let Application { name, version, .. } = self.plan.application.clone();
+        let Application { name, version, .. } = self.spec.application.clone();
         let command = with_environment(Args::augment_args(Command::new(name.clone())));
         let mut command = command.version(version).about(format!("Run a server of {name}"));
         let args = go_flags(std::env::args_os(), &mut command.clone());
@@ -126,10 +126,10 @@ impl<S: Send + Sync + 'static> Builder<S> {
     fn check_data_dir(&self, args: &Args, setup: Setup) -> Result<Setup, ConfigError> {
         let (default, chosen) = (AgentConfig::default().data_dir, &setup.config.data_dir);
         let holds_data = |path| {
-            Application::owner(path, false).ok().flatten().as_ref() == Some(&self.plan.application.name)
+            Application::owner(path, false).ok().flatten().as_ref() == Some(&self.spec.application.name)
         };
         let is_from_builder =
-            args.setup.agent.settings.data_dir.is_none() && *chosen == self.plan.setup.config.data_dir;
+            args.setup.agent.settings.data_dir.is_none() && *chosen == self.spec.setup.config.data_dir;
         if is_from_builder && holds_data(&default) && !holds_data(chosen) {
             let (default, chosen) = (default.display(), chosen.display());
             let message = format!(

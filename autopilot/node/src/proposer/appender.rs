@@ -15,7 +15,7 @@ use crate::disk::DiskGuard;
 use crate::machine::CommandCheck;
 use crate::machine::command_meta::CommandMeta;
 use crate::machine::packed::{self, PACKED};
-use crate::membership::{Membership, survey};
+use crate::membership::{Membership, status_poller};
 use crate::server::Server;
 
 /// The largest encoded command, in bytes.
@@ -28,7 +28,7 @@ const PACKED_BYTES_MAX: usize = 4096;
 
 #[derive(Clone, Copy)]
 pub(super) enum Origin {
-    Own,
+    Local,
     /// The command may be appended only in this term.
     LeaderTask(Term),
     /// From a server with this build; 0 if that is unknown.
@@ -44,7 +44,7 @@ pub(super) struct Appender {
     /// Commands for the members that run another build.
     to_check: Outbox,
     /// Commands that may share a log entry: those proposed here, and forwarded ones.
-    own_to_pack: Outbox,
+    local_to_pack: Outbox,
     forwarded_to_pack: Outbox,
 }
 
@@ -60,12 +60,12 @@ impl Appender {
             let raft = membership.raft.clone();
             Outbox::new(ENTRIES_IN_FLIGHT_MAX, move |body, length| append_packed(raft.clone(), body, length))
         };
-        let ((own_to_pack, own), (forwarded_to_pack, forwarded)) = (packer(), packer());
+        let ((local_to_pack, own), (forwarded_to_pack, forwarded)) = (packer(), packer());
         // Each runs on its callers' runtime, so that they fill its batch while it yields. Both outlast a stop, so that
         // the commands in flight get their responses.
         server.runtimes.application.spawn(own);
         server.runtimes.node.handle.spawn(forwarded);
-        Self { membership, disk: Arc::clone(&server.disk), check, to_check, own_to_pack, forwarded_to_pack }
+        Self { membership, disk: Arc::clone(&server.disk), check, to_check, local_to_pack, forwarded_to_pack }
     }
 
     /// Fails unless this server can apply the command.
@@ -81,7 +81,9 @@ impl Appender {
 
     /// Appends an entry that another server has forwarded.
     pub(super) async fn accept(&self, data: Bytes, extensions: Bytes) -> Outcome {
-        if [crate::control::MARK, crate::machine::typed::INITIAL_STATE, PACKED].contains(&&*extensions) {
+        if [crate::control::CONTROL_MARKER, crate::machine::typed::INITIAL_STATE, PACKED]
+            .contains(&&*extensions)
+        {
             return Err(ApiError::BadRequest("only commands of the application are forwarded".to_owned()));
         }
         let (session, meta) = CommandMeta::split(&extensions);
@@ -100,12 +102,12 @@ impl Appender {
         self.disk.check()?;
         if application.is_typed()
             && !progress.is_initialized.load(Ordering::Acquire)
-            && !statuses.is_prepared.load(Ordering::Acquire)
+            && !statuses.initial_state_proposed.load(Ordering::Acquire)
         {
             return Err(ApiError::Unavailable("the leader has not stored the initial state yet".to_owned()));
         }
         if application.checks_commands
-            && !statuses.is_uniform.load(Ordering::Acquire)
+            && !statuses.all_same_build.load(Ordering::Acquire)
             && !Session::is_opening(session)
         {
             let checked = self.to_check.send(data.clone(), Bytes::new()).await;
@@ -113,7 +115,7 @@ impl Appender {
         }
         let (build, to_pack) = match origin {
             Origin::Forwarded { build } => (build, &self.forwarded_to_pack),
-            Origin::Own | Origin::LeaderTask(_) => (application.build, &self.own_to_pack),
+            Origin::Local | Origin::LeaderTask(_) => (application.build, &self.local_to_pack),
         };
         let extensions = match application.is_typed() {
             true => CommandMeta { build, unix_ms: unix_ms() }.append_to(session),
@@ -169,10 +171,10 @@ pub(super) const fn check_size(command: &[u8]) -> Result<(), ApiError> {
 /// A member that does not respond is left out until the next survey, or its failure would stop all writes. If it cannot
 /// decode a command later, it stops with its data intact.
 async fn check_on_members(membership: Arc<Membership>, body: Bytes, length: usize) -> Vec<Outcome> {
-    let checks = survey::other_builds(&membership).into_iter().map(async |(id, member)| {
+    let checks = status_poller::other_builds(&membership).into_iter().map(async |(id, member)| {
         let peer = membership.leader.http_of(&member)?;
         let response =
-            membership.leader.post_to(&peer, "/v1/agent/check", body.clone(), survey::TIMEOUT).await;
+            membership.leader.post_to(&peer, "/v1/agent/check", body.clone(), status_poller::TIMEOUT).await;
         if response.is_err() {
             membership.statuses.members.lock().insert(id, (member.life, None));
         }

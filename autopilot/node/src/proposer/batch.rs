@@ -38,14 +38,14 @@ const UNKNOWN: u8 = 4;
 
 pub(super) type Outcome = Result<Bytes, ApiError>;
 
-struct Queued {
+struct QueuedCommand {
     data: Bytes,
     extensions: Bytes,
     reply: oneshot::Sender<Outcome>,
 }
 
 /// Collects commands into batches.
-pub(super) struct Outbox(mpsc::Sender<Queued>);
+pub(super) struct Outbox(mpsc::Sender<QueuedCommand>);
 
 impl Outbox {
     /// Returns it with its task. `send` gets the body and length of each batch, and returns an outcome for each entry.
@@ -61,13 +61,13 @@ impl Outbox {
     /// Returns `None` if the task has ended. The command may have been sent.
     pub(super) async fn send(&self, data: Bytes, extensions: Bytes) -> Option<Outcome> {
         let (reply, outcome) = oneshot::channel();
-        self.0.send(Queued { data, extensions, reply }).await.ok()?;
+        self.0.send(QueuedCommand { data, extensions, reply }).await.ok()?;
         outcome.await.ok()
     }
 }
 
 async fn run<F: Future<Output = Vec<Outcome>> + Send + 'static>(
-    mut queue: mpsc::Receiver<Queued>,
+    mut queue: mpsc::Receiver<QueuedCommand>,
     in_flight_max: usize,
     send: impl Fn(Bytes, usize) -> F,
 ) {

@@ -44,9 +44,9 @@ pub(crate) struct Proposer {
 }
 
 /// A session from the pool, which goes back even if the proposal is cancelled.
-struct Borrowed<'a>(&'a Mutex<Vec<Session>>, Option<Session>);
+struct PooledSession<'a>(&'a Mutex<Vec<Session>>, Option<Session>);
 
-impl Drop for Borrowed<'_> {
+impl Drop for PooledSession<'_> {
     fn drop(&mut self) {
         self.0.lock().extend(self.1.take());
     }
@@ -148,9 +148,9 @@ impl Proposer {
 
     async fn exactly_once(&self, command: Bytes, attempts: &mut Attempts) -> Result<Bytes, ApiError> {
         let _permit = self.permits.acquire().await;
-        let mut borrowed = Borrowed(&self.idle, self.idle.lock().pop());
+        let mut pooled = PooledSession(&self.idle, self.idle.lock().pop());
         loop {
-            let session = match &mut borrowed.1 {
+            let session = match &mut pooled.1 {
                 Some(session) => session,
                 none => none.insert(self.open(attempts).await?),
             };
@@ -165,10 +165,10 @@ impl Proposer {
                 }
                 // A restore or newer sessions have replaced this one, and probably the idle ones.
                 Err(SessionError::Expired | SessionError::Overtaken) if !attempts.uncertain => {
-                    borrowed.1 = None;
+                    pooled.1 = None;
                 }
                 Err(error) => {
-                    (borrowed.1, attempts.uncertain) = (None, true);
+                    (pooled.1, attempts.uncertain) = (None, true);
                     return Err(ApiError::OutcomeUnknown(error.to_string()));
                 }
             }
@@ -209,7 +209,7 @@ impl Proposer {
     async fn send(&self, data: Bytes, session: &Bytes) -> Outcome {
         let application = &self.membership.application;
         if self.metrics.borrow().role == Role::Leader {
-            return self.appender.append(data, session, Origin::Own).await;
+            return self.appender.append(data, session, Origin::Local).await;
         }
         let extensions = match application.is_typed() {
             true => CommandMeta { build: application.build, unix_ms: 0 }.append_to(session),

@@ -195,7 +195,7 @@ impl Recoverer {
                 result => break result.map(|()| text).map_err(|error| error.to_string())?,
             }
         };
-        self.rebuilder.forget().await;
+        self.rebuilder.clear_quarantine().await;
         self.events.report_as(Repair::Recovered, &by, &format!("{text}; {saved_state}"));
         Ok(())
     }

@@ -39,7 +39,7 @@ impl Report {
     }
 }
 
-struct Survey<'a> {
+struct ClusterView<'a> {
     responses: &'a BTreeMap<ServerId, Response>,
     /// The reports with data of this cluster, or of one that a recovery connects with it.
     related: Vec<&'a Report>,
@@ -60,7 +60,7 @@ pub(super) fn decide(
         other.has_data()
             && (other.is_same_cluster(own) || other.is_recovered_from(own) || own.is_recovered_from(other))
     };
-    let survey = Survey {
+    let view = ClusterView {
         responses,
         related: responses.values().filter_map(Response::report).filter(is_related).collect(),
     };
@@ -72,17 +72,17 @@ pub(super) fn decide(
             Reverse(report.id.clone()),
         )
     };
-    let source = survey.related.iter().copied().max_by_key(rank).unwrap_or(own);
+    let source = view.related.iter().copied().max_by_key(rank).unwrap_or(own);
     if !source.is_same_cluster(own) && !source.lists(&own.id) {
-        let name = survey.name(&source.id);
+        let name = view.name(&source.id);
         return Err(format!(
             "the cluster was recovered on {name} without this server; to rejoin, clear this server's data directory"
         ));
     }
     let survivors: Vec<&Report> =
-        survey.related.iter().copied().filter(|it| it.id == source.id || source.lists(&it.id)).collect();
-    let resumes = survey.check_quorum(source, &survivors)?;
-    let lost = survey.lost(source, &survivors, declared_lost, resumes)?;
+        view.related.iter().copied().filter(|it| it.id == source.id || source.lists(&it.id)).collect();
+    let resumes = view.check_quorum(source, &survivors)?;
+    let lost = view.lost(source, &survivors, declared_lost, resumes)?;
 
     let member = |report: &&Report| {
         let votes = (report.id == source.id && !resumes) || source.configuration.is_voter(&report.id);
@@ -95,12 +95,12 @@ pub(super) fn decide(
     Ok(Plan {
         source: source.clone(),
         joining: joining.map(|report| (*report).clone()).collect(),
-        summary: survey.summarize(source, &survivors, &members, &lost, resumes),
+        summary: view.summarize(source, &survivors, &members, &lost, resumes),
         forced: (!resumes).then_some(members),
     })
 }
 
-impl Survey<'_> {
+impl ClusterView<'_> {
     fn name(&self, id: &ServerId) -> String {
         let names = self.responses.values().filter_map(|response| response.report()?.names.get(id));
         names.into_iter().find(|name| *name != id.as_str()).cloned().unwrap_or_else(|| id.to_string())

@@ -56,7 +56,7 @@ pub(crate) struct Rebuilder {
     events: Events,
     record: Mutex<Record>,
     /// Why the rebuild is not making progress.
-    obstacle: Mutex<Option<String>>,
+    stall_reason: Mutex<Option<String>>,
     /// Held while the record, its file and Raft's quarantine change together.
     changing: tokio::sync::Mutex<()>,
     wake: Notify,
@@ -70,7 +70,7 @@ impl Rebuilder {
             membership,
             events,
             record,
-            obstacle: Mutex::default(),
+            stall_reason: Mutex::default(),
             changing: tokio::sync::Mutex::default(),
             wake: Notify::new(),
         }
@@ -89,8 +89,8 @@ impl Rebuilder {
 
     /// Describes the quarantine, if there is one.
     pub(super) fn quarantine(&self) -> Option<String> {
-        let (index, obstacle) = (self.verdict()?.index, self.obstacle.lock().clone());
-        let next = obstacle.unwrap_or_else(|| "it is being rebuilt".to_owned());
+        let (index, stall_reason) = (self.verdict()?.index, self.stall_reason.lock().clone());
+        let next = stall_reason.unwrap_or_else(|| "it is being rebuilt".to_owned());
         Some(format!("differed from the majority at index {index} and serves no requests; {next}"))
     }
 
@@ -103,13 +103,13 @@ impl Rebuilder {
             tracing::warn!(%error, "cannot record the quarantine; after a restart, the next verification decides");
         }
         if !is_diverged {
-            *self.obstacle.lock() = None;
+            *self.stall_reason.lock() = None;
         }
         self.wake.notify_one();
     }
 
     /// Ends a quarantine, because a recovery has made this server's state the cluster's.
-    pub(crate) async fn forget(&self) {
+    pub(crate) async fn clear_quarantine(&self) {
         let _changing = self.changing.lock().await;
         if self.verdict().is_some() {
             self.set(None).await;
@@ -155,9 +155,9 @@ impl Rebuilder {
             // The watchdog transfers leadership.
             if self.membership.raft.current_metrics().role == Role::Leader {
                 tokio::time::sleep(RETRY_PAUSE).await;
-            } else if let Err(obstacle) = self.attempt(&verdict, &mut saved_state).await {
-                if self.obstacle.lock().replace(obstacle.clone()).as_ref() != Some(&obstacle) {
-                    tracing::error!("this server is quarantined: {obstacle}");
+            } else if let Err(stall_reason) = self.attempt(&verdict, &mut saved_state).await {
+                if self.stall_reason.lock().replace(stall_reason.clone()).as_ref() != Some(&stall_reason) {
+                    tracing::error!("this server is quarantined: {stall_reason}");
                 }
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(RETRY_PAUSE_MAX);

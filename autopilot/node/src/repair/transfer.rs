@@ -48,13 +48,13 @@ struct Header {
     size: u64,
 }
 
-struct Outgoing {
+struct SnapshotStream {
     header: Vec<u8>,
     state: SnapshotState,
     checksum: crc32fast::Hasher,
 }
 
-impl Source for Outgoing {
+impl Source for SnapshotStream {
     fn write(&mut self, out: &mut Vec<u8>) -> io::Result<bool> {
         let start = out.len();
         out.append(&mut self.header);
@@ -90,7 +90,7 @@ async fn send(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, Api
     crate::control::encoding::put_bytes(&mut header, &json);
     Reply::streamed(
         "application/octet-stream",
-        Outgoing { header, state, checksum: crc32fast::Hasher::new() },
+        SnapshotStream { header, state, checksum: crc32fast::Hasher::new() },
     )
 }
 

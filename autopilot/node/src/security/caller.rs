@@ -6,8 +6,8 @@ use autopilot_operator::http::Call;
 use axum::http::header;
 
 use super::Security;
-use super::tokens::{Authentication, Rights, Secret};
-use crate::headers::{OWN, SERVER_TOKEN, TOKEN};
+use super::tokens::{Authentication, Permissions, Secret};
+use crate::headers::{INTERNAL, SERVER_TOKEN, TOKEN};
 
 /// The remote end of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -22,15 +22,15 @@ pub(crate) struct Remote {
 pub(crate) struct Caller {
     pub(crate) token: Option<Secret>,
     /// Whether a server claims to act on its own behalf. Verified once the request is admitted.
-    pub(crate) own: bool,
+    pub(crate) is_internal: bool,
     has_server_certificate: bool,
     server_token: Option<Secret>,
 }
 
 impl Caller {
     /// Returns this server as a caller.
-    pub(crate) fn own() -> Self {
-        Self { own: true, ..Self::default() }
+    pub(crate) fn internal() -> Self {
+        Self { is_internal: true, ..Self::default() }
     }
 
     /// Takes the token from the query, then Consul's header, then the bearer header, as Consul does.
@@ -46,7 +46,7 @@ impl Caller {
             params.get("token").filter(is_present).or_else(|| text(TOKEN).filter(is_present)).or_else(bearer);
         Self {
             token: token.filter(is_present).map(Secret::new),
-            own: text(OWN).is_some(),
+            is_internal: text(INTERNAL).is_some(),
             has_server_certificate: remote.is_some_and(|remote| remote.server),
             server_token: text(SERVER_TOKEN).map(Secret::new),
         }
@@ -62,6 +62,6 @@ impl Caller {
 pub(crate) fn is_server_token(security: &Security, token: &Secret) -> bool {
     matches!(
         security.tokens().authenticate(Some(token)),
-        Authentication::Known { rights: Rights { server: true, .. }, .. }
+        Authentication::Known { permissions: Permissions { server: true, .. }, .. }
     )
 }

@@ -90,7 +90,7 @@ pub(crate) struct SettingError {
 
 /// Certificates that have passed all checks.
 #[derive(Debug)]
-pub(crate) struct Loaded {
+pub(crate) struct LoadedCertificates {
     pub(crate) config: TlsConfig,
     pub(crate) fingerprint: Vec<u8>,
     /// Mutual TLS between servers.
@@ -103,7 +103,7 @@ pub(crate) struct Loaded {
     roots: Arc<RootCertStore>,
 }
 
-impl Loaded {
+impl LoadedCertificates {
     /// Whether a peer that presented this chain may stay connected.
     fn trusts(&self, peer: &[CertificateDer<'_>]) -> bool {
         if peer.is_empty() {
@@ -120,7 +120,7 @@ impl Loaded {
 pub(crate) struct Certificates {
     /// `None` for a process that is not a Raft server.
     id: Option<ServerId>,
-    current: watch::Sender<Arc<Loaded>>,
+    current: watch::Sender<Arc<LoadedCertificates>>,
 }
 
 impl Certificates {
@@ -133,7 +133,7 @@ impl Certificates {
         Ok(Arc::new(Self { id, current }))
     }
 
-    pub(crate) fn current(&self) -> Arc<Loaded> {
+    pub(crate) fn current(&self) -> Arc<LoadedCertificates> {
         Arc::clone(&self.current.borrow())
     }
 
@@ -144,7 +144,7 @@ impl Certificates {
         &self,
         requested: TlsConfig,
         has_peers: bool,
-    ) -> Result<Option<Loaded>, SettingError> {
+    ) -> Result<Option<LoadedCertificates>, SettingError> {
         let current = self.current();
         let TlsConfig { section, name, optional, .. } = current.config.clone();
         let config = TlsConfig { section, name, optional, ..requested };
@@ -164,7 +164,7 @@ impl Certificates {
     }
 
     /// Activates these certificates for new connections and closes connections to peers no longer trusted.
-    pub(crate) fn replace(&self, loaded: Loaded) {
+    pub(crate) fn replace(&self, loaded: LoadedCertificates) {
         self.current.send_replace(Arc::new(loaded));
     }
 
@@ -183,7 +183,7 @@ impl Certificates {
 }
 
 /// Reads and checks the files. They are checked against the server's id only if that is known.
-pub(crate) fn read(config: TlsConfig, id: Option<&ServerId>) -> Result<Loaded, SettingError> {
+pub(crate) fn read(config: TlsConfig, id: Option<&ServerId>) -> Result<LoadedCertificates, SettingError> {
     let fingerprint = config.fingerprint();
     let TlsConfig { section, cert, key, ca, verify_clients, .. } = &config;
     let [cert_setting, key_setting, ca_setting] = section.keys();
@@ -222,7 +222,7 @@ pub(crate) fn read(config: TlsConfig, id: Option<&ServerId>) -> Result<Loaded, S
         .with_client_cert_verifier(clients)
         .with_cert_resolver(Arc::clone(&mutual.server.cert_resolver));
     let expires = chain::expiry(&chain, &bundle);
-    Ok(Loaded { config, fingerprint, mutual, https: Arc::new(https), expires, chain, roots })
+    Ok(LoadedCertificates { config, fingerprint, mutual, https: Arc::new(https), expires, chain, roots })
 }
 
 fn setting_error(key: &'static str, error: &dyn std::fmt::Display) -> SettingError {

@@ -84,25 +84,29 @@ impl Limits {
     }
 
     /// Counts a connection until the returned guard is dropped.
-    pub(crate) fn connected(&self, from: IpAddr, now: Instant) -> Connected<'_> {
+    pub(crate) fn connected(&self, from: IpAddr, now: Instant) -> ConnectionGuard<'_> {
         let LimitsConfig { requests_per_second, connections } = *self.config.lock();
         let mut clients = self.clients.lock();
         let client = entry(&mut clients, client_key(from), now, f64::from(requests_per_second));
         client.connections += 1;
-        Connected { limits: self, from, is_over_limit: connections > 0 && client.connections > connections }
+        ConnectionGuard {
+            limits: self,
+            from,
+            is_over_limit: connections > 0 && client.connections > connections,
+        }
     }
 }
 
 /// A guard for one counted connection.
 #[derive(Debug)]
-pub(crate) struct Connected<'a> {
+pub(crate) struct ConnectionGuard<'a> {
     limits: &'a Limits,
     from: IpAddr,
     /// Whether it exceeds the limit.
     pub(crate) is_over_limit: bool,
 }
 
-impl Drop for Connected<'_> {
+impl Drop for ConnectionGuard<'_> {
     fn drop(&mut self) {
         if let Some(client) = self.limits.clients.lock().get_mut(&client_key(self.from)) {
             client.connections = client.connections.saturating_sub(1);

@@ -66,7 +66,7 @@ impl Security {
     }
 
     /// Replaces the tokens and returns whether they differ.
-    pub(crate) fn renew_tokens(&self, tokens: Tokens) -> bool {
+    pub(crate) fn replace_tokens(&self, tokens: Tokens) -> bool {
         self.tokens.send_if_modified(|current| {
             let different = **current != tokens;
             *current = Arc::new(tokens);

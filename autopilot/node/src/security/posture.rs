@@ -44,7 +44,10 @@ impl Posture {
         };
         let tls_level = level(tls.is_some(), tls.is_some_and(|tls| tls.optional));
         let all_keys = autopilot_operator::http::Access::new(true, String::new());
-        let open = tokens.anonymous.as_ref().is_some_and(|rights| rights.operate && rights.allow(&all_keys));
+        let open = tokens
+            .anonymous
+            .as_ref()
+            .is_some_and(|permissions| permissions.operate && permissions.allow(&all_keys));
         let levels = [
             tls_level,
             tls_level.max(level(raft_tls, false)),

@@ -75,7 +75,7 @@ impl fmt::Debug for Hash {
 
 /// A caller's permissions. Any permission, or a valid token with none, allows reading the cluster status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Rights {
+pub(crate) struct Permissions {
     /// Readable key prefixes.
     pub(crate) read: Vec<String>,
     /// Writable key prefixes, which are also readable.
@@ -86,7 +86,7 @@ pub(crate) struct Rights {
     pub(crate) server: bool,
 }
 
-impl Rights {
+impl Permissions {
     /// Returns whether the key is under an allowed prefix. For a prefix request, this covers every key under it.
     pub(crate) fn allow(&self, access: &Access) -> bool {
         let has_prefix =
@@ -101,7 +101,7 @@ pub(crate) struct Token {
     /// The name for display and auditing.
     pub(crate) name: String,
     pub(crate) hash: Hash,
-    pub(crate) rights: Rights,
+    pub(crate) permissions: Permissions,
 }
 
 /// All configured tokens. With none, all access is allowed.
@@ -109,9 +109,9 @@ pub(crate) struct Token {
 pub(crate) struct Tokens {
     pub(crate) known: Vec<Token>,
     /// The permissions of requests without a token.
-    pub(crate) anonymous: Option<Rights>,
+    pub(crate) anonymous: Option<Permissions>,
     /// The token this server sends to peers when no certificate authenticates it.
-    pub(crate) own: Option<Secret>,
+    pub(crate) server_token: Option<Secret>,
 }
 
 /// The result of authentication.
@@ -120,7 +120,7 @@ pub(crate) enum Authentication {
     /// Authentication is disabled.
     Disabled,
     /// The caller matches this entry and has its permissions.
-    Known { name: String, rights: Rights },
+    Known { name: String, permissions: Permissions },
     /// The token is not recognized.
     Unknown,
     /// There is no token and no anonymous entry.
@@ -137,15 +137,15 @@ impl Tokens {
         if !self.is_enabled() {
             return Authentication::Disabled;
         }
-        let known = |name: &str, rights: &Rights| Authentication::Known {
+        let known = |name: &str, permissions: &Permissions| Authentication::Known {
             name: name.to_owned(),
-            rights: rights.clone(),
+            permissions: permissions.clone(),
         };
         let Some(presented) = presented else {
             return self
                 .anonymous
                 .as_ref()
-                .map_or(Authentication::MissingToken, |rights| known(ANONYMOUS, rights));
+                .map_or(Authentication::MissingToken, |permissions| known(ANONYMOUS, permissions));
         };
         let hash = presented.hash();
         let mut found = None;
@@ -154,7 +154,7 @@ impl Tokens {
                 found = Some(token);
             }
         }
-        found.map_or(Authentication::Unknown, |token| known(&token.name, &token.rights))
+        found.map_or(Authentication::Unknown, |token| known(&token.name, &token.permissions))
     }
 }
 
@@ -164,8 +164,8 @@ mod tests {
 
     fn token(name: &str, secret: &Secret, read: &[&str], write: &[&str]) -> Token {
         let texts = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
-        let rights = Rights { read: texts(read), write: texts(write), ..Rights::default() };
-        Token { name: name.to_owned(), hash: secret.hash(), rights }
+        let permissions = Permissions { read: texts(read), write: texts(write), ..Permissions::default() };
+        Token { name: name.to_owned(), hash: secret.hash(), permissions }
     }
 
     #[test]
@@ -180,7 +180,7 @@ mod tests {
         assert_eq!(name(tokens.authenticate(Some(&other))), "other");
         assert_eq!(tokens.authenticate(Some(&Secret::new("guessed"))), Authentication::Unknown);
         assert_eq!(tokens.authenticate(None), Authentication::MissingToken);
-        tokens.anonymous = Some(Rights::default());
+        tokens.anonymous = Some(Permissions::default());
         assert_eq!(name(tokens.authenticate(None)), ANONYMOUS);
         assert_eq!(
             tokens.authenticate(Some(&Secret::new(""))),
@@ -202,20 +202,22 @@ mod tests {
 
     #[test]
     fn rights_match_prefixes_and_write_implies_read() {
-        let Token { rights, .. } = token("t", &Secret::new("s"), &["a/"], &["b/", "c"]);
-        let may = |writes, key: &str| rights.allow(&Access::new(writes, key.to_owned()));
+        let Token { permissions, .. } = token("t", &Secret::new("s"), &["a/"], &["b/", "c"]);
+        let may = |writes, key: &str| permissions.allow(&Access::new(writes, key.to_owned()));
         assert!(may(false, "a/") && may(false, "a/1") && !may(true, "a/1"));
         assert!(may(false, "b/1") && may(true, "b/1") && may(true, "cd"));
         for key in ["", "a", "b", "d", "/a/"] {
             assert!(!may(false, key) && !may(true, key), "{key:?}");
         }
-        let all = Rights { write: vec![String::new()], ..Rights::default() };
+        let all = Permissions { write: vec![String::new()], ..Permissions::default() };
         assert!(all.allow(&Access::new(true, String::new())));
     }
 
     #[test]
     fn debug_output_redacts_secrets() {
         let secret = Secret::new("hidden");
-        assert!(!format!("{:?}", Tokens { own: Some(secret), ..Tokens::default() }).contains("hidden"));
+        assert!(
+            !format!("{:?}", Tokens { server_token: Some(secret), ..Tokens::default() }).contains("hidden")
+        );
     }
 }

@@ -15,4 +15,4 @@ mod start_raft;
 
 pub use error::StartError;
 pub(crate) use running::Server;
-pub(crate) use start::{Machine, Plan, start};
+pub(crate) use start::{Machine, ServerSpec, start};

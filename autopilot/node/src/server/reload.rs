@@ -11,7 +11,7 @@ use crate::backup::schedule::Schedule;
 use crate::config::{AgentConfig, ExtraConfig, Layer, RaftTls, Setup};
 use crate::log::Logger;
 use crate::monitor::SecurityMonitor;
-use crate::security::certificates::{Certificates, Loaded, TlsConfig};
+use crate::security::certificates::{Certificates, LoadedCertificates, TlsConfig};
 use crate::security::chain::date;
 use crate::security::posture::Posture;
 
@@ -93,7 +93,7 @@ impl Reloader {
                     "shutdown_wait changed",
                 ),
                 (self.schedule.configure(backup), "backup settings changed"),
-                (monitor.security.renew_tokens(security.tokens), "tokens changed"),
+                (monitor.security.replace_tokens(security.tokens), "tokens changed"),
                 (monitor.security.limits.renew(security.limits), "limits changed"),
                 (monitor.members.set_keyring(gossip), "gossip keys changed"),
             ];
@@ -128,7 +128,7 @@ fn check_security(
     monitor: &SecurityMonitor,
     config: &AgentConfig,
     ExtraConfig { security, gossip, .. }: &ExtraConfig,
-) -> Result<Vec<(Arc<Certificates>, Loaded)>, ReloadError> {
+) -> Result<Vec<(Arc<Certificates>, LoadedCertificates)>, ReloadError> {
     let raft_tls = config.raft_tls_config().map_err(refused)?;
     let requested = Posture::new(security.tls.as_ref(), raft_tls.is_some(), &security.tokens, gossip);
     if let Some(weaker) = requested.weaker_than(&monitor.posture()) {
@@ -140,7 +140,7 @@ fn check_security(
     let mut effective = security.clone();
     effective.tls = effective.tls.filter(|_| monitor.security.certificates.is_some());
     let tokens = monitor.security.tokens();
-    if !tokens.is_enabled() || tokens.own.is_some() {
+    if !tokens.is_enabled() || tokens.server_token.is_some() {
         effective.check_server_identity(monitor.has_peers() || config.expects_peers()).map_err(refused)?;
     }
     let mut changed = Vec::new();

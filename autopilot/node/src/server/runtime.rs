@@ -12,8 +12,8 @@ const RAFT_THREADS: usize = 2;
 pub(crate) struct Runtimes {
     /// The one that started the server. The application's handlers and leader tasks run there.
     pub(crate) application: Handle,
-    pub(crate) node: OwnRuntime,
-    pub(super) raft: OwnRuntime,
+    pub(crate) node: OwnedRuntime,
+    pub(super) raft: OwnedRuntime,
 }
 
 impl Runtimes {
@@ -22,8 +22,8 @@ impl Runtimes {
     pub(super) fn start() -> io::Result<Self> {
         Ok(Self {
             application: Handle::current(),
-            node: OwnRuntime::start(Builder::new_multi_thread().thread_name("node"))?,
-            raft: OwnRuntime::start(
+            node: OwnedRuntime::start(Builder::new_multi_thread().thread_name("node"))?,
+            raft: OwnedRuntime::start(
                 Builder::new_multi_thread().worker_threads(RAFT_THREADS).thread_name("raft"),
             )?,
         })
@@ -32,13 +32,13 @@ impl Runtimes {
 
 /// A runtime that shuts down on drop without blocking.
 #[derive(Debug)]
-pub(crate) struct OwnRuntime {
+pub(crate) struct OwnedRuntime {
     pub(crate) handle: Handle,
     /// `Some` until dropped.
     runtime: Option<Runtime>,
 }
 
-impl OwnRuntime {
+impl OwnedRuntime {
     fn start(builder: &mut Builder) -> io::Result<Self> {
         let runtime = builder.enable_all().build()?;
         Ok(Self { handle: runtime.handle().clone(), runtime: Some(runtime) })
@@ -55,7 +55,7 @@ impl OwnRuntime {
     }
 }
 
-impl Drop for OwnRuntime {
+impl Drop for OwnedRuntime {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             // Dropping it would block, which is not allowed in an async task.

@@ -24,7 +24,7 @@ use super::maintenance::{Maintenance, StartupParts};
 use super::raft_port::bind_raft;
 use super::reload::Reloader;
 use super::running::Server;
-use super::runtime::{OwnRuntime, Runtimes};
+use super::runtime::{OwnedRuntime, Runtimes};
 use super::start_raft::RaftStart;
 use crate::address::Addresses;
 use crate::application::Application;
@@ -34,7 +34,7 @@ use crate::disk::DiskGuard;
 use crate::gossip::{GossipSocket, Members, PersistedState, Profile, labels, peer_file};
 use crate::integration::delegate::Integration;
 use crate::integration::host::NodeHost;
-use crate::integration::links::LinkSurvey;
+use crate::integration::links::LinkPoller;
 use crate::integration::reachability::Reachability;
 use crate::log::Logger;
 use crate::machine::progress::Progress;
@@ -52,7 +52,7 @@ use crate::security::Security;
 const GENERATION_FILE: &str = "generation";
 
 /// Everything about a server except its state machine.
-pub(crate) struct Plan {
+pub(crate) struct ServerSpec {
     pub(crate) application: Application,
     pub(crate) setup: Setup,
     pub(crate) promoter: Option<Arc<dyn Promoter>>,
@@ -95,34 +95,34 @@ struct Replica {
 
 /// Starts everything but the tasks of [`Server::launch`]. `open` runs once the data directory is locked, and may block.
 pub(crate) async fn start<T: Send + 'static>(
-    mut plan: Plan,
+    mut spec: ServerSpec,
     metrics: Metrics,
     open: impl FnOnce(&Path, &Application, Arc<Progress>) -> io::Result<(Machine, T)> + Send + 'static,
 ) -> Result<(Server, TcpListener, T), StartError> {
-    plan.setup.config.validate()?;
-    plan.setup.config.join = plan.setup.config.targets()?;
+    spec.setup.config.validate()?;
+    spec.setup.config.join = spec.setup.config.targets()?;
     let runtimes = Runtimes::start().map_err(StartError::Threads)?;
-    let mut application = plan.application.clone();
+    let mut application = spec.application.clone();
     let identify = tokio::task::spawn_blocking(move || {
         application.identify_build();
         application
     });
-    plan.application = identify.await.expect("reading a file does not panic");
+    spec.application = identify.await.expect("reading a file does not panic");
     let (path, application, progress) =
-        (plan.setup.config.data_dir.clone(), plan.application.clone(), Arc::clone(&plan.progress));
+        (spec.setup.config.data_dir.clone(), spec.application.clone(), Arc::clone(&spec.progress));
     let open_machine = async {
         let opened = runtimes.application.spawn_blocking(move || open(&path, &application, progress)).await;
         opened.unwrap_or_else(|panic| Err(panic.into()))
     };
     let (replica, http, state) =
-        runtimes.node.enter(start_replica(&plan, &metrics, &runtimes.raft, open_machine)).await?;
+        runtimes.node.enter(start_replica(&spec, &metrics, &runtimes.raft, open_machine)).await?;
     let node_runtime = runtimes.node.handle.clone();
     let _entered = node_runtime.enter();
-    Ok((assemble(plan, replica, metrics, runtimes), http, state))
+    Ok((assemble(spec, replica, metrics, runtimes), http, state))
 }
 
-fn assemble(plan: Plan, replica: Replica, metrics: Metrics, runtimes: Runtimes) -> Server {
-    let Plan { application, setup, promoter, logger, progress, .. } = plan;
+fn assemble(spec: ServerSpec, replica: Replica, metrics: Metrics, runtimes: Runtimes) -> Server {
+    let ServerSpec { application, setup, promoter, logger, progress, .. } = spec;
     let Replica {
         control,
         initial_state,
@@ -184,9 +184,9 @@ fn assemble(plan: Plan, replica: Replica, metrics: Metrics, runtimes: Runtimes) 
 }
 
 async fn start_replica<T>(
-    Plan { application, setup: Setup { config, extra, .. }, partition, repair_at_start, .. }: &Plan,
+    ServerSpec { application, setup: Setup { config, extra, .. }, partition, repair_at_start, .. }: &ServerSpec,
     metrics: &Metrics,
-    runtime: &OwnRuntime,
+    runtime: &OwnedRuntime,
     open_machine: impl Future<Output = io::Result<(Machine, T)>>,
 ) -> Result<(Replica, TcpListener, T), StartError> {
     let may_repair = extra.repair_at_start.or(*repair_at_start).unwrap_or(false);
@@ -262,7 +262,7 @@ async fn bind(
     config: &AgentConfig,
     security: &Arc<Security>,
     extra: &ExtraConfig,
-    runtime: &OwnRuntime,
+    runtime: &OwnedRuntime,
     provider: &GossipAddresses,
 ) -> Result<Ports, StartError> {
     let raft = runtime.run(bind_raft(config.clone(), Arc::clone(security))).await;
@@ -346,7 +346,7 @@ fn start_autopilot(
         peers: peers.clone(),
         witness_timeout: query * 3 / 4,
         reachability: Arc::clone(&reachability),
-        links: LinkSurvey::default(),
+        links: LinkPoller::default(),
         quarantined,
     };
     let intervals = Intervals {

@@ -46,10 +46,10 @@ impl RaftStart {
         let described = rejoin::describe(&damage);
         tracing::error!("{described}; asking the cluster for its data");
         let repaired = rejoin::run(&self.config, &self.peers, (directory, &self.id), &damage).await;
-        let (mut directory, text) = repaired.map_err(|obstacle| StartError::Damaged {
+        let (mut directory, text) = repaired.map_err(|reason| StartError::Damaged {
             path: self.config.data_dir.clone(),
             damage: described,
-            obstacle,
+            obstacle: reason,
         })?;
         self.events.report(Repair::Rejoined, &text);
         Ok(self.builder(&mut directory, machine)?.start().await?)

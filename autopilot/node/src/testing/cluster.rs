@@ -28,17 +28,17 @@ pub struct TestCluster<S> {
 }
 
 /// Starts a node of one version of the application.
-type Version = Arc<dyn Fn(Placement) -> BoxFuture<'static, Running> + Send + Sync>;
+type Version = Arc<dyn Fn(NodeOverrides) -> BoxFuture<'static, RunningNode> + Send + Sync>;
 
 struct Slot {
     version: Version,
-    running: Option<Running>,
+    running: Option<RunningNode>,
     /// Whether it is on the side that was named in the partition.
     is_isolated: bool,
     partition: Arc<Partition>,
 }
 
-struct Running {
+struct RunningNode {
     /// The `Node` with its own type.
     typed: Box<dyn Any + Send + Sync>,
     /// The same server without its state.
@@ -48,7 +48,7 @@ struct Running {
 }
 
 /// What the cluster overrides in a builder.
-struct Placement {
+struct NodeOverrides {
     name: String,
     data_dir: PathBuf,
     join: Vec<SocketAddr>,
@@ -56,11 +56,11 @@ struct Placement {
     partition: Arc<Partition>,
 }
 
-impl Placement {
+impl NodeOverrides {
     async fn start<S: Send + Sync + 'static>(self, mut builder: Builder<S>) -> Node<S> {
         let Self { name, data_dir, join, bootstrap_expect, partition } = self;
-        builder.plan.partition = partition;
-        builder.plan.progress =
+        builder.spec.partition = partition;
+        builder.spec.progress =
             Arc::new(Progress { recording: Some(Default::default()), ..Progress::default() });
         let builder =
             builder.data_dir(data_dir).join(join).bootstrap_expect(bootstrap_expect).configure(|config| {
@@ -79,13 +79,13 @@ fn version<S: Send + Sync + 'static>(
     builder: impl Fn() -> Builder<S> + Send + Sync + 'static,
     replica: fn(&Node<S>) -> Option<Arc<dyn Replica>>,
 ) -> Version {
-    Arc::new(move |placement| {
+    Arc::new(move |overrides| {
         let builder = builder();
         Box::pin(async move {
-            let typed = placement.start(builder).await;
+            let typed = overrides.start(builder).await;
             let Node { server, proposer, encoder, term, .. } = typed.clone();
             let node = Node { server, proposer, state: Arc::new(RwLock::new(())), encoder, term };
-            Running { replica: replica(&typed), typed: Box::new(typed), node }
+            RunningNode { replica: replica(&typed), typed: Box::new(typed), node }
         })
     })
 }
@@ -114,7 +114,7 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
 
     async fn launch(&mut self, index: usize) {
         let name = format!("n{index}");
-        let placement = Placement {
+        let overrides = NodeOverrides {
             data_dir: self.directory.path().join(&name),
             name,
             join: self.all().map(|(_, running)| running.node.addresses().gossip).collect(),
@@ -122,11 +122,11 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
             partition: Arc::clone(&self.slots[index].partition),
         };
         self.apply_partition();
-        self.slots[index].running = Some((self.slots[index].version)(placement).await);
+        self.slots[index].running = Some((self.slots[index].version)(overrides).await);
         self.apply_partition();
     }
 
-    fn all(&self) -> impl Iterator<Item = (usize, &Running)> {
+    fn all(&self) -> impl Iterator<Item = (usize, &RunningNode)> {
         self.slots.iter().enumerate().filter_map(|(index, slot)| Some((index, slot.running.as_ref()?)))
     }
 
@@ -153,7 +153,7 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
 
     /// Waits until every running node is ready.
     pub async fn ready(&self) {
-        for (index, Running { node, .. }) in self.all() {
+        for (index, RunningNode { node, .. }) in self.all() {
             let ready = tokio::time::timeout(TIMEOUT, node.ready()).await;
             assert!(matches!(ready, Ok(Ok(()))), "n{index} is not ready: {ready:?}");
         }
@@ -163,7 +163,7 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
     pub async fn leader(&self) -> usize {
         let find = async {
             loop {
-                for (index, Running { node, .. }) in self.all() {
+                for (index, RunningNode { node, .. }) in self.all() {
                     if node.is_leader() && node.raft().verify_leader().await.is_ok() {
                         return index;
                     }
@@ -260,7 +260,7 @@ impl<S: Replicated> TestCluster<S> {
     /// It also replays each node's commands, up to 10,000, a second later and with other hash seeds. So it panics if
     /// `apply` reads the clock or depends on the order of a hash map, even where the replicas agree by chance.
     pub async fn assert_replicas_agree(&self) {
-        let replica = |index, running: &Running| {
+        let replica = |index, running: &RunningNode| {
             running.replica.clone().unwrap_or_else(|| Arc::new(self.node(index).clone()))
         };
         let replicas: Vec<_> = self.all().map(|(index, running)| (index, replica(index, running))).collect();
@@ -287,7 +287,7 @@ impl<S: Replicated> TestCluster<S> {
     async fn states(&self, replicas: &[(usize, Arc<dyn Replica>)]) -> Vec<Vec<u8>> {
         let indexes = async || {
             let mut indexes = Vec::new();
-            for (index, Running { node, .. }) in self.all() {
+            for (index, RunningNode { node, .. }) in self.all() {
                 indexes.push(
                     node.read_index()
                         .await

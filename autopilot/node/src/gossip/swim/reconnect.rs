@@ -68,10 +68,10 @@ impl Gossip {
     }
 
     fn log_ignored(&mut self, other: &Identity, reason: &str) {
-        if self.reused.len() >= REUSED_MAX {
-            self.reused.clear();
+        if self.logged_addresses.len() >= REUSED_MAX {
+            self.logged_addresses.clear();
         }
-        if self.reused.insert(other.address) {
+        if self.logged_addresses.insert(other.address) {
             tracing::warn!(name = %other.profile.name, gossip = %other.address, "ignored a server: {reason}");
         }
     }

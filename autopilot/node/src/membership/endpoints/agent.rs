@@ -163,8 +163,8 @@ pub(super) async fn readmit(
     {
         return Err(ApiError::Conflict(refusal.to_owned()));
     }
-    membership.control.keep_out(id.as_str(), 0).await?;
-    format::prepare_for(membership, &id).await;
+    membership.control.exclude_server(id.as_str(), 0).await?;
+    format::compact_log_for(membership, &id).await;
     autopilot.add_server(id, address.to_string()).await.map_err(|error| match error {
         AddServerError::Request(error) => error.into(),
         error @ AddServerError::PartlyDone { .. } => ApiError::OutcomeUnknown(error.to_string()),

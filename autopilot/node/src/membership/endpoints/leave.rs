@@ -38,7 +38,7 @@ pub(super) async fn remove_when_safe(
         let (reason, soon) = match autopilot.leave(id.clone()).await {
             Ok(LeaveResponse::Left) => {
                 // Its tombstone also excludes it, until that expires.
-                let _ = membership.keep_out(&id).await;
+                let _ = membership.exclude_server(&id).await;
                 tracing::info!(%id, "removed a leaving server");
                 return Ok(Reply::empty());
             }
@@ -68,7 +68,7 @@ pub(super) async fn remove_when_safe(
             // The server counts as available again, and may lead.
             let _ = autopilot.cancel_leave(id.clone()).await;
             if call.params.flag("urgent") {
-                remove_kept_by_min_quorum(&autopilot).await;
+                remove_dead_voters_despite_min_quorum(&autopilot).await;
             }
             return Ok(refusal_response(call, &autopilot, &id, &reason));
         }
@@ -78,7 +78,7 @@ pub(super) async fn remove_when_safe(
 
 /// Removes the dead voters that only `min_quorum` keeps, if three voters remain. The next stop would otherwise cost the
 /// quorum, which that setting exists to protect. They rejoin when they return.
-async fn remove_kept_by_min_quorum(autopilot: &Autopilot) {
+async fn remove_dead_voters_despite_min_quorum(autopilot: &Autopilot) {
     let (state, plan) = (autopilot.state(), autopilot.last_plan());
     let kept = plan.decisions.iter().filter(|decision| {
         decision.action == Action::Remove

@@ -124,7 +124,7 @@ ApiError::Unavailable(format!(
             server.id
         )));
     }
-    membership.keep_out(&server.id).await?;
+    membership.exclude_server(&server.id).await?;
     autopilot.remove_server(server.id.clone()).await.map_err(removal_error)?;
     tracing::info!(id = %server.id, address = %server.address, "removed a Raft peer on request");
     Ok(Reply::empty())

@@ -45,8 +45,8 @@ pub(crate) fn other_builds(membership: &Membership) -> Vec<(ServerId, MemberView
 }
 
 /// Call it after the members have changed.
-pub(super) fn update_uniformity(membership: &Membership) {
-    membership.statuses.is_uniform.store(other_builds(membership).is_empty(), Ordering::Release);
+pub(super) fn update_all_same_build(membership: &Membership) {
+    membership.statuses.all_same_build.store(other_builds(membership).is_empty(), Ordering::Release);
 }
 
 async fn refresh(membership: &Membership) {
@@ -56,7 +56,7 @@ async fn refresh(membership: &Membership) {
     });
     let statuses = join_all(requests).await.into_iter().collect();
     *membership.statuses.members.lock() = statuses;
-    update_uniformity(membership);
+    update_all_same_build(membership);
 }
 
 /// Runs while this server leads.
@@ -70,7 +70,7 @@ pub(super) async fn run(membership: &Membership) {
     let follow_gossip = async {
         let mut list = membership.members.watch();
         while list.changed().await.is_ok() {
-            update_uniformity(membership);
+            update_all_same_build(membership);
         }
     };
     tokio::join!(poll, follow_gossip);
@@ -79,9 +79,9 @@ pub(super) async fn run(membership: &Membership) {
 /// Forgets everything, because this server no longer leads.
 pub(super) fn clear(membership: &Membership) {
     let statuses = &membership.statuses;
-    statuses.is_uniform.store(false, Ordering::Release);
-    statuses.is_prepared.store(false, Ordering::Release);
+    statuses.all_same_build.store(false, Ordering::Release);
+    statuses.initial_state_proposed.store(false, Ordering::Release);
     statuses.members.lock().clear();
-    statuses.prepared_servers.lock().clear();
-    *statuses.format_obstacle.lock() = None;
+    statuses.compacted_for.lock().clear();
+    *statuses.pending_format_note.lock() = None;
 }
