@@ -1,4 +1,7 @@
 //! The identity of an application, which keeps its data, backups and cluster apart from those of others.
+//!
+//! The agent is the `autopilot` binary with its key-value store. A format is a version of the application's commands
+//! and rules.
 
 use std::collections::BTreeMap;
 use std::fs::File;

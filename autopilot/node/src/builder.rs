@@ -1,4 +1,7 @@
 //! Configures and starts a node.
+//!
+//! There are three kinds of state machine: typed (serde types), raw (bytes), and controlled (bytes, and it stores
+//! autopilot's replicated state itself). The agent is the `autopilot` binary with its key-value store.
 
 use std::any::Any;
 use std::fmt;

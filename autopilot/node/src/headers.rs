@@ -6,7 +6,7 @@ pub const TOKEN: &str = "x-consul-token";
 pub(crate) const CLUSTER: &str = "x-autopilot-cluster";
 /// Authenticates a server that has no certificate.
 pub(crate) const SERVER_TOKEN: &str = "x-autopilot-server-token";
-/// Marks a request that a server makes on its own behalf, not for a client.
+/// Marks an internal request: one that a server makes on its own behalf, not for a client.
 pub(crate) const INTERNAL: &str = "x-autopilot-own";
 /// How many servers have forwarded the request, which prevents loops.
 pub(crate) const HOPS: &str = "x-autopilot-hops";

@@ -2,6 +2,10 @@
 //!
 //! Both directions stream. An upload is unpacked into an unlinked file in the data directory, and reaches Raft only
 //! after it is verified.
+//!
+//! A `Place` says which server handles a route: the local one or the leader. `control` is the replicated autopilot
+//! configuration and membership records, which a snapshot holds beside the application's state. A format is a version
+//! of the application's commands and rules.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Cursor, Read, Seek};
@@ -75,7 +79,7 @@ async fn save(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError>
         |error: &dyn std::fmt::Display| ApiError::Unavailable(format!("cannot take a snapshot: {error}"));
     let last = archive::take_snapshot(raft).await?;
     let application = &backups.application;
-    // A typed state machine has decoded its snapshot before storing it.
+    // A state machine of serde types has already decoded its snapshot before storing it.
     if application.checks_snapshots && !application.is_typed() {
         let (_, mut state) = raft.open_snapshot(last).await.map_err(|error| snapshot_error(&error))?;
         let store = Arc::clone(&backups.membership.control.store);
@@ -95,7 +99,8 @@ async fn save(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError>
     Ok(with_source(with_freshness(raft, reply), consistency, read_by))
 }
 
-/// Replaces the application's state and the autopilot configuration. Members, overrides and tombstones stay.
+/// Replaces the application's state and the autopilot configuration. Members, operator overrides and the records
+/// of removed servers stay.
 async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let Backups { application, membership, disk, operator, restoring } = &*backups;
     let Some(body) = call.take_upload() else {

@@ -1,4 +1,6 @@
 //! The files of an archive, and the content of `meta.json`.
+//!
+//! The agent is the `autopilot` binary with its key-value store.
 
 use raft::Suffrage;
 use raft::core::SnapshotMeta;

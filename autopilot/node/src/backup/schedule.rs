@@ -99,7 +99,7 @@ impl Schedule {
             let Some(config) = self.config.lock().clone() else { continue };
             let Some(delay) = self.delay(config.interval) else { continue };
             self.record_backup(None).await;
-            // Without a quorum the state may be out of date. A quarantined server fails this too.
+            // Without a quorum the state may be out of date. A diverged server fails this too.
             if !self.status().is_due(unix_ms(), delay)
                 || self.membership.raft.linearizable_read().await.is_err()
             {

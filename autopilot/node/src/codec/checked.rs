@@ -51,7 +51,7 @@ impl<T: Serialize + DeserializeOwned> Encoder<T> {
         self.verify(Unverified::new(value)?, || round_trip_error(value))
     }
 
-    /// Decodes the value and marks its defaults. `explain` gives the error if it decodes to another value.
+    /// Decodes the value and flags its default fields. `explain` gives the error if it decodes to another value.
     pub(crate) fn verify(
         &self,
         value: Unverified,

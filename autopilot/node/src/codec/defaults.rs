@@ -1,6 +1,8 @@
-//! Marks the fields that have their default value, so that a version without such a field can ignore it.
+//! Flags the fields that have their default value, so that a version without such a field can ignore it.
 //!
 //! Serde does not expose defaults. The default of a field is what it decodes to when it is left out.
+//!
+//! A field is flagged by encoding its name with a longer length prefix than it needs.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -31,7 +33,7 @@ fn fields<'a>(bytes: &'a [u8], names: &Names, visit: impl FnMut(Field<'a>)) {
 }
 
 impl Defaults {
-    /// Marks each field that has its default value wherever it occurs in this encoded `T`.
+    /// Flags each field that has its default value wherever it occurs in this encoded `T`.
     pub(super) fn flag_as_default<T: Serialize + DeserializeOwned>(
         &self,
         bytes: Vec<u8>,

@@ -1,4 +1,6 @@
 //! Decodes what another version wrote, and fails if that would drop a value.
+//!
+//! The writer flags each field that has its default value; only those may be dropped.
 
 use std::any::type_name;
 use std::cmp::Reverse;
@@ -13,7 +15,7 @@ use super::{msgpack, plain};
 /// How many names are tested, at the cost of one decoding each. Only a decoder that rewrites map keys has more.
 const SUSPECTS_MAX: usize = 64;
 
-/// Decodes the first value. It may have fields that `T` lacks only if the writer marked them as defaults.
+/// Decodes the first value. It may have fields that `T` lacks only if the writer flagged them as defaults.
 pub(crate) fn decode_lossless<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     let value = plain::decode(bytes)?;
     let written = shape(bytes);

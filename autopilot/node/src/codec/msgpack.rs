@@ -1,4 +1,7 @@
 //! Finds and rewrites the fields in `MessagePack` bytes, without their type.
+//!
+//! A marker is the type byte that starts a value. A field is flagged as having its default value by encoding its name
+//! with the `Str16` marker, although a shorter one would do.
 
 use std::ops::Range;
 
@@ -8,7 +11,7 @@ use super::digest::{mix, mix_bytes};
 
 /// Deeper values are not examined. The decoder has the same limit.
 const DEPTH_MAX: usize = 1024;
-/// Names of this length or more cannot be marked, because they need the marker anyway.
+/// Names of this length or more cannot be flagged, because they need `Str16` anyway.
 const NAME_BYTES_MAX: usize = 256;
 
 /// An entry of a map with a text key. Structs and enum variants are such maps.
@@ -17,7 +20,7 @@ pub(super) struct Field<'a> {
     /// A hash of its name and those of the fields around it.
     pub(super) path: u64,
     pub(super) depth: usize,
-    /// Whether the writer marked it, or a field around it, as having its default value.
+    /// Whether the writer flagged it, or a field around it, as having its default value.
     pub(super) is_default: bool,
     /// The number of entries in its map.
     pub(super) siblings: u32,
@@ -30,7 +33,7 @@ pub(super) struct Field<'a> {
 pub(super) type Edit = (Range<usize>, Vec<u8>);
 
 impl Field<'_> {
-    /// Marks the field as having its default value: its name gets a 16-bit length, which it does not need.
+    /// Flags the field as having its default value: its name gets a 16-bit length, which it does not need.
     pub(super) fn flag_as_default(&self) -> Option<Edit> {
         let length = u8::try_from(self.name.len()).ok()?;
         Some((self.key_start..self.value.start - self.name.len(), vec![Marker::Str16.to_u8(), 0, length]))
@@ -90,7 +93,7 @@ enum Header {
     Scalar(u32),
 }
 
-/// Returns the head of the value at `offset`, and the position behind it.
+/// Returns the header of the value at `offset`, and the position behind it.
 fn header(bytes: &[u8], offset: usize) -> Option<(Header, usize)> {
     let sized = |width: usize, header: fn(u32) -> Header| {
         let length = bytes

@@ -1,4 +1,7 @@
 //! Reads and changes the control state of a running server.
+//!
+//! The control state is the replicated autopilot configuration, ledger and list of operator-removed servers. Extensions
+//! are the metadata bytes of a log entry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +15,8 @@ use super::encoding::Outcome;
 use super::state::ControlState;
 use super::store::ControlStore;
 
-/// The extensions of a log entry that is a control command, unless the state machine is a controlled one.
+/// The extensions of a log entry that is a control command, unless the state machine stores the control
+/// state itself.
 pub(crate) const CONTROL_MARKER: &[u8] = b"APc1";
 /// After this time the outcome of a proposal counts as unknown.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,7 +27,7 @@ pub(crate) struct Control {
     pub(crate) store: Arc<dyn ControlStore>,
     /// The extensions that the state machine expects of a control command.
     pub(crate) extensions: Bytes,
-    /// The promoter that applies while the cluster has no policy.
+    /// The voter selection that applies while the cluster has no configured policy.
     pub(crate) promoter: PromoterKind,
 }
 
@@ -64,7 +68,7 @@ impl Control {
         Ok(self.propose(&command).await? == Outcome::Applied)
     }
 
-    /// Keeps this generation of a server out of the cluster; 0 lets the server in again. Idempotent.
+    /// Excludes a server until it restarts, which raises its `generation`; 0 readmits it. Idempotent.
     pub(crate) async fn exclude_server(&self, id: &str, generation: u64) -> Result<(), ProposeError> {
         self.propose(&ControlCommand::KeepOut { id: id.to_owned(), life: generation }).await.map(drop)
     }

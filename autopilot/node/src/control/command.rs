@@ -1,7 +1,10 @@
 //! The commands that change the control state, and their encoding.
 //!
-//! A command is a format byte, a tag and its fields. Tags 1, 2, 3 and 8 belong to the agent. A server stops at a
-//! command that it cannot decode, so a release must read a new form before any release writes it.
+//! A command is a format byte, a tag and its fields. Tags 1, 2, 3 and 8 belong to the key-value store.
+//! A server stops at a command that it cannot decode, so a release must read a new form before any release writes it.
+//!
+//! The control state is the replicated autopilot configuration, ledger and list of operator-removed servers. The ledger
+//! is autopilot's state that survives a failover, such as health history and operator overrides.
 
 use std::time::Duration;
 
@@ -49,14 +52,14 @@ pub struct LedgerVersion {
     pub sequence: u64,
 }
 
-/// A leader's autopilot ledger, stored for the next leader.
+/// A stored ledger, which a leader replicates for the next leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeptLedger {
     /// The ledger as JSON.
     pub ledger: Bytes,
     /// When it was made, in milliseconds since 1970 by that leader's clock.
     pub unix_ms: u64,
-    /// Its position in the order of ledgers.
+    /// The version: its position in the order of ledgers.
     pub made: LedgerVersion,
 }
 
@@ -73,11 +76,11 @@ pub enum ControlCommand {
         /// The modify index that the configuration must have; 0 if there must be none.
         cas: Option<u64>,
     },
-    /// Records that an operator removed a running server, so that leaders do not add it again before it restarts.
+    /// Excludes a running server that an operator removed: leaders do not add it again before it restarts.
     KeepOut {
         /// The server.
         id: String,
-        /// Its gossip generation; 0 deletes the record.
+        /// Its generation, a number that each start of its process raises; 0 deletes the record.
         life: u64,
     },
     /// Stores a ledger, unless a later one is stored.

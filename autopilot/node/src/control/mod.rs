@@ -3,6 +3,8 @@
 //! It is replicated in the application's log, so cordons and tombstones survive a failover. A node wraps the application's
 //! state machine to hold it. Only a state machine that holds it itself, to keep its own snapshot format, needs this module:
 //! see [`Node::controlled_builder`](crate::Node::controlled_builder).
+//!
+//! The ledger is autopilot's state that survives a failover, such as health history and operator overrides.
 
 #[doc(hidden)]
 pub mod encoding;

@@ -1,4 +1,8 @@
 //! The control state, its transitions and its snapshot records.
+//!
+//! The control state is the replicated autopilot configuration, ledger and list of operator-removed servers. The ledger
+//! is autopilot's state that survives a failover, such as health history and operator overrides. A generation (the
+//! field `life`) is a number that each start of a server's process raises.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,9 +38,10 @@ pub struct ControlState {
     pub policy: Option<Arc<Policy>>,
     /// The ledger of the last leader.
     pub ledger: Option<KeptLedger>,
-    /// The servers that an operator removed, each with its generation at that time.
+    /// The excluded servers: those that an operator removed, each with its generation at that time.
     pub kept_out: Arc<BTreeMap<String, u64>>,
-    /// The format in force of a typed state machine. Once it is set, release 17c2dac can read neither log nor snapshots.
+    /// The version of the application's commands and rules that is in force. Once it is set, the earlier release
+    /// 17c2dac can read neither log nor snapshots.
     pub format: Option<u32>,
 }
 

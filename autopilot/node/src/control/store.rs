@@ -1,4 +1,6 @@
 //! How a node reads the control state from the state machine that holds it.
+//!
+//! The control state is the replicated autopilot configuration, ledger and list of operator-removed servers.
 
 use std::fmt;
 use std::io::{self, Read, Write};

@@ -1,5 +1,7 @@
 //! Schedules announcements to members known only indirectly. They may not know this server yet, and their responses
 //! list more members, so a new server converges in a few rounds regardless of cluster size or join target.
+//!
+//! A generation (the field `life`) is a number that each start of a server's process raises.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

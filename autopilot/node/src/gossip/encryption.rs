@@ -7,6 +7,8 @@
 //! There is no replay protection. Members keep the highest generation and version of each peer, so a replay cannot
 //! make one leave or fail. It can make one appear alive a few seconds longer, or reappear after it was pruned. Raft
 //! tracks contact with its members independently.
+//!
+//! A generation is a number that each start of a server's process raises.
 
 use std::borrow::Cow;
 use std::fmt;

@@ -48,7 +48,7 @@ pub struct Profile {
 pub struct Identity {
     /// The gossip address.
     pub address: SocketAddr,
-    /// The generation: increases at each start and is constant while the process runs.
+    /// The generation: increases at each start of the process and is constant while the process runs.
     pub life: u64,
     /// Increases within a generation on each change, and when the member learns that it was declared down. For one
     /// address, the higher generation wins, then the higher version.

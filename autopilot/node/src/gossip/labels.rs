@@ -1,6 +1,8 @@
 //! Carries a member's cluster name and data format in gossip.
 //!
 //! Like the cluster id, they are stored under reserved metadata keys, so that older versions can decode and forward them.
+//!
+//! A format is a version of the application's commands and rules.
 
 use super::identity::{IDENTITY_BYTES_MAX, Identity, Profile};
 

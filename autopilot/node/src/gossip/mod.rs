@@ -4,6 +4,9 @@
 //! a watch channel and takes requests from a bounded queue. Members are keyed by Raft server id; the latest
 //! generation (`life`) of an id wins. [foca] only tracks up and down, so a member's identity records whether it
 //! failed or left gracefully.
+//!
+//! A generation is a number that each start of a server's process raises. A profile is the set of attributes that a
+//! member advertises in gossip.
 
 mod address_book;
 mod announce;

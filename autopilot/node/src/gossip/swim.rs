@@ -1,5 +1,8 @@
 //! The gossip core: the SWIM state machine, its timers and the address book. It does no I/O and reads no clock; the
 //! driver supplies datagrams and the time, and sends the output.
+//!
+//! A generation (the field `life`) is a number that each start of a server's process raises. A profile is the set of
+//! attributes that a member advertises in gossip. An incarnation is SWIM's counter for refuting a suspicion.
 
 mod receive;
 mod reconnect;

@@ -1,3 +1,7 @@
+//! Gossip over real UDP sockets.
+//!
+//! A generation (the field `life`) is a number that each start of a server's process raises.
+
 use super::*;
 
 async fn start(name: &str, join: &[SocketAddr], dir: &Path) -> Members {

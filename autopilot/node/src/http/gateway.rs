@@ -1,4 +1,6 @@
 //! Authorizes each request and serves it where its endpoint says.
+//!
+//! A `Place` says which server handles a route: the local one or the leader.
 
 use std::sync::Arc;
 

@@ -1,5 +1,7 @@
 //! Records a failed canary in the shared configuration, so that the upgrade stays halted after the canary restarts or is
 //! removed, and under the next leader.
+//!
+//! The canary is the server that runs a new version first during an upgrade.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
 //! Supplies autopilot with the shared configuration and the known servers.
+//!
+//! It also stores the ledger: autopilot's state that survives a failover, such as health history and operator
+//! overrides. Witnesses are servers asked to confirm another's failure. A promoter is the policy that selects voters.
+//! Autopilot's `incarnation` is gossip's `life`: a number that each start of a server's process raises.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,8 @@
 //! What the operator API shows of this node.
+//!
+//! `Host` is the trait through which the operator API reads from the program that embeds it. Notes are the warnings in
+//! a health report, and `locked_out` lists the running servers that were refused membership. A promoter is the policy
+//! that selects voters.
 
 use std::sync::Arc;
 use std::time::Duration;

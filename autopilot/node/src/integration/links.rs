@@ -1,5 +1,7 @@
 //! Collects the round trips between the members. The leader's own view cannot tell a slow link of its own from a
 //! cluster whose servers are all far apart.
+//!
+//! A round is one iteration of autopilot's control loop.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,31 +21,31 @@ use crate::membership::Membership;
 use crate::peer_client::{Peer, PeerClient, cluster_of};
 
 const PATH: &str = "/v1/agent/autopilot/round-trips";
-/// The time between two surveys.
+/// The time between two polls.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The timeout of one request to a member, which may have to connect first.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The most members that a survey covers, voters first. Its cost grows with the square of their number.
+/// The most members that a poll covers, voters first. Its cost grows with the square of their number.
 const MEMBERS_MAX: usize = 12;
 
 /// One server's round trips; `None` for a member that did not respond.
 type Row = BTreeMap<ServerId, Option<Duration>>;
 
-/// Runs the surveys in the background, so that a member that does not respond delays no round.
+/// Runs the polls in the background, so that a member that does not respond delays no round.
 #[derive(Debug, Default)]
 pub(crate) struct LinkPoller(Mutex<PollState>);
 
 #[derive(Debug, Default)]
 struct PollState {
     term: Term,
-    /// At most one survey.
+    /// At most one poll.
     running: JoinSet<Links>,
     started: Option<Instant>,
     latest: Links,
 }
 
 impl LinkPoller {
-    /// Starts a survey if one is due, and returns the latest result of this term.
+    /// Starts a poll if one is due, and returns the latest result of this term.
     pub(crate) fn latest(&self, raft: &Raft, peers: &PeerClient, members: &Members) -> Links {
         let (term, mut state) = (raft.current_metrics().term, self.0.lock());
         if state.term != term {

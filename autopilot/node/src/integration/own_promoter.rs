@@ -1,4 +1,6 @@
 //! Applies the cluster's stored settings to the application's own promoter.
+//!
+//! A promoter is the policy that selects voters.
 
 use std::sync::Arc;
 

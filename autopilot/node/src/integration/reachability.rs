@@ -2,6 +2,9 @@
 //!
 //! The leader opens the Raft connections itself, so replication survives a firewall that drops inbound
 //! traffic. Followers, however, can no longer forward requests.
+//!
+//! `Witnesses` counts the voters that can (`alive`) and cannot (`dead`) connect. A finding is a condition that needs an
+//! operator, and a round is one iteration of autopilot's control loop.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,6 @@
 //! Asks other servers whether they can connect to a server.
+//!
+//! Those servers are the witnesses: they confirm or refute a failure that the leader observed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

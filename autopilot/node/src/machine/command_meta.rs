@@ -3,6 +3,9 @@
 //! ```text
 //! build:u32le unix_ms:u64le "APt1"
 //! ```
+//!
+//! Extensions are the metadata bytes of a log entry. A build is a checksum that identifies a server's executable.
+//! Release 17c2dac is an earlier release, named after its commit.
 
 use bytes::Bytes;
 

@@ -6,6 +6,10 @@
 //! checkpoint   the record "APc1": control
 //! control      its records, each behind its length:u32le
 //! ```
+//!
+//! The control state is the replicated autopilot configuration, ledger and list of operator-removed servers. Sessions
+//! deduplicate retried commands. Extensions are the metadata bytes of a log entry. A format is a version of the
+//! application's commands and rules.
 
 use std::io::{self, Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};

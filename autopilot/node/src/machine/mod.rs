@@ -1,4 +1,7 @@
 //! The three kinds of state machine that a node runs.
+//!
+//! They are typed (serde types), raw (bytes), and controlled (bytes, and it stores the control state, which is
+//! autopilot's replicated configuration and records, itself).
 
 pub(crate) mod command_meta;
 pub(crate) mod envelope;

@@ -6,6 +6,8 @@
 //! response     for each command: its response
 //! ```
 //! Each byte string follows its length:u32le.
+//!
+//! Extensions are the metadata bytes of a log entry. A session deduplicates retried commands.
 
 use bytes::Bytes;
 use raft::core::Entry;

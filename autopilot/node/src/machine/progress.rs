@@ -1,4 +1,7 @@
 //! What the rest of a server can see of its state machine without locking the state.
+//!
+//! A format is a version of the application's commands and rules. Release 17c2dac is an earlier release, named after
+//! its commit.
 
 use std::any::Any;
 use std::io;

@@ -1,4 +1,7 @@
 //! The trait of a typed state machine.
+//!
+//! Its commands, responses and state are serde types instead of bytes. A format is a version of the application's
+//! commands and rules.
 
 use std::fmt;
 use std::time::SystemTime;

@@ -7,6 +7,9 @@
 //! snapshot        the value, "APt1" unix_ms:u64le initialized:u8
 //! ```
 //! No `MessagePack` value starts with 0xc1. Release 17c2dac ignores what follows a value, and does not write it.
+//!
+//! Extensions are the metadata bytes of a log entry. A build is a checksum that identifies a server's executable.
+//! Release 17c2dac is an earlier release, named after its commit.
 
 use std::io::{self, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};

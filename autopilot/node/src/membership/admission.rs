@@ -2,6 +2,10 @@
 //!
 //! A server that autopilot removed as unreachable is added again once it is reachable, as a non-voter until it is
 //! stable. One that an operator removed stays out until it restarts.
+//!
+//! A generation (the field `life`) is a number that each start of a server's process raises. A tombstone is autopilot's
+//! record of who removed a server and why. Its `incarnation` is the removed generation. `kept_out` maps each
+//! operator-removed server to that generation, and `locked_out` reports the servers that were refused.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -6,6 +6,9 @@
 //! has written. An initiator that is permanently lost in between thus blocks the others until they restart.
 //!
 //! Two clusters would need two disjoint groups of the expected size. A size above half of all servers rules that out.
+//!
+//! A generation (the field `life`) is a number that each start of a server's process raises. A profile is the set of
+//! attributes that a member advertises in gossip.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,7 @@
 //! Detects another running server with this server's id, caused by a cloned data directory or a reused `node_id`. The
 //! older server keeps running.
+//!
+//! A generation (the field `life`) is a number that each start of a server's process raises.
 
 use std::net::SocketAddr;
 use std::time::Duration;

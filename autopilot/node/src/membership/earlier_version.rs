@@ -1,5 +1,7 @@
 //! Earlier versions stop at a policy in the log. So no policy can be set while a member may run one of them, and none
 //! of them can join once a policy was set.
+//!
+//! A policy is the replicated set of rules by which autopilot chooses voters.
 
 use raft::ServerId;
 

@@ -2,6 +2,9 @@
 //! supports it, and from then on no server without that support can join.
 //!
 //! For a typed state machine the leader puts the format into force with a log entry.
+//!
+//! A format is a version of the application's commands and rules. A typed state machine is one that implements
+//! `Replicated`, with serde types instead of bytes. A build is a checksum that identifies a server's executable.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -57,7 +60,8 @@ fn upgrade_hint(reports: &Reports, suffices: impl Fn(&Status) -> bool) -> Option
     Some(hints.collect::<Vec<_>>().join("; ")).filter(|hints| !hints.is_empty())
 }
 
-/// Returns what to do before this format can be used; `None` if every other member supports it.
+/// Returns why this format cannot be used yet, as a hint for the operator;
+/// `None` if every other member supports it.
 pub(crate) async fn incompatibility(membership: &Membership, format: u32) -> Option<String> {
     if format == 0 {
         return None;
@@ -122,7 +126,7 @@ pub(super) async fn compact_log_for(membership: &Membership, id: &ServerId) {
 }
 
 async fn snapshot_and_compact(membership: &Membership) {
-    // A failed snapshot is a finding, and must not keep a replacement out.
+    // A failed snapshot is reported elsewhere, and must not prevent a replacement from joining.
     let _ = membership.raft.snapshot().await;
     membership.raft.compact_log().await;
 }

@@ -1,4 +1,6 @@
 //! Reports that the cluster has fewer voters than when it was healthy, and how to restore them.
+//!
+//! A tombstone is autopilot's record of who removed a server and why. `Situation` builds autopilot's inputs for a test.
 
 use autopilot::health::NodeType;
 use autopilot::membership::Tombstone;

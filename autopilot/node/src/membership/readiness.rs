@@ -1,4 +1,6 @@
 //! `/livez` and `/readyz`. Both use local state only, and name no server, because they need no token.
+//!
+//! A quarantined server is one whose state has diverged: it votes, but neither leads nor serves requests.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Detects this server's removal from its cluster. Raft itself just stops contacting it.
+//!
+//! A generation (the field `life`) is a number that each start of a server's process raises. A tombstone is autopilot's
+//! record of who removed a server and why. Its `incarnation` is the removed generation.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! The membership requests that a server sends to the leader on its own behalf.
+//!
+//! The leader responds with `Stop`, its verdict on whether a stop is safe, or `Removed`, a tombstone (the record of who
+//! removed a server and why).
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! What the membership tasks of one server share.
+//!
+//! A finding is a condition to report to operators. A typed state machine is one that implements `Replicated`, with
+//! serde types instead of bytes.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -54,7 +57,7 @@ pub(crate) struct Membership {
 pub(crate) struct Findings {
     /// Who removed this server and why, if it knows of a removal.
     pub(crate) removed: Mutex<Option<String>>,
-    /// On the leader, the running servers that are not members.
+    /// On the leader, the running servers that were refused membership.
     pub(crate) locked_out: Mutex<Vec<LockedOut>>,
     /// On the leader, the note that the cluster has lost voters.
     pub(crate) missing_voters: Mutex<Option<String>>,

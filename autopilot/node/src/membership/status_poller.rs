@@ -1,4 +1,7 @@
-//! The leader of an application asks each member for its [`Status`], once per second.
+//! Polls each member for its [`Status`] once per second, while this server leads.
+//!
+//! A build is a checksum that identifies a server's executable. A generation (the field `life`) is a number that each
+//! start of a server's process raises.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

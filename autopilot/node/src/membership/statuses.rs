@@ -1,4 +1,8 @@
-//! What the leader of an application knows about the programs that the other members run.
+//! What the leader knows about the programs that the other members run.
+//!
+//! A format is a version of the application's commands and rules. A build is a checksum that identifies a server's
+//! executable. A generation is a number that each start of a server's process raises. Release 17c2dac is an earlier
+//! release, named after its commit.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
@@ -44,8 +48,8 @@ pub(crate) struct Statuses {
     pub(crate) all_same_build: AtomicBool,
     /// Whether this leader has tried to store the initial state.
     pub(crate) initial_state_proposed: AtomicBool,
-    /// The new servers for which this leader has replaced its log, each with its gossip generation.
+    /// The new servers for which this leader has compacted its log, each with its gossip generation.
     pub(crate) compacted_for: Mutex<BTreeMap<ServerId, u64>>,
-    /// What keeps this program's format out of force.
+    /// Why this program's format is not in force yet.
     pub(crate) pending_format_note: Mutex<Option<String>>,
 }

@@ -1,5 +1,7 @@
 //! Notices when a server cannot serve proposals although Raft runs. The server is then not ready, and if it leads, it
 //! transfers leadership to a voter that is.
+//!
+//! A quarantined server is one whose state has diverged: it votes, but neither leads nor serves requests.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -70,7 +72,7 @@ fn is_unreachable(membership: &Membership) -> bool {
 }
 
 async fn ping_leader(membership: &Membership) {
-    // Only the leader of an application reads the result.
+    // The `autopilot` binary's leader does not poll statuses, so it would not read the result.
     if membership.application.is_agent() {
         return;
     }
@@ -109,7 +111,7 @@ async fn step_down_when_stalled(membership: &Membership) {
             voters.sort_by_key(|voter| autopilot.last_overrides().is_blocked(&voter.id, autopilot.now()));
         }
         for voter in voters {
-            // Autopilot's own transfer would first wait for this server to apply a probe.
+            // Autopilot's own transfer would first wait for this server to apply a no-op entry.
             if responds(membership, &voter.id, "/readyz").await
                 && membership.raft.transfer_leadership(Some(voter.id.clone())).await.is_ok()
             {

@@ -1,4 +1,6 @@
 //! Finds, on the leader, the servers that are less secured than the others.
+//!
+//! A server's posture is the level at which each security feature is enabled.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! The handle of a running server.
+//!
+//! A typed state machine is one that implements `Replicated`, with serde types instead of bytes. A format is a version
+//! of the application's commands and rules.
 
 use std::any::Any;
 use std::fmt;

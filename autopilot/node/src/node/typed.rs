@@ -1,4 +1,7 @@
 //! Proposals and reads of a typed state.
+//!
+//! A typed state machine is one that implements `Replicated`, with serde types instead of bytes. A format is a version
+//! of the application's commands and rules.
 
 use std::sync::atomic::Ordering;
 

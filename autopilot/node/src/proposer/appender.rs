@@ -1,4 +1,8 @@
 //! The leader's side of a proposal: it appends a command once every running member can decode it.
+//!
+//! A build is a checksum that identifies a server's executable. A typed state machine is one that implements
+//! `Replicated`, with serde types instead of bytes. To pack commands is to put several into one log entry. Extensions
+//! are the metadata bytes of a log entry.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -168,8 +172,8 @@ pub(super) const fn check_size(command: &[u8]) -> Result<(), ApiError> {
 
 /// Has the members that run another build decode a batch, and returns their refusals.
 ///
-/// A member that does not respond is left out until the next survey, or its failure would stop all writes. If it cannot
-/// decode a command later, it stops with its data intact.
+/// A member that does not respond is left out until the next status poll, or its failure would stop all writes. If it
+/// cannot decode a command later, it stops with its data intact.
 async fn check_on_members(membership: Arc<Membership>, body: Bytes, length: usize) -> Vec<Outcome> {
     let checks = status_poller::other_builds(&membership).into_iter().map(async |(id, member)| {
         let peer = membership.leader.http_of(&member)?;

@@ -5,6 +5,8 @@
 //! response   for each entry: status:u8, then the response or the error's text
 //! ```
 //! Each byte string follows its length:u32le.
+//!
+//! Extensions are the metadata bytes of a log entry. Release 17c2dac is an earlier release, named after its commit.
 
 use std::sync::Arc;
 

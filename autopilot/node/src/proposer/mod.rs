@@ -2,6 +2,9 @@
 //!
 //! Each command goes through a [`Session`], so it can be sent again after a failover. A session carries one command at a
 //! time, and the server keeps a bounded pool of them.
+//!
+//! A typed state machine is one that implements `Replicated`, with serde types instead of bytes. A build is a checksum
+//! that identifies a server's executable.
 
 mod appender;
 mod batch;

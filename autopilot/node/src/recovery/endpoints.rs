@@ -1,4 +1,7 @@
 //! `/v1/operator/raft/recover`, and the steps that it has each survivor take.
+//!
+//! A survivor is a server that still responds after the quorum was lost. The source is the survivor with the most
+//! complete log; it bootstraps the new cluster, and the others copy its snapshot.
 
 use std::sync::Arc;
 use std::time::Duration;

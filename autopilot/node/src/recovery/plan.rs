@@ -1,4 +1,8 @@
 //! Decides from the survivors' reports whether and how to recover. It reads no clock and does no I/O.
+//!
+//! A survivor is a server that still responds, and the source is the one with the most complete log. An incarnation is
+//! a random number that identifies a server's disk. A quarantined server is one whose state has diverged: it votes, but
+//! neither leads nor serves requests.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,4 +1,7 @@
 //! Asks the surviving servers what they hold.
+//!
+//! An incarnation is a random number that identifies a server's disk. A quarantined server is one whose state has
+//! diverged: it votes, but neither leads nor serves requests.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,3 +1,8 @@
+//! Plans for recovery from quorum loss.
+//!
+//! The source is the surviving server with the most complete log, and the joining servers copy its state. An
+//! incarnation is a random number that identifies a server's disk.
+
 use std::collections::BTreeMap;
 
 use raft::recovery::RECOVERY_TERMS;

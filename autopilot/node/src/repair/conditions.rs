@@ -1,4 +1,7 @@
 //! Collects each member's quarantine and backup status, and turns them into findings and metrics.
+//!
+//! A quarantined server is one whose state has diverged: it votes, but neither leads nor serves requests. A member's
+//! condition is that pair of statuses, and a finding (or note) is a warning in the health report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,6 @@
 //! Reports each repair to the leader, which adds it to the audit log.
+//!
+//! A quarantined server is one whose state has diverged: it votes, but neither leads nor serves requests.
 
 use std::sync::Arc;
 use std::time::Duration;

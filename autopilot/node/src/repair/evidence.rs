@@ -1,4 +1,6 @@
 //! Keeps the data that a repair replaces, as `NAME.damaged-TIME` or `NAME.replaced-TIME` in the data directory.
+//!
+//! These files are the evidence from which an operator can find the cause.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,6 +1,9 @@
 //! Quarantines this server when the leader finds that its state has diverged, and replaces that state.
 //!
 //! The server keeps its log and its vote throughout, so the cluster's quorum is unaffected.
+//!
+//! While quarantined, it neither leads nor serves requests. A rebuild replaces its state with a snapshot from the
+//! majority. A build is a checksum that identifies a server's executable.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,6 @@
 //! Slowly rereads this server's files, and writes damaged ones again from memory.
+//!
+//! The damaged files are kept for diagnosis, as `evidence`.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,4 +1,9 @@
 //! The leader compares the members' states, and instructs those that differ from a majority to rebuild.
+//!
+//! It compares digests (hashes of the state at one log index). To rebuild is to replace the state with a snapshot from
+//! the majority; until then the server is quarantined: it votes, but neither leads nor serves requests. A build is a
+//! checksum that identifies a server's executable. A generation (the field `life`) is a number that each start of a
+//! server's process raises.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -64,7 +64,7 @@ pub enum MakeError {
     /// An output file exists. Nothing was written.
     #[error("{} already exists and is not overwritten; move it away, or omit this server", .0.display())]
     Exists(PathBuf),
-    /// The CA certificate or its key is missing.
+    /// An incomplete CA: its certificate or its key is missing.
     #[error(
         "{} exists but {} is missing; a CA needs both: restore the missing file, or choose another --dir",
         .there.display(), .missing.display()

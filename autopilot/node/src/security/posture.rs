@@ -1,4 +1,6 @@
 //! Tracks which security features are enabled, for comparison across reloads, restarts and servers.
+//!
+//! That set of levels is the server's security posture.
 
 use std::collections::BTreeMap;
 use std::path::Path;

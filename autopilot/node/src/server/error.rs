@@ -90,7 +90,7 @@ pub enum StartError {
         path: PathBuf,
         /// What is damaged.
         damage: String,
-        /// Why it was not repaired.
+        /// The reason why it was not repaired.
         obstacle: String,
     },
     /// `peers.json` would drop entries that a running server holds. The file is kept.

@@ -1,4 +1,6 @@
 //! Reloads settings while the server runs. A reload applies all of them or none, and never weakens security.
+//!
+//! A `Posture` is the level at which each security feature is enabled.
 
 use std::fmt::{Debug, Display};
 use std::sync::Arc;

@@ -1,4 +1,8 @@
 //! Opens the storage and the ports, then starts Raft, gossip and autopilot.
+//!
+//! The control state is the replicated autopilot configuration, ledger and list of operator-removed servers. A typed
+//! state machine is one that implements `Replicated`, with serde types instead of bytes. The generation is a number
+//! that each start of the process raises.
 
 use std::io;
 use std::net::SocketAddr;
@@ -308,7 +312,7 @@ async fn start_gossip(
         http: Some(addresses.http),
         meta: config.meta.clone(),
     };
-    // The leader of a typed application surveys the formats itself.
+    // The leader of a typed state machine polls the supported formats itself.
     let format = if application.is_typed() { 0 } else { application.format };
     labels::add(&mut profile, extra.cluster_name.as_deref(), format);
     let [generation_file, peers_path] =

@@ -1,4 +1,7 @@
 //! An application's own promoter: run-time settings, memory and the audit log across failovers.
+//!
+//! A promoter is the policy that selects voters. Its memory is stored in the ledger, which is autopilot's state that
+//! survives a failover. A round is one iteration of the control loop.
 
 use autopilot_node::autopilot::promoter::{Configurable, PromoterMemory};
 use autopilot_node::autopilot::{Changes, Promoter, PromoterInput};

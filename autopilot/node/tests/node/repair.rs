@@ -1,4 +1,7 @@
 //! Verification and rebuilds of a typed state, and the library's side of the repair at start.
+//!
+//! A quarantined server is one whose state has diverged: it votes, but neither leads nor serves requests. A rebuild
+//! replaces its state with the majority's. An incarnation is a random number that identifies a server's disk.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,6 @@
 //! New versions of an application: changed rules, changed fields, formats and rollbacks.
+//!
+//! A format is a version of the application's commands and rules. It comes into force once every member supports it.
 
 use autopilot_node::testing::TestCluster;
 use autopilot_node::{Builder, Context, Error, Node, Replicated};

@@ -1,4 +1,6 @@
 //! Measures membership convergence with many servers on a simulated network and clock.
+//!
+//! A generation is a number that each start of a server's process raises.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,6 @@
 //! Filters incoming datagrams. A server of another cluster gets a refusal and cannot change the membership.
+//!
+//! A generation (the field `life`) is a number that each start of a server's process raises.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;

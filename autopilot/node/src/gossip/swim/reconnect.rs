@@ -2,6 +2,8 @@
 //!
 //! Members keep probing the address of a dead one. A server that receives such a probe from an unknown sender does not
 //! act on it, and replies with only its identity. The sender contacts it again only if it is the expected server.
+//!
+//! A generation (the field `life`) is a number that each start of a server's process raises.
 
 use std::net::SocketAddr;
 
@@ -13,7 +15,8 @@ use super::Gossip;
 
 /// The recipient's version in a reconnection attempt. A join has version 0, and both have generation 0.
 const RECONNECT: u32 = 1;
-/// The reply that carries only an identity. The message has no other use, and older versions take it for a sign of life.
+/// The reply that carries only an identity. The message has no other use, and older versions take it as
+/// proof that its sender is alive.
 const IDENTIFY: Message<Identity> = Message::Broadcast;
 /// Limit on the addresses that are tracked to log each only once.
 const REUSED_MAX: usize = 64;

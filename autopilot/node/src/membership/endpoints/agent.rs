@@ -1,4 +1,7 @@
 //! `/v1/agent`: this server and its gossip members.
+//!
+//! A profile is the set of attributes that a member advertises in gossip. A tombstone is autopilot's record of who
+//! removed a server and why.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

@@ -1,4 +1,7 @@
 //! The leader's side of a graceful leave: removes a server once that is safe.
+//!
+//! A tombstone is autopilot's record of who removed a server and why. `locked_out` lists the running servers that were
+//! refused membership.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

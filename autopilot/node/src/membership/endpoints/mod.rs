@@ -1,4 +1,6 @@
 //! The HTTP endpoints for members and the Raft configuration.
+//!
+//! A `Place` says which server handles a route: the local one or the leader.
 
 pub(crate) mod agent;
 mod leave;

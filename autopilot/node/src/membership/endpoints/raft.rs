@@ -1,4 +1,6 @@
 //! `/v1/operator/raft`: the Raft configuration and manual changes to it.
+//!
+//! A tombstone is autopilot's record of who removed a server and why.
 
 use std::sync::Arc;
 use std::time::Duration;
