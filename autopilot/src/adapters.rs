@@ -194,12 +194,12 @@ fn view(id: &ServerId, metrics: &Metrics, now: Time) -> ClusterView {
         })
         .collect();
     if is_leader {
-        let own = ServerStats {
+        let leader_stats = ServerStats {
             last_contact: Some(Duration::ZERO),
             last_term: metrics.last.term,
             last_index: metrics.durable_index,
         };
-        stats.insert(id.clone(), own);
+        stats.insert(id.clone(), leader_stats);
     }
     ClusterView {
         id: id.clone(),

@@ -2,6 +2,10 @@
 //!
 //! Every call has a timeout and runs isolated from the autopilot task. An implementation that hangs or panics
 //! is reported and delays autopilot, but never stops it. A call may be cancelled at any await point.
+//!
+//! A round is one iteration of the control loop, and a run lasts from a start of autopilot until it stops. The ledger
+//! is autopilot's state that survives a failover. A probe writes a no-op entry to find out which servers can persist
+//! it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -183,7 +187,7 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
     async fn config(&self) -> Option<Config>;
 
     /// Returns the policy for the next round, for an application that changes policy at runtime. It applies to
-    /// the whole round and to proposals based on the same observation. Default: `None`, which selects the
+    /// the whole round and to dry-run plans based on the same observation. Default: `None`, which selects the
     /// builder's promoter.
     ///
     /// If the call fails, the previous policy stays in use. No server is promoted or demoted until it has
@@ -222,8 +226,8 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
     /// Returns whether other servers can reach these servers, which the leader considers dead. Called only if
     /// [`HealthPolicy::witnesses`](crate::config::HealthPolicy::witnesses) is not 0. The default returns no witnesses,
     /// so no dead server is removed under that setting.
-    async fn witnesses(&self, silent: &[ServerId]) -> BTreeMap<ServerId, Witnesses> {
-        let _ = silent;
+    async fn witnesses(&self, suspects: &[ServerId]) -> BTreeMap<ServerId, Witnesses> {
+        let _ = suspects;
         BTreeMap::new()
     }
 
@@ -409,8 +413,8 @@ impl<T: ApplicationIntegration + ?Sized> ApplicationIntegration for Arc<T> {
         (**self).notify_events(events).await;
     }
 
-    async fn witnesses(&self, silent: &[ServerId]) -> BTreeMap<ServerId, Witnesses> {
-        (**self).witnesses(silent).await
+    async fn witnesses(&self, suspects: &[ServerId]) -> BTreeMap<ServerId, Witnesses> {
+        (**self).witnesses(suspects).await
     }
 
     async fn leader_reachability(&self) -> Option<Witnesses> {

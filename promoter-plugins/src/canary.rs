@@ -1,20 +1,22 @@
-//! The canary of a blue/green upgrade: the first server of the new version, which votes on trial.
+//! The canary of a blue/green upgrade: the first server of the new version, which votes during a soak period.
+//!
+//! In a takeover, the servers of the new version are promoted and the old ones demoted.
 
 use autopilot::{HealthReason, NodeStatus, ServerState};
 
-use crate::selection::{Candidates, Generation};
+use crate::selection::{Candidates, VersionClass};
 use crate::upgrade::Versions;
-use crate::view::{View, is_barred};
+use crate::view::{View, is_vetoed};
 
-/// The state of the trial.
+/// The state of the canary.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Canary<'a> {
-    /// No trial is needed.
+    /// No canary is needed.
     Off,
     /// No server of the new version votes yet.
-    Awaited,
+    Pending,
     /// It votes, and has not been healthy for long enough.
-    OnTrial(&'a ServerState),
+    Soaking(&'a ServerState),
     /// It is unhealthy without evidence of a failure, as just after an election.
     Suspect(&'a ServerState),
     /// It failed. `None` once the settings record that.
@@ -44,30 +46,30 @@ impl<'a> Canary<'a> {
         let healthy = voters().find(|voter| voter.health.healthy);
         // The new version holds the majority already. Only the clock restarted, with a new leader.
         if let Some(canary) = healthy.filter(|_| new.len() > old.len()) {
-            return Self::OnTrial(canary);
+            return Self::Soaking(canary);
         }
         // A failed canary loses its vote at once, so non-voters count while no healthy canary votes.
         let mut unhealthy = view.state.servers.values().filter(|server| {
             let left = server.known && server.node_status == NodeStatus::Left;
-            let counts = server.is_voter() || (healthy.is_none() && !left && !is_barred(server));
-            !server.health.healthy && counts && versions.generation(server) == Generation::New
+            let counts = server.is_voter() || (healthy.is_none() && !left && !is_vetoed(server));
+            !server.health.healthy && counts && versions.version_class(server) == VersionClass::New
         });
         if let Some(failed) = unhealthy.clone().find(|server| has_failed(server, view)) {
             return Self::Failed(Some(failed));
         }
-        healthy.map(Self::OnTrial).or_else(|| unhealthy.next().map(Self::Suspect)).unwrap_or(Self::Awaited)
+        healthy.map(Self::Soaking).or_else(|| unhealthy.next().map(Self::Suspect)).unwrap_or(Self::Pending)
     }
 
     /// What the takeover waits for, if it waits for the canary.
-    pub(crate) fn obstacle(self, versions: &Versions<'_>, to: &str) -> Option<String> {
+    pub(crate) fn blocking_reason(self, versions: &Versions<'_>, to: &str) -> Option<String> {
         let soak = versions.upgrade.canary.unwrap_or_default();
         match self {
             Self::Off | Self::Passed => None,
-            Self::Awaited => Some(String::from("a canary on the new version must be promoted first")),
-            Self::OnTrial(canary) | Self::Suspect(canary) => {
+            Self::Pending => Some(String::from("a canary on the new version must be promoted first")),
+            Self::Soaking(canary) | Self::Suspect(canary) => {
                 Some(format!("{} must be healthy for {soak:?} first", canary.id))
             }
-            Self::Failed(None) => Some(halted(to)),
+            Self::Failed(None) => Some(halted_message(to)),
             Self::Failed(Some(canary)) => Some(format!(
                 "the upgrade to {to} is halted because its canary {} failed; repair or remove that server, or roll back",
                 canary.id
@@ -76,8 +78,8 @@ impl<'a> Canary<'a> {
     }
 }
 
-/// The cause and the remedy of a recorded halt.
-pub(crate) fn halted(version: &str) -> String {
+/// The cause and the suggested fix of a recorded halt.
+pub(crate) fn halted_message(version: &str) -> String {
     format!(
         "the upgrade to {version} is halted because its canary failed; deploy a fixed version, roll back, or resume the upgrade"
     )

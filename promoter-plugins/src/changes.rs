@@ -1,4 +1,6 @@
 //! Turns the difference between the current and the desired voters into proposed changes, each with a reason.
+//!
+//! The goal is the desired set of voters. A surplus voter is not in it.
 
 use std::time::Duration;
 
@@ -7,7 +9,7 @@ use autopilot::{Changes, NodeStatus, PromoterInput, ServerState};
 
 use crate::goal::{Goal, is_replica, never_votes};
 use crate::rolling::{RollingStep, rolling_step};
-use crate::selection::{Candidate, Generation, Size};
+use crate::selection::{Candidate, Size, VersionClass};
 use crate::view::View;
 use crate::{LeaderPreference, Policies};
 
@@ -69,7 +71,7 @@ fn propose_transfer(changes: &mut Changes, reasons: &Reasons<'_>, rolling_step: 
     };
     let rank = |server: &ServerState| preference.rank(server);
     // Leadership never returns to an older version: the upgrade would move it again, in an endless loop.
-    let is_new = |candidate: &&Candidate<'_>| candidate.generation == Generation::New;
+    let is_new = |candidate: &&Candidate<'_>| candidate.version_class == VersionClass::New;
     let upgraded =
         goal.migration.is_some() && goal.chosen().filter(is_new).any(|new| new.server.id == leader.id);
     let successors = goal.chosen().filter(|candidate| !upgraded || is_new(candidate));
@@ -134,7 +136,7 @@ impl Reasons<'_> {
     fn promotion(&self, candidate: &Candidate<'_>) -> String {
         let server = candidate.server;
         if let Some(migration) =
-            self.goal.migration.as_ref().filter(|_| candidate.generation == Generation::New)
+            self.goal.migration.as_ref().filter(|_| candidate.version_class == VersionClass::New)
         {
             return match migration.ready {
                 Ok(()) => format!("upgrading to version {}", migration.to),

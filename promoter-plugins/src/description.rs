@@ -8,9 +8,9 @@ use autopilot::promoter::Description;
 use autopilot::{ServerId, ServerState, State};
 
 use crate::goal::is_replica;
-use crate::selection::Generation;
+use crate::selection::VersionClass;
 use crate::upgrade::Versions;
-use crate::view::is_barred;
+use crate::view::is_vetoed;
 use crate::{Policies, UpgradeMode};
 
 /// A summary of the voters, computed once and used to describe every server.
@@ -75,18 +75,18 @@ impl<'a> Describer<'a> {
 
     /// Why an eligible server is a non-voter.
     fn no_vote(&self, server: &ServerState, zone: Option<&str>) -> Option<&str> {
-        if server.is_voter() || is_barred(server) {
+        if server.is_voter() || is_vetoed(server) {
             return None;
         }
         if let (Some(versions), Some(first)) = (&self.versions, self.first) {
-            match (versions.generation(server), versions.generation(first)) {
-                (Generation::New, Generation::Old) => {
+            match (versions.version_class(server), versions.version_class(first)) {
+                (VersionClass::New, VersionClass::Old) => {
                     return Some("waiting for the upgrade to promote the new version");
                 }
-                (Generation::Old, _) if versions.compare(server, first).is_some_and(Ordering::is_lt) => {
+                (VersionClass::Old, _) if versions.compare(server, first).is_some_and(Ordering::is_lt) => {
                     return Some("superseded by voters on a newer version");
                 }
-                (Generation::Old, Generation::New) => {
+                (VersionClass::Old, VersionClass::New) => {
                     return Some("not running the target version of the upgrade");
                 }
                 _ => {}

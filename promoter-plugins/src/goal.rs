@@ -1,4 +1,7 @@
 //! Computes the desired set of voters.
+//!
+//! A standby is a healthy non-voter that is eligible for promotion. A server with `doubts` is suspect: it failed its
+//! latest health check, but is not unhealthy yet.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -6,10 +9,10 @@ use std::collections::BTreeSet;
 use autopilot::{ServerId, ServerState};
 
 use crate::migration::{Migration, migrate};
-use crate::selection::{Candidate, Candidates, DomainIds, Generation, Rule, Size, VOTERS_MIN};
+use crate::selection::{Candidate, Candidates, DomainIds, Rule, Size, VOTERS_MIN, VersionClass};
 use crate::standbys::Standbys;
 use crate::upgrade::{UpgradeMode, Versions};
-use crate::view::{View, is_barred};
+use crate::view::{View, is_vetoed};
 use crate::zones::tag;
 use crate::{Policies, ReadReplicas};
 
@@ -67,7 +70,7 @@ impl<'a> Goal<'a> {
 
 /// Whether these policies, or a promoter that wraps them, keep this server from ever voting.
 pub(crate) fn never_votes(policies: &Policies, server: &ServerState) -> bool {
-    is_barred(server) || is_replica(policies, server)
+    is_vetoed(server) || is_replica(policies, server)
 }
 
 /// Whether the server is a read replica, and that policy is on.
@@ -98,7 +101,7 @@ fn collect_candidates<'a>(
 
     let surplus = view.state.stable_size.is_some_and(|size| view.state.voters.len() > size);
     let mut candidates = Candidates { eligible: Vec::new(), failed: Vec::new(), rules, size, surplus };
-    let serving = versions.and_then(|versions| in_service(view, versions));
+    let current_voter = versions.and_then(|versions| current_version_voter(view, versions));
     // A repair does not wait for a suspect standby while another one is ready.
     let urgent = view.state.healthy_voters_count() < view.state.voters.len()
         && servers
@@ -113,12 +116,14 @@ fn collect_candidates<'a>(
             parent = Some(domain_ids.of(parent, level + 1, tag(server, key)));
             domains.extend(parent);
         }
-        let generation = versions.map_or(Generation::Old, |versions| versions.generation(server));
+        let version_class = versions.map_or(VersionClass::Old, |versions| versions.version_class(server));
         let replaced = |versions: &Versions<'_>| {
-            serving.and_then(|serving| versions.compare(server, serving)) != Some(Ordering::Equal)
+            current_voter.and_then(|current_voter| versions.compare(server, current_voter))
+                != Some(Ordering::Equal)
         };
-        let retired = !server.is_voter() && generation != Generation::New && versions.is_some_and(replaced);
-        Candidate { server, generation, retired, domains }
+        let retired =
+            !server.is_voter() && version_class != VersionClass::New && versions.is_some_and(replaced);
+        Candidate { server, version_class, retired, domains }
     };
     let mut standbys = Standbys::default();
     for server in servers {
@@ -144,9 +149,9 @@ fn collect_candidates<'a>(
 }
 
 /// A voter of the version that an upgrade starts from: the highest one that votes, apart from the target.
-fn in_service<'a>(view: &View<'a>, versions: &Versions<'_>) -> Option<&'a ServerState> {
+fn current_version_voter<'a>(view: &View<'a>, versions: &Versions<'_>) -> Option<&'a ServerState> {
     let voters = view.state.voters.iter().rev().filter_map(|id| view.state.server(id));
-    let old = voters.filter(|voter| versions.generation(voter) == Generation::Old);
+    let old = voters.filter(|voter| versions.version_class(voter) == VersionClass::Old);
     old.max_by(|a, b| versions.compare(a, b).unwrap_or(Ordering::Equal))
 }
 

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use autopilot::State;
 
 use crate::Policies;
-use crate::canary::{Canary, halted};
+use crate::canary::{Canary, halted_message};
 use crate::goal::{Goal, never_votes};
 use crate::rolling::{RollingStep, rolling_step};
-use crate::selection::Generation;
+use crate::selection::VersionClass;
 use crate::upgrade::{UpgradeInfo, UpgradeMode, UpgradeStatus, VersionServers, Versions};
 use crate::view::View;
 
@@ -24,9 +24,9 @@ impl Policies {
 pub(crate) fn info(policies: &Policies, state: &State, versions: &Versions<'_>) -> UpgradeInfo {
     let (mut target, mut other) = (VersionServers::default(), VersionServers::default());
     for server in state.servers.values() {
-        let group = match versions.generation(server) {
-            Generation::New => &mut target,
-            Generation::Old | Generation::Unknown => &mut other,
+        let group = match versions.version_class(server) {
+            VersionClass::New => &mut target,
+            VersionClass::Old | VersionClass::Unknown => &mut other,
         };
         let list = match server.is_voter() {
             true => &mut group.voters,
@@ -53,8 +53,8 @@ pub(crate) fn info(policies: &Policies, state: &State, versions: &Versions<'_>) 
         UpgradeMode::Rolling => rolling(policies, state, versions, &mut info),
         UpgradeMode::BlueGreen => blue_green(policies, state, versions, &mut info),
     }
-    if let Some(version) = versions.halted_and_gone().filter(|_| info.other.voters.is_empty()) {
-        (info.status, info.needs) = (UpgradeStatus::Halted, Some(halted(version)));
+    if let Some(version) = versions.halted_without_servers().filter(|_| info.other.voters.is_empty()) {
+        (info.status, info.needs) = (UpgradeStatus::Halted, Some(halted_message(version)));
     }
     info
 }

@@ -2,12 +2,16 @@
 //!
 //! They do so once they could carry as many votes as the old ones, in as many zones and other domains. Until
 //! then the cluster keeps its number of voters: any eligible server fills a vacancy, whatever its version.
+//!
+//! In a takeover, the servers of the new version are promoted and the old ones demoted. The canary is the first new
+//! server, which votes for a soak period before the others. A retired server is a non-voter of a version that has
+//! already been replaced.
 
 use std::collections::BTreeMap;
 
 use crate::Policies;
 use crate::canary::Canary;
-use crate::selection::{Candidate, Candidates, Generation, Size};
+use crate::selection::{Candidate, Candidates, Size, VersionClass};
 use crate::size::voters_wanted;
 use crate::upgrade::Versions;
 use crate::view::View;
@@ -42,8 +46,8 @@ pub(crate) fn migrate<'a>(
     let predecessors = candidates.choose(needed, |candidate| !candidate.is_new());
     let successors = candidates.choose_successors(needed, &predecessors);
     let canary = Canary::new(versions, candidates, view, is_rollback);
-    let ready = match canary.obstacle(versions, to).or_else(|| unknown_version(candidates)) {
-        Some(obstacle) => Err(obstacle),
+    let ready = match canary.blocking_reason(versions, to).or_else(|| unknown_version(candidates)) {
+        Some(blocking_reason) => Err(blocking_reason),
         None => check_successors(policies, to, candidates, needed, [&predecessors, &successors]),
     };
     let (chosen, target_count) = match ready {
@@ -97,7 +101,7 @@ fn interim_voters(
 }
 
 fn unknown_version(candidates: &Candidates<'_>) -> Option<String> {
-    let unknown = candidates.voters().find(|candidate| candidate.generation == Generation::Unknown)?;
+    let unknown = candidates.voters().find(|candidate| candidate.version_class == VersionClass::Unknown)?;
     Some(format!("the version of {} must be known", unknown.server.id))
 }
 

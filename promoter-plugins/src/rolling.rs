@@ -4,7 +4,7 @@ use autopilot::{ServerId, ServerState, State};
 
 use crate::Policies;
 use crate::goal::never_votes;
-use crate::selection::Generation;
+use crate::selection::VersionClass;
 use crate::upgrade::{UpgradeMode, Versions};
 
 /// What comes next in a rolling upgrade.
@@ -32,7 +32,7 @@ fn next(policies: &Policies, versions: &Versions<'_>, state: &State) -> RollingS
     if let Some(unhealthy) = state.servers.values().find(|server| !server.health.healthy) {
         return RollingStep::Wait(format!("{} must be healthy first", unhealthy.id));
     }
-    let old = |server: &&ServerState| versions.generation(server) == Generation::Old;
+    let old = |server: &&ServerState| versions.version_class(server) == VersionClass::Old;
     let others = state.servers.values().filter(old).filter(|server| !server.is_leader());
     // Non-voters go first: they do not affect quorum, and show whether the new version starts at all.
     let Some(next) = others.min_by_key(|server| (server.is_voter(), !never_votes(policies, server))) else {

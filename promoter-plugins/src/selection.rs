@@ -3,6 +3,8 @@
 //! A healthy voter keeps its vote, unless there are too many or the vote is better placed elsewhere.
 //! Vacancies go to the least crowded domain, there to the server that has been healthy for longest, then to
 //! the lowest id.
+//!
+//! A domain is a zone, rack or other group of servers that may fail together.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,8 +23,8 @@ pub(crate) enum Rule {
 
 /// A server's version relative to the upgrade target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Generation {
-    /// Another version than the highest, or none is higher than another.
+pub(crate) enum VersionClass {
+    /// A version other than the highest, or none is higher than another.
     #[default]
     Old,
     New,
@@ -33,7 +35,7 @@ pub(crate) enum Generation {
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate<'a> {
     pub(crate) server: &'a ServerState,
-    pub(crate) generation: Generation,
+    pub(crate) version_class: VersionClass,
     /// Whether it is a non-voter of a version that has already been replaced.
     pub(crate) retired: bool,
     /// The id of its domain on each level.
@@ -53,7 +55,7 @@ pub(crate) enum Size {
 
 impl Candidate<'_> {
     pub(crate) fn is_new(&self) -> bool {
-        self.generation == Generation::New
+        self.version_class == VersionClass::New
     }
 
     /// Among equally well placed servers a vacancy goes to the version in service, then to the new one, and
@@ -256,10 +258,10 @@ impl Selection<'_, '_> {
 
     /// The cost of selecting this candidate on each level. The first level weighs most.
     fn cost(&self, at: usize) -> impl Iterator<Item = usize> {
-        let expendable = self.target_count.saturating_sub(1) / 2;
+        let votes_per_domain_max = self.target_count.saturating_sub(1) / 2;
         self.occupancy(at).zip(&self.candidates.rules).map(move |(count, rule)| match rule {
             Rule::Even => count,
-            Rule::NoMajority => usize::from(count >= expendable),
+            Rule::NoMajority => usize::from(count >= votes_per_domain_max),
         })
     }
 

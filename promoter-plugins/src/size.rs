@@ -3,12 +3,15 @@
 //! The members do not show that. Three old and two new voters may be a cluster of three halfway through a
 //! takeover, or a cluster of five whose servers are replaced one by one. So the policy has autopilot carry the
 //! number from round to round and from leader to leader, through [`State::VOTERS_WANTED`].
+//!
+//! In a takeover, the servers of the new version are promoted and the old ones demoted. A round is one iteration of the
+//! control loop, and a standby a healthy non-voter that may be promoted.
 
 use std::collections::BTreeMap;
 
 use autopilot::State;
 
-use crate::selection::{Candidate, Candidates, Generation, Size, VOTERS_MIN};
+use crate::selection::{Candidate, Candidates, Size, VOTERS_MIN, VersionClass};
 use crate::upgrade::Versions;
 use crate::view::View;
 
@@ -19,7 +22,7 @@ pub(crate) fn voters_wanted(
     versions: &Versions<'_>,
     is_rollback: bool,
 ) -> usize {
-    // A finished state no longer shows which voters are drained, so the round's own number stands.
+    // A finished state no longer shows which voters are drained, so the number that the round computed applies.
     let decided = view.state.details.get(State::VOTERS_WANTED).and_then(|text| text.parse().ok());
     if let Some(size) = decided.filter(|_| !view.is_round()) {
         return size;
@@ -84,7 +87,7 @@ pub(crate) fn voters_wanted(
 fn largest_old_group(candidates: &Candidates<'_>, versions: &Versions<'_>) -> usize {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for voter in
-        candidates.eligible.iter().filter(|it| it.generation == Generation::Old && it.server.is_voter())
+        candidates.eligible.iter().filter(|it| it.version_class == VersionClass::Old && it.server.is_voter())
     {
         *counts.entry(versions.text(voter.server)).or_default() += 1;
     }

@@ -1,4 +1,6 @@
 //! Narrows a large set of standbys to the few that could be promoted.
+//!
+//! A standby is a healthy non-voter that is eligible for promotion.
 
 use std::collections::BTreeMap;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use autopilot::{ServerId, ServerState, State};
 use serde::{Deserialize, Serialize};
 
-use crate::selection::Generation;
+use crate::selection::VersionClass;
 use crate::version::Version;
 use crate::zones::tag;
 
@@ -195,29 +195,29 @@ impl<'a> Versions<'a> {
 
     /// Whether a server runs a known version other than the target.
     pub(crate) fn differ(&self) -> bool {
-        self.any(Generation::Old)
+        self.any(VersionClass::Old)
     }
 
-    pub(crate) fn any(&self, generation: Generation) -> bool {
-        self.by_text.keys().any(|text| self.classify(text) == generation)
+    pub(crate) fn any(&self, version_class: VersionClass) -> bool {
+        self.by_text.keys().any(|text| self.classify(text) == version_class)
     }
 
-    pub(crate) fn generation(&self, server: &ServerState) -> Generation {
+    pub(crate) fn version_class(&self, server: &ServerState) -> VersionClass {
         self.classify(self.text(server))
     }
 
-    fn classify(&self, text: &str) -> Generation {
+    fn classify(&self, text: &str) -> VersionClass {
         if self.target == Some(text) {
-            return Generation::New;
+            return VersionClass::New;
         }
         let (version, configured) = (self.version(text), self.upgrade.configured_target());
         // A target that names a build or a commit means exactly that one.
         let exact =
             configured.is_some_and(|configured| configured.contains('+') || configured.contains("-g"));
         match version {
-            Some(_) if !exact && version == self.parsed.as_ref() => Generation::New,
-            None if configured.is_none() || text.is_empty() => Generation::Unknown,
-            _ => Generation::Old,
+            Some(_) if !exact && version == self.parsed.as_ref() => VersionClass::New,
+            None if configured.is_none() || text.is_empty() => VersionClass::Unknown,
+            _ => VersionClass::Old,
         }
     }
 
@@ -244,7 +244,7 @@ impl<'a> Versions<'a> {
     }
 
     /// The halted version, if all its servers are gone and no other target has superseded it.
-    pub(crate) fn halted_and_gone(&self) -> Option<&'a str> {
+    pub(crate) fn halted_without_servers(&self) -> Option<&'a str> {
         let applies =
             self.upgrade.mode == UpgradeMode::BlueGreen && self.upgrade.configured_target().is_none();
         self.upgrade

@@ -1,4 +1,6 @@
 //! A policy's view of the cluster: the inputs of a round, or a state alone.
+//!
+//! A round is one iteration of autopilot's control loop.
 
 use autopilot::{Overrides, PromoterInput, Reason, ServerState, State, Time};
 
@@ -15,7 +17,7 @@ pub(crate) struct View<'a> {
 impl<'a> From<&PromoterInput<'a>> for View<'a> {
     fn from(input: &PromoterInput<'a>) -> Self {
         let min_quorum = input.config.min_quorum;
-        Self { state: input.state, now: input.now, overrides: Some(input.hand), min_quorum }
+        Self { state: input.state, now: input.now, overrides: Some(input.overrides()), min_quorum }
     }
 }
 
@@ -69,7 +71,7 @@ impl View<'_> {
 }
 
 /// Whether `may_vote` of the outermost promoter rules the server out.
-pub(crate) fn is_barred(server: &ServerState) -> bool {
+pub(crate) fn is_vetoed(server: &ServerState) -> bool {
     matches!(blocked_by(server), Some(Reason::NeverVotes { .. }))
 }
 

@@ -7,7 +7,7 @@ use autopilot::{ServerState, State};
 use crate::goal::{SPREAD_VOTERS, is_replica, never_votes};
 use crate::info::info;
 use crate::leader::Selector;
-use crate::selection::{Generation, VOTERS_MIN};
+use crate::selection::{VOTERS_MIN, VersionClass};
 use crate::size::odd_at_most;
 use crate::upgrade::Versions;
 use crate::view::View;
@@ -57,7 +57,7 @@ impl<'a> Summary<'a> {
         let zones = policies.zones.as_ref().map(|by| zones::counts(by, &servers)).unwrap_or_default();
         let versions = policies.upgrade.as_ref().map(|upgrade| upgrade.versions(state));
         let active = |it: &&Versions<'_>| {
-            it.upgrade.mode == UpgradeMode::Disabled || it.differ() || it.halted_and_gone().is_some()
+            it.upgrade.mode == UpgradeMode::Disabled || it.differ() || it.halted_without_servers().is_some()
         };
         let upgrade = versions.as_ref().filter(active).map(|versions| info(policies, state, versions));
         Self { servers, zones, versions, upgrade }
@@ -65,7 +65,7 @@ impl<'a> Summary<'a> {
 }
 
 pub(crate) fn all(policies: &Policies, state: &State, summary: &Summary<'_>) -> Vec<Warning> {
-    let mut warnings = Warnings { state, summary, found: Vec::new() };
+    let mut warnings = Warnings { state, summary, list: Vec::new() };
     if summary.servers.is_empty() && !state.is_empty() {
         warnings
             .add("no-voters", "every server is a read replica, so the current voters are kept".to_owned());
@@ -84,18 +84,18 @@ pub(crate) fn all(policies: &Policies, state: &State, summary: &Summary<'_>) -> 
     warnings.similar_names(policies);
     warnings.replicas(policies);
     warnings.tolerance(policies);
-    warnings.found
+    warnings.list
 }
 
 struct Warnings<'a> {
     state: &'a State,
     summary: &'a Summary<'a>,
-    found: Vec<Warning>,
+    list: Vec<Warning>,
 }
 
 impl<'a> Warnings<'a> {
     fn add(&mut self, code: &'static str, text: String) {
-        self.found.push(Warning { code, text });
+        self.list.push(Warning { code, text });
     }
 
     fn is_tag_used(&self, key: &str) -> bool {
@@ -198,7 +198,7 @@ impl<'a> Warnings<'a> {
 
     fn target_version(&mut self, versions: &Versions<'_>, target: &str) {
         let higher = self.eligible(|server| versions.is_above_target(server));
-        if !versions.any(Generation::New) {
+        if !versions.any(VersionClass::New) {
             let text = format!(
                 "no server runs the target version {target}; start some, or change the target version"
             );
@@ -262,7 +262,7 @@ impl<'a> Warnings<'a> {
         }
     }
 
-    /// Why no more servers will vote, and the remedy.
+    /// Why no more servers will vote, and the suggested fix.
     fn limit(&self, policies: &Policies, possible: usize) -> Option<String> {
         let voters = self.state.voters.len();
         let zoned: usize = self.summary.zones.values().map(|count| count.servers).sum();
@@ -343,14 +343,14 @@ impl<'a> Warnings<'a> {
 
 /// Two of the names that differ only in case or punctuation.
 fn similar(names: BTreeSet<&str>) -> Option<[&str; 2]> {
-    let mut seen = BTreeMap::new();
+    let mut by_normalized_name = BTreeMap::new();
     names.into_iter().find_map(|name| {
         let normalized: String =
             name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect();
         // Racks 1-11 and 11-1 are different.
         let numbers: Vec<&str> =
             name.split(|c: char| !c.is_ascii_digit()).filter(|it| !it.is_empty()).collect();
-        seen.insert((normalized, numbers), name).map(|other| [other, name])
+        by_normalized_name.insert((normalized, numbers), name).map(|other| [other, name])
     })
 }
 

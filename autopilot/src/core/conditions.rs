@@ -1,5 +1,8 @@
 //! Tracks conditions that the per-server health rules do not cover: alarms, an unfinished joint
 //! configuration, and slow disks.
+//!
+//! A finding is a condition that needs an operator's attention. A probe writes a no-op entry to find out which servers
+//! can persist it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -88,7 +91,9 @@ impl Conditions {
             findings.push(Finding::new("health-unknown", text));
         }
         let slow = self.slow.iter().filter_map(|id| state.server(id));
-        for server in slow.filter(|server| !server.health.reasons.iter().any(|reason| reason.is_silence())) {
+        for server in
+            slow.filter(|server| !server.health.reasons.iter().any(|reason| reason.is_unresponsive()))
+        {
             let (name, limit) = (server.label(), short(Probe::SLOW));
             let text =
                 format!("{name} is slow: it took more than {limit} to persist an entry; check its disk");

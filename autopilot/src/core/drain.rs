@@ -15,7 +15,7 @@ pub(super) fn is_drained(state: &State, server: &ServerId) -> bool {
 /// Returns the next step for each drained server: first a leadership transfer, then a demotion.
 pub(super) fn drains(inputs: &Inputs, state: &State, safety: &Safety<'_>) -> Vec<Candidate> {
     let mut candidates = Vec::new();
-    for (id, Override { by, why, .. }) in &inputs.hand.drained {
+    for (id, Override { by, why, .. }) in &inputs.overrides().drained {
         let Some(server) = state.server(id).filter(|_| !is_drained(state, id)) else { continue };
         let reason = Reason::Drained { by: by.clone(), why: why.clone() };
         if server.is_leader() {
@@ -66,7 +66,7 @@ fn best_successor(
     safety: &Safety<'_>,
     suitable: impl Fn(&ServerState) -> bool,
 ) -> Option<ServerId> {
-    let is_unblocked = |server: &ServerState| !inputs.hand.is_blocked(&server.id, inputs.now);
+    let is_unblocked = |server: &ServerState| !inputs.overrides().is_blocked(&server.id, inputs.now);
     let is_eligible =
         |server: &&ServerState| safety.transfer(server).is_ok() && is_unblocked(server) && suitable(server);
     state.servers.values().filter(is_eligible).min_by(|a, b| preference(a, b)).map(|server| server.id.clone())

@@ -1,4 +1,6 @@
 //! Moves leadership away from a leader whose disk has stalled or that its followers cannot reach.
+//!
+//! A server's `doubts` are failed health checks that have not made it unhealthy yet.
 
 use super::inputs::Inputs;
 use super::plan::Candidate;
@@ -29,7 +31,7 @@ pub(super) fn transfer(inputs: &Inputs, state: &State) -> Option<Candidate> {
     if healthy < state.quorum {
         return refused(Reason::QuorumAfter { healthy, quorum: state.quorum });
     }
-    let eligible = followers().filter(|server| !inputs.hand.is_blocked(&server.id, inputs.now));
+    let eligible = followers().filter(|server| !inputs.overrides().is_blocked(&server.id, inputs.now));
     let Some(target) = eligible.min_by(|a, b| preference(a, b)) else {
         return refused(Reason::NoSuccessor);
     };

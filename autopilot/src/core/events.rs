@@ -1,36 +1,38 @@
 //! Derives events from the difference between two rounds.
+//!
+//! A round is one iteration of the control loop. A suspension is a period without removals or demotions.
 
 use raft_types::ServerId;
 
 use super::inputs::{Inputs, RoundEvent};
-use super::reuse::Walk;
+use super::reuse::Cursor;
 use super::{drain, suspension};
 use crate::model::{EventKind, History, Plan, Reason, Refusal, ServerState, State, Verdict};
 
-/// Compares this round with the previous one, and records in `memory` which events were reported.
-pub(super) fn events(inputs: &Inputs, state: &State, plan: &Plan, memory: &mut History) -> Vec<RoundEvent> {
-    let mut previous = Walk::new(&inputs.memory.servers);
+/// Compares this round with the previous one, and records in `history` which events were reported.
+pub(super) fn events(inputs: &Inputs, state: &State, plan: &Plan, history: &mut History) -> Vec<RoundEvent> {
+    let mut previous = Cursor::new(&inputs.history().servers);
     let health_changed = |server: &&ServerState| {
         previous.find(&server.id).is_some_and(|previous| previous.healthy != server.health.healthy)
     };
     let mut events: Vec<RoundEvent> =
         state.servers.values().filter(health_changed).map(health_change).collect();
-    let suspended = |memory: &History| suspension::reason(memory.suspended, inputs.now);
-    if let (None, Some(reason)) = (suspended(&inputs.memory), suspended(memory)) {
+    let suspended = |history: &History| suspension::reason(history.suspended, inputs.now);
+    if let (None, Some(reason)) = (suspended(inputs.history()), suspended(history)) {
         let server = state.leader.clone().unwrap_or_else(|| inputs.view.id.clone());
         events.push(RoundEvent { what: EventKind::Suspended, server, reason });
     }
     let is_done = |id: &&ServerId| drain::is_drained(state, id) && !state.is_empty();
-    let drained: Vec<ServerId> = inputs.hand.drained.keys().filter(is_done).cloned().collect();
-    memory.drained = match *inputs.memory.drained == drained {
-        true => inputs.memory.drained.clone(),
+    let drained: Vec<ServerId> = inputs.overrides().drained.keys().filter(is_done).cloned().collect();
+    history.drained = match *inputs.history().drained == drained {
+        true => inputs.history().drained.clone(),
         false => drained.into(),
     };
-    for server in memory.drained.iter().filter(|id| !inputs.memory.drained.contains(id)) {
+    for server in history.drained.iter().filter(|id| !inputs.history().drained.contains(id)) {
         let (server, reason) = (server.clone(), Reason::DrainDone);
         events.push(RoundEvent { what: EventKind::DrainDone, server, reason });
     }
-    refusals(inputs, plan, memory, &mut events);
+    refusals(inputs, plan, history, &mut events);
     events
 }
 
@@ -44,13 +46,13 @@ fn health_change(server: &ServerState) -> RoundEvent {
 }
 
 /// Reports each refusal once, and again if its reason changes.
-fn refusals(inputs: &Inputs, plan: &Plan, memory: &mut History, events: &mut Vec<RoundEvent>) {
+fn refusals(inputs: &Inputs, plan: &Plan, history: &mut History, events: &mut Vec<RoundEvent>) {
     let mut refused = Vec::new();
     for decision in plan.decisions.iter().filter(|decision| decision.verdict == Verdict::Refused) {
         let (server, action) = (decision.server.clone(), decision.action);
         refused.push(Refusal { server, action, code: decision.reason.code().to_owned() });
         let reported =
-            refused.last().is_some_and(|refusal| inputs.memory.refused.binary_search(refusal).is_ok());
+            refused.last().is_some_and(|refusal| inputs.history().refused.binary_search(refusal).is_ok());
         if !reported {
             let (server, reason) = (decision.server.clone(), decision.reason.clone());
             events.push(RoundEvent { what: EventKind::Refused, server, reason });
@@ -58,5 +60,5 @@ fn refusals(inputs: &Inputs, plan: &Plan, memory: &mut History, events: &mut Vec
     }
     refused.sort_unstable();
     refused.dedup();
-    memory.refused = refused;
+    history.refused = refused;
 }

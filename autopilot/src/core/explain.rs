@@ -1,4 +1,7 @@
 //! Human-readable explanations of a server's health, role and pending changes.
+//!
+//! A round is one iteration of the control loop. A swap replaces a voter with a non-voter in one atomic change. A stale
+//! server is a member that the application does not know.
 
 use std::fmt;
 use std::sync::Arc;

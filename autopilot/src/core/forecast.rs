@@ -1,4 +1,7 @@
 //! Dry run: simulates rounds to find the steps to the policy's goal, advancing a simulated clock over waits.
+//!
+//! A round is one iteration of the control loop. The public fields `hand` and `memory` hold the operator overrides and
+//! the history carried between rounds.
 
 use std::fmt;
 use std::time::Duration;
@@ -20,7 +23,7 @@ pub struct DryRunPlan {
     pub at: Time,
     /// The Raft term it is valid in.
     pub term: Term,
-    /// The log index of the starting configuration. The proposal is rejected on any other.
+    /// The log index of the starting configuration. The plan is rejected on any other.
     pub configuration_index: LogIndex,
     /// The current failure tolerance.
     pub failure_tolerance: usize,
@@ -37,7 +40,7 @@ pub struct ProposedStep {
     /// What to do and why.
     #[serde(flatten)]
     pub planned: PlannedStep,
-    /// The earliest time for the step, relative to the proposal.
+    /// The earliest time for the step, relative to the plan.
     #[serde(with = "duration_text")]
     pub wait: Duration,
     /// The failure tolerance before the step.
@@ -53,7 +56,7 @@ pub struct ProposedStep {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Preview {
-    /// The steps.
+    /// The predicted plan.
     pub proposal: DryRunPlan,
     /// The state after the last step.
     pub state: State,
@@ -105,7 +108,7 @@ impl DryRunPlan {
     pub const STEPS_MAX: usize = 64;
 
     /// Simulates rounds from these inputs. Ignores a pause and disabled reconciliation, because an operator decides
-    /// whether to apply the proposal.
+    /// whether to apply the plan.
     #[must_use]
     pub fn compute(inputs: &Inputs, promoter: &dyn Promoter) -> Self {
         Self::simulate(inputs, promoter, false).0
@@ -188,8 +191,11 @@ fn perform(simulated: &mut Inputs, step: &Step, through_transfers: bool) -> bool
     if let Step::Transfer { id } = step {
         let view = &mut simulated.view;
         let (last_term, last_index) = (view.last.term, view.last.index);
-        let former = std::mem::replace(&mut view.id, id.clone());
-        view.stats.insert(former, ServerStats { last_contact: Some(Duration::ZERO), last_term, last_index });
+        let previous_leader = std::mem::replace(&mut view.id, id.clone());
+        view.stats.insert(
+            previous_leader,
+            ServerStats { last_contact: Some(Duration::ZERO), last_term, last_index },
+        );
         view.leader = Some(id.clone());
         return through_transfers;
     }

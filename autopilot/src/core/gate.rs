@@ -5,7 +5,11 @@
 //! * a server that still replicates is not removed as dead;
 //! * a member that still responds keeps its address.
 //!
-//! An engine that cannot write a no-op proves neither of the last two, so the application's word stands there.
+//! An engine that cannot write a no-op proves neither of the last two, so the application's reports are trusted there.
+//!
+//! A probe writes a no-op entry to find out which servers can persist it. A stop hold is an approval to stop a server,
+//! which counts as down until it has restarted. A server with `doubts` is suspect: it failed its latest health check,
+//! but is not unhealthy yet.
 
 use raft_types::{ServerId, Time};
 
@@ -32,7 +36,7 @@ impl Purpose {
     /// Returns whether the answer depends on a probe.
     #[must_use]
     pub fn needs_probe(&self, state: &State) -> bool {
-        let suspect = self.presumed_gone(state).and_then(|id| state.server(id));
+        let suspect = self.presumed_absent(state).and_then(|id| state.server(id));
         suspect.is_some_and(|server| Probe::is_in_contact(&server.stats))
             || match self {
                 Self::Periodic | Self::Stop(_) => true,
@@ -56,7 +60,7 @@ impl Purpose {
         if probe.is_some_and(Probe::is_deposed) {
             return Err(Reason::NotLeader);
         }
-        if let (Some(id), Some(probe)) = (self.presumed_gone(state), probe) {
+        if let (Some(id), Some(probe)) = (self.presumed_absent(state), probe) {
             let responds = matches!(self, Self::Move(_)) && probe.has_noop() && probe.contact(id).is_some();
             if probe.replicates(id) || responds {
                 return Err(Reason::StillAnswers { last_contact: probe.contact(id).unwrap_or_default() });
@@ -70,7 +74,7 @@ impl Purpose {
     }
 
     /// Returns the server that the change assumes to be dead, or gone from its address.
-    pub(super) fn presumed_gone<'a>(&'a self, state: &State) -> Option<&'a ServerId> {
+    pub(super) fn presumed_absent<'a>(&'a self, state: &State) -> Option<&'a ServerId> {
         match self {
             Self::Step(Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. }) => Some(id),
             // The leader knows where it is.
@@ -109,5 +113,5 @@ fn quorum_without(
 fn appears_alive(server: &ServerState) -> bool {
     let mut problems = server.health.reasons.iter().chain(&server.health.doubts);
     server.node_status != NodeStatus::Failed
-        && !problems.any(|problem| problem.is_silence() || problem.is_stall())
+        && !problems.any(|problem| problem.is_unresponsive() || problem.is_stall())
 }

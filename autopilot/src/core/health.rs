@@ -3,6 +3,10 @@
 //! A status from the application takes effect immediately. A failed measurement takes effect once enough recent
 //! samples agree, and recovery uses stricter limits. `HealthPolicy::reference` gives the rules of
 //! hashicorp/raft-autopilot.
+//!
+//! A server with `doubts` is suspect: its latest sample failed, but it is not unhealthy yet. In its history, `proven`
+//! means that it has ever been healthy, and `credit` is the healthy time that an earlier leader observed (or, while it
+//! is unhealthy, the time until the application reported it dead).
 
 use std::time::Duration;
 
@@ -11,7 +15,7 @@ use raft_types::{EntryId, LogIndex, ServerId, Term, Time};
 use super::flaps;
 use super::inputs::Inputs;
 use crate::model::{
-    Config, HealthPolicy, HealthReason, Measured, NodeStatus, ServerHealth, ServerHistory, ServerStats,
+    Config, HealthPolicy, HealthReason, LatencyStats, NodeStatus, ServerHealth, ServerHistory, ServerStats,
     Witnesses,
 };
 
@@ -100,7 +104,7 @@ pub(super) fn combined(
     engine: Option<&ServerStats>,
     fetched: Option<&ServerStats>,
 ) -> Option<ServerStats> {
-    let engine = engine.filter(|stats| stats.last_contact.is_some() && !config.has_reference_health());
+    let engine = engine.filter(|stats| stats.last_contact.is_some() && !config.uses_hashicorp_health_rules());
     match (engine, fetched) {
         (Some(engine), Some(fetched)) => Some(ServerStats { last_contact: fetched.last_contact, ..*engine }),
         _ => engine.or(fetched).copied(),
@@ -113,16 +117,16 @@ pub(super) fn sample(
     config: &Config,
     is_self: bool,
     stats: Option<ServerStats>,
-    measured: &Measured,
+    measured: &LatencyStats,
     previous: Option<&ServerHistory>,
 ) -> Sample {
     let view = &inputs.view;
-    let own = ServerStats {
+    let leader_stats = ServerStats {
         last_contact: Some(Duration::ZERO),
         last_term: view.last.term,
         last_index: view.last.index,
     };
-    let (stats, at) = match (view.is_leader && is_self).then_some(own).or(stats) {
+    let (stats, at) = match (view.is_leader && is_self).then_some(leader_stats).or(stats) {
         Some(stats) => (stats, Some(inputs.now)),
         None => {
             previous.map_or((ServerStats::default(), None), |previous| (previous.stats, previous.stats_at))
@@ -168,7 +172,7 @@ pub(super) fn evaluate(
         reasons.append(doubts);
     }
     // A lack of contact already explains a lack of progress.
-    if !reasons.iter().any(HealthReason::is_silence) {
+    if !reasons.iter().any(HealthReason::is_unresponsive) {
         reasons.extend(fault);
     }
     let healthy = reasons.is_empty();

@@ -1,4 +1,8 @@
-//! Takes votes and leadership from servers that are running but hung or slow, whichever promoter is in use.
+//! Demotes or replaces voters that are running but hung or slow, and transfers leadership away from a slow leader.
+//!
+//! These rules apply under every promoter (the policy that selects the voters). A slow server is an outlier: much
+//! slower than most voters, or unable to reach a member that they reach. A standby is a healthy non-voter that is
+//! eligible for promotion. A voter with a stop hold (an approval to stop it) is exempt.
 
 use std::time::Duration;
 
@@ -16,18 +20,18 @@ use crate::promoter::PromoterInput;
 const HUNG_AFTER: Duration = Duration::from_secs(10);
 
 /// The rules for one round.
-pub(super) struct Impaired<'a, 'p> {
+pub(super) struct ImpairedRules<'a, 'p> {
     pub(super) inputs: &'a Inputs,
     pub(super) input: &'a PromoterInput<'a>,
     pub(super) safety: &'a Safety<'a>,
     pub(super) policy: &'a mut Policy<'p>,
 }
 
-impl Impaired<'_, '_> {
+impl ImpairedRules<'_, '_> {
     /// Returns the candidate steps. `proposed` are the promoter's own, which take precedence.
     pub(super) fn candidates(&mut self, proposed: &[Candidate]) -> Vec<Candidate> {
         let PromoterInput { now, config, state, hand: overrides } = *self.input;
-        if config.has_reference_health() {
+        if config.uses_hashicorp_health_rules() {
             return Vec::new();
         }
         let is_unaffected = |voter: &&ServerState| {
@@ -64,7 +68,7 @@ impl Impaired<'_, '_> {
 
     fn is_hung(&self, voter: &ServerState) -> bool {
         let health = &voter.health;
-        health.reasons.iter().any(|reason| reason.is_stall() || reason.is_silence())
+        health.reasons.iter().any(|reason| reason.is_stall() || reason.is_unresponsive())
             && voter.node_status == NodeStatus::Alive
             && !voter.is_leader()
             && self.input.now.since(health.stable_since) >= HUNG_AFTER
@@ -157,7 +161,7 @@ fn is_persistent_outlier(server: &ServerState) -> bool {
 /// Returns whether `server` is no outlier and at least twice as fast as `other`, so that the move will not be reversed.
 fn is_faster(server: &ServerState, other: &ServerState) -> bool {
     let times = server.measured().commit_time.zip(other.measured().commit_time);
-    !server.is_outlier() && times.is_some_and(|(own, other)| own.saturating_mul(2) < other)
+    !server.is_outlier() && times.is_some_and(|(time, other)| time.saturating_mul(2) < other)
 }
 
 fn slowness_text(slow: &ServerState, fast: &ServerState) -> String {

@@ -1,4 +1,6 @@
 //! The inputs and outputs of a round. The inputs are complete, so a recorded round can be replayed.
+//!
+//! A round is one iteration of the control loop, and a run lasts from a start of autopilot until it stops.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -54,7 +56,7 @@ pub struct Inputs {
     /// promotions, and no server is removed, because the promoter might have kept it.
     #[serde(default)]
     pub silent_promoter: Option<UnresponsivePromoter>,
-    /// The state from the previous round; the default value in the first round of a run.
+    /// The history from the previous round; the default value in the first round of a run.
     pub memory: History,
 }
 
@@ -65,7 +67,7 @@ impl Inputs {
         &self.hand
     }
 
-    /// Returns the state from the previous round.
+    /// Returns the history from the previous round.
     #[must_use]
     pub const fn history(&self) -> &History {
         &self.memory
@@ -138,14 +140,14 @@ pub struct Round {
     pub plan: Plan,
     /// The events since the previous round.
     pub events: Vec<RoundEvent>,
-    /// The state to pass to the next round.
+    /// The history to pass to the next round.
     pub memory: History,
     /// The earliest time at which a timer may change the result.
     pub next_wake: Option<Time>,
 }
 
 impl Round {
-    /// Returns the state to pass to the next round.
+    /// Returns the history to pass to the next round.
     #[must_use]
     pub const fn history(&self) -> &History {
         &self.memory

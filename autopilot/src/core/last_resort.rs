@@ -1,5 +1,8 @@
 //! Lifts flap damping for a server whose vote is needed. Damping chooses among working servers, and a server that
 //! fails often is still better than a dead voter.
+//!
+//! A standby is a healthy non-voter that is eligible for promotion. It is steady if it is not flapping. Its `credit` is
+//! the healthy time that an earlier leader observed.
 
 use std::collections::BTreeMap;
 
@@ -60,7 +63,7 @@ fn needs_another_voter(state: &State) -> bool {
 }
 
 fn has_promotion(inputs: &Inputs, config: &Config, state: &State, policy: &mut Policy<'_>) -> bool {
-    let changes = policy.changes(&PromoterInput { now: inputs.now, config, state, hand: &inputs.hand });
+    let changes = policy.changes(&PromoterInput { now: inputs.now, config, state, hand: inputs.overrides() });
     let mut proposed = changes.promotions.iter().filter_map(|change| state.server(&change.server));
     proposed.any(|server| server.is_promotable(inputs.now))
 }

@@ -1,4 +1,7 @@
 //! Decides what must happen before a server can leave gracefully.
+//!
+//! A standby is a healthy non-voter that is eligible for promotion. A suspect voter failed its latest health check, but
+//! is not unhealthy yet. A stop hold is an approval to stop a server, which counts as down until it has restarted.
 
 use raft_types::{ServerAddress, ServerId};
 
@@ -10,16 +13,16 @@ use crate::model::{NodeStatus, Reason, ServerState, State, preference};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the remaining fields are self-explanatory")]
 pub enum Leave {
-    /// None: it is not a member.
+    /// Already removed: it is not a member.
     Gone,
-    /// None: it is the only voter and no other server is available. It remains a member, so that it recovers its
+    /// Last server: it is the only voter and no other is available. It remains a member, so that it recovers its
     /// cluster on restart.
     Last,
-    /// It can be removed once it is not the leader.
+    /// Removable: it can be removed once it is not the leader.
     Free,
     /// Promote this member first, without waiting for its stabilization time.
     Replace { id: ServerId, address: ServerAddress },
-    /// The quorum depends on it.
+    /// Blocked: the quorum depends on it.
     Needed {
         reason: Reason,
         /// Whether that may change within seconds, because a server is joining, catching up or recovering.
@@ -28,8 +31,8 @@ pub enum Leave {
 }
 
 /// Checks a server's request to leave. The remaining healthy voters must form a quorum of the new configuration;
-/// voters in doubt or approved to stop do not count. A non-voter only needs the cluster to have a quorum. If the
-/// departure would leave an even number of voters or fewer than three, a standby is promoted first.
+/// voters that are suspect or approved to stop do not count. A non-voter only needs the cluster to have a quorum. If
+/// the departure would leave an even number of voters or fewer than three, a standby is promoted first.
 ///
 /// `min_quorum` does not apply: it guards against failures, and leaving is intentional.
 #[must_use]
@@ -61,7 +64,7 @@ const fn is_available(server: &ServerState) -> bool {
 
 /// Returns whether a live server is about to become a member.
 fn has_pending_join(inputs: &Inputs, state: &State) -> bool {
-    let tombstones = &inputs.memory.tombstones;
+    let tombstones = &inputs.history().tombstones;
     inputs.known.servers.values().any(|known| {
         known.node_status == NodeStatus::Alive
             && state.server(&known.id).is_none()
@@ -76,12 +79,12 @@ fn may_vote(inputs: &Inputs, server: &ServerState) -> bool {
         matches!(reason, Reason::NeverVotes { .. } | Reason::NotWanted { .. } | Reason::PromoterFault { .. })
             || matches!(reason, Reason::IsStaging)
     });
-    !server.is_voter() && !is_barred && !inputs.hand.is_blocked(&server.id, inputs.now)
+    !server.is_voter() && !is_barred && !inputs.overrides().is_blocked(&server.id, inputs.now)
 }
 
 /// Returns whether the server may soon count towards the quorum, or soon be gone.
 fn recovers(inputs: &Inputs, server: &ServerState) -> bool {
-    let is_leaving = inputs.hand.hold_remaining(&server.id, inputs.now).is_some();
+    let is_leaving = inputs.overrides().hold_remaining(&server.id, inputs.now).is_some();
     let may_count = if server.is_voter() { !server.is_undoubted_voter() } else { may_vote(inputs, server) };
     is_available(server) && (is_leaving || may_count)
 }

@@ -3,6 +3,10 @@
 //! Leaders share no clock, so all times in a ledger are relative to its creation. The importing leader treats that
 //! moment as now, and gives no health credit for the time in between. Only the application knows the ledger's age;
 //! health history older than [`Ledger::AGE_MAX`] is rejected.
+//!
+//! The ledger is autopilot's state that survives a failover: the history (field `memory`), which includes tombstones
+//! (records of removed servers), and the operator overrides (field `hand`). Health credit is the time for which an
+//! earlier leader observed a server healthy; it counts towards the stabilization time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,8 +15,8 @@ use super::hash::fnv;
 use super::inputs::Inputs;
 use super::{flaps, progress};
 use crate::model::{
-    AuditEntry, CHANGES_REMEMBERED_MAX, Config, CopyOnWrite, History, Ledger, LedgerError, Local, Override,
-    Overrides, PromoterMemory, ServerHistory, State, StoredHistory,
+    AuditEntry, CHANGES_REMEMBERED_MAX, Config, CopyOnWrite, ExportInfo, History, Ledger, LedgerError,
+    Override, Overrides, PromoterMemory, ServerHistory, State, StoredHistory,
 };
 use raft_types::{ServerId, Time};
 
@@ -25,7 +29,7 @@ const HEADER: &str = "autopilot ledger 1 ";
 /// The state that a new leader imports from a ledger.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Takeover {
-    /// The memory for the first round.
+    /// The history for the first round.
     pub memory: History,
     /// The active operator overrides.
     pub hand: Overrides,
@@ -67,7 +71,7 @@ impl Ledger {
         memory.drained = CopyOnWrite::default();
         let mut overrides = overrides.clone();
         overrides.leaving.retain(|_, until| now < *until);
-        shift_memory(&mut memory, now, ORIGIN);
+        shift_history(&mut memory, now, ORIGIN);
         shift_overrides(&mut overrides, now, ORIGIN);
         Self {
             term: state.term,
@@ -75,7 +79,7 @@ impl Ledger {
             voters: state.voters.clone(),
             memory: StoredHistory { history: memory, audit: Vec::new() },
             hand: overrides,
-            local: Local { exported_at: now, ..Local::default() },
+            local: ExportInfo { exported_at: now, ..ExportInfo::default() },
         }
     }
 
@@ -113,7 +117,7 @@ impl Ledger {
         let mut overrides = self.hand.clone();
         shift_overrides(&mut overrides, earlier.local.exported_at, self.local.exported_at);
         let mut history = self.memory.history.clone();
-        shift_memory(&mut history, earlier.local.exported_at, self.local.exported_at);
+        shift_history(&mut history, earlier.local.exported_at, self.local.exported_at);
         let last_audit_entry =
             |it: &Self| it.memory.audit.last().map(|entry| (entry.term, entry.sequence, entry.text.clone()));
         summary(self) == summary(earlier)
@@ -191,7 +195,7 @@ impl Ledger {
             None => self.history(now),
             Some(_) => self.without_health(inputs, present),
         };
-        let mut memory = match inputs.memory.last_state_at {
+        let mut memory = match inputs.history().last_state_at {
             None => memory,
             Some(_) => merge_history(inputs, memory),
         };
@@ -214,11 +218,11 @@ impl Ledger {
         }
         // The previous leader's suspension does not apply to this one.
         (memory.first_state_at, memory.last_state_at, memory.suspended) = (None, None, None);
-        shift_memory(&mut memory, ORIGIN, now);
+        shift_history(&mut memory, ORIGIN, now);
         memory
     }
 
-    /// Returns the memory without health history. `present` is a lower bound on the current time, on the ledger's
+    /// Returns the history without its health data. `present` is a lower bound on the current time, on the ledger's
     /// clock.
     fn without_health(&self, inputs: &Inputs, present: Time) -> History {
         let mut memory = History {
@@ -233,7 +237,7 @@ impl Ledger {
         memory.set_encoded_memory(self.memory.history.encoded_memory());
         // Do this before shifting: a clock that has just started cannot represent earlier times.
         expire_limits(&mut memory, &inputs.config.clone().unwrap_or_default(), present);
-        shift_memory(&mut memory, present, inputs.now);
+        shift_history(&mut memory, present, inputs.now);
         memory
     }
 
@@ -312,21 +316,22 @@ fn expire_limits(memory: &mut History, config: &Config, now: Time) {
     memory.voter_removed_at = memory.voter_removed_at.filter(|at| now.since(*at) < config.removal.cool_down);
 }
 
-/// Merges into the run's memory the parts of the ledger that cannot be observed.
+/// Merges into the run's history the parts of the ledger that cannot be observed.
 fn merge_history(inputs: &Inputs, imported: History) -> History {
-    let mut memory = inputs.memory.clone();
+    let mut memory = inputs.history().clone();
     memory.set_encoded_memory(imported.encoded_memory());
     for (id, history) in imported.servers {
-        let Some(own) = memory.servers.get_mut(&id) else { continue };
-        own.proven |= history.proven;
-        if history.flaps > own.flaps {
-            (own.flaps, own.flaps_at, own.flapping) = (history.flaps, history.flaps_at, history.flapping);
+        let Some(existing) = memory.servers.get_mut(&id) else { continue };
+        existing.proven |= history.proven;
+        if history.flaps > existing.flaps {
+            (existing.flaps, existing.flaps_at, existing.flapping) =
+                (history.flaps, history.flaps_at, history.flapping);
         }
     }
-    let merge_times = |own: &mut Vec<Time>, imported: Vec<Time>| {
-        own.extend(imported);
-        own.sort_unstable();
-        own.drain(..own.len().saturating_sub(CHANGES_REMEMBERED_MAX));
+    let merge_times = |existing: &mut Vec<Time>, imported: Vec<Time>| {
+        existing.extend(imported);
+        existing.sort_unstable();
+        existing.drain(..existing.len().saturating_sub(CHANGES_REMEMBERED_MAX));
     };
     merge_times(&mut memory.changes, imported.changes);
     merge_times(&mut memory.removals, imported.removals);
@@ -347,7 +352,7 @@ fn shift(at: &mut Time, from: Time, to: Time) {
     *at = if *at >= from { to + at.since(from) } else { to - from.since(*at) };
 }
 
-fn shift_memory(memory: &mut History, from: Time, to: Time) {
+fn shift_history(memory: &mut History, from: Time, to: Time) {
     let shift_time = |at: &mut Time| shift(at, from, to);
     memory.servers.values_mut().for_each(|history| shift_server(history, from, to));
     memory.first_state_at.iter_mut().for_each(shift_time);
@@ -357,15 +362,15 @@ fn shift_memory(memory: &mut History, from: Time, to: Time) {
     memory.voter_removed_at.iter_mut().for_each(shift_time);
     memory.suspended.iter_mut().for_each(|suspension| shift(&mut suspension.until, from, to));
     memory.tombstones.values_mut().for_each(|tombstone| shift(&mut tombstone.at, from, to));
-    let mut remembered = PromoterMemory::decode(memory.encoded_memory(), from);
-    remembered.times_mut().for_each(shift_time);
-    memory.set_encoded_memory(remembered.encode().as_deref());
+    let mut promoter_memory = PromoterMemory::decode(memory.encoded_memory(), from);
+    promoter_memory.times_mut().for_each(shift_time);
+    memory.set_encoded_memory(promoter_memory.encode().as_deref());
 }
 
 impl Inputs {
     /// Moves the inputs to another clock, on which the present is `now`.
     pub(crate) fn change_clock(&mut self, now: Time) {
-        shift_memory(&mut self.memory, self.now, now);
+        shift_history(&mut self.memory, self.now, now);
         shift_overrides(&mut self.hand, self.now, now);
         self.now = now;
     }

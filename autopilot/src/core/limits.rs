@@ -7,6 +7,9 @@
 //!
 //! All steps share a rate limit. Removals, whatever their cause, also have a budget and a cool-down. Repairs are
 //! exempt from all three.
+//!
+//! The floor is the number of voters that a removal must leave. A repair replaces an unhealthy or lost voter, or an
+//! unhealthy leader. The field `memory` holds the history carried between rounds.
 
 use std::time::Duration;
 

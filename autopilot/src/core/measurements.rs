@@ -2,6 +2,9 @@
 //!
 //! A server is an *outlier* if a write would take much longer under it than under most voters, or if it cannot reach a
 //! member that another voter reaches. If all servers are slow, none is.
+//!
+//! A probe writes a no-op entry to find out which servers can persist it. The ledger, autopilot's state that survives a
+//! failover, tells the next leader who stepped down as an outlier.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +14,7 @@ use raft_types::{LogIndex, ServerId, Time};
 
 use super::inputs::KnownServers;
 use super::probe::Probe;
-use crate::model::{ClusterView, Config, History, Latency, Links, Measured};
+use crate::model::{ClusterView, Config, History, Latency, LatencyStats, Links};
 
 /// An outlier's commit time exceeds this multiple of the usual one, plus the margin.
 const OUTLIER_FACTOR: u32 = 4;
@@ -48,7 +51,7 @@ impl Measurements {
         self.probed.extend(probe.durations().map(|(id, duration)| (id.clone(), duration)));
     }
 
-    /// Marks the leader in the memory from which the next ledger is made. The next round clears the mark.
+    /// Marks the leader in the history from which the next ledger is made. The next round clears the mark.
     pub(super) fn mark_stepped_down(memory: &mut History, leader: &ServerId) {
         if let Some(history) = memory.servers.get_mut(leader) {
             Arc::make_mut(&mut history.meta).insert(STEPPED_DOWN_KEY.to_owned(), String::new());
@@ -75,12 +78,12 @@ impl Measurements {
             let is_fast = now.since(*at) >= PREDECESSOR_CHECK && outlier_duration(&view.id).is_none();
             is_fast || outlier_duration(id) >= Some(PREDECESSOR_CHECK) || now.since(*at) > TRANSFER_BACKOFF
         });
-        if let (Some(_), Some(own)) = (&self.predecessor, all.get_mut(&view.id)) {
-            own.outlier_for = None;
+        if let (Some(_), Some(leader_stats)) = (&self.predecessor, all.get_mut(&view.id)) {
+            leader_stats.outlier_for = None;
         }
         for (id, server) in &mut known.servers {
             let measured = all.get(id).copied().unwrap_or_default();
-            if measured != Measured::read(&server.meta) {
+            if measured != LatencyStats::read(&server.meta) {
                 measured.write(Arc::make_mut(&mut server.meta));
             }
         }
@@ -91,7 +94,7 @@ impl Measurements {
         self.reported.get(id).copied().unwrap_or_else(probed)
     }
 
-    fn compare(&mut self, now: Time, view: &ClusterView) -> BTreeMap<ServerId, Measured> {
+    fn compare(&mut self, now: Time, view: &ClusterView) -> BTreeMap<ServerId, LatencyStats> {
         if self.reported.is_empty() && self.probed.is_empty() {
             return BTreeMap::new();
         }
@@ -113,7 +116,7 @@ impl Measurements {
             let in_flight_time =
                 (round_trip.min(Config::ROUND_TRIP_MAX) + sync.min(Config::STALL_TIMEOUT_MIN / 2)) * 2;
             let commit_time = latency.sync_time.filter(|_| responds(view, id));
-            Measured {
+            LatencyStats {
                 latency,
                 commit_time: commit_time.map(|sync| sync + distance.unwrap_or(round_trip)),
                 in_flight: u64::try_from(rate * in_flight_time.as_millis() / 1_000).unwrap_or(u64::MAX),
@@ -150,7 +153,7 @@ impl Measurements {
     }
 }
 
-fn outliers(view: &ClusterView, all: &BTreeMap<ServerId, Measured>) -> Vec<ServerId> {
+fn outliers(view: &ClusterView, all: &BTreeMap<ServerId, LatencyStats>) -> Vec<ServerId> {
     if all.is_empty() {
         return Vec::new();
     }
@@ -161,7 +164,7 @@ fn outliers(view: &ClusterView, all: &BTreeMap<ServerId, Measured>) -> Vec<Serve
     let limit = typical.map_or(Duration::MAX, |typical| {
         typical.saturating_mul(OUTLIER_FACTOR).saturating_add(OUTLIER_MARGIN)
     });
-    let is_outlier = |it: &Measured| it.commit_time > Some(limit) || it.unreachable > Some(0);
+    let is_outlier = |it: &LatencyStats| it.commit_time > Some(limit) || it.unreachable > Some(0);
     all.iter().filter(|(_, it)| is_outlier(it)).map(|(id, _)| id.clone()).collect()
 }
 
@@ -183,6 +186,6 @@ fn responds(view: &ClusterView, id: &ServerId) -> bool {
 }
 
 /// Returns the measurements of a server among the inputs.
-pub(super) fn of(known: &KnownServers, id: &ServerId) -> Measured {
-    known.servers.get(id).map(|known| Measured::read(&known.meta)).unwrap_or_default()
+pub(super) fn of(known: &KnownServers, id: &ServerId) -> LatencyStats {
+    known.servers.get(id).map(|known| LatencyStats::read(&known.meta)).unwrap_or_default()
 }

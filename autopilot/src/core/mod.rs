@@ -7,6 +7,10 @@
 //!
 //! [`Run`] carries state between rounds. A [`Sequence`] orders the operations of an update: before a step, it checks
 //! [`Conditions`] for alarms and confirms the step with a [`Probe`]. The driver carries those operations out.
+//!
+//! A round is one iteration of the control loop, and a probe a no-op entry that shows which servers can persist. The
+//! ledger is autopilot's state that survives a failover. The public fields `hand` and `memory` hold the operator
+//! overrides and the history carried between rounds.
 
 mod add;
 mod conditions;
@@ -69,7 +73,7 @@ pub use sequence::{Operation, Outcome, Published, Sequence};
 pub use crate::deprecated::core::*;
 pub use crate::model::{CopyOnWrite, History, InputsHash, Performed, Refusal, ServerHistory, Suspension};
 
-use self::impaired::Impaired;
+use self::impaired::ImpairedRules;
 use self::plan::Candidates;
 use self::policy::Policy;
 use self::safety::Safety;
@@ -96,7 +100,8 @@ impl Round {
         let suspended = suspension::reason(memory.suspended, inputs.now);
         let safety = Safety::new(inputs, &config, &state);
         let plan = {
-            let input = PromoterInput { now: inputs.now, config: &config, state: &state, hand: &inputs.hand };
+            let input =
+                PromoterInput { now: inputs.now, config: &config, state: &state, hand: inputs.overrides() };
             let candidates = consider(inputs, &input, &safety, &mut policy);
             plan::plan(inputs, &config, &state, candidates, suspended.as_ref(), &policy)
         };
@@ -126,7 +131,7 @@ fn observe(
     let history = state::memory(inputs, &state, servers);
     // Until the ledger is loaded, the promoter's memory is unknown.
     if inputs.orders_unread.is_none() {
-        let input = PromoterInput { now: inputs.now, config, state: &state, hand: &inputs.hand };
+        let input = PromoterInput { now: inputs.now, config, state: &state, hand: inputs.overrides() };
         if let Some(memory) = policy.remember(&input) {
             state.set_encoded_memory(memory.as_deref());
         }
@@ -148,7 +153,7 @@ fn consider(
     let swap = swap::swap(inputs, input.config, state, safety, &proposed, &removals);
     let mut changes: Vec<_> = evacuate::transfer(inputs, state).into_iter().chain(swap).collect();
     changes.extend(drain::drains(inputs, state, safety));
-    let impaired = Impaired { inputs, input, safety, policy }.candidates(&proposed);
+    let impaired = ImpairedRules { inputs, input, safety, policy }.candidates(&proposed);
     changes.extend(proposed);
     changes.extend(impaired);
     Candidates { changes, removals: removals.into_iter().map(|removal| removal.candidate).collect() }

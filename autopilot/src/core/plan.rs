@@ -1,4 +1,7 @@
 //! Chooses at most one candidate step and records a decision for each of the others.
+//!
+//! A step is a membership change or a leadership transfer. A gate is a condition that defers every step.
+//! `orders_unread` is set while the operator overrides of the previous leader are not loaded.
 
 use std::collections::BTreeMap;
 
@@ -89,7 +92,7 @@ fn automatic_gate(inputs: &Inputs) -> Option<Reason> {
     if !inputs.reconciliation_enabled {
         return Some(Reason::ReconciliationDisabled);
     }
-    let (overrides, now) = (&inputs.hand, inputs.now);
+    let (overrides, now) = (inputs.overrides(), inputs.now);
     overrides.pause(now).or_else(|| overrides.maintenance(None, now))
 }
 
@@ -201,7 +204,7 @@ fn blocked_by(
         return Some(BlockedBy { reason, earliest: Some(server.stable_at) });
     }
     let reason = match decision.map(|decision| (&decision.verdict, &decision.reason)) {
-        None => (inputs.hand.blocked_by(&server.id, inputs.now))
+        None => (inputs.overrides().blocked_by(&server.id, inputs.now))
             .unwrap_or_else(|| Reason::NotWanted { promoter: policy.name().clone() }),
         Some((Verdict::Chosen, _)) => Reason::NextRound,
         // The chosen step is a swap that promotes this server.

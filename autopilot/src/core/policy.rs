@@ -1,4 +1,7 @@
 //! Isolates promoter faults: a panic or an unresponsive promoter is reported, and default results are used.
+//!
+//! The promoter is the policy that selects the voters. Its memory is the data that it keeps between rounds (iterations
+//! of the control loop).
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -94,7 +97,7 @@ impl<'a> Policy<'a> {
         self.call(|promoter| promoter.keep_failed(input, dead))
     }
 
-    /// Returns the promoter's veto against taking this voter's vote. A promoter that fails might have vetoed.
+    /// Returns the promoter's veto against demoting this voter. A promoter that fails might have vetoed.
     pub(super) fn keep_voter(
         &mut self,
         input: &PromoterInput<'_>,

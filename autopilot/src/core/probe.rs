@@ -2,6 +2,9 @@
 //!
 //! Health describes the past, and in an idle cluster it says nothing about disks. The driver therefore writes
 //! a no-op right before it acts, and records here which servers persist it.
+//!
+//! Voters with a stop hold (an approval to stop them) do not count, nor, for a stop, do suspect ones, which failed
+//! their latest health check.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -79,8 +82,10 @@ impl Probe {
         }
         let overdue = now.since(*self.appended_at.get_or_insert(now)) > Self::SLOW;
         for id in view.configuration.servers().iter().map(|server| &server.id) {
-            let own = (*id == view.id).then_some(view.last.index);
-            let Some(durable) = view.stats.get(id).map(|stats| stats.last_index).or(own) else { continue };
+            let leader_index = (*id == view.id).then_some(view.last.index);
+            let Some(durable) = view.stats.get(id).map(|stats| stats.last_index).or(leader_index) else {
+                continue;
+            };
             if durable >= self.target {
                 self.persisted.entry(id.clone()).or_insert(now);
             } else if overdue && !self.has_persisted(id) {
@@ -137,11 +142,12 @@ impl Probe {
     /// to be stalled has persisted the entry, or leadership is lost.
     #[must_use]
     pub fn is_complete(&self, state: &State) -> bool {
-        let awaited = |server: &&ServerState| {
+        let is_expected = |server: &&ServerState| {
             let mut problems = server.health.reasons.iter();
-            !problems.any(|problem| problem.is_silence() || problem.is_stall())
+            !problems.any(|problem| problem.is_unresponsive() || problem.is_stall())
         };
-        self.deposed || state.servers.values().filter(awaited).all(|server| self.has_persisted(&server.id))
+        self.deposed
+            || state.servers.values().filter(is_expected).all(|server| self.has_persisted(&server.id))
     }
 
     /// Returns whether the step depends on a quorum that persists the entry. Only the removal of a non-voter does not.

@@ -1,4 +1,6 @@
 //! Runs a write probe to its end: when to poll the engine, and when the result is known.
+//!
+//! A probe writes a no-op entry to find out which servers can persist it.
 
 use std::time::Duration;
 
@@ -63,8 +65,8 @@ impl Probing {
                     || (waited > Probe::SLOW && probe.safe_to_stop(state, overrides, server, now).safe)
             }
         };
-        // A server that was in contact a moment ago either replicates or falls silent.
-        let undecided = self.purpose.presumed_gone(state).is_some_and(|id| {
+        // A server that was in contact a moment ago either replicates or stops responding.
+        let undecided = self.purpose.presumed_absent(state).is_some_and(|id| {
             probe.has_noop() && !probe.is_deposed() && probe.contact(id).is_some() && !probe.replicates(id)
         });
         (!undecided && (is_decided || probe.is_complete(state))) || waited >= self.timeout

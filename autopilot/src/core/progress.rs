@@ -1,8 +1,10 @@
 //! Detects servers that are behind the leader's log and persist nothing.
 //!
-//! A server with a hung disk still answers heartbeats, and under light load it trails by only a few entries.
+//! A server with a hung disk still responds to heartbeats, and under light load it trails by only a few entries.
 //! [`ServerHistory::progress_at`] is the timer: it starts when a round finds the server behind, restarts when
 //! its durable index moves, and stops when it has caught up.
+//!
+//! `ServerHistory::proven` means that the server has ever been healthy.
 
 use std::time::Duration;
 
@@ -28,8 +30,8 @@ impl Progress {
     ) -> Self {
         let view = &inputs.view;
         // The leader's sample holds the end of its log, which may not be on its disk yet.
-        let own = (view.is_leader && view.id == *id).then(|| view.stats.get(id)).flatten();
-        let durable = own.unwrap_or(stats).last_index;
+        let leader_stats = (view.is_leader && view.id == *id).then(|| view.stats.get(id)).flatten();
+        let durable = leader_stats.unwrap_or(stats).last_index;
         let responds = stats.last_contact.is_some_and(|contact| contact <= contact_limit);
         Self {
             durable,

@@ -1,4 +1,6 @@
 //! Checks the promoter's proposed changes and orders them by priority.
+//!
+//! The promoter is the policy that selects the voters. A swap replaces a voter with a non-voter in one atomic change.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +39,7 @@ pub(super) fn candidates(
     let promotions: Vec<_> =
         promotions.into_iter().map(|candidate| with_return_reason(inputs, input, candidate)).collect();
     let mut demotions = check_changes(input.state, policy, Action::Demote, demotions, |_, server| {
-        match inputs.hand.maintenance(Some(&server.id), inputs.now) {
+        match inputs.overrides().maintenance(Some(&server.id), inputs.now) {
             Some(reason) => return Err(reason),
             None => safety.demotion(server)?,
         }
@@ -144,7 +146,7 @@ fn with_return_reason(inputs: &Inputs, input: &PromoterInput<'_>, mut candidate:
 
 /// Refuses a server that an operator override bars.
 fn check_overrides(inputs: &Inputs, server: &ServerState) -> Result<(), Reason> {
-    inputs.hand.blocked_by(&server.id, inputs.now).map_or(Ok(()), Err)
+    inputs.overrides().blocked_by(&server.id, inputs.now).map_or(Ok(()), Err)
 }
 
 fn check_changes(

@@ -1,4 +1,7 @@
 //! Decides which dead members can be removed, and why the others stay.
+//!
+//! A witness is another server that is asked to confirm a failure. A probe writes a no-op entry to find out which
+//! servers can persist it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -168,7 +171,7 @@ fn may_remove(
         return Err(Reason::KeptByPolicy { promoter: policy.name().clone(), text: text.clone() });
     }
     // Downtime is expected during maintenance.
-    inputs.hand.maintenance(Some(&server.id), inputs.now).map_or(Ok(()), Err)
+    inputs.overrides().maintenance(Some(&server.id), inputs.now).map_or(Ok(()), Err)
 }
 
 /// Checks that no probe has shown the server to replicate.
@@ -214,7 +217,7 @@ fn grace(
     if silent_for <= input.config.contact_limit(server.latency()) {
         return Err(Reason::StillAnswers { last_contact: silent_for });
     }
-    let previous = inputs.memory.servers.get(&server.id).filter(|history| !history.healthy);
+    let previous = inputs.history().servers.get(&server.id).filter(|history| !history.healthy);
     let down_for = inputs.now.since(previous.map_or(server.health.stable_since, ServerHistory::dead_since));
     match required.saturating_sub(down_for.min(silent_for)) {
         Duration::ZERO => Ok(()),

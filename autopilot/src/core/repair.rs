@@ -1,7 +1,12 @@
 //! Fast repair: replaces a failed voter with a standby without waiting for the reconcile interval.
 //!
-//! Only a swap is hurried, because it keeps the number of voters and can be undone. This module decides when a
+//! Only a swap is expedited, because it keeps the number of voters and can be undone. This module decides when a
 //! round runs; the round applies every rule as usual.
+//!
+//! A round is one iteration of the control loop. A standby is a healthy non-voter that is eligible for promotion. A
+//! swap replaces a voter with a non-voter in one atomic change. A stop hold is an approval to stop a server, which
+//! counts as down until it has restarted. A server with `doubts` is suspect: it failed its latest health check, but is
+//! not unhealthy yet.
 
 use std::time::Duration;
 
@@ -9,13 +14,13 @@ use raft_types::Time;
 
 use crate::model::{Action, HealthReason, History, Overrides, Plan, Reason, ServerState, State};
 
-/// The shortest silence after which a voter counts as down. A one-second pause stays well below it.
-const SILENCE_MIN: Duration = Duration::from_secs(2);
+/// The shortest time without contact after which a voter counts as down. A one-second pause stays well below it.
+const DOWN_AFTER_MIN: Duration = Duration::from_secs(2);
 
 /// Schedules the extra rounds of one run.
 #[derive(Clone, Debug)]
 pub(super) struct Repair {
-    /// The start of the run, from which the silence of a server that never responded is counted.
+    /// The start of the run, from which the downtime of a server that never responded is counted.
     started: Time,
     update: Duration,
     /// When the last update began.
@@ -30,7 +35,7 @@ pub(super) struct Latest<'a> {
     pub(super) state: &'a State,
     pub(super) plan: &'a Plan,
     pub(super) overrides: &'a Overrides,
-    pub(super) memory: &'a History,
+    pub(super) history: &'a History,
 }
 
 impl Repair {
@@ -38,7 +43,7 @@ impl Repair {
         Self { started, update, checked_at: started, expedited_at: None }
     }
 
-    /// Returns when to run an extra update: to confirm that a silent voter is down, or to replace it.
+    /// Returns when to run an extra update: to confirm that an unresponsive voter is down, or to replace it.
     pub(super) fn next_update(&self, latest: Latest<'_>) -> Option<Time> {
         let state = latest.state;
         if self.is_due(latest) {
@@ -74,37 +79,38 @@ impl Repair {
         })
     }
 
-    /// Returns whether a swap only awaits the next reconciliation, and every unhealthy voter is down unannounced.
-    fn is_due(&self, Latest { state, plan, overrides, memory }: Latest<'_>) -> bool {
+    /// Returns whether a swap only awaits reconciliation, and every unhealthy voter is down without a stop hold.
+    fn is_due(&self, Latest { state, plan, overrides, history }: Latest<'_>) -> bool {
         let mut decisions = plan.decisions.iter();
         let swap_pending = decisions.any(|it| it.action == Action::Swap && it.reason == Reason::NextRound);
         let failed = || state.servers.values().filter(|server| server.is_voter() && !server.health.healthy);
         let is_down = |voter: &ServerState| {
-            self.silence(voter, state.at) >= self.limit()
+            self.time_since_contact(voter, state.at) >= self.limit()
                 && overrides.hold_remaining(&voter.id, state.at).is_none()
         };
         swap_pending
-            && memory.suspended.is_none()
+            && history.suspended.is_none()
             && failed().all(is_down)
             && failed().any(|voter| self.expedited_at.is_none_or(|at| voter.health.stable_since > at))
     }
 
-    /// Returns the earliest time at which another measurement can show that a silent voter is down.
-    fn confirm_at(&self, Latest { state, memory, .. }: Latest<'_>, voter: &ServerState) -> Option<Time> {
+    /// Returns the earliest time at which another measurement can show that an unresponsive voter is down.
+    fn confirm_at(&self, Latest { state, history, .. }: Latest<'_>, voter: &ServerState) -> Option<Time> {
         let health = &voter.health;
-        let silent = health.reasons.iter().chain(&health.doubts).any(HealthReason::is_silence);
-        let silence = self.silence(voter, state.at);
-        let down_at = state.at + self.limit().saturating_sub(silence);
+        let is_unresponsive = health.reasons.iter().chain(&health.doubts).any(HealthReason::is_unresponsive);
+        let time_since_contact = self.time_since_contact(voter, state.at);
+        let down_at = state.at + self.limit().saturating_sub(time_since_contact);
         if !health.healthy {
-            return (silent && down_at > state.at).then_some(down_at);
+            return (is_unresponsive && down_at > state.at).then_some(down_at);
         }
         // Samples count separately only if they are half an update interval apart.
         let sample_gap = self.update / 2;
-        let next_sample = memory.servers.get(&voter.id)?.sampled_at? + sample_gap;
-        (silent && silence < self.limit() + sample_gap).then_some(down_at.max(next_sample))
+        let next_sample = history.servers.get(&voter.id)?.sampled_at? + sample_gap;
+        (is_unresponsive && time_since_contact < self.limit() + sample_gap)
+            .then_some(down_at.max(next_sample))
     }
 
-    fn silence(&self, server: &ServerState, now: Time) -> Duration {
+    fn time_since_contact(&self, server: &ServerState, now: Time) -> Duration {
         match (server.stats.last_contact, server.stats_at) {
             (Some(contact), Some(measured)) => contact.saturating_add(now.since(measured)),
             _ => now.since(self.started),
@@ -112,6 +118,6 @@ impl Repair {
     }
 
     fn limit(&self) -> Duration {
-        self.update.max(SILENCE_MIN)
+        self.update.max(DOWN_AFTER_MIN)
     }
 }

@@ -1,4 +1,7 @@
 //! Replays recorded rounds, to show whether another configuration or promoter would have decided differently.
+//!
+//! A round is one iteration of the control loop, and a run lasts from a start of autopilot until it stops. The ledger
+//! is autopilot's state that survives a failover. The field `memory` holds the history carried between rounds.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -96,7 +99,7 @@ impl Replay {
         let mut round = Round::run(&inputs, promoter);
         self.history = Some(Previous {
             recorded: Round::run(&record.inputs, promoter).memory,
-            own: std::mem::take(&mut round.memory),
+            replayed: std::mem::take(&mut round.memory),
             before_ledger: inputs.orders_unread.is_some(),
         });
         let (then, replayed) = (record.step.clone(), round.plan.step.take());
@@ -109,13 +112,13 @@ impl Replay {
     }
 }
 
-/// The memory after a round.
+/// The history after a round.
 #[derive(Debug)]
 struct Previous {
     /// Under the recorded configuration.
     recorded: History,
     /// Under the replay's configuration.
-    own: History,
+    replayed: History,
     /// Whether the ledger, and with it the promoter's memory, was yet to be loaded.
     before_ledger: bool,
 }
@@ -134,13 +137,13 @@ impl Previous {
     }
 
     /// Combines the replay's health history with the steps actually taken before the next record. If the replay
-    /// matched the recording, returns the next record's memory unchanged.
+    /// matched the recording, returns the next record's history unchanged.
     fn merge_with(mut self, next: &History) -> History {
-        if self.own == self.recorded {
+        if self.replayed == self.recorded {
             return next.clone();
         }
         if self.before_ledger {
-            self.own.set_encoded_memory(next.encoded_memory());
+            self.replayed.set_encoded_memory(next.encoded_memory());
         }
         History {
             // Includes the time for which the run was busy after the last round.
@@ -151,7 +154,7 @@ impl Previous {
             removals: next.removals.clone(),
             voter_removed_at: next.voter_removed_at,
             tombstones: next.tombstones.clone(),
-            ..self.own
+            ..self.replayed
         }
     }
 }

@@ -6,6 +6,8 @@
 //!
 //! Flap counts survive removal, and a flapping server waits like any other. If flap damping is disabled, so is fast
 //! promotion.
+//!
+//! Such a server is recognized by its tombstone, the record of its removal.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,13 +24,13 @@ use crate::model::{
 const EARLY_RECONCILE_WINDOW: Duration = Duration::from_secs(5);
 
 /// Returns the returning servers, healthy or not.
-fn returned<'a>(
-    memory: &'a History,
+fn rejoined<'a>(
+    history: &'a History,
     config: &Config,
     state: &'a State,
 ) -> impl Iterator<Item = &'a ServerState> {
     let damping_enabled = config.health.flap_limit > 0;
-    let removed = memory
+    let removed = history
         .tombstones
         .values()
         .filter(move |tombstone| damping_enabled && tombstone.is_for_unresponsive());
@@ -43,13 +45,13 @@ fn promotable<'a>(
     config: &Config,
     state: &'a State,
 ) -> impl Iterator<Item = &'a ServerState> {
-    returned(&inputs.memory, config, state)
-        .filter(|server| server.health.healthy && !inputs.hand.is_blocked(&server.id, inputs.now))
+    rejoined(inputs.history(), config, state)
+        .filter(|server| server.health.healthy && !inputs.overrides().is_blocked(&server.id, inputs.now))
 }
 
 /// Returns whether promoting all returning servers raises the failure tolerance.
-const fn raises_tolerance(voters: usize, returned: usize) -> bool {
-    returned > 0 && (voters.is_multiple_of(2) || returned > 1)
+const fn raises_tolerance(voters: usize, rejoined: usize) -> bool {
+    rejoined > 0 && (voters.is_multiple_of(2) || rejoined > 1)
 }
 
 /// Marks returning servers as stable if promoting them raises the failure tolerance.
@@ -85,10 +87,10 @@ pub(super) fn reason(
 }
 
 /// Returns whether a needed server has just returned, so that the next reconciliation should run early.
-pub(super) fn is_awaited(memory: &History, config: &Config, state: &State, now: Time) -> bool {
+pub(super) fn needs_early_reconcile(history: &History, config: &Config, state: &State, now: Time) -> bool {
     let is_recent = |server: &&ServerState| now.since(server.health.stable_since) < EARLY_RECONCILE_WINDOW;
-    let returned: Vec<&ServerState> = returned(memory, config, state).collect();
-    raises_tolerance(state.voters.len(), returned.len()) && returned.iter().any(is_recent)
+    let rejoined: Vec<&ServerState> = rejoined(history, config, state).collect();
+    raises_tolerance(state.voters.len(), rejoined.len()) && rejoined.iter().any(is_recent)
 }
 
 /// Returns the tombstones, without those of returning servers that are voters again.
@@ -104,8 +106,12 @@ pub(super) fn tombstones(before: &History, state: &State) -> CopyOnWrite<BTreeMa
 }
 
 /// Keeps the flap counts of servers that were removed as unresponsive.
-pub(super) fn remember(inputs: &Inputs, state: &State, servers: &mut BTreeMap<ServerId, ServerHistory>) {
-    let before = &inputs.memory;
+pub(super) fn keep_flap_counts(
+    inputs: &Inputs,
+    state: &State,
+    servers: &mut BTreeMap<ServerId, ServerHistory>,
+) {
+    let before = inputs.history();
     let removed = before.tombstones.values().filter(|tombstone| tombstone.is_for_unresponsive());
     for id in removed.map(|tombstone| &tombstone.id).filter(|id| state.server(id).is_none()) {
         if let Some(ServerHistory { flaps, flaps_at, flapping, .. }) = before.servers.get(id) {

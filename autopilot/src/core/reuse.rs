@@ -2,6 +2,9 @@
 //! inputs in step instead of looking up each server.
 //!
 //! This takes a round of 100 servers from 62 µs to 25 µs. It never affects the result.
+//!
+//! A round is one iteration of the control loop. [`ServerHistory`] documents the fields that are copied, such as
+//! `credit` (inherited healthy time) and `proven` (has ever been healthy).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, btree_map};
@@ -19,9 +22,9 @@ use crate::model::{
 /// before the next round.
 #[derive(Clone, Debug, Default)]
 pub struct RoundBuffers {
-    /// A state, of any round.
+    /// The state of any earlier round.
     pub state: State,
-    /// A memory, of any round.
+    /// The history of any earlier round.
     pub memory: History,
 }
 
@@ -39,17 +42,17 @@ pub(super) fn by_id(servers: &[Server]) -> Vec<&Server> {
 pub(super) fn refill<T>(
     buffer: &mut BTreeMap<ServerId, T>,
     members: &[&Server],
-    blank: impl Fn(&Server) -> T,
+    initial_state: impl Fn(&Server) -> T,
 ) -> BTreeMap<ServerId, T> {
     let buffer = std::mem::take(buffer);
     if buffer.len() == members.len() && buffer.keys().zip(members).all(|(id, member)| *id == member.id) {
         return buffer;
     }
-    members.iter().map(|member| (member.id.clone(), blank(member))).collect()
+    members.iter().map(|member| (member.id.clone(), initial_state(member))).collect()
 }
 
 /// Returns the initial state of a member.
-pub(super) fn blank(member: &Server) -> ServerState {
+pub(super) fn initial_state(member: &Server) -> ServerState {
     ServerState {
         id: member.id.clone(),
         name: Arc::default(),
@@ -80,7 +83,7 @@ pub(super) fn share<T: ?Sized>(to: &mut Arc<T>, from: &Arc<T>) {
     }
 }
 
-/// The same as `clone_from`, with `share`.
+/// Copies every field like `clone_from`, but uses `share` for those in an `Arc`.
 pub(super) fn copy(to: &mut ServerHistory, from: &ServerHistory) {
     share(&mut to.name, &from.name);
     share(&mut to.version, &from.version);
@@ -94,9 +97,9 @@ pub(super) fn copy(to: &mut ServerHistory, from: &ServerHistory) {
 }
 
 /// Looks up ids in ascending order with a single pass over the map.
-pub(super) struct Walk<'a, T>(Peekable<btree_map::Iter<'a, ServerId, T>>);
+pub(super) struct Cursor<'a, T>(Peekable<btree_map::Iter<'a, ServerId, T>>);
 
-impl<'a, T> Walk<'a, T> {
+impl<'a, T> Cursor<'a, T> {
     pub(super) fn new(map: &'a BTreeMap<ServerId, T>) -> Self {
         Self(map.iter().peekable())
     }

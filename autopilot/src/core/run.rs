@@ -1,5 +1,11 @@
 //! The state of one autopilot run, from its start in a term until it stops. It reads no clock and does no I/O: the
 //! caller (the tokio driver or a simulator) gathers inputs, performs steps and supplies the time.
+//!
+//! An update is one tick of the control loop. It runs a round, which computes a state and at most one step. A probe
+//! writes a no-op entry to find out which servers can persist it. The ledger is autopilot's state that survives a
+//! failover. A standby is a healthy non-voter that is eligible for promotion. The public fields `hand` and `memory`
+//! hold the operator overrides and the history carried between rounds. A server with `doubts` is suspect: it failed its
+//! latest health check, but is not unhealthy yet.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -47,13 +53,13 @@ pub enum Trigger {
 
 /// The state that one autopilot run carries between rounds.
 ///
-/// For each round, get the mode from [`Run::mode`], pass the application's responses to [`Run::record_responses`], and call
-/// [`Round::run`](super::Round::run) with [`Run::inputs`]. Store the round's memory in [`Run::memory`]. After a
+/// For each round, get the mode from [`Run::mode`], pass the application's responses to [`Run::record_responses`], and
+/// call [`Round::run`](super::Round::run) with [`Run::inputs`]. Store the round's history in [`Run::memory`]. After a
 /// reconciliation, call [`Run::reconciled`], and report the outcome of its step with [`Run::performed`] or
 /// [`Run::failed`].
 #[derive(Clone, Debug)]
 pub struct Run {
-    /// The memory from the last round. Empty while a round is in progress.
+    /// The history from the last round. Empty while a round is in progress.
     pub memory: History,
     term: Term,
     update: Duration,
@@ -66,7 +72,7 @@ pub struct Run {
     last_probe: Time,
     holds: Holds,
     /// When the demotion of each unhealthy server was charged to the removal budget.
-    charged: BTreeMap<ServerId, Time>,
+    budget_charges: BTreeMap<ServerId, Time>,
     /// `None` if fast repair is disabled.
     repair: Option<Repair>,
     /// Whether the engine and the configuration of the last round allow swaps.
@@ -120,7 +126,7 @@ impl Run {
             next_reconcile: now + reconcile,
             last_probe: now,
             holds: Holds::default(),
-            charged: BTreeMap::new(),
+            budget_charges: BTreeMap::new(),
             repair: None,
             swaps: false,
             may_write: false,
@@ -208,7 +214,9 @@ impl Run {
     /// Returns whether a needed server has just rejoined, so that the next reconciliation should run early.
     #[must_use]
     pub fn awaits_vote(&self, state: &State, now: Time) -> bool {
-        self.config.as_ref().is_some_and(|config| returning::is_awaited(&self.memory, config, state, now))
+        self.config
+            .as_ref()
+            .is_some_and(|config| returning::needs_early_reconcile(&self.memory, config, state, now))
     }
 
     /// Makes the next update a reconcile if the leader should transfer leadership because it is unhealthy.
@@ -223,7 +231,7 @@ impl Run {
     #[must_use]
     pub fn extra_update(&self, state: &State, plan: &Plan, overrides: &Overrides) -> Option<Time> {
         let repair = self.repair.as_ref().filter(|_| self.swaps)?;
-        repair.next_update(Latest { state, plan, overrides, memory: &self.memory })
+        repair.next_update(Latest { state, plan, overrides, history: &self.memory })
     }
 
     /// Call this at the start of each update, before [`Run::check_leader`]. It makes the update a reconcile if a
@@ -231,7 +239,7 @@ impl Run {
     /// that voter has been unhealthy for one and a half reconcile intervals.
     pub fn check_repair(&mut self, state: &State, plan: &Plan, overrides: &Overrides, now: Time) {
         let Some(repair) = &mut self.repair else { return };
-        let latest = Latest { state, plan, overrides, memory: &self.memory };
+        let latest = Latest { state, plan, overrides, history: &self.memory };
         if repair.begin_update(latest, now) {
             self.reconcile_soon(now);
         } else if self.swaps && Repair::awaits_restart(latest, self.reconcile + self.reconcile / 2) {
@@ -340,7 +348,7 @@ impl Run {
         &self.known
     }
 
-    /// Builds the inputs of a round. This moves [`Run::memory`] into them; the caller must store the round's memory
+    /// Builds the inputs of a round. This moves [`Run::memory`] into them; the caller must store the round's history
     /// back.
     ///
     /// `requested_at` is when the round's first request was sent, not when the last response arrived, so that timers
@@ -403,10 +411,10 @@ impl Run {
     pub fn performed(&mut self, step: &Step, details: &Performed<'_>) {
         match step {
             Step::Demote { id } if self.memory.servers.get(id).is_some_and(|history| !history.healthy) => {
-                self.refund(id);
-                self.charged.insert(id.clone(), details.at);
+                self.refund_budget(id);
+                self.budget_charges.insert(id.clone(), details.at);
             }
-            Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. } => self.refund(id),
+            Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. } => self.refund_budget(id),
             _ => {}
         }
         self.memory.performed(step, details);
@@ -414,17 +422,19 @@ impl Run {
 
     /// Records a requested removal, and whether the server was a voter.
     pub fn removed(&mut self, id: &ServerId, was_voter: bool, details: &Performed<'_>) {
-        self.refund(id);
+        self.refund_budget(id);
         self.memory.removed(id, was_voter, details);
     }
 
     /// Takes back the earlier charge of a server that is about to be charged again.
-    fn refund(&mut self, id: &ServerId) {
+    fn refund_budget(&mut self, id: &ServerId) {
         let removals = &mut self.memory.removals;
-        if let Some(at) = self.charged.remove(id).and_then(|at| removals.iter().position(|it| *it == at)) {
+        if let Some(at) =
+            self.budget_charges.remove(id).and_then(|at| removals.iter().position(|it| *it == at))
+        {
             removals.remove(at);
         }
-        self.charged.retain(|_, at| removals.contains(at));
+        self.budget_charges.retain(|_, at| removals.contains(at));
     }
 
     /// Records a failed step and starts its cool-down, unless the error only reports a leadership or configuration

@@ -1,11 +1,14 @@
 //! The safe-to-stop check, for an operator before a restart or an autoscaler before it terminates a machine.
+//!
+//! An approval places a stop hold: the server counts as down until it has restarted. A suspect voter failed its latest
+//! health check, but is not unhealthy yet.
 
 use raft_types::{ServerId, Time};
 
 use crate::model::{Overrides, Reason, State, StopResponse};
 
 /// Checks whether the server can be stopped. It must not be the leader, no change may be in progress, and the
-/// remaining healthy voters, excluding those in doubt or approved to stop, must form a quorum of the current
+/// remaining healthy voters, excluding those suspect or approved to stop, must form a quorum of the current
 /// configuration. After an approval the caller must add the server to [`Overrides::leaving`], which is then known to
 /// have capacity.
 #[must_use]

@@ -3,8 +3,8 @@
 //! Invariants for every step:
 //! * the healthy voters form a quorum of both the old and the new configuration, so the step can commit and the
 //!   cluster stays available;
-//! * when a voter is demoted or removed, voters in doubt (which may have just failed) and voters approved to stop
-//!   do not count;
+//! * when a voter is demoted or removed, suspect voters (which failed their latest health check) and voters approved
+//!   to stop do not count;
 //! * the leader is never demoted, and `removal` ensures that it is never removed;
 //! * no demotion or removal leaves fewer than `min_quorum` voters;
 //! * only a healthy member is promoted, and only after its stabilization time, unless it replaces a leaving member
@@ -14,6 +14,9 @@
 //!
 //! Under the first rule fewer than half of the voters can be unhealthy, so no sequence of removals takes half of
 //! the original voters. This matches the minority limit of hashicorp/raft-autopilot.
+//!
+//! Probation is the stabilization time before a promotion. A swap replaces a voter with a non-voter in one atomic
+//! change.
 
 use raft_types::Time;
 
@@ -30,13 +33,13 @@ pub(super) struct Safety<'a> {
     overrides: &'a Overrides,
     voters: usize,
     healthy_voters: usize,
-    /// The healthy voters that are neither in doubt nor approved to stop.
+    /// The healthy voters that are neither suspect nor approved to stop.
     reliable_voters: usize,
 }
 
 impl<'a> Safety<'a> {
     pub(super) fn new(inputs: &'a Inputs, config: &'a Config, state: &State) -> Self {
-        let (now, capabilities, overrides) = (inputs.now, inputs.capabilities, &inputs.hand);
+        let (now, capabilities, overrides) = (inputs.now, inputs.capabilities, inputs.overrides());
         let (voters, healthy_voters) = (state.voters.len(), state.healthy_voters_count());
         let reliable_voters =
             state.servers.values().filter(|server| is_reliable(overrides, server, now)).count();
@@ -177,13 +180,13 @@ impl<'a> Safety<'a> {
     }
 }
 
-/// Returns whether this is a healthy voter that is neither in doubt nor approved to stop.
+/// Returns whether this is a healthy voter that is neither suspect nor approved to stop.
 fn is_reliable(overrides: &Overrides, server: &ServerState, now: Time) -> bool {
     server.is_undoubted_voter() && overrides.hold_remaining(&server.id, now).is_none()
 }
 
 fn check_health(server: &ServerState) -> Result<(), Reason> {
-    // A server in doubt is neither promoted nor given leadership.
+    // A suspect server is neither promoted nor given leadership.
     match server.health.reasons.first().or(server.health.doubts.first()) {
         Some(reason) => Err(Reason::Health(reason.clone())),
         None => Ok(()),

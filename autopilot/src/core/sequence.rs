@@ -1,6 +1,10 @@
 //! The order of operations in an update, and between choosing a step and performing it.
 //!
 //! The tokio driver and the simulator only carry the operations out, so both run the same logic.
+//!
+//! An update is one tick of the control loop. It runs a round, which computes a state and at most one step. A probe
+//! writes a no-op entry to find out which servers can persist it. The ledger is autopilot's state that survives a
+//! failover.
 
 use super::conditions::Conditions;
 use super::gate::Purpose;

@@ -1,4 +1,7 @@
 //! Explains why failure tolerance stays below what the running servers could provide.
+//!
+//! A finding is a condition that needs an operator's attention. A standby is a healthy non-voter that is eligible for
+//! promotion.
 
 use std::time::Duration;
 
@@ -9,7 +12,7 @@ const SHORT_WAIT: Duration = Duration::from_secs(15);
 /// The most servers for which a cause is reported.
 const CAUSES_MAX: usize = 5;
 
-/// Returns one finding, with cause and remedy, for each server that keeps failure tolerance low.
+/// Returns one finding, with cause and suggested fix, for each server that keeps failure tolerance low.
 pub(super) fn findings(state: &State, plan: &Plan) -> Vec<Finding> {
     let (voters, healthy) = (state.voters.len(), state.healthy_voters_count());
     let standbys = || {
@@ -26,7 +29,7 @@ pub(super) fn findings(state: &State, plan: &Plan) -> Vec<Finding> {
     }
     let unhealthy = state.servers.values().filter(|server| server.is_voter() && !server.health.healthy);
     let mut causes: Vec<_> = standbys().map(|(server, reason)| (server, Some(reason))).collect();
-    causes.extend(unhealthy.map(|server| (server, obstacle(plan, server))));
+    causes.extend(unhealthy.map(|server| (server, blocking_reason(plan, server))));
     let is_in_progress =
         |reason: &Reason| matches!(reason, Reason::NextRound | Reason::ChangeInProgress { .. });
     let imminent =
@@ -45,7 +48,7 @@ pub(super) fn findings(state: &State, plan: &Plan) -> Vec<Finding> {
 }
 
 /// Returns why the unhealthy voter is neither demoted nor removed, if either was considered.
-fn obstacle<'a>(plan: &'a Plan, server: &ServerState) -> Option<&'a Reason> {
+fn blocking_reason<'a>(plan: &'a Plan, server: &ServerState) -> Option<&'a Reason> {
     let mut decisions = plan.decisions.iter().filter(|decision| decision.server == server.id);
     decisions.find(|it| matches!(it.action, Action::Demote | Action::Remove)).map(|decision| &decision.reason)
 }
@@ -58,9 +61,9 @@ fn cause(server: &ServerState, reason: Option<&Reason>) -> String {
     let name = server.label();
     match reason {
         Some(reason) if server.is_voter() => {
-            format!("unhealthy voter {name} keeps its vote ({reason}); {}", remedy(reason))
+            format!("unhealthy voter {name} keeps its vote ({reason}); {}", hint(reason))
         }
-        Some(reason) => format!("standby {name} is not promoted ({reason}); {}", remedy(reason)),
+        Some(reason) => format!("standby {name} is not promoted ({reason}); {}", hint(reason)),
         None => {
             let why = server.health.reasons.first().map(ToString::to_string).unwrap_or_default();
             format!("voter {name} is running but unhealthy ({why}); repair, drain or stop it")
@@ -68,7 +71,7 @@ fn cause(server: &ServerState, reason: Option<&Reason>) -> String {
     }
 }
 
-fn remedy(reason: &Reason) -> &'static str {
+fn hint(reason: &Reason) -> &'static str {
     match reason {
         Reason::Paused { .. } => "resume autopilot",
         Reason::Maintenance { .. } => "end the maintenance window",

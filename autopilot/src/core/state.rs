@@ -1,4 +1,7 @@
 //! Builds the cluster state from the engine's, the application's and the promoter's data.
+//!
+//! The promoter is the policy that selects the voters. The stable size is the number of voters that autopilot
+//! maintains. The `memory` of a round is the history that it passes to the next one.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -10,11 +13,11 @@ use super::health::{self, Thresholds};
 use super::inputs::Inputs;
 use super::policy::Policy;
 use super::progress::Progress;
-use super::reuse::{self, RoundBuffers, Walk, share};
+use super::reuse::{self, Cursor, RoundBuffers, share};
 use super::{flaps, limits, returning, tolerance};
 use crate::model::{
-    BlockedBy, Config, CopyOnWrite, History, KnownServer, Measured, NodeStatus, NodeType, RaftState, Reason,
-    ServerHistory, ServerState, ServerStats, Severity, State, server_order,
+    BlockedBy, Config, CopyOnWrite, History, KnownServer, LatencyStats, NodeStatus, NodeType, RaftState,
+    Reason, ServerHistory, ServerState, ServerStats, Severity, State, server_order,
 };
 use crate::promoter::Description;
 
@@ -30,14 +33,14 @@ pub(super) fn state(
     let mut sources = Sources {
         inputs,
         config,
-        first_state_at: inputs.memory.first_state_at.unwrap_or(inputs.now),
+        first_state_at: inputs.history().first_state_at.unwrap_or(inputs.now),
         thresholds: Thresholds::new(inputs, config),
-        known: Walk::new(&inputs.known.servers),
-        engine: Walk::new(&view.stats),
-        fetched: inputs.fetched.as_ref().map(Walk::new),
-        previous: Walk::new(&inputs.memory.servers),
+        known: Cursor::new(&inputs.known.servers),
+        engine: Cursor::new(&view.stats),
+        fetched: inputs.fetched.as_ref().map(Cursor::new),
+        previous: Cursor::new(&inputs.history().servers),
     };
-    let mut servers = reuse::refill(&mut buffers.state.servers, &members, reuse::blank);
+    let mut servers = reuse::refill(&mut buffers.state.servers, &members, reuse::initial_state);
     let mut histories = reuse::refill(&mut buffers.memory.servers, &members, |_| ServerHistory::default());
     for ((member, server), history) in members.iter().zip(servers.values_mut()).zip(histories.values_mut()) {
         evaluate_member(member, &mut sources, server, history);
@@ -58,8 +61,8 @@ pub(super) fn state(
     };
     summarise(&mut state);
     let observed = limits::stable_size(inputs, &state);
-    state.stable_size = inputs.memory.stable_size;
-    state.set_encoded_memory(inputs.memory.encoded_memory());
+    state.stable_size = inputs.history().stable_size;
+    state.set_encoded_memory(inputs.history().encoded_memory());
     let eligible = mark_blocked(inputs, &mut state, policy);
     returning::mark_stable(inputs, config, policy, &mut state);
     describe(inputs, &mut state, policy, &mut descriptions);
@@ -73,12 +76,12 @@ pub(super) fn state(
 
 /// Leaves only this round's measurements in the details, and returns the promoter's earlier details for reuse.
 fn reset_details(inputs: &Inputs, servers: &mut BTreeMap<ServerId, ServerState>) -> Vec<Description> {
-    let mut known = Walk::new(&inputs.known.servers);
+    let mut known = Cursor::new(&inputs.known.servers);
     let reset = |server: &mut ServerState| {
         let mut details = take(&mut server.details);
-        details.retain(|key, _| !Measured::is_key(key));
+        details.retain(|key, _| !LatencyStats::is_key(key));
         if let Some(known) = known.find(&server.id) {
-            server.details.extend(Measured::entries(&known.meta));
+            server.details.extend(LatencyStats::entries(&known.meta));
         }
         Description { details, ..Description::default() }
     };
@@ -92,7 +95,7 @@ fn mark_blocked(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>) -> 
     for server in state.servers.values_mut() {
         let reason = if policy.may_vote(server) {
             eligible += 1;
-            inputs.hand.blocked_by(&server.id, inputs.now)
+            inputs.overrides().blocked_by(&server.id, inputs.now)
         } else {
             Some(Reason::NeverVotes { promoter: policy.name().clone(), node_type: server.node_type.clone() })
         };
@@ -107,10 +110,10 @@ struct Sources<'a> {
     config: &'a Config,
     first_state_at: Time,
     thresholds: Thresholds<'a>,
-    known: Walk<'a, KnownServer>,
-    engine: Walk<'a, ServerStats>,
-    fetched: Option<Walk<'a, ServerStats>>,
-    previous: Walk<'a, ServerHistory>,
+    known: Cursor<'a, KnownServer>,
+    engine: Cursor<'a, ServerStats>,
+    fetched: Option<Cursor<'a, ServerStats>>,
+    previous: Cursor<'a, ServerHistory>,
 }
 
 /// Updates one member's state and history.
@@ -126,7 +129,7 @@ fn evaluate_member(
         Some(fetched) => health::combined(sources.config, engine, fetched.find(id)),
         None => engine.copied(),
     };
-    let measured = known.map(|known| Measured::read(&known.meta)).unwrap_or_default();
+    let measured = known.map(|known| LatencyStats::read(&known.meta)).unwrap_or_default();
     let previous = sources.previous.find(id);
     let Sources { inputs, config, first_state_at, thresholds, .. } = sources;
     let (view, policy) = (&inputs.view, &config.health);
@@ -179,14 +182,14 @@ fn evaluate_member(
 }
 
 /// Keeps a member's name for operators and its metadata for the promoter, in case the application forgets it.
-fn remember_identity(known: &KnownServer, measured: &Measured, history: &mut ServerHistory) {
+fn remember_identity(known: &KnownServer, measured: &LatencyStats, history: &mut ServerHistory) {
     share(&mut history.name, &known.name);
     share(&mut history.version, &known.version);
-    let own = known.meta.iter().filter(|(key, _)| !Measured::is_key(key));
-    if *measured == Measured::default() {
+    let application_meta = known.meta.iter().filter(|(key, _)| !LatencyStats::is_key(key));
+    if *measured == LatencyStats::default() {
         share(&mut history.meta, &known.meta);
-    } else if !own.clone().eq(history.meta.iter()) {
-        history.meta = Arc::new(own.map(|(key, value)| (key.clone(), value.clone())).collect());
+    } else if !application_meta.clone().eq(history.meta.iter()) {
+        history.meta = Arc::new(application_meta.map(|(key, value)| (key.clone(), value.clone())).collect());
     }
 }
 
@@ -225,7 +228,7 @@ fn describe(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>, descrip
         details.append(&mut state.details);
     }
     state.details = details;
-    state.set_encoded_memory(inputs.memory.encoded_memory());
+    state.set_encoded_memory(inputs.history().encoded_memory());
     let (standbys, by_domain) = tolerance::compute(inputs, state, policy);
     state.domain_tolerance = by_domain;
     state.optimistic_failure_tolerance = policy.optimistic_failure_tolerance(state).unwrap_or_else(|| {
@@ -235,14 +238,14 @@ fn describe(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>, descrip
     });
 }
 
-/// Returns the memory for the next round. Former members are dropped, except those removed as unresponsive.
+/// Returns the history for the next round. Former members are dropped, except those removed as unresponsive.
 pub(super) fn memory(
     inputs: &Inputs,
     state: &State,
     mut servers: BTreeMap<ServerId, ServerHistory>,
 ) -> History {
-    let previous = &inputs.memory;
-    returning::remember(inputs, state, &mut servers);
+    let previous = inputs.history();
+    returning::keep_flap_counts(inputs, state, &mut servers);
     let committed = state.configuration_committed;
     History {
         first_state_at: Some(state.first_state_at),

@@ -2,6 +2,9 @@
 //! healthy.
 //!
 //! Health alone is not enough: the server is also healthy between the approval and its stop.
+//!
+//! While the hold lasts, the server counts as down. A restart shows in its incarnation (generation), a number that each
+//! start of its process raises.
 
 use std::collections::BTreeMap;
 

@@ -14,7 +14,7 @@ pub(super) fn evaluate(inputs: &Inputs, config: &Config, state: &State) -> Optio
     if duration.is_zero() {
         return None;
     }
-    let previous = inputs.memory.suspended.filter(|suspension| suspension.until > inputs.now);
+    let previous = inputs.history().suspended.filter(|suspension| suspension.until > inputs.now);
     let cause = if has_time_gap(inputs) {
         SuspensionCause::TimeGap
     } else if inputs.view.is_leader && is_partitioned(inputs, config, state) {
@@ -29,7 +29,7 @@ pub(super) fn evaluate(inputs: &Inputs, config: &Config, state: &State) -> Optio
 /// Returns whether the time since the last round exceeds the maximum measurement age, or the clock went backwards.
 fn has_time_gap(inputs: &Inputs) -> bool {
     inputs
-        .memory
+        .history()
         .last_state_at
         .is_some_and(|last| inputs.now < last || inputs.now.since(last) > inputs.stats_age_max)
 }
@@ -39,8 +39,8 @@ fn is_partitioned(inputs: &Inputs, config: &Config, state: &State) -> bool {
     let servers = || state.servers.values();
     let reachable =
         servers().filter(|server| server.is_voter() && in_contact(inputs, config, server)).count();
-    let silent = servers().filter(|server| lost_contact_recently(inputs, config, server)).count();
-    reachable < state.quorum || silent * 2 > state.servers.len().saturating_sub(1)
+    let unresponsive = servers().filter(|server| lost_contact_recently(inputs, config, server)).count();
+    reachable < state.quorum || unresponsive * 2 > state.servers.len().saturating_sub(1)
 }
 
 /// Returns whether the leader has recent contact with the server.
@@ -53,7 +53,7 @@ fn in_contact(inputs: &Inputs, config: &Config, server: &ServerState) -> bool {
 fn lost_contact_recently(inputs: &Inputs, config: &Config, server: &ServerState) -> bool {
     let health = &server.health;
     let recently = inputs.now.since(health.stable_since) < config.health.suspension;
-    recently && health.reasons.iter().any(HealthReason::is_silence) && server.id != inputs.view.id
+    recently && health.reasons.iter().any(HealthReason::is_unresponsive) && server.id != inputs.view.id
 }
 
 /// Returns the reason if a suspension is active.

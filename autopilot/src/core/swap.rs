@@ -2,6 +2,8 @@
 //!
 //! If the engine cannot change two members atomically, the replacement is promoted first and the dead voter is
 //! removed next. The failure tolerance in between is the same in either order, but this one respects the floor.
+//!
+//! The floor is the number of voters that a removal must leave.
 
 use raft_types::ServerId;
 
@@ -51,8 +53,8 @@ struct Outgoing<'a> {
 
 fn drained<'a>(inputs: &'a Inputs, state: &'a State) -> impl Iterator<Item = Outgoing<'a>> {
     let is_voter = |id: &&ServerId| state.server(id).is_some_and(ServerState::is_voter);
-    inputs.hand.drained.keys().filter(is_voter).filter_map(|id| {
-        let why = inputs.hand.blocked_by(id, inputs.now)?.to_string();
+    inputs.overrides().drained.keys().filter(is_voter).filter_map(|id| {
+        let why = inputs.overrides().blocked_by(id, inputs.now)?.to_string();
         Some(Outgoing { id, why, class: None })
     })
 }

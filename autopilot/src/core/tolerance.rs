@@ -18,7 +18,7 @@ pub(super) fn compute(
     for server in state.servers.values() {
         let is_standby = !server.is_voter()
             && server.health.healthy
-            && !inputs.hand.is_blocked(&server.id, inputs.now)
+            && !inputs.overrides().is_blocked(&server.id, inputs.now)
             && policy.may_vote(server);
         standbys += usize::from(is_standby);
         let Some(name) = policy.failure_domain(server) else {

@@ -1,4 +1,6 @@
 //! Asks the promoter about a changed state, so that autopilot makes no change of its own that the promoter would undo.
+//!
+//! The promoter is the policy that selects the voters. A standby is a healthy non-voter that is eligible for promotion.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,6 @@
-//! Notes in the audit log, and the entries inherited from earlier leaders.
+//! Adds audit entries that are not events, and returns the entries inherited from earlier leaders.
+//!
+//! The audit log reaches the next leader in the ledger (autopilot's state that survives a failover).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,14 +31,14 @@ impl Autopilot {
         kind: impl Into<String>,
         text: impl Into<String>,
     ) -> Result<(), RequestError> {
-        self.send(Command::Note { kind: kind.into(), subject: None, text: text.into() })
+        self.send(Command::AddAuditEntry { kind: kind.into(), subject: None, text: text.into() })
     }
 
     /// Like [`Autopilot::add_audit_note`], for something that happened to a server without a request, such as a repair.
     /// `code` names the reason.
     ///
     /// # Errors
-    /// As there.
+    /// As for [`Autopilot::add_audit_note`].
     pub fn add_server_note(
         &self,
         kind: impl Into<String>,
@@ -44,7 +46,7 @@ impl Autopilot {
         code: impl Into<String>,
         text: impl Into<String>,
     ) -> Result<(), RequestError> {
-        self.send(Command::Note {
+        self.send(Command::AddAuditEntry {
             kind: kind.into(),
             subject: Some((server, code.into())),
             text: text.into(),
@@ -54,7 +56,7 @@ impl Autopilot {
 
 impl Task {
     /// Adds an audit entry that is not an event, and stores the ledger.
-    pub(super) async fn add_note(
+    pub(super) async fn add_audit_entry(
         &mut self,
         kind: String,
         by: &Actor,
@@ -62,9 +64,9 @@ impl Task {
         code: &str,
         text: String,
     ) {
-        self.timeline.extend_trail(AuditEntry {
+        self.event_log.append_audit_entry(AuditEntry {
             term: self.shared.term(),
-            sequence: self.timeline.sequence,
+            sequence: self.event_log.sequence,
             at: self.now(),
             actor: by.to_string(),
             kind,
@@ -74,7 +76,7 @@ impl Task {
             ..AuditEntry::default()
         });
         if self.shared.reconciliation.load(Ordering::Relaxed) {
-            self.store_history().await;
+            self.try_store_ledger().await;
         }
     }
 }

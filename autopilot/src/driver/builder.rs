@@ -1,4 +1,7 @@
 //! Configures and starts autopilot.
+//!
+//! A run lasts from a start of autopilot, usually on gaining leadership, until it stops. The ledger is autopilot's
+//! state that survives a failover.
 
 use std::fmt;
 use std::sync::Arc;

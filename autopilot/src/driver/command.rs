@@ -1,4 +1,7 @@
 //! Requests from a handle to the task.
+//!
+//! The ledger is autopilot's state that survives a failover. A tombstone is the record of a removed server. An
+//! incarnation is the generation of a server: a number that each start of its process raises.
 
 use std::sync::Arc;
 
@@ -68,13 +71,13 @@ pub(super) enum Command {
     Overrides { reply: Reply<Arc<Overrides>, RequestError> },
     Tombstones { reply: Reply<Vec<Tombstone>, RequestError> },
     Audit { reply: Reply<Vec<Arc<Event>>, RequestError> },
-    Note { kind: String, subject: Option<(ServerId, String)>, text: String },
+    AddAuditEntry { kind: String, subject: Option<(ServerId, String)>, text: String },
     Ledger { reply: Reply<Ledger, RequestError> },
     ComputeState { reply: Reply<Arc<State>, RequestError> },
     Plan { reply: Reply<DryRunPlan, RequestError> },
     Preview { settings: Box<PreviewSettings>, reply: Reply<Preview, RequestError> },
     KnownServer { id: ServerId, reply: Reply<Option<KnownServer>, RequestError> },
-    Apply { proposal: Box<DryRunPlan>, reply: Reply<ApplyReport, ApplyError> },
+    Apply { plan: Box<DryRunPlan>, reply: Reply<ApplyReport, ApplyError> },
     Records { reply: Reply<Vec<RecordedRound>, RequestError> },
     VotersCount { reply: Reply<usize, RequestError> },
 }

@@ -1,4 +1,6 @@
 //! Routes each request to its handler, and sends the reply.
+//!
+//! The ledger is autopilot's state that survives a failover. A tombstone is the record of a removed server.
 
 use std::sync::Arc;
 
@@ -49,11 +51,11 @@ impl Task {
                 let _ = reply.send(loaded.map(|()| Arc::new(self.overrides.clone())));
             }
             Command::Tombstones { reply } => drop(reply.send(self.tombstones().await)),
-            Command::Audit { reply } => drop(reply.send(Ok(self.timeline.changes()))),
-            Command::Note { kind, subject, text } => {
+            Command::Audit { reply } => drop(reply.send(Ok(self.event_log.changes()))),
+            Command::AddAuditEntry { kind, subject, text } => {
                 let (server, code) =
                     subject.unwrap_or_else(|| (self.leader(), Reason::Requested.code().to_owned()));
-                self.add_note(kind, &by, server, &code, text).await;
+                self.add_audit_entry(kind, &by, server, &code, text).await;
             }
             Command::Ledger { reply } => {
                 let ready = self.ensure_ready().await;
@@ -63,7 +65,7 @@ impl Task {
                 let _ = reply.send(self.compute_state().await.map_err(Into::into));
             }
             Command::Plan { reply } => {
-                let _ = reply.send(self.propose().await);
+                let _ = reply.send(self.dry_run().await);
             }
             Command::Preview { settings, reply } => {
                 let _ = reply.send(self.preview(*settings).await);
@@ -71,8 +73,8 @@ impl Task {
             Command::KnownServer { id, reply } => {
                 let _ = reply.send(Ok(self.known_server(&id)));
             }
-            Command::Apply { proposal, reply } => {
-                let _ = reply.send(self.apply(&proposal, &by).await);
+            Command::Apply { plan, reply } => {
+                let _ = reply.send(self.apply(&plan, &by).await);
             }
             Command::Records { reply } => {
                 let _ = reply.send(Ok(self.records.list()));

@@ -1,4 +1,7 @@
 //! Errors returned by requests to a running autopilot.
+//!
+//! The ledger is autopilot's state that survives a failover. A tombstone is the record of a removed server. The engine
+//! is the Raft implementation.
 
 use raft_types::{LogIndex, ServerAddress, ServerId, Term};
 use thiserror::Error;
@@ -88,7 +91,7 @@ pub enum AddServerError {
         reason: Reason,
     },
     /// A removed server tried to rejoin by itself. Nothing was changed; retries fail until the server is added
-    /// explicitly or restarts with a higher incarnation.
+    /// explicitly or restarts with a higher generation (a number that each start of its process raises).
     #[error("server {} was removed by {}: {}", .tombstone.id, .tombstone.by, .tombstone.why)]
     Removed {
         /// The record of the removal.
@@ -152,27 +155,27 @@ impl From<ClusterError> for RemoveServerError {
     }
 }
 
-/// Why a proposal was not applied. Nothing was changed.
+/// Why a dry-run plan was not applied. Nothing was changed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ApplyError {
     /// The request itself failed.
     #[error(transparent)]
     Request(#[from] RequestError),
-    /// The configuration has changed since the proposal was made. Create and review a new one.
+    /// The configuration has changed since the plan was made. Create and review a new one.
     #[error("the proposal was made for configuration index {proposed}, but the current index is {current}")]
     Stale {
-        /// The configuration index of the proposal.
+        /// The configuration index of the plan.
         proposed: LogIndex,
         /// The current configuration index.
         current: LogIndex,
     },
-    /// The proposal was made in another term. Create and review a new one.
+    /// The plan was made in another term. Create and review a new one.
     #[error("the proposal was made in term {proposed}, but the current term is {current}")]
     OtherTerm {
-        /// The term of the proposal.
+        /// The term of the plan.
         proposed: Term,
-        /// The term of this run.
+        /// Autopilot's current term.
         current: Term,
     },
 }

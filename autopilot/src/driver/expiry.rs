@@ -1,4 +1,7 @@
 //! Ends operator overrides and safe-to-stop holds that no longer apply.
+//!
+//! A hold makes a server that was approved to stop count as down. A tombstone is the record of a removed server. The
+//! ledger is autopilot's state that survives a failover.
 
 use std::collections::BTreeMap;
 

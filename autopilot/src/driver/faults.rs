@@ -1,4 +1,6 @@
 //! Reports faults of the application as findings, until the call that failed succeeds again.
+//!
+//! A finding is a condition that needs an operator's attention.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

@@ -1,4 +1,8 @@
 //! The handle of a running autopilot.
+//!
+//! A round is one iteration of the control loop, and a run lasts from a start of autopilot until it stops. The engine
+//! is the Raft implementation. The ledger is autopilot's state that survives a failover. A tombstone is the record of a
+//! removed server. An incarnation is the generation of a server: a number that each start of its process raises.
 
 use std::fmt;
 use std::sync::Arc;
@@ -317,14 +321,14 @@ impl Autopilot {
         self.call(|reply| Command::KnownServer { id, reply }).await
     }
 
-    /// Executes the steps of a proposal that are due now, even if reconciliation is disabled. Each step must
+    /// Executes the steps of a dry-run plan that are due now, even if reconciliation is disabled. Each step must
     /// match the one that a fresh round chooses, so all safety rules apply. Stops at the first mismatch.
     ///
     /// # Errors
     /// See [`ApplyError`]: nothing was changed. Dropping the future does not undo anything.
-    pub async fn apply(&self, proposal: DryRunPlan) -> Result<ApplyReport, ApplyError> {
-        let proposal = Box::new(proposal);
-        self.call(|reply| Command::Apply { proposal, reply }).await
+    pub async fn apply(&self, plan: DryRunPlan) -> Result<ApplyReport, ApplyError> {
+        let plan = Box::new(plan);
+        self.call(|reply| Command::Apply { plan, reply }).await
     }
 
     /// Returns the latest rounds of this run, oldest first, for [`replay`](crate::core::replay). At most 1,024 are

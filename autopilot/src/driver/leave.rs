@@ -1,4 +1,7 @@
 //! Graceful leave.
+//!
+//! A safe-to-stop hold makes a server that was approved to stop count as down. Holds are kept in the ledger (the state
+//! that survives a failover).
 
 use raft_types::ServerId;
 

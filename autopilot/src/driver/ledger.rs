@@ -1,4 +1,8 @@
 //! Loads the ledger when a run becomes the leader, and passes it to the application to store.
+//!
+//! The ledger is autopilot's state that survives a failover: health history, tombstones (records of removed servers),
+//! operator overrides and the audit log. The public fields `hand` and `memory` hold the operator overrides and the
+//! history carried between rounds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,10 +97,12 @@ impl Task {
     /// Continues the audit log of earlier leaders.
     fn inherit_audit(&mut self, inherited: Vec<AuditEntry>) {
         let term = self.shared.term();
-        let own = std::mem::replace(&mut self.timeline.trail, inherited.iter().cloned().collect());
-        own.into_iter()
+        let local_entries =
+            std::mem::replace(&mut self.event_log.audit_log, inherited.iter().cloned().collect());
+        local_entries
+            .into_iter()
             .filter(|entry| entry.term == term)
-            .for_each(|entry| self.timeline.extend_trail(entry));
+            .for_each(|entry| self.event_log.append_audit_entry(entry));
         *self.shared.inherited_audit.lock() = inherited.into();
     }
 
@@ -120,7 +126,7 @@ impl Task {
     pub(super) fn export(&self) -> Ledger {
         let state = self.shared.state.borrow().clone();
         let ledger = Ledger::export(&state, &self.run.memory, &self.overrides, &self.config, self.now());
-        Ledger { term: self.shared.term(), ..ledger }.with_audit(self.timeline.trail())
+        Ledger { term: self.shared.term(), ..ledger }.with_audit(self.event_log.audit_log())
     }
 
     /// Has the application store the ledger. Fails unless this server is the leader, has observed the cluster
@@ -145,8 +151,8 @@ impl Task {
         Ok(())
     }
 
-    /// Stores the ledger after a reconcile. A failure only leaves the stored ledger older until the next one.
-    pub(super) async fn store_history(&mut self) {
+    /// Stores the ledger, best effort. A failure only leaves the stored ledger older until the next reconcile.
+    pub(super) async fn try_store_ledger(&mut self) {
         let _ = self.store_ledger(self.ports.intervals.query).await;
     }
 

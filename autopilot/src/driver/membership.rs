@@ -1,5 +1,8 @@
 //! Handles requests that change membership or leadership. Each is decided on a fresh observation of the cluster, not
 //! on the last published state.
+//!
+//! A round is one iteration of the control loop. A tombstone is the record of a removed server. An incarnation is the
+//! generation of a server: a number that each start of its process raises.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -250,7 +253,7 @@ impl Task {
             }
         };
         if self.overrides_dirty {
-            self.store_history().await;
+            self.try_store_ledger().await;
         }
         // A transfer is allowed during a membership change, so `Observation::basis` does not apply.
         let index = observation.record.inputs.view.configuration_index;

@@ -6,10 +6,12 @@
 //! Each file uses only those before it:
 //! * values: `error`, `intervals`, `command`, `change`, `records`, `running_probe`;
 //! * calls into user code: `isolate`, `faults`, `ports`;
-//! * the state on both ends of the channel: `handle`, `timeline`, `state`;
+//! * the state on both ends of the channel: `handle`, `event_log`, `state`;
 //! * updates: `expiry`, `ledger`, `audit`, `submit`, `round`, `probing`, `sequence`;
-//! * requests: `overrides`, `propose`, `membership`, `leave`, `dispatch`;
+//! * requests: `overrides`, `dry_run`, `membership`, `leave`, `dispatch`;
 //! * start and stop: `task`, `builder`, `supervise`.
+//!
+//! A round is one iteration of the control loop. The ledger is autopilot's state that survives a failover.
 
 #![allow(
     clippy::disallowed_methods,
@@ -21,7 +23,9 @@ mod builder;
 mod change;
 mod command;
 mod dispatch;
+mod dry_run;
 mod error;
+mod event_log;
 mod expiry;
 mod faults;
 mod handle;
@@ -33,7 +37,6 @@ mod membership;
 mod overrides;
 mod ports;
 mod probing;
-mod propose;
 mod records;
 mod round;
 mod running_probe;
@@ -42,7 +45,6 @@ mod state;
 mod submit;
 mod supervise;
 mod task;
-mod timeline;
 
 pub use builder::Builder;
 pub use error::{AddServerError, ApplyError, OverrideError, PruneError, RemoveServerError, RequestError};

@@ -1,4 +1,7 @@
 //! Operator overrides (cordon, drain, pause and maintenance windows), and related queries.
+//!
+//! The ledger is autopilot's state that survives a failover. A probe writes a no-op entry to find out which servers can
+//! persist it. A tombstone is the record of a removed server.
 
 use std::sync::Arc;
 use std::time::Duration;

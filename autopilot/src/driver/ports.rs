@@ -1,4 +1,7 @@
 //! Calls the engine, the application and the promoter. Each call has a timeout and is isolated from the task.
+//!
+//! The engine is the Raft implementation. The promoter is the policy that selects the voters. The ledger is autopilot's
+//! state that survives a failover. A witness is another server that is asked to confirm a failure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,6 +3,9 @@
 //!
 //! The autopilot task polls the engine itself. Engines without compare-and-set check a change against the last
 //! view that they returned, so no other task may request a view between a decision and its step.
+//!
+//! A probe writes a no-op entry to find out which servers can persist it. The gate is the last safety check of every
+//! change.
 
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;

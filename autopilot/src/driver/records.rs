@@ -1,4 +1,6 @@
 //! Keeps the latest rounds for replay.
+//!
+//! A round is one iteration of the control loop. A tombstone is the record of a removed server.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -51,11 +53,11 @@ impl Records {
             if other.is_some_and(|other| value.is_shared_with(other)) { 0 } else { len }
         }
         let servers = inputs.view.configuration.servers().len().max(inputs.known.servers.len());
-        let (ours, tombstones) = (&inputs.hand, &inputs.memory.tombstones);
+        let (ours, tombstones) = (inputs.overrides(), &inputs.history().tombstones);
         let other = adjacent.map(|round| &round.record.inputs);
-        let theirs = other.map(|inputs| &inputs.hand);
+        let theirs = other.map(|inputs| inputs.overrides());
         servers
-            + unshared(tombstones, other.map(|inputs| &inputs.memory.tombstones), tombstones.len())
+            + unshared(tombstones, other.map(|inputs| &inputs.history().tombstones), tombstones.len())
             + unshared(&ours.cordoned, theirs.map(|it| &it.cordoned), ours.cordoned.len())
             + unshared(&ours.drained, theirs.map(|it| &it.drained), ours.drained.len())
             + unshared(&ours.windows, theirs.map(|it| &it.windows), ours.windows.len())

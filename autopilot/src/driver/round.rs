@@ -1,4 +1,8 @@
 //! Gathers inputs, runs a round on them and publishes the result.
+//!
+//! A round is one iteration of the control loop: it computes a state and a plan. The ledger is autopilot's state that
+//! survives a failover. The public fields `hand` and `memory` hold the operator overrides and the history carried
+//! between rounds.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -76,7 +80,7 @@ impl Task {
     pub(super) async fn notify(&mut self) {
         if std::mem::take(&mut self.notify_pending) {
             let state = self.shared.state.borrow().clone();
-            self.ports.notify(state, self.timeline.take_undelivered()).await;
+            self.ports.notify(state, self.event_log.take_undelivered()).await;
         }
     }
 

@@ -1,4 +1,6 @@
 //! A write probe in flight.
+//!
+//! A probe writes a no-op entry to find out which servers can persist it.
 
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;

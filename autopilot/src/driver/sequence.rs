@@ -1,4 +1,8 @@
 //! Carries out the operations of a [`Sequence`].
+//!
+//! An update is one tick of the control loop. It runs a round, which computes a state and at most one step. A probe
+//! writes a no-op entry to find out which servers can persist it. The ledger is autopilot's state that survives a
+//! failover.
 
 use raft_types::LogIndex;
 
@@ -61,7 +65,7 @@ impl Task {
                 Operation::Perform(planned) => {
                     outcome = outcome_of(self.perform(planned, by).await.map(|new_index| index = new_index));
                 }
-                Operation::StoreLedger => self.store_history().await,
+                Operation::StoreLedger => self.try_store_ledger().await,
                 Operation::FinishJointChange => self.finish_joint_change().await,
                 Operation::BeginPeriodicProbe => self.begin_periodic_probe().await,
             }

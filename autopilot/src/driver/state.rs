@@ -1,4 +1,7 @@
 //! The state of the autopilot task, and the values that it publishes to handles.
+//!
+//! A round is one iteration of the control loop, and a run lasts from a start of autopilot until it stops. The ledger
+//! is autopilot's state that survives a failover. A finding is a condition that needs an operator's attention.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,12 +11,12 @@ use tokio::sync::{mpsc, watch};
 
 use super::change::{ChangeRequest, InFlight, PendingRemoval};
 use super::command::Request;
+use super::event_log::EventLog;
 use super::handle::{Shared, Status};
 use super::isolate::CallError;
 use super::ports::Ports;
 use super::records::Records;
 use super::running_probe::RunningProbe;
-use super::timeline::Timeline;
 use crate::core::{Conditions, RoundBuffers, Run};
 use crate::model::{
     Actor, ClusterError, ClusterView, Config, Event, EventKind, Finding, KnownServer, Overrides, Plan,
@@ -85,7 +88,7 @@ pub(super) struct Task {
     pub(super) overrides: Overrides,
     pub(super) conditions: Conditions,
     pub(super) periodic_probe: Option<RunningProbe>,
-    pub(super) timeline: Timeline,
+    pub(super) event_log: EventLog,
     /// The configuration used in the last round.
     pub(super) config: Config,
     /// The policy for the latest observation, or the error if none has been obtained yet.
@@ -133,7 +136,7 @@ impl Task {
             overrides: Overrides::default(),
             conditions: Conditions::default(),
             periodic_probe: None,
-            timeline: Timeline::default(),
+            event_log: EventLog::default(),
             config: Config::default(),
             policy: Err(CallError::Blocked),
             settings: None,
@@ -185,9 +188,9 @@ impl Task {
 
     /// Assigns the next sequence number and publishes the event.
     pub(super) fn emit(&mut self, event: Event) {
-        self.timeline.sequence += 1;
-        let event = Event { sequence: self.timeline.sequence, ..event };
-        self.timeline.push(&event);
+        self.event_log.sequence += 1;
+        let event = Event { sequence: self.event_log.sequence, ..event };
+        self.event_log.push(&event);
         // Having no subscribers is not an error.
         let _ = self.shared.events.send(event);
     }

@@ -1,5 +1,8 @@
 //! Submits changes to the engine and tracks them until their outcome is known. Each results in an event:
 //! completed, failed or outcome unknown.
+//!
+//! A run lasts from a start of autopilot, usually on gaining leadership, until it stops. A tombstone is the record of a
+//! removed server. An incarnation is the generation of a server: a number that each start of its process raises.
 
 use std::time::Duration;
 
@@ -47,7 +50,7 @@ impl Task {
             state.leader.as_ref().and_then(|id| state.server(id)).is_some_and(|it| it.health.healthy);
         if request.change.is_transfer() && is_healthy {
             let ChangeRequest { change, reason, by, .. } = request;
-            self.add_note(
+            self.add_audit_entry(
                 "transferring".to_owned(),
                 by,
                 change.server().clone(),

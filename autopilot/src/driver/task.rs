@@ -1,4 +1,7 @@
 //! The task's main loop: runs the first round, then serves timers and requests until autopilot is stopped.
+//!
+//! A round is one iteration of the control loop, and a run lasts from a start of autopilot until it stops. A probe
+//! writes a no-op entry to find out which servers can persist it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -34,7 +37,7 @@ impl Task {
         self.resolve_on_stop().await;
         self.reply_to_removal();
         self.published.clear();
-        self.ports.notify(Arc::default(), self.timeline.take_undelivered()).await;
+        self.ports.notify(Arc::default(), self.event_log.take_undelivered()).await;
         tracing::info!(term = %self.shared.term(), "autopilot stopped");
     }
 

@@ -1,4 +1,6 @@
 //! The part of the audit log that one leader passes to the next.
+//!
+//! It is stored in the ledger (autopilot's state that survives a failover).
 
 use std::time::Duration;
 
@@ -14,13 +16,13 @@ use super::Event;
 pub struct AuditEntry {
     /// The term of the leader that recorded it.
     pub term: Term,
-    /// The [`Event::sequence`] in that term; for a note, that of the preceding event.
+    /// The [`Event::sequence`] in that term; for an entry that is not an event, that of the preceding event.
     pub sequence: u64,
     /// When it happened.
     pub at: Time,
     /// The actor.
     pub actor: String,
-    /// The [`EventKind`](super::EventKind), or the kind of a note.
+    /// The [`EventKind`](super::EventKind), or the kind that the caller gave an entry that is not an event.
     pub kind: String,
     /// The affected server.
     pub server: String,

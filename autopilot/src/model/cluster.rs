@@ -1,4 +1,6 @@
 //! The engine's capabilities and its view of the cluster.
+//!
+//! The engine is the Raft implementation.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,6 @@
 //! Plans, steps and decisions: the result of a reconciliation round.
+//!
+//! A round is one iteration of the control loop. The promoter is the policy that selects the voters.
 
 use std::fmt;
 

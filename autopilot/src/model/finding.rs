@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub struct Finding {
     /// A stable name in kebab case.
     pub code: String,
-    /// The cause and the remedy, without a final full stop.
+    /// The cause and the suggested fix, without a final full stop.
     pub text: String,
     /// The affected server, if there is exactly one.
     #[serde(default)]

@@ -17,7 +17,8 @@ pub struct ServerHealth {
     pub stable_since: Time,
     /// The failed checks, in a fixed order.
     pub reasons: Vec<HealthReason>,
-    /// Checks that the latest sample failed, but too few recent samples to make the server unhealthy.
+    /// Why the server is suspect: the checks that its latest sample failed, while too few recent samples have failed
+    /// to make it unhealthy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub doubts: Vec<HealthReason>,
 }
@@ -116,7 +117,7 @@ pub enum HealthReason {
 
 impl HealthReason {
     /// Returns whether the reason is a lack of responses.
-    pub(crate) const fn is_silence(&self) -> bool {
+    pub(crate) const fn is_unresponsive(&self) -> bool {
         matches!(self, Self::NoStats { .. } | Self::NoContact | Self::LastContact { .. })
     }
 

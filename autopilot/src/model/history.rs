@@ -1,4 +1,7 @@
 //! State carried between rounds, and its updates after a step.
+//!
+//! A round is one iteration of the control loop, and a run lasts from a start of autopilot until it stops. A tombstone
+//! is the record of a removed server.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -58,8 +61,8 @@ pub struct ServerHistory {
     pub healthy: bool,
     /// When its health last changed.
     pub since: Time,
-    /// If healthy: how long an earlier leader had seen it healthy before `since`. If unhealthy: how long after
-    /// `since` the application still did not report it as dead.
+    /// An offset to `since`. If healthy: how long an earlier leader had observed it healthy before `since`. If
+    /// unhealthy: how long after `since` the application still did not report it as dead.
     #[serde(with = "duration_text")]
     pub credit: Duration,
     /// The newest measurement.
@@ -76,7 +79,7 @@ pub struct ServerHistory {
     pub flaps_at: Time,
     /// Whether the count reached the flap limit and has not decayed enough since.
     pub flapping: bool,
-    /// Whether it was ever seen healthy.
+    /// Whether it has ever been healthy.
     pub proven: bool,
     /// While it is joining or behind: when it last made progress, or was first seen behind.
     pub progress_at: Option<Time>,
@@ -118,7 +121,7 @@ pub struct Performed<'a> {
     pub why: &'a Reason,
     /// The log index of the resulting configuration.
     pub index: Option<LogIndex>,
-    /// The incarnation of a removed server, if the application tracks it.
+    /// The generation of a removed server (a number that each start of its process raises), if known.
     pub incarnation: Option<u64>,
 }
 

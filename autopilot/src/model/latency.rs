@@ -1,8 +1,11 @@
 //! Measured sync times and round trips.
 //!
-//! The structs of a round cannot gain fields, so the measurements travel as text under reserved keys: in
+//! Adding a field to the public input and state structs would break callers that construct them. The measurements
+//! are therefore stored as text under reserved keys: in
 //! [`KnownServer::meta`](super::KnownServer::meta) among the inputs, and in
 //! [`ServerState::details`](super::ServerState::details) in the state.
+//!
+//! An outlier is much slower than most voters, or cannot reach a member that they reach.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,7 +45,7 @@ pub type Links = BTreeMap<ServerId, BTreeMap<ServerId, Option<Duration>>>;
 
 /// A server's latency, and how it compares with the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Measured {
+pub(crate) struct LatencyStats {
     pub(crate) latency: Latency,
     /// Its sync time plus its round trip to a quorum: what a write would take if it led.
     pub(crate) commit_time: Option<Duration>,
@@ -54,7 +57,7 @@ pub(crate) struct Measured {
     pub(crate) outlier_for: Option<Duration>,
 }
 
-impl Measured {
+impl LatencyStats {
     /// Returns whether the key is reserved for measurements.
     pub(crate) fn is_key(key: &str) -> bool {
         key.starts_with(PREFIX)

@@ -22,10 +22,12 @@ pub struct Ledger {
     pub(crate) term: Term,
     pub(crate) configuration_index: LogIndex,
     pub(crate) voters: Vec<ServerId>,
+    /// The history and audit log. This name and the next are part of the stored format.
     pub(crate) memory: StoredHistory,
+    /// The operator overrides.
     pub(crate) hand: Overrides,
     #[serde(skip)]
-    pub(crate) local: Local,
+    pub(crate) local: ExportInfo,
 }
 
 /// The part of a ledger in which earlier versions ignore unknown fields.
@@ -39,16 +41,16 @@ pub(crate) struct StoredHistory {
 
 /// What only the exporting leader knows about a ledger. It is neither stored nor compared.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Local {
+pub(crate) struct ExportInfo {
     /// When it was exported, on that leader's clock.
     pub(crate) exported_at: Time,
     /// Set by the default `ApplicationIntegration::store_ledger`, which stores nothing.
     pub(crate) discarded: Arc<AtomicBool>,
 }
 
-impl Eq for Local {}
+impl Eq for ExportInfo {}
 
-impl PartialEq for Local {
+impl PartialEq for ExportInfo {
     fn eq(&self, _: &Self) -> bool {
         true
     }

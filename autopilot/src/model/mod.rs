@@ -5,6 +5,8 @@
 //!
 //! Read in this order: config, cluster, server, health, reason, state, decision, overrides, report, history,
 //! ledger.
+//!
+//! A round is one iteration of the control loop. The ledger is autopilot's state that survives a failover.
 
 pub(crate) mod duration_text;
 
@@ -37,10 +39,10 @@ pub use decision::{Action, DeadClass, Decision, Plan, PlannedStep, Step, Verdict
 pub use finding::Finding;
 pub use health::{HealthReason, ServerHealth, Severity};
 pub use history::{History, Performed, Refusal, ServerHistory, Suspension};
-pub(crate) use latency::Measured;
+pub(crate) use latency::LatencyStats;
 pub use latency::{Latency, Links};
+pub(crate) use ledger::{ExportInfo, StoredHistory};
 pub use ledger::{Ledger, LedgerError};
-pub(crate) use ledger::{Local, StoredHistory};
 pub use overrides::{
     Actor, InvalidOverride, LeaveResponse, MaintenanceWindow, Override, OverrideRequest, Overrides, Pause,
     StopResponse,

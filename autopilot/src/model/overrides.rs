@@ -1,4 +1,6 @@
 //! Operator overrides (cordon, drain, pause, maintenance), which apply until they are lifted or expire.
+//!
+//! They include stop holds: a server that was approved to stop counts as down until it has restarted.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -55,7 +57,7 @@ pub struct Override {
 /// A temporary pause of automatic changes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Pause {
-    /// The author, reason and time.
+    /// The override: its author, reason and time.
     #[serde(flatten)]
     pub order: Override,
     /// When the pause expires.
@@ -71,7 +73,7 @@ pub struct MaintenanceWindow {
     pub server: Option<ServerId>,
     pub from: Time,
     pub until: Time,
-    /// The author, reason and time.
+    /// The override: its author, reason and time.
     #[serde(flatten)]
     pub order: Override,
 }
@@ -117,8 +119,8 @@ impl Overrides {
     pub const TEXT_BYTES_MAX: usize = 1_024;
     /// The maximum duration of a pause or window, and the maximum delay before a window starts.
     pub const SPAN_MAX: Duration = Duration::from_secs(365 * 86_400);
-    /// How long a server that was approved to stop counts as down. Stops and steps that depend on it are refused
-    /// during that time.
+    /// The length of a stop hold: how long a server that was approved to stop counts as down. Stops and steps that
+    /// depend on it are refused during that time.
     pub const LEAVING: Duration = Duration::from_secs(60);
 
     /// Applies a request and returns whether anything changed.
@@ -353,7 +355,7 @@ impl OverrideRequest {
         }
     }
 
-    /// Returns the event kind for the timeline.
+    /// Returns the event kind for the event log.
     #[must_use]
     pub const fn event(&self) -> EventKind {
         match self {
@@ -368,7 +370,7 @@ impl OverrideRequest {
         }
     }
 
-    /// Returns the reason for the timeline.
+    /// Returns the reason for the event log.
     #[must_use]
     pub fn reason(&self, by: &Actor) -> Reason {
         let (by, why) = (by.clone(), self.why().to_owned());

@@ -1,4 +1,7 @@
 //! What a promoter remembers between rounds.
+//!
+//! The promoter is the policy that selects the voters. A round is one iteration of the control loop. The ledger is
+//! autopilot's state that survives a failover.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -105,8 +108,8 @@ impl State {
     }
 }
 
-/// [`History`] cannot gain a field. The memory is its first refusal, under the empty server id, which earlier versions
-/// drop after one round.
+/// Adding a field to the public [`History`] would break callers. The promoter's memory is therefore stored as the first
+/// entry of `refused`, under the empty server id, which earlier versions drop after one round.
 impl History {
     pub(crate) fn encoded_memory(&self) -> Option<&str> {
         self.refused.first().filter(|it| it.server.as_str().is_empty()).map(|it| it.code.as_str())

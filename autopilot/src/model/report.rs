@@ -1,4 +1,6 @@
 //! Results of requests, and events.
+//!
+//! A round is one iteration of the control loop, and a run lasts from a start of autopilot until it stops.
 
 use std::fmt;
 
@@ -36,12 +38,12 @@ pub struct KeptServer {
     pub reason: Reason,
 }
 
-/// The result of applying a proposal.
+/// The result of applying a dry-run plan.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApplyReport {
     /// The steps that were performed, in order.
     pub performed: Vec<AppliedStep>,
-    /// How many steps of the proposal are left, because they have to wait or the cluster has changed.
+    /// How many steps of the plan remain, because they have to wait or the cluster has changed.
     pub left: usize,
     /// Why it ended before the last step that was due, if it did.
     pub stopped: Option<Reason>,

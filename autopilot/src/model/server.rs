@@ -31,7 +31,7 @@ pub struct KnownServer {
     /// Metadata for promoters, for example `zone` or `read_replica`.
     #[serde(default)]
     pub meta: Metadata,
-    /// A number that increases with every start of the server, if the application tracks one.
+    /// The generation: a number that each start of the server raises, if the application tracks one.
     #[serde(default)]
     pub incarnation: Option<u64>,
 }
@@ -172,7 +172,7 @@ impl fmt::Display for NodeType {
 /// The leader's replication statistics for one server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ServerStats {
-    /// How long ago the leader last heard from it; zero for the leader itself, `None` when it never did.
+    /// How long ago the leader last had contact with it; zero for the leader itself, `None` if never.
     #[serde(with = "duration_text::optional", default)]
     pub last_contact: Option<Duration>,
     /// The term of the last entry known to be in its log.

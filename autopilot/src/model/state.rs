@@ -1,4 +1,6 @@
 //! The cluster state computed by one round.
+//!
+//! A round is one iteration of the control loop. The promoter is the policy that selects the voters.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -10,8 +12,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BlockedBy, DomainTolerance, HealthReason, Latency, Measured, Metadata, NodeStatus, NodeType, RaftState,
-    Reason, ServerHealth, ServerStats, Severity,
+    BlockedBy, DomainTolerance, HealthReason, Latency, LatencyStats, Metadata, NodeStatus, NodeType,
+    RaftState, Reason, ServerHealth, ServerStats, Severity,
 };
 
 /// The cluster state computed by one round. The default, empty and unhealthy, is the state of a stopped autopilot.
@@ -197,7 +199,7 @@ impl ServerState {
         self.is_voter() && self.health.healthy
     }
 
-    /// Whether it is a healthy voter whose latest measurement passed every check.
+    /// Whether it is a healthy voter and not suspect: its latest measurement passed every check.
     #[must_use]
     pub fn is_undoubted_voter(&self) -> bool {
         self.is_healthy_voter() && self.health.doubts.is_empty()
@@ -256,8 +258,8 @@ impl ServerState {
         self.measured().outlier_for.is_some()
     }
 
-    pub(crate) fn measured(&self) -> Measured {
-        Measured::read(&self.details)
+    pub(crate) fn measured(&self) -> LatencyStats {
+        LatencyStats::read(&self.details)
     }
 
     /// Returns how much longer it counts as joining, if it does.

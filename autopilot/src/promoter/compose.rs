@@ -10,8 +10,8 @@ use crate::model::{ServerState, State};
 
 /// Combinators for every [`Promoter`]. The result keeps the name, details, memory and settings of the original.
 pub trait PromoterExt: Promoter + Sized {
-    /// Lets only the servers vote for which `may_vote` returns true. Other voters are demoted with this reason, after
-    /// any replacement is promoted.
+    /// Allows a vote only to the servers for which `may_vote` returns true. Other voters are demoted with this reason,
+    /// after any replacement is promoted.
     fn restrict(
         self,
         reason: impl Into<String>,

@@ -1,4 +1,5 @@
 //! Promotion policies. A [`Promoter`] proposes changes, and autopilot decides which are safe.
+//! Autopilot calls it in every round (one iteration of the control loop).
 //!
 //! | to | use |
 //! |---|---|
@@ -42,7 +43,7 @@ pub trait Promoter: Send + Sync + 'static {
     /// step; the promoter is called again in the next round.
     fn changes(&self, input: &PromoterInput<'_>) -> Changes;
 
-    /// Returns the promoter that this one wraps. It answers every method that this one does not implement, except
+    /// Returns the promoter that this one wraps. It handles every method that this one does not implement, except
     /// [`Promoter::with_settings`]. Default: none.
     fn wrapped(&self) -> Option<&dyn Promoter> {
         None
@@ -63,7 +64,7 @@ pub trait Promoter: Send + Sync + 'static {
         self.wrapped().map(|inner| inner.keep_failed(input, dead)).unwrap_or_default()
     }
 
-    /// Returns a reason to leave this voter's vote alone, although it is hung or an
+    /// Returns a reason not to demote this voter, although it is hung or an
     /// [outlier](ServerState::is_outlier). Default: `None`, and autopilot may demote or replace it.
     fn keep_voter(&self, input: &PromoterInput<'_>, voter: &ServerState) -> Option<String> {
         self.wrapped()?.keep_voter(input, voter)
@@ -172,7 +173,7 @@ impl<'a> PromoterInput<'a> {
     /// Returns the voters that the cluster can rely on: those that are healthy and not drained, and that
     /// [`Promoter::may_vote`] allows. The order is that of [`PromoterInput::voters`].
     pub fn reliable_voters(&self) -> impl Iterator<Item = &'a ServerState> + use<'a> {
-        let overrides = self.hand;
+        let overrides = self.overrides();
         self.voters()
             .filter(|it| it.health.healthy && !it.never_votes() && !overrides.drained.contains_key(&it.id))
     }

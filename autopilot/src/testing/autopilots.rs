@@ -71,7 +71,7 @@ impl Autopilots {
         for autopilot in self.running() {
             match autopilot.safe_to_stop(server.id.clone()).await {
                 Ok(response) if response.safe => {
-                    // The hold must not influence the next response.
+                    // An approved server counts as down, which must not influence the next response.
                     autopilot.uncordon(server.id.clone()).await.expect("the stop approval can be revoked");
                     return Ok(());
                 }

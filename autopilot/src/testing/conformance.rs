@@ -1,4 +1,7 @@
 //! The conformance suite for promoters.
+//!
+//! The promoter is the policy that selects the voters. A [`Situation`] is a test fixture: the inputs of one round of
+//! the control loop.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -175,7 +178,7 @@ impl Conformance {
     }
 }
 
-/// A fixed pseudorandom sequence.
+/// A linear congruential generator, for a fixed pseudorandom sequence.
 struct Lcg(usize);
 
 impl Lcg {

@@ -25,7 +25,7 @@ pub trait TestCluster: Send + Sync {
     /// follows the leader.
     fn adapters(&self) -> Vec<Arc<dyn Cluster>>;
 
-    /// Returns a fourth server, which is not running yet. The engine may assign it another id.
+    /// Returns the new server: a fourth one, which is not running yet. The engine may assign it another id.
     fn newcomer(&self) -> (ServerId, ServerAddress);
 
     /// Starts the fourth server, which has already been added as a member.

@@ -1,4 +1,7 @@
 //! A fake engine and a fake application for tests.
+//!
+//! The engine is the Raft implementation. The ledger is autopilot's state that survives a failover. A witness is
+//! another server that is asked to confirm a failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -135,9 +138,9 @@ impl FakeCluster {
     }
 
     /// Sets the time since the last contact with a server.
-    pub fn silent(&self, id: &str, silence: Duration) {
+    pub fn silent(&self, id: &str, last_contact: Duration) {
         self.edit(|view| {
-            view.stats.entry(id.into()).or_default().last_contact = Some(silence);
+            view.stats.entry(id.into()).or_default().last_contact = Some(last_contact);
         });
     }
 
@@ -430,10 +433,10 @@ impl ApplicationIntegration for FakeApplication {
         received.extend(events.iter().take(STATES_MAX.saturating_sub(received.len())).cloned());
     }
 
-    async fn witnesses(&self, silent: &[ServerId]) -> BTreeMap<ServerId, Witnesses> {
+    async fn witnesses(&self, suspects: &[ServerId]) -> BTreeMap<ServerId, Witnesses> {
         self.behaviour().await;
         let inner = self.inner.lock();
-        silent.iter().filter_map(|id| Some((id.clone(), *inner.witnesses.get(id)?))).collect()
+        suspects.iter().filter_map(|id| Some((id.clone(), *inner.witnesses.get(id)?))).collect()
     }
 
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {

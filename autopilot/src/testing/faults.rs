@@ -34,7 +34,7 @@ pub trait FaultyCluster: TestCluster {
     /// From now on, no write to this server's log becomes durable. Its process and network keep running.
     async fn hang_disk(&mut self, server: &Server);
 
-    /// Drops the Raft traffic between this server and all others, in both directions.
+    /// Partitions the server: drops the Raft traffic between this server and all others, in both directions.
     async fn cut_off(&mut self, server: &Server);
 
     /// Undoes [`cut_off`](Self::cut_off) for all servers.
@@ -55,11 +55,11 @@ pub enum FaultScenario {
     HungFollower,
     /// The leader's disk hangs. Another server must take over, and no autopilot may report a healthy cluster.
     HungLeader,
-    /// A non-voter is cut off just before its promotion is due. It must be promoted only after it is back.
+    /// A non-voter is partitioned just before its promotion is due. It must be promoted only after it is back.
     CutOffNonvoter,
-    /// Like [`HungFollower`](Self::HungFollower), but the follower is cut off.
+    /// Like [`HungFollower`](Self::HungFollower), but the follower is partitioned.
     CutOffFollower,
-    /// Like [`HungLeader`](Self::HungLeader), but the leader is cut off.
+    /// Like [`HungLeader`](Self::HungLeader), but the leader is partitioned.
     CutOffLeader,
     /// The leader restarts during a promotion. The promotion must complete, leaving no joint configuration.
     RestartWithinChange,
@@ -92,9 +92,9 @@ pub async fn fault_conformance(servers: &mut dyn FaultyCluster, scenario: FaultS
         FaultScenario::HungNonvoter => nonvoter_fails(servers, Fault::HungDisk).await,
         FaultScenario::HungFollower => follower_fails(servers, Fault::HungDisk).await,
         FaultScenario::HungLeader => leader_fails(servers, Fault::HungDisk).await,
-        FaultScenario::CutOffNonvoter => nonvoter_fails(servers, Fault::CutOff).await,
-        FaultScenario::CutOffFollower => follower_fails(servers, Fault::CutOff).await,
-        FaultScenario::CutOffLeader => leader_fails(servers, Fault::CutOff).await,
+        FaultScenario::CutOffNonvoter => nonvoter_fails(servers, Fault::Partition).await,
+        FaultScenario::CutOffFollower => follower_fails(servers, Fault::Partition).await,
+        FaultScenario::CutOffLeader => leader_fails(servers, Fault::Partition).await,
         FaultScenario::RestartWithinChange => leader_restarts(servers).await,
     }
 }
@@ -102,14 +102,14 @@ pub async fn fault_conformance(servers: &mut dyn FaultyCluster, scenario: FaultS
 #[derive(Clone, Copy, PartialEq)]
 enum Fault {
     HungDisk,
-    CutOff,
+    Partition,
 }
 
 impl Fault {
     async fn inject(self, servers: &mut dyn FaultyCluster, server: &Server) {
         match self {
             Self::HungDisk => servers.hang_disk(server).await,
-            Self::CutOff => servers.cut_off(server).await,
+            Self::Partition => servers.cut_off(server).await,
         }
     }
 }
@@ -130,7 +130,7 @@ async fn nonvoter_fails(servers: &mut dyn FaultyCluster, fault: Fault) {
         .wait_until("the faulty non-voter is unhealthy", |state| only_unhealthy(state, &new_server))
         .await;
     expect_voters(servers, &[&leader, &first, &second]).await;
-    if fault == Fault::CutOff {
+    if fault == Fault::Partition {
         servers.reconnect().await;
         expect_voters(servers, &[&leader, &first, &second, &new_server]).await;
     }
@@ -169,7 +169,7 @@ async fn leader_fails(servers: &mut dyn FaultyCluster, fault: Fault) {
         |state: &State| state.leader.as_ref() != Some(&faulty.id) && only_unhealthy(state, &faulty);
     autopilots.wait_until("a new leader reports the old one as unhealthy", replaced).await;
     expect_commit(servers, "the new leader commits writes", &[&first, &second]).await;
-    // Some engines never depose a leader that is cut off, so its autopilot may still be running.
+    // Some engines never depose a leader that is partitioned, so its autopilot may still be running.
     wait_for("no autopilot reports a healthy cluster or any failure tolerance", async || {
         autopilots
             .states()
@@ -181,7 +181,7 @@ async fn leader_fails(servers: &mut dyn FaultyCluster, fault: Fault) {
     for needed in [&first, &second] {
         assert!(autopilots.safe_to_stop(needed).await.is_err(), "neither working voter is safe to stop");
     }
-    if fault == Fault::CutOff {
+    if fault == Fault::Partition {
         servers.reconnect().await;
         autopilots.wait_until("the cluster is healthy again", |state| state.healthy).await;
     }
@@ -204,7 +204,7 @@ async fn leader_restarts(servers: &mut dyn FaultyCluster) {
     autopilots.stop().await;
 }
 
-/// Leaves a promotion in flight by cutting off both followers. Returns the view from before the change.
+/// Leaves a promotion in flight by partitioning both followers. Returns the view from before the change.
 async fn begin_promotion(servers: &mut dyn FaultyCluster, new_server: &Server) -> ClusterView {
     let mut refusals = Vec::new();
     for _ in 0..5 {
@@ -223,7 +223,7 @@ async fn begin_promotion(servers: &mut dyn FaultyCluster, new_server: &Server) -
         };
         match timeout(ATTEMPT_TIMEOUT, change).await {
             Ok(Ok(_)) => panic!("no change succeeds without a quorum"),
-            // The engine or the adapter noticed the cut first.
+            // The engine or the adapter noticed the partition first.
             Ok(Err(error)) if !error.may_have_changed() => refusals.push(error),
             _ => return view,
         }

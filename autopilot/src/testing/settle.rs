@@ -1,4 +1,8 @@
 //! Runs a [`Situation`] over several rounds.
+//!
+//! A situation is a test fixture: the inputs of one round (an iteration of the control loop). The ledger is autopilot's
+//! state that survives a failover. The public fields `hand` and `memory` hold the operator overrides and the history
+//! carried between rounds.
 
 use std::time::Duration;
 
@@ -72,7 +76,7 @@ impl Situation {
         let Round { state, memory, .. } = self.round(promoter);
         let inputs = &mut self.inputs;
         let config = inputs.config.clone().unwrap_or_default();
-        let stored = Ledger::export(&state, &memory, &inputs.hand, &config, inputs.now).encode();
+        let stored = Ledger::export(&state, &memory, inputs.overrides(), &config, inputs.now).encode();
         (inputs.now, inputs.memory) = (later_clock(inputs.now), History::default());
         inputs.term = Term(inputs.term.0 + 1);
         (inputs.view.id, inputs.view.leader, inputs.view.term) =

@@ -1,4 +1,8 @@
 //! A concise builder for the inputs of one round.
+//!
+//! A round is one iteration of the control loop. The public fields `hand` and `memory` hold the operator overrides and
+//! the history carried between rounds. In a server's history, `proven` means that it has ever been healthy, and
+//! `credit` is inherited healthy time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -66,7 +70,7 @@ impl Situation {
         Self { inputs }.voter(leader)
     }
 
-    /// Like [`Situation::new`], with the rules of [`Config::reference`].
+    /// Like [`Situation::new`], with the rules of hashicorp/raft-autopilot ([`Config::reference`]).
     #[must_use]
     pub fn plain(leader: &str) -> Self {
         Self::new(leader).config(|config| *config = Config::reference())
@@ -125,14 +129,14 @@ impl Situation {
     /// Marks the server as down, both in the application and by a last contact of one minute ago.
     #[must_use]
     pub fn failed(mut self, id: &str) -> Self {
-        self.silence(id);
+        self.mark_unresponsive(id);
         self.status(id, NodeStatus::Failed)
     }
 
     /// Makes the server stale: unknown to the application, and out of contact.
     #[must_use]
     pub fn stale(mut self, id: &str) -> Self {
-        self.silence(id);
+        self.mark_unresponsive(id);
         self.inputs.known.servers.remove(&ServerId::from(id));
         self
     }
@@ -231,11 +235,11 @@ impl Situation {
         inspect(&PromoterInput { now: *now, config: &config, state: &state, hand: overrides })
     }
 
-    fn silence(&mut self, id: &str) {
+    fn mark_unresponsive(&mut self, id: &str) {
         let id = ServerId::from(id);
-        let silent = Some(Duration::from_secs(60));
+        let last_contact = Some(Duration::from_secs(60));
         if let Some(stats) = self.inputs.view.stats.get_mut(&id) {
-            stats.last_contact = silent;
+            stats.last_contact = last_contact;
         }
         if let Some(history) = self.inputs.memory.servers.get_mut(&id) {
             history.healthy = false;

@@ -1,7 +1,10 @@
 //! Autopilot configuration.
 //!
 //! The top-level settings have Consul's names and defaults. The nested groups extend Consul's rules;
-//! [`Config::reference`] disables the extensions.
+//! [`Config::reference`] disables the extensions, which gives the behaviour of hashicorp/raft-autopilot.
+//!
+//! The floor is the number of voters that a removal must leave. A probe writes a no-op entry to find out which servers
+//! can persist it.
 
 mod policies;
 
@@ -27,7 +30,7 @@ const MAX_TRAILING_LOGS: u64 = 250;
 pub struct Config {
     /// Whether dead servers are removed automatically. Default: true.
     pub cleanup_dead_servers: bool,
-    /// A server that the leader has not heard from for longer is unhealthy. Default: 200 ms; at least 1 ms.
+    /// A server that the leader has had no contact with for longer is unhealthy. Default: 200 ms; at least 1 ms.
     ///
     /// Below twice the heartbeat interval, healthy servers occasionally look unhealthy, which restarts their
     /// stabilization time. A much higher value delays failure detection. The default grows by each server's round trip,
@@ -92,29 +95,30 @@ impl Config {
     #[must_use]
     pub fn stall_timeout(&self) -> Option<Duration> {
         let timeout = self.last_contact_threshold.clamp(Self::STALL_TIMEOUT_MIN, Duration::from_secs(60));
-        (!self.has_reference_health()).then_some(timeout)
+        (!self.uses_hashicorp_health_rules()).then_some(timeout)
     }
 
     /// Returns whether health follows hashicorp/raft-autopilot exactly.
-    pub(crate) fn has_reference_health(&self) -> bool {
+    pub(crate) fn uses_hashicorp_health_rules(&self) -> bool {
         self.health == HealthPolicy { witnesses: self.health.witnesses, ..HealthPolicy::reference() }
     }
 
     /// Returns what a server's distance adds to `last_contact_threshold`.
     pub(crate) fn contact_allowance(&self, latency: Latency) -> Duration {
-        let adapts = || self.last_contact_threshold == LAST_CONTACT_THRESHOLD && !self.has_reference_health();
+        let adapts =
+            || self.last_contact_threshold == LAST_CONTACT_THRESHOLD && !self.uses_hashicorp_health_rules();
         let round_trip = latency.round_trip.or(latency.sync_time).filter(|_| adapts());
         round_trip.unwrap_or_default().min(Self::ROUND_TRIP_MAX)
     }
 
-    /// Returns the time without contact after which a server with this latency is silent.
+    /// Returns the time without contact after which a server with this latency is unresponsive.
     pub(crate) fn contact_limit(&self, latency: Latency) -> Duration {
         self.last_contact_threshold.saturating_add(self.contact_allowance(latency))
     }
 
     /// Returns what the entries in flight to a server add to `max_trailing_logs`.
     pub(crate) fn trailing_allowance(&self, in_flight: u64) -> u64 {
-        if self.max_trailing_logs == MAX_TRAILING_LOGS && !self.has_reference_health() {
+        if self.max_trailing_logs == MAX_TRAILING_LOGS && !self.uses_hashicorp_health_rules() {
             in_flight
         } else {
             0

@@ -105,8 +105,8 @@ impl Default for HealthPolicy {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RemovalPolicy {
-    /// If `min_quorum` is 0, whether the largest stable number of voters observed is the floor. A dead voter then
-    /// stays until its replacement is promoted. Default: true.
+    /// If `min_quorum` is 0, whether the largest stable number of voters observed is the floor (the minimum that
+    /// removals must leave). A dead voter then stays until its replacement is promoted. Default: true.
     ///
     /// The floor drops when an operator removes or demotes a voter, a voter leaves gracefully, or the promoter
     /// demotes one. A leader that has not observed a stable size yet uses the number of configured voters, minus

@@ -1,4 +1,7 @@
 //! The code and meaning of each reason. The table in the manual is generated from this list.
+//!
+//! The promoter is the policy that selects the voters. The ledger is autopilot's state that survives a failover. A
+//! probe writes a no-op entry to find out which servers can persist it.
 
 use super::{HealthReason, Reason};
 

@@ -1,4 +1,8 @@
 //! The reasons for autopilot's decisions. Each has a stable code, structured fields and a text.
+//!
+//! The promoter is the policy that selects the voters. The ledger is autopilot's state that survives a failover. A
+//! probe writes a no-op entry to find out which servers can persist it. Probation is the stabilization time before a
+//! promotion.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,6 @@
 //! Computes, previews and applies dry-run plans.
+//!
+//! A round is one iteration of the control loop. The field `memory` holds the history carried between rounds.
 
 use std::time::Duration;
 
@@ -16,8 +18,8 @@ const SAMPLING_TIME: Duration = Duration::from_millis(300);
 const SAMPLE_PAUSE: Duration = Duration::from_millis(7);
 
 impl Task {
-    pub(super) async fn propose(&mut self) -> Result<DryRunPlan, RequestError> {
-        // Until the overrides are loaded, the proposal would be empty.
+    pub(super) async fn dry_run(&mut self) -> Result<DryRunPlan, RequestError> {
+        // Until the overrides are loaded, the plan would be empty.
         self.ensure_ready().await?;
         let inputs = self.inputs(Mode::Reconcile).await?;
         self.run.memory = inputs.memory.clone();
@@ -59,20 +61,15 @@ impl Task {
     }
 
     /// Executes the steps that are due, each only if a fresh round chooses the same step.
-    pub(super) async fn apply(
-        &mut self,
-        proposal: &DryRunPlan,
-        by: &Actor,
-    ) -> Result<ApplyReport, ApplyError> {
-        if proposal.term != self.shared.term() {
-            return Err(ApplyError::OtherTerm { proposed: proposal.term, current: self.shared.term() });
+    pub(super) async fn apply(&mut self, plan: &DryRunPlan, by: &Actor) -> Result<ApplyReport, ApplyError> {
+        if plan.term != self.shared.term() {
+            return Err(ApplyError::OtherTerm { proposed: plan.term, current: self.shared.term() });
         }
-        let (proposed, current) =
-            (proposal.configuration_index, self.leader_view().await?.configuration_index);
+        let (proposed, current) = (plan.configuration_index, self.leader_view().await?.configuration_index);
         if current != proposed {
             return Err(ApplyError::Stale { proposed, current });
         }
-        let report = self.perform_due(proposal, by).await;
+        let report = self.perform_due(plan, by).await;
         self.notify().await;
         if !report.performed.is_empty() {
             self.refresh().await;
@@ -81,10 +78,10 @@ impl Task {
         Ok(report)
     }
 
-    async fn perform_due(&mut self, proposal: &DryRunPlan, by: &Actor) -> ApplyReport {
-        let mut expected = proposal.configuration_index;
-        let mut report = ApplyReport { left: proposal.steps.len(), ..ApplyReport::default() };
-        for proposed in proposal.due() {
+    async fn perform_due(&mut self, plan: &DryRunPlan, by: &Actor) -> ApplyReport {
+        let mut expected = plan.configuration_index;
+        let mut report = ApplyReport { left: plan.steps.len(), ..ApplyReport::default() };
+        for proposed in plan.due() {
             let round = match self.approved_round().await {
                 Ok(round) => round,
                 Err(error) => {
