@@ -5,7 +5,7 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use super::fixtures::{
-    Response, call, get, start_single, start_three, wait_for, wait_for_healthy, wait_for_leader,
+    Response, call, get, get_json, start_single, start_three, wait_for, wait_for_healthy, wait_for_leader,
 };
 use crate::Agent;
 
@@ -110,7 +110,7 @@ async fn check_transactions_are_atomic(agent: &Agent) {
         "{rolled_back}"
     );
 
-    assert_eq!(get(agent, "/v1/kv/t").await.json()[0], entry, "the deletion was rolled back");
+    assert_eq!(get_json(agent, "/v1/kv/t").await[0], entry, "the deletion was rolled back");
     let deleted =
         run(&format!(r#"[{{"KV": {{"Verb": "delete-cas", "Key": "t", "Index": {index}}}}}]"#)).await;
     assert_eq!((deleted.status, &deleted.json()["Results"]), (StatusCode::OK, &serde_json::json!([])));

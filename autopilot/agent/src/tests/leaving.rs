@@ -7,8 +7,8 @@ use axum::http::StatusCode;
 use serde_json::Value;
 
 use super::fixtures::{
-    Response, bootstrap, call, config, get, start, start_three, wait_for, wait_for_healthy, wait_for_json,
-    wait_for_leader,
+    Response, bootstrap, call, config, get, get_json, start, start_three, wait_for, wait_for_healthy,
+    wait_for_json, wait_for_leader,
 };
 use crate::Agent;
 
@@ -36,7 +36,7 @@ fn members(agent: &Agent) -> Vec<String> {
 
 /// Returns the gossip status of the named member, as this server sees it.
 async fn gossip_status(agent: &Agent, name: &str) -> Value {
-    let members = get(agent, "/v1/agent/members").await.json();
+    let members = get_json(agent, "/v1/agent/members").await;
     let list = members.as_array().expect("a JSON array").iter();
     list.clone().find(|member| member["Name"] == name).expect("a known member")["Status"].clone()
 }

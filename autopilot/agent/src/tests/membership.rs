@@ -69,7 +69,7 @@ async fn removal_waits_for_enough_witnesses() {
     assert_eq!(get(&agents[0], &witness_path).await.text(), "false");
     assert_eq!(get(&agents[0], "/v1/agent/autopilot/hears/nobody").await.status, StatusCode::NOT_FOUND);
 
-    let mut settings = get(&agents[0], "/v1/operator/autopilot/configuration").await.json();
+    let mut settings = get_json(&agents[0], "/v1/operator/autopilot/configuration").await;
     settings["Health"]["Witnesses"] = 1.into();
     let response =
         call(&agents[0], "PUT", "/v1/operator/autopilot/configuration", settings.to_string()).await;
@@ -123,7 +123,7 @@ async fn operator_removal_lasts_until_the_server_restarts() {
     let name = id.trim_start_matches("id-").to_owned();
     let path = format!("/v1/operator/raft/peer?address={}", removed.addresses().raft);
     assert_eq!(call(&agents[0], "DELETE", &path, "").await.status, StatusCode::OK);
-    let explained = get(&agents[0], &format!("/v1/operator/autopilot/explain?server={id}")).await.json();
+    let explained = get_json(&agents[0], &format!("/v1/operator/autopilot/explain?server={id}")).await;
     assert_eq!(explained[0]["Facts"][0]["Code"], "requested", "{explained}");
     // The next leader knows of the removal only from the replicated state.
     let transfer = call(&agents[0], "POST", "/v1/operator/raft/transfer-leader", "").await;

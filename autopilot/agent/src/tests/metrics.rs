@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::fixtures::{config, get, start, start_three, wait_for, wait_for_healthy};
+use super::fixtures::{config, get, get_json, start, start_three, wait_for, wait_for_healthy};
 use crate::{Agent, Setup};
 
 const PAGES: [&str; 2] =
@@ -43,7 +43,7 @@ async fn documented_metrics_are_exported() {
     if std::env::var_os("SHOW").is_some() {
         println!("{}", response.text());
     }
-    let json = get(&agents[0], "/v1/agent/metrics").await.json();
+    let json = get_json(&agents[0], "/v1/agent/metrics").await;
     let gauges = json["Gauges"].as_array().expect("a JSON array");
     assert!(gauges.iter().any(|gauge| gauge["Name"] == "consul.raft.applied_index"), "{json}");
 }

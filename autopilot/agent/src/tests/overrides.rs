@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 
 use super::fixtures::{
-    bootstrap, call, config, get, start, start_three, wait_for, wait_for_healthy, wait_for_leader,
+    bootstrap, call, config, get, get_json, start, start_three, wait_for, wait_for_healthy, wait_for_leader,
 };
 use crate::Agent;
 
@@ -32,7 +32,7 @@ async fn ambiguous_server_name_is_rejected() {
         assert_eq!(refused.status, StatusCode::BAD_REQUEST, "{endpoint}: {}", refused.text());
         assert!(refused.text().ends_with(": twin-1, twin-2"), "{endpoint}: {}", refused.text());
     }
-    let one = get(&a, "/v1/operator/autopilot/explain?server=twin-2").await.json();
+    let one = get_json(&a, "/v1/operator/autopilot/explain?server=twin-2").await;
     assert_eq!((one.as_array().map(Vec::len), &one[0]["ID"]), (Some(1), &"twin-2".into()));
     for agent in twins {
         agent.stop().await;
@@ -64,7 +64,7 @@ async fn cordon_wakes_event_queries_and_blocks_leadership() {
 async fn cordon_follower_and_check_event(agents: &[Agent], leader: usize) {
     let follower = &agents[(leader + 1) % 3];
     let id = follower.id().to_string();
-    let before = get(follower, "/v1/agent/autopilot/events").await.json();
+    let before = get_json(follower, "/v1/agent/autopilot/events").await;
     let last =
         before.as_array().and_then(|events| events.last()).map_or(0, |e| e["Index"].as_u64().unwrap_or(0));
     let path = format!("/v1/agent/autopilot/events?audit&wait=60s&index={last}");

@@ -83,14 +83,14 @@ async fn standby_replaces_zone_voter_while_zones_are_enabled() {
 async fn unsatisfiable_policy_is_accepted_with_notes() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let agent = start_single(dir.path()).await;
-    assert_eq!(get(&agent, CONFIGURATION).await.json().get("Policy"), None, "nothing is set");
+    assert_eq!(get_json(&agent, CONFIGURATION).await.get("Policy"), None, "nothing is set");
     let policy = json!({
         "Target": 9, "Spread": ["planet"], "Upgrade": {"Mode": "rolling"},
         "Leader": {"Preferred": ["a", "zone=z9"], "Avoided": ["a"]},
     });
     let response = update_config(&agent, json!({"RedundancyZoneTag": "planet", "Policy": policy})).await;
     assert_eq!(response.text(), "true");
-    let stored = get(&agent, CONFIGURATION).await.json();
+    let stored = get_json(&agent, CONFIGURATION).await;
     assert_eq!(
         (&stored["Policy"]["Target"], &stored["Policy"]["Leader"]["Settle"]),
         (&9.into(), &"10m0s".into())
@@ -109,8 +109,8 @@ async fn unsatisfiable_policy_is_accepted_with_notes() {
 
     // After a restart the policy is restored from the log.
     let agent = start_single(dir.path()).await;
-    assert_eq!(get(&agent, CONFIGURATION).await.json()["Policy"], stored["Policy"]);
-    assert_eq!(get(&agent, STATE).await.json()["Voters"], json!([id.as_str()]));
+    assert_eq!(get_json(&agent, CONFIGURATION).await["Policy"], stored["Policy"]);
+    assert_eq!(get_json(&agent, STATE).await["Voters"], json!([id.as_str()]));
     agent.stop().await;
 }
 
@@ -151,7 +151,7 @@ async fn old_server_and_policy_exclude_each_other() {
     let refused = update_config(&agent, policy.clone()).await;
     assert_eq!(refused.status, StatusCode::CONFLICT, "{}", refused.text());
     assert!(refused.text().contains(&format!("upgrade {} first", "o".repeat(64))), "{}", refused.text());
-    assert_eq!(get(&agent, CONFIGURATION).await.json().get("Policy"), None);
+    assert_eq!(get_json(&agent, CONFIGURATION).await.get("Policy"), None);
     assert_eq!(
         update_config(&agent, json!({"MinQuorum": 1})).await.text(),
         "true",

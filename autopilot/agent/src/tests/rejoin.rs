@@ -11,7 +11,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 
 use super::fixtures::{
-    bootstrap, call, config, get, start, start_three, wait_for, wait_for_healthy, wait_for_json,
+    bootstrap, call, config, get, get_json, start, start_three, wait_for, wait_for_healthy, wait_for_json,
     wait_for_leader,
 };
 use crate::config::AgentConfig;
@@ -106,7 +106,7 @@ async fn server_without_gossip_peers_forwards_to_its_leader() {
     let isolated = restart_at(dir.path(), &name, previous).await;
     wait_for(&isolated, "/v1/kv/k", |response| response.status == StatusCode::NOT_FOUND).await;
     assert_eq!(call(&isolated, "PUT", "/v1/kv/k", "v").await.text(), "true");
-    let members = get(&isolated, "/v1/agent/members").await.json();
+    let members = get_json(&isolated, "/v1/agent/members").await;
     assert_eq!(members.as_array().map(Vec::len), Some(1), "{members}");
     stop_all(agents.into_iter().chain([isolated])).await;
 }
@@ -125,7 +125,7 @@ async fn gossip_and_http_reject_another_clusters_server() {
     let [a, b] = &agents[..] else { unreachable!("two agents were started") };
     let mut clusters = Vec::new();
     for agent in &agents {
-        let info = get(agent, "/v1/agent/self").await.json();
+        let info = get_json(agent, "/v1/agent/self").await;
         let cluster = info["Stats"]["consul"]["cluster"].as_str().expect("a JSON string").to_owned();
         assert_eq!(cluster.len(), 16, "{info}");
         wait_for_json(agent, "/v1/agent/self", |body| body["Member"]["Tags"]["cluster"] == cluster.as_str())
@@ -152,7 +152,7 @@ async fn gossip_and_http_reject_another_clusters_server() {
 
     for (agent, name) in agents.iter().zip(["a", "b"]) {
         assert_eq!(get(agent, "/v1/kv/name?raw").await.text(), name);
-        assert_eq!(get(agent, "/v1/agent/members").await.json().as_array().map(Vec::len), Some(1));
+        assert_eq!(get_json(agent, "/v1/agent/members").await.as_array().map(Vec::len), Some(1));
     }
     stop_all(agents).await;
 }

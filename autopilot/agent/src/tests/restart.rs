@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::http::StatusCode;
 use serde_json::Value;
 
-use super::fixtures::{call, config, get, start, start_single, start_three, wait_for, wait_for_leader};
+use super::fixtures::{call, config, get_json, start, start_single, start_three, wait_for, wait_for_leader};
 use crate::config::AgentConfig;
 use crate::{Agent, StartError};
 
@@ -92,7 +92,7 @@ async fn single_server_keeps_data_across_restart() {
 
     let agent = start_single(dir.path()).await;
     wait_for(&agent, "/v1/kv/k?raw", |response| response.text() == "v").await;
-    let stored = get(&agent, "/v1/operator/autopilot/configuration").await.json();
+    let stored = get_json(&agent, "/v1/operator/autopilot/configuration").await;
     assert_eq!((&stored["MinQuorum"], &stored["ServerStabilizationTime"]), (&3.into(), &"5s".into()));
     assert_eq!(stored["MaxTrailingLogs"], 250, "an omitted key gets its default");
     agent.stop().await;
@@ -129,7 +129,7 @@ async fn survivor_recovers_all_data_with_peers_file() {
     assert!(!file.exists(), "the file is consumed");
     wait_for(&a, "/v1/kv/k?raw", |response| response.text() == "v").await;
     assert_eq!(call(&a, "PUT", "/v1/kv/k", "w").await.text(), "true");
-    let servers = get(&a, "/v1/operator/raft/configuration").await.json();
+    let servers = get_json(&a, "/v1/operator/raft/configuration").await;
     assert_eq!(servers["Servers"].as_array().map(Vec::len), Some(1), "{servers}");
 
     // An empty server joins the recovered cluster.
