@@ -47,10 +47,10 @@ fn campaign_succeeds_after_forget_leader() {
     cluster.queue.push_back(("b".into(), Input::Campaign));
     cluster.run();
     assert_eq!(cluster.leader(), "b", "c forgot its leader, so it can vote");
+    let term = cluster.core("b").term();
     cluster.queue.push_back(("b".into(), Input::ForgetLeader));
     cluster.queue.push_back(("b".into(), Input::Campaign));
     cluster.run();
-    let term = cluster.core("b").term();
     assert_eq!(
         (cluster.leader(), cluster.core("b").term()),
         ("b".to_owned(), term),
