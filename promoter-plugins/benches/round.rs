@@ -1,4 +1,5 @@
-//! The cost of a round with all ready-made policies enabled. Run with `cargo bench -p promoter-plugins`.
+//! The cost of a round (one iteration of autopilot's control loop) with all ready-made policies enabled.
+//! Run with `cargo bench -p promoter-plugins`.
 //!
 //! `plain` is the same round with a promoter that proposes nothing. In `upgrade`, two versions run and the newer one
 //! waits for more servers.

@@ -22,7 +22,9 @@ use raft::{
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
-use crate::support::{Gate, Journal, RaftExt as _, address, steady_clock, voters, wait_until, with_timeout};
+use crate::support::{
+    Gate, RaftExt as _, RecordingMachine, address, steady_clock, voters, wait_until, with_timeout,
+};
 
 /// A transport through which a test injects requests from any peer.
 #[derive(Clone)]
@@ -216,7 +218,7 @@ impl SnapshotSink for FaultySink {
 /// A journal whose snapshot writer blocks while the gate is closed.
 #[derive(Clone, Default)]
 struct SlowWriter {
-    journal: Journal,
+    journal: RecordingMachine,
     gate: Gate,
     snapshot_started: Arc<AtomicBool>,
 }
@@ -294,7 +296,8 @@ fn meta(term: u64, index: u64, state: &str) -> SnapshotMeta {
 /// the log with it.
 #[tokio::test]
 async fn late_snapshot_from_old_leader_is_removed() {
-    let (log, snapshots, journal) = (MemoryLog::new(), MemorySnapshots::default(), Journal::default());
+    let (log, snapshots, journal) =
+        (MemoryLog::new(), MemorySnapshots::default(), RecordingMachine::default());
     let network = MemoryNetwork::new();
     let injector = InjectingTransport::new(&network, "f");
     let raft = start("f", journal.clone(), log.clone(), snapshots.clone(), injector.clone()).await;
@@ -335,7 +338,7 @@ async fn late_snapshot_stored_before_crash_is_skipped() {
             sink.write_all(state.as_bytes()).unwrap();
             sink.finish().unwrap();
         }
-        let journal = Journal::default();
+        let journal = RecordingMachine::default();
         let injector = InjectingTransport::new(&MemoryNetwork::new(), "f");
         let raft = start("f", journal.clone(), log, snapshots.clone(), injector).await;
         assert_eq!(raft.metrics().borrow().last, last, "acknowledged entries were lost");
@@ -349,7 +352,7 @@ async fn late_snapshot_stored_before_crash_is_skipped() {
 #[tokio::test]
 async fn uncommitted_restore_yields_to_leader_state() {
     let (log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
-    let (journal, network) = (Journal::default(), MemoryNetwork::new());
+    let (journal, network) = (RecordingMachine::default(), MemoryNetwork::new());
     let injector = InjectingTransport::new(&network, "f");
     let raft = start("f", journal.clone(), log.clone(), snapshots.clone(), injector.clone()).await;
     injector.append("l", 5, EntryId::default(), entries(), 2).await;
@@ -371,7 +374,7 @@ async fn uncommitted_restore_yields_to_leader_state() {
     wait_until("the next command", || journal.commands() == ["right", "3@91"]).await;
     raft.shutdown().await;
 
-    let journal = Journal::default();
+    let journal = RecordingMachine::default();
     let raft =
         start("f", journal.clone(), log, snapshots.clone(), InjectingTransport::new(&network, "f")).await;
     wait_until("the state after the restart", || journal.commands() == ["right", "3@91"]).await;
@@ -381,7 +384,7 @@ async fn uncommitted_restore_yields_to_leader_state() {
 
 #[tokio::test]
 async fn newer_leader_snapshot_preempts_older_transfer() {
-    let (snapshots, journal) = (MemorySnapshots::default(), Journal::default());
+    let (snapshots, journal) = (MemorySnapshots::default(), RecordingMachine::default());
     let injector = InjectingTransport::new(&MemoryNetwork::new(), "f");
     let raft = start("f", journal.clone(), MemoryLog::new(), snapshots.clone(), injector.clone()).await;
     let (older, older_response) = injector.install("l", 5, &meta(5, 1000, "old\n"));
@@ -403,11 +406,11 @@ async fn newer_leader_snapshot_preempts_older_transfer() {
 async fn start_snapshot_transfer() -> (Raft, InjectingTransport, Raft, SnapshotState) {
     let network = MemoryNetwork::new();
     let injector = InjectingTransport { captures_snapshots: true, ..InjectingTransport::new(&network, "a") };
-    let raft = start_empty("a", Journal::default(), injector.clone()).await;
+    let raft = start_empty("a", RecordingMachine::default(), injector.clone()).await;
     bootstrap_and_lead(&raft, &["a"]).await;
     raft.propose("x".repeat(1000)).await.unwrap();
     raft.snapshot().await.unwrap();
-    let nonvoter = start_empty("n", Journal::default(), network.transport(address("n"))).await;
+    let nonvoter = start_empty("n", RecordingMachine::default(), network.transport(address("n"))).await;
     raft.add_nonvoter("n".into(), address("n").into(), None).await.unwrap();
     wait_until("a snapshot", || !injector.captured_snapshots.lock().unwrap().is_empty()).await;
     let mut state = injector.captured_snapshots.lock().unwrap().remove(0);
@@ -450,7 +453,8 @@ async fn panic_while_storing_snapshot_is_recoverable() {
     let store = FaultySnapshots::default();
     let network = MemoryNetwork::new();
     let raft =
-        start("a", Journal::default(), MemoryLog::new(), store.clone(), network.transport("a:1")).await;
+        start("a", RecordingMachine::default(), MemoryLog::new(), store.clone(), network.transport("a:1"))
+            .await;
     bootstrap_and_lead(&raft, &["a"]).await;
     raft.propose("x").await.unwrap();
     let external = SnapshotMeta { size: 5, ..SnapshotMeta::default() };
@@ -469,7 +473,8 @@ async fn panic_while_storing_snapshot_is_recoverable() {
     raft.shutdown().await;
 
     let injector = InjectingTransport::new(&network, "f");
-    let raft = start("f", Journal::default(), MemoryLog::new(), store.clone(), injector.clone()).await;
+    let raft =
+        start("f", RecordingMachine::default(), MemoryLog::new(), store.clone(), injector.clone()).await;
     store.panics.store(true, Ordering::Relaxed);
     let (_chunks, response) = injector.install("l", 50, &meta(50, 1000, "x"));
     assert!(with_timeout("the response", response).await.is_err());
@@ -482,7 +487,7 @@ async fn panic_while_storing_snapshot_is_recoverable() {
 async fn server_with_panicked_task_reports_shutdown() {
     let network = MemoryNetwork::new();
     let injector = InjectingTransport::new(&network, "a");
-    let raft = start_empty("a", Journal::default(), injector.clone()).await;
+    let raft = start_empty("a", RecordingMachine::default(), injector.clone()).await;
     bootstrap_and_lead(&raft, &["a"]).await;
     injector.panics.store(true, Ordering::Relaxed);
     let result = raft.add_nonvoter("n".into(), address("n").into(), None);
@@ -519,7 +524,7 @@ async fn snapshot_includes_all_previously_acknowledged_commands() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pending_snapshot_request_ends_after_install() {
-    let journal = Journal::default();
+    let journal = RecordingMachine::default();
     let injector = InjectingTransport::new(&MemoryNetwork::new(), "f");
     let gate = journal.gate.clone();
     let raft = start_empty("f", journal.clone(), injector.clone()).await;
@@ -586,7 +591,8 @@ async fn deposed_restore_fails_only_after_cleanup() {
     for removable in [true, false] {
         let store = FaultySnapshots::default();
         let injector = InjectingTransport::new(&MemoryNetwork::new(), "a");
-        let raft = start("a", Journal::default(), MemoryLog::new(), store.clone(), injector.clone()).await;
+        let raft =
+            start("a", RecordingMachine::default(), MemoryLog::new(), store.clone(), injector.clone()).await;
         bootstrap_and_lead(&raft, &["a"]).await;
         store.finish_gate.close();
         store.remove_gate.close();
@@ -622,7 +628,7 @@ async fn damaged_snapshot_is_retaken_for_follower() {
     let network = MemoryNetwork::new();
     let mut servers = Vec::new();
     for id in ["a", "b", "c"] {
-        let (store, journal) = (FaultySnapshots::default(), Journal::default());
+        let (store, journal) = (FaultySnapshots::default(), RecordingMachine::default());
         let raft =
             start(id, journal.clone(), MemoryLog::new(), store.clone(), network.transport(address(id)));
         servers.push((raft.await, store, journal));

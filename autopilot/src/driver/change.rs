@@ -8,7 +8,7 @@ use crate::model::{Actor, ClusterView, InputsHash, Reason, Step};
 
 /// The state that a change is based on.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Basis {
+pub(super) struct Precondition {
     /// The configuration index.
     pub(super) index: LogIndex,
     /// The hash of the round's inputs.
@@ -107,7 +107,7 @@ pub(super) struct ChangeRequest {
     pub(super) change: Change,
     pub(super) reason: Reason,
     pub(super) by: Actor,
-    pub(super) basis: Basis,
+    pub(super) basis: Precondition,
 }
 
 impl ChangeRequest {

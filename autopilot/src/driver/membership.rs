@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use raft_types::{LogIndex, ServerAddress, ServerId};
 
-use super::change::{Basis, Change, ChangeRequest};
+use super::change::{Change, ChangeRequest, Precondition};
 use super::command::{Join, JoinKind, Reply};
 use super::error::{AddServerError, PruneError, RemoveServerError, RequestError};
 use super::state::Task;
@@ -133,7 +133,7 @@ impl Task {
     async fn request_change(
         &mut self,
         change: Change,
-        basis: Basis,
+        basis: Precondition,
         by: &Actor,
     ) -> Result<LogIndex, ClusterError> {
         let index =
@@ -228,7 +228,7 @@ impl Task {
         }
     }
 
-    async fn successor(&mut self, to: Option<ServerId>) -> Result<(ServerId, Basis), ClusterError> {
+    async fn successor(&mut self, to: Option<ServerId>) -> Result<(ServerId, Precondition), ClusterError> {
         let observation = self.observe_as_leader().await?;
         let refused = |reason: Reason| ClusterError::Refused { reason: reason.to_string() };
         if !observation.record.inputs.capabilities.transfer {
@@ -257,7 +257,7 @@ impl Task {
         }
         // A transfer is allowed during a membership change, so `Observation::basis` does not apply.
         let index = observation.record.inputs.view.configuration_index;
-        Ok((to, Basis { index, inputs: observation.hash() }))
+        Ok((to, Precondition { index, inputs: observation.hash() }))
     }
 
     /// Removes one dead server per round, each on a fresh observation, until none is eligible.
@@ -315,11 +315,11 @@ pub(super) struct Observation {
 impl Observation {
     /// Requires a committed configuration. Another leader could replace an uncommitted one at the same index,
     /// and the index would no longer identify it.
-    pub(super) fn basis(&self) -> Result<Basis, ClusterError> {
+    pub(super) fn basis(&self) -> Result<Precondition, ClusterError> {
         let view = &self.record.inputs.view;
         let index = view.configuration_index;
         match view.configuration_committed && !view.configuration.is_joint() {
-            true => Ok(Basis { index, inputs: self.hash() }),
+            true => Ok(Precondition { index, inputs: self.hash() }),
             false => Err(ClusterError::ChangeInProgress { index }),
         }
     }

@@ -6,7 +6,7 @@
 
 use raft_types::LogIndex;
 
-use super::change::{Basis, Change, ChangeRequest};
+use super::change::{Change, ChangeRequest, Precondition};
 use super::state::Task;
 use crate::core::{Mode, Operation, Outcome, Published, Sequence, Trigger};
 use crate::model::{Actor, ClusterError, EventKind, PlannedStep, Reason};
@@ -82,7 +82,7 @@ impl Task {
     async fn perform(&mut self, planned: PlannedStep, by: &Actor) -> Result<Option<LogIndex>, ClusterError> {
         let PlannedStep { step, reason } = planned;
         let inputs = self.records.newest().map(|record| record.inputs.hash_of_all());
-        let basis = Basis { index: self.shared.plan.borrow().configuration_index, inputs };
+        let basis = Precondition { index: self.shared.plan.borrow().configuration_index, inputs };
         self.change(ChangeRequest { change: Change::Step(step), reason, by: by.clone(), basis }).await
     }
 

@@ -13,7 +13,9 @@ use std::time::Duration;
 use raft::storage::{LogStore, SnapshotStore};
 use raft::{Config, Raft, Role};
 
-use crate::support::{Cluster, Gate, Journal, TestServer, memory_builder, start_single, with_timeout};
+use crate::support::{
+    Cluster, Gate, RecordingMachine, TestServer, memory_builder, start_single, with_timeout,
+};
 
 fn follower(cluster: &Cluster) -> &TestServer {
     cluster.servers.iter().find(|server| server.raft.stats().role == Role::Follower).unwrap()
@@ -24,8 +26,8 @@ async fn start_on(
     config: Config,
     log: impl LogStore,
     snapshots: impl SnapshotStore,
-) -> (Raft, Journal, Gate) {
-    let journal = Journal::default();
+) -> (Raft, RecordingMachine, Gate) {
+    let journal = RecordingMachine::default();
     let builder = memory_builder("a", journal.clone()).config(config).log_store(log).snapshots(snapshots);
     (start_single(builder).await, journal.clone(), journal.gate)
 }

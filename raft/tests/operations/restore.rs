@@ -13,7 +13,9 @@ use raft::{
 };
 
 use super::{follower, propose_until_accepted, start_on};
-use crate::support::{Cluster, Gate, Journal, RaftExt as _, Stores, TIMEOUT, start_single, with_timeout};
+use crate::support::{
+    Cluster, Gate, RaftExt as _, RecordingMachine, Stores, TIMEOUT, start_single, with_timeout,
+};
 
 /// A snapshot from outside the cluster.
 fn external_snapshot(index: u64, state: &str) -> (SnapshotMeta, io::Cursor<Vec<u8>>) {
@@ -216,8 +218,12 @@ async fn propose_until_overloaded(raft: &Raft) {
 }
 
 /// Starts a single-voter cluster whose executor simulates latency on a paused clock.
-async fn start_simulated(log: MemoryLog, snapshots: MemorySnapshots, executor: Executor) -> (Raft, Journal) {
-    let journal = Journal::default();
+async fn start_simulated(
+    log: MemoryLog,
+    snapshots: MemorySnapshots,
+    executor: Executor,
+) -> (Raft, RecordingMachine) {
+    let journal = RecordingMachine::default();
     let builder = Stores { log, snapshots }.builder("a", journal.clone());
     (start_single(builder.executor(executor)).await, journal)
 }

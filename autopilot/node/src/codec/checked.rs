@@ -13,7 +13,7 @@ use super::plain::{self, encode_error};
 
 /// Encodes a response, which no other version stores.
 pub(crate) fn encode_checked<T: Serialize + DeserializeOwned>(value: &T) -> io::Result<Vec<u8>> {
-    let Unverified { bytes, digest } = Unverified::new(value)?;
+    let UnverifiedEncoding { bytes, digest } = UnverifiedEncoding::new(value)?;
     let decoded = decode_encoded::<T>(&bytes)?;
     if digest::digest(&decoded).map_err(encode_error::<T>)? != digest {
         return Err(round_trip_error(value));
@@ -22,12 +22,12 @@ pub(crate) fn encode_checked<T: Serialize + DeserializeOwned>(value: &T) -> io::
 }
 
 /// An encoded value that has not been decoded yet.
-pub(crate) struct Unverified {
+pub(crate) struct UnverifiedEncoding {
     bytes: Vec<u8>,
     digest: u64,
 }
 
-impl Unverified {
+impl UnverifiedEncoding {
     pub(crate) fn new<T: Serialize>(value: &T) -> io::Result<Self> {
         Ok(Self { bytes: plain::encode(value)?, digest: digest::digest(value).map_err(encode_error::<T>)? })
     }
@@ -48,13 +48,13 @@ impl<T> Default for Encoder<T> {
 
 impl<T: Serialize + DeserializeOwned> Encoder<T> {
     pub(crate) fn encode(&self, value: &T) -> io::Result<Vec<u8>> {
-        self.verify(Unverified::new(value)?, || round_trip_error(value))
+        self.verify(UnverifiedEncoding::new(value)?, || round_trip_error(value))
     }
 
     /// Decodes the value and flags its default fields. `explain` gives the error if it decodes to another value.
     pub(crate) fn verify(
         &self,
-        value: Unverified,
+        value: UnverifiedEncoding,
         explain: impl FnOnce() -> io::Error,
     ) -> io::Result<Vec<u8>> {
         let (digest, names) =

@@ -12,7 +12,7 @@ mod plain;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use checked::{Encoder, Unverified, encode_checked, round_trip_error};
+pub(crate) use checked::{Encoder, UnverifiedEncoding, encode_checked, round_trip_error};
 pub(crate) use digest::{Order, difference, digest};
 pub(crate) use lossless::decode_lossless;
 pub(crate) use msgpack::after_value;

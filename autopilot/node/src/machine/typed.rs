@@ -26,7 +26,7 @@ use serde::de::DeserializeOwned;
 use super::command_meta::CommandMeta;
 use super::progress::{Progress, Recording};
 use super::replicated::{CommandIndex, Context, Replicated};
-use crate::codec::{self, Encoder, Order, Unverified};
+use crate::codec::{self, Encoder, Order, UnverifiedEncoding};
 
 /// The extensions of the entry that holds the initial state.
 pub(crate) const INITIAL_STATE: &[u8] = b"APi1";
@@ -171,7 +171,7 @@ impl<S: Replicated> StateMachine for Typed<S> {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        let encoded = Unverified::new(&*self.state.read());
+        let encoded = UnverifiedEncoding::new(&*self.state.read());
         let is_initialized = self.progress.is_initialized.load(Ordering::Acquire);
         let trailer = [TRAILER, &self.unix_ms.to_le_bytes(), &[is_initialized.into()]].concat();
         let (state, encoder) = (Arc::clone(&self.state), Arc::clone(&self.encoder));
