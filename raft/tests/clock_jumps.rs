@@ -10,7 +10,7 @@ use std::time::Duration;
 use raft::transport::MemoryNetwork;
 use raft::{Clock, Config, Executor, Leadership, LeaseRead, Observation, Raft};
 
-use crate::support::{Cluster, RecordingMachine, address, memory_builder, start_single};
+use crate::support::{Cluster, CommandRecorder, address, memory_builder, start_single};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -42,7 +42,7 @@ impl JumpingClock {
 /// Starts a single-voter cluster on a [`JumpingClock`].
 async fn start_single_voter(network: &MemoryNetwork, config: &Config) -> (Raft, JumpingClock) {
     let time = JumpingClock::new();
-    let builder = memory_builder("a", RecordingMachine::default())
+    let builder = memory_builder("a", CommandRecorder::default())
         .config(config.clone())
         .transport(network.transport(address("a")));
     let raft = start_single(builder.executor(Executor::threads().with_clock(time.clock()))).await;

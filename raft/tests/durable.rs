@@ -17,7 +17,7 @@ use raft::storage::{DataDirectory, LogOptions, MemoryLog};
 use raft::transport::MemoryNetwork;
 use raft::{Checkpoint, Config, Configuration, Raft, Server, SnapshotWriter, StartError, StateMachine};
 
-use crate::support::{Cluster, RaftExt as _, RecordingMachine, address};
+use crate::support::{Cluster, CommandRecorder, RaftExt as _, address};
 use store::Store;
 
 type Hook = Arc<dyn Fn(&'static str) -> io::Result<()> + Send + Sync>;
@@ -247,7 +247,7 @@ async fn failed_restore_repeats_once_without_restore_on_start() {
     leader.propose("one").await.unwrap();
     leader.snapshot().await.unwrap();
 
-    let (journal, log, dir) = (RecordingMachine::default(), MemoryLog::new(), tempfile::tempdir().unwrap());
+    let (journal, log, dir) = (CommandRecorder::default(), MemoryLog::new(), tempfile::tempdir().unwrap());
     let follower = async |network: &MemoryNetwork, hook| {
         Raft::builder("b", Hooked(journal.clone(), hook))
             .config(Config { restore_on_start: false, ..Config::default() })

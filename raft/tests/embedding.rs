@@ -14,7 +14,7 @@ use raft::{
 use tokio::runtime::Handle;
 
 use crate::support::{
-    Cluster, RecordingMachine, TIMEOUT, address, memory_builder, start_single, with_timeout,
+    Cluster, CommandRecorder, TIMEOUT, address, memory_builder, start_single, with_timeout,
 };
 
 /// Exits the process after [`TIMEOUT`] unless the result is dropped. Uses a thread, because timers do not fire on a
@@ -31,7 +31,7 @@ fn watchdog(what: &'static str) -> std::sync::mpsc::Sender<()> {
 }
 
 async fn start(executor: Executor) -> Raft {
-    start_single(memory_builder("a", RecordingMachine::default()).executor(executor).seed(1)).await
+    start_single(memory_builder("a", CommandRecorder::default()).executor(executor).seed(1)).await
 }
 
 /// Checks that neither calls nor other watchers block while metrics are borrowed.

@@ -6,12 +6,12 @@ use std::time::Duration;
 use raft::Config;
 
 use crate::support::storage::{disk, log_on};
-use crate::support::{NEVER, RecordingMachine, memory_builder, start_single};
+use crate::support::{CommandRecorder, NEVER, memory_builder, start_single};
 
 #[tokio::test]
 async fn proposal_waits_for_disk_space() {
     let fs = disk();
-    let journal = RecordingMachine::default();
+    let journal = CommandRecorder::default();
     let config = Config { disk_stall_limit: NEVER, ..Config::default() };
     let raft =
         start_single(memory_builder("a", journal.clone()).config(config).log_store(log_on(&fs, 1 << 20)))

@@ -11,7 +11,7 @@ use raft::testing::{Faults, Operation};
 use raft::{Config, ProposeError};
 use tokio::task::JoinSet;
 
-use crate::support::{Gate, GatedLog, RecordingMachine, memory_builder, start_single, with_timeout};
+use crate::support::{CommandRecorder, Gate, GatedLog, memory_builder, start_single, with_timeout};
 
 /// The commands stored in a log.
 fn commands(log: &MemoryLog) -> BTreeSet<String> {
@@ -26,7 +26,7 @@ fn commands(log: &MemoryLog) -> BTreeSet<String> {
 async fn d02_failed_sync_fails_all_waiting_proposals() {
     for writes_before_failure in 0..4 {
         let (faults, gate, log) = (Faults::new(), Gate::default(), MemoryLog::new());
-        let journal = RecordingMachine::default();
+        let journal = CommandRecorder::default();
         let builder = memory_builder("a", journal.clone())
             .config(Config { append_entries_max: 8, ..Config::default() });
         let raft = start_single(builder.log_store(GatedLog(faults.store(log.clone()), gate.clone()))).await;

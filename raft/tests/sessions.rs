@@ -13,11 +13,11 @@ use raft::sessions::{Session, SessionError, SessionRequest, SessionResponse, Ses
 use raft::{Config, Raft, SnapshotWriter, StateMachine};
 
 use crate::support::{
-    Cluster, RaftExt as _, RecordingMachine, Stores, TestServer, address, bootstrap_all, with_timeout,
+    Cluster, CommandRecorder, RaftExt as _, Stores, TestServer, address, bootstrap_all, with_timeout,
 };
 
 /// Starts three voters whose state machines wrap a journal.
-async fn start_cluster<S: StateMachine>(machine: impl Fn(RecordingMachine) -> S) -> Cluster {
+async fn start_cluster<S: StateMachine>(machine: impl Fn(CommandRecorder) -> S) -> Cluster {
     let mut cluster = Cluster::new(&[], Config::default()).await;
     for id in ["a", "b", "c"] {
         let configure = |builder| cluster.configure(id, builder);

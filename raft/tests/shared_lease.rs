@@ -7,7 +7,7 @@ use std::time::Duration;
 use raft::transport::MemoryNetwork;
 use raft::{Config, Configuration, Executor, LeaseRead, Operation, Raft, ReadError, Server};
 
-use crate::support::{RaftExt as _, RecordingMachine, memory_builder};
+use crate::support::{CommandRecorder, RaftExt as _, memory_builder};
 
 const APPLY_TIME: Duration = Duration::from_millis(100);
 
@@ -20,7 +20,7 @@ async fn cluster() -> Vec<Raft> {
         let delay = move |operation| {
             if id == "a" && operation == Operation::Apply { APPLY_TIME } else { Duration::ZERO }
         };
-        let builder = memory_builder(id, RecordingMachine::default())
+        let builder = memory_builder(id, CommandRecorder::default())
             .config(Config { lease_reads: true, ..Config::default() })
             .transport(network.transport(id))
             .executor(Executor::tasks(delay));

@@ -23,7 +23,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
 use crate::support::{
-    Gate, RaftExt as _, RecordingMachine, address, steady_clock, voters, wait_until, with_timeout,
+    CommandRecorder, Gate, RaftExt as _, address, steady_clock, voters, wait_until, with_timeout,
 };
 
 /// A transport through which a test injects requests from any peer.
@@ -218,7 +218,7 @@ impl SnapshotSink for FaultySink {
 /// A journal whose snapshot writer blocks while the gate is closed.
 #[derive(Clone, Default)]
 struct SlowWriter {
-    journal: RecordingMachine,
+    journal: CommandRecorder,
     gate: Gate,
     snapshot_started: Arc<AtomicBool>,
 }
@@ -297,7 +297,7 @@ fn meta(term: u64, index: u64, state: &str) -> SnapshotMeta {
 #[tokio::test]
 async fn late_snapshot_from_old_leader_is_removed() {
     let (log, snapshots, journal) =
-        (MemoryLog::new(), MemorySnapshots::default(), RecordingMachine::default());
+        (MemoryLog::new(), MemorySnapshots::default(), CommandRecorder::default());
     let network = MemoryNetwork::new();
     let injector = InjectingTransport::new(&network, "f");
     let raft = start("f", journal.clone(), log.clone(), snapshots.clone(), injector.clone()).await;
@@ -338,7 +338,7 @@ async fn late_snapshot_stored_before_crash_is_skipped() {
             sink.write_all(state.as_bytes()).unwrap();
             sink.finish().unwrap();
         }
-        let journal = RecordingMachine::default();
+        let journal = CommandRecorder::default();
         let injector = InjectingTransport::new(&MemoryNetwork::new(), "f");
         let raft = start("f", journal.clone(), log, snapshots.clone(), injector).await;
         assert_eq!(raft.metrics().borrow().last, last, "acknowledged entries were lost");
@@ -352,7 +352,7 @@ async fn late_snapshot_stored_before_crash_is_skipped() {
 #[tokio::test]
 async fn uncommitted_restore_yields_to_leader_state() {
     let (log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
-    let (journal, network) = (RecordingMachine::default(), MemoryNetwork::new());
+    let (journal, network) = (CommandRecorder::default(), MemoryNetwork::new());
     let injector = InjectingTransport::new(&network, "f");
     let raft = start("f", journal.clone(), log.clone(), snapshots.clone(), injector.clone()).await;
     injector.append("l", 5, EntryId::default(), entries(), 2).await;
@@ -374,7 +374,7 @@ async fn uncommitted_restore_yields_to_leader_state() {
     wait_until("the next command", || journal.commands() == ["right", "3@91"]).await;
     raft.shutdown().await;
 
-    let journal = RecordingMachine::default();
+    let journal = CommandRecorder::default();
     let raft =
         start("f", journal.clone(), log, snapshots.clone(), InjectingTransport::new(&network, "f")).await;
     wait_until("the state after the restart", || journal.commands() == ["right", "3@91"]).await;
@@ -384,7 +384,7 @@ async fn uncommitted_restore_yields_to_leader_state() {
 
 #[tokio::test]
 async fn newer_leader_snapshot_preempts_older_transfer() {
-    let (snapshots, journal) = (MemorySnapshots::default(), RecordingMachine::default());
+    let (snapshots, journal) = (MemorySnapshots::default(), CommandRecorder::default());
     let injector = InjectingTransport::new(&MemoryNetwork::new(), "f");
     let raft = start("f", journal.clone(), MemoryLog::new(), snapshots.clone(), injector.clone()).await;
     let (older, older_response) = injector.install("l", 5, &meta(5, 1000, "old\n"));
@@ -406,11 +406,11 @@ async fn newer_leader_snapshot_preempts_older_transfer() {
 async fn start_snapshot_transfer() -> (Raft, InjectingTransport, Raft, SnapshotState) {
     let network = MemoryNetwork::new();
     let injector = InjectingTransport { captures_snapshots: true, ..InjectingTransport::new(&network, "a") };
-    let raft = start_empty("a", RecordingMachine::default(), injector.clone()).await;
+    let raft = start_empty("a", CommandRecorder::default(), injector.clone()).await;
     bootstrap_and_lead(&raft, &["a"]).await;
     raft.propose("x".repeat(1000)).await.unwrap();
     raft.snapshot().await.unwrap();
-    let nonvoter = start_empty("n", RecordingMachine::default(), network.transport(address("n"))).await;
+    let nonvoter = start_empty("n", CommandRecorder::default(), network.transport(address("n"))).await;
     raft.add_nonvoter("n".into(), address("n").into(), None).await.unwrap();
     wait_until("a snapshot", || !injector.captured_snapshots.lock().unwrap().is_empty()).await;
     let mut state = injector.captured_snapshots.lock().unwrap().remove(0);
@@ -453,7 +453,7 @@ async fn panic_while_storing_snapshot_is_recoverable() {
     let store = FaultySnapshots::default();
     let network = MemoryNetwork::new();
     let raft =
-        start("a", RecordingMachine::default(), MemoryLog::new(), store.clone(), network.transport("a:1"))
+        start("a", CommandRecorder::default(), MemoryLog::new(), store.clone(), network.transport("a:1"))
             .await;
     bootstrap_and_lead(&raft, &["a"]).await;
     raft.propose("x").await.unwrap();
@@ -474,7 +474,7 @@ async fn panic_while_storing_snapshot_is_recoverable() {
 
     let injector = InjectingTransport::new(&network, "f");
     let raft =
-        start("f", RecordingMachine::default(), MemoryLog::new(), store.clone(), injector.clone()).await;
+        start("f", CommandRecorder::default(), MemoryLog::new(), store.clone(), injector.clone()).await;
     store.panics.store(true, Ordering::Relaxed);
     let (_chunks, response) = injector.install("l", 50, &meta(50, 1000, "x"));
     assert!(with_timeout("the response", response).await.is_err());
@@ -487,7 +487,7 @@ async fn panic_while_storing_snapshot_is_recoverable() {
 async fn server_with_panicked_task_reports_shutdown() {
     let network = MemoryNetwork::new();
     let injector = InjectingTransport::new(&network, "a");
-    let raft = start_empty("a", RecordingMachine::default(), injector.clone()).await;
+    let raft = start_empty("a", CommandRecorder::default(), injector.clone()).await;
     bootstrap_and_lead(&raft, &["a"]).await;
     injector.panics.store(true, Ordering::Relaxed);
     let result = raft.add_nonvoter("n".into(), address("n").into(), None);
@@ -524,7 +524,7 @@ async fn snapshot_includes_all_previously_acknowledged_commands() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pending_snapshot_request_ends_after_install() {
-    let journal = RecordingMachine::default();
+    let journal = CommandRecorder::default();
     let injector = InjectingTransport::new(&MemoryNetwork::new(), "f");
     let gate = journal.gate.clone();
     let raft = start_empty("f", journal.clone(), injector.clone()).await;
@@ -592,7 +592,7 @@ async fn deposed_restore_fails_only_after_cleanup() {
         let store = FaultySnapshots::default();
         let injector = InjectingTransport::new(&MemoryNetwork::new(), "a");
         let raft =
-            start("a", RecordingMachine::default(), MemoryLog::new(), store.clone(), injector.clone()).await;
+            start("a", CommandRecorder::default(), MemoryLog::new(), store.clone(), injector.clone()).await;
         bootstrap_and_lead(&raft, &["a"]).await;
         store.finish_gate.close();
         store.remove_gate.close();
@@ -628,7 +628,7 @@ async fn damaged_snapshot_is_retaken_for_follower() {
     let network = MemoryNetwork::new();
     let mut servers = Vec::new();
     for id in ["a", "b", "c"] {
-        let (store, journal) = (FaultySnapshots::default(), RecordingMachine::default());
+        let (store, journal) = (FaultySnapshots::default(), CommandRecorder::default());
         let raft =
             start(id, journal.clone(), MemoryLog::new(), store.clone(), network.transport(address(id)));
         servers.push((raft.await, store, journal));

@@ -9,7 +9,7 @@ use raft::storage::LogStore;
 use raft::transport::{Inbox, MemoryNetwork, MemoryTransport, SnapshotState, Transport};
 use raft::{Config, Executor, LogIndex, ReloadError, Role, ServerAddress, ServerId};
 
-use crate::support::{Cluster, RaftExt as _, RecordingMachine, TestServer, address, memory_builder, voters};
+use crate::support::{Cluster, CommandRecorder, RaftExt as _, TestServer, address, memory_builder, voters};
 
 #[tokio::test]
 async fn config_reloads_at_runtime() {
@@ -87,7 +87,7 @@ async fn heartbeats_and_elections_use_reloaded_timeouts() {
     let sent = Arc::<AtomicU64>::default();
     let mut servers = Vec::new();
     for (seed, id) in [(1, "a"), (2, "b"), (3, "c")] {
-        let raft = memory_builder(id, RecordingMachine::default())
+        let raft = memory_builder(id, CommandRecorder::default())
             .transport(CountingTransport(network.transport(address(id)), Arc::clone(&sent)))
             .executor(Executor::tasks(|_| Duration::ZERO))
             .seed(seed)
@@ -131,7 +131,7 @@ async fn snapshot_interval_is_jittered() {
     let interval = Duration::from_secs(10);
     let mut delays = Vec::new();
     for seed in 0..5 {
-        let raft = memory_builder("a", RecordingMachine::default())
+        let raft = memory_builder("a", CommandRecorder::default())
             .config(Config { snapshot_threshold: 1, snapshot_interval: interval, ..Config::default() })
             .executor(Executor::tasks(|_| Duration::ZERO))
             .seed(seed)

@@ -5,9 +5,7 @@ use raft::core::{Entry, EntryKind, HardState, Peer, Write};
 use raft::storage::{LogStore, MemoryLog};
 use raft::{Config, EntryId, LogIndex, Observation, Observer, Role, Server, ServerId, Suffrage, Term};
 
-use crate::support::{
-    Cluster, RaftExt as _, RecordingMachine, address, memory_builder, voters, with_timeout,
-};
+use crate::support::{Cluster, CommandRecorder, RaftExt as _, address, memory_builder, voters, with_timeout};
 
 #[tokio::test]
 async fn observers_receive_only_matching_observations() {
@@ -125,7 +123,7 @@ async fn observers_are_warned_before_terms_run_out() {
         let hard_state = Some(HardState { term: Term(before), ..HardState::default() });
         let mut log = MemoryLog::new();
         log.write(&[Write { hard_state, entries: vec![first], ..Write::default() }]).unwrap();
-        let raft = memory_builder("a", RecordingMachine::default()).log_store(log).start().await.unwrap();
+        let raft = memory_builder("a", CommandRecorder::default()).log_store(log).start().await.unwrap();
         let mut warnings = raft.observe(|observation| matches!(observation, Observation::TermsRunOut { .. }));
         // No timeout: the paused clock would skip past it while the server's threads work.
         raft.metrics().wait_for(|metrics| metrics.ready).await.unwrap();

@@ -6,7 +6,7 @@ use raft::storage::{DataDirectory, LogOptions};
 use raft::transport::MemoryNetwork;
 use raft::{Raft, recovery};
 
-use crate::support::{RaftExt as _, RecordingMachine, address, voters};
+use crate::support::{CommandRecorder, RaftExt as _, address, voters};
 
 #[tokio::test]
 async fn single_server_recovers_from_peers_file() {
@@ -19,11 +19,11 @@ async fn single_server_recovers_from_peers_file() {
             &id.into(),
             LogOptions::default(),
             2,
-            &mut RecordingMachine::default(),
+            &mut CommandRecorder::default(),
         )
         .unwrap();
         async move {
-            let journal = RecordingMachine::default();
+            let journal = CommandRecorder::default();
             let raft = Raft::builder(id, journal.clone())
                 .log_store(data.log(LogOptions::default()).unwrap())
                 .snapshots(data.snapshots(2).unwrap())
@@ -65,7 +65,7 @@ async fn single_server_recovers_from_peers_file() {
     assert!(recovered.is_some() && !file.exists());
     a.wait_until_ready().await;
     let expected: Vec<String> = (0..30).map(|n| n.to_string()).collect();
-    let content = |journal: &RecordingMachine| {
+    let content = |journal: &CommandRecorder| {
         let mut commands = journal.commands();
         commands.dedup();
         commands

@@ -13,8 +13,7 @@ use raft::{
 use tokio::task::JoinSet;
 
 use crate::support::{
-    Cluster, Gate, GatedLog, RaftExt as _, RecordingMachine, address, memory_builder, wait_until,
-    with_timeout,
+    Cluster, CommandRecorder, Gate, GatedLog, RaftExt as _, address, memory_builder, wait_until, with_timeout,
 };
 
 /// A transport that silently drops all requests once its flag is set.
@@ -68,7 +67,7 @@ struct Fixture {
 async fn start_fixture(others: &[&str]) -> Fixture {
     let network = MemoryNetwork::new();
     let (disk, hanging) = (Gate::default(), Arc::<AtomicBool>::default());
-    let journal = RecordingMachine::default();
+    let journal = CommandRecorder::default();
     let machine = journal.gate.clone();
     let raft = memory_builder("a", journal)
         .log_store(GatedLog(MemoryLog::new(), disk.clone()))
@@ -80,7 +79,7 @@ async fn start_fixture(others: &[&str]) -> Fixture {
     let mut members = vec![Server::voter("a", address("a"))];
     for id in others {
         members.push(Server::voter(*id, address(id)));
-        let other = memory_builder(id, RecordingMachine::default())
+        let other = memory_builder(id, CommandRecorder::default())
             // The others vote, but never campaign during a test.
             .config(Config {
                 election_timeout: Duration::from_secs(60),

@@ -7,7 +7,7 @@ use raft::testing::{Faults, Operation};
 use raft::{Config, Leadership, ProposeError};
 
 use super::start_on;
-use crate::support::{Cluster, RaftExt as _, RecordingMachine, TestServer, memory_builder, with_timeout};
+use crate::support::{Cluster, CommandRecorder, RaftExt as _, TestServer, memory_builder, with_timeout};
 
 #[tokio::test]
 async fn disk_failure_stops_participation() {
@@ -25,7 +25,7 @@ async fn disk_failure_stops_participation() {
     raft.shutdown().await;
 
     faults.fail(Operation::Recover, 0);
-    let again = memory_builder("a", RecordingMachine::default()).log_store(faults.store(log)).start().await;
+    let again = memory_builder("a", CommandRecorder::default()).log_store(faults.store(log)).start().await;
     assert!(matches!(again, Err(raft::StartError::Storage(_))), "{again:?}");
 }
 

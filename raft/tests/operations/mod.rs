@@ -14,7 +14,7 @@ use raft::storage::{LogStore, SnapshotStore};
 use raft::{Config, Raft, Role};
 
 use crate::support::{
-    Cluster, Gate, RecordingMachine, TestServer, memory_builder, start_single, with_timeout,
+    Cluster, CommandRecorder, Gate, TestServer, memory_builder, start_single, with_timeout,
 };
 
 fn follower(cluster: &Cluster) -> &TestServer {
@@ -26,8 +26,8 @@ async fn start_on(
     config: Config,
     log: impl LogStore,
     snapshots: impl SnapshotStore,
-) -> (Raft, RecordingMachine, Gate) {
-    let journal = RecordingMachine::default();
+) -> (Raft, CommandRecorder, Gate) {
+    let journal = CommandRecorder::default();
     let builder = memory_builder("a", journal.clone()).config(config).log_store(log).snapshots(snapshots);
     (start_single(builder).await, journal.clone(), journal.gate)
 }

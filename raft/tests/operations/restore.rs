@@ -14,7 +14,7 @@ use raft::{
 
 use super::{follower, propose_until_accepted, start_on};
 use crate::support::{
-    Cluster, Gate, RaftExt as _, RecordingMachine, Stores, TIMEOUT, start_single, with_timeout,
+    Cluster, CommandRecorder, Gate, RaftExt as _, Stores, TIMEOUT, start_single, with_timeout,
 };
 
 /// A snapshot from outside the cluster.
@@ -222,8 +222,8 @@ async fn start_simulated(
     log: MemoryLog,
     snapshots: MemorySnapshots,
     executor: Executor,
-) -> (Raft, RecordingMachine) {
-    let journal = RecordingMachine::default();
+) -> (Raft, CommandRecorder) {
+    let journal = CommandRecorder::default();
     let builder = Stores { log, snapshots }.builder("a", journal.clone());
     (start_single(builder.executor(executor)).await, journal)
 }

@@ -9,7 +9,7 @@ use raft::testing::{DiscardSnapshots, Faults, Operation};
 use raft::{Config, EntryId, LogIndex, SnapshotError};
 
 use super::start_on;
-use crate::support::{Cluster, RaftExt as _, RecordingMachine, Stores, address, memory_builder, wait_until};
+use crate::support::{Cluster, CommandRecorder, RaftExt as _, Stores, address, memory_builder, wait_until};
 
 #[tokio::test]
 async fn open_snapshot_survives_newer_snapshots() {
@@ -102,7 +102,7 @@ async fn interrupted_snapshot_is_sent_again() {
     faults.fail(Operation::WriteSnapshot, 2);
     let mut starts = 0;
     loop {
-        let journal = RecordingMachine::default();
+        let journal = CommandRecorder::default();
         let store = FileSnapshots::open(&path, 2).unwrap();
         let follower = memory_builder("b", journal.clone())
             .config(config.clone())

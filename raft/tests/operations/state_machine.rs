@@ -13,7 +13,7 @@ use raft::{Config, Configuration, LogIndex, Raft, SnapshotWriter, StateMachine};
 
 use super::start_on;
 use crate::support::{
-    Gate, RaftExt as _, RecordingMachine, Stores, address, start_single, voters, wait_until, with_timeout,
+    CommandRecorder, Gate, RaftExt as _, Stores, address, start_single, voters, wait_until, with_timeout,
 };
 
 #[tokio::test]
@@ -43,12 +43,12 @@ async fn start_without_restore(machine: impl StateMachine, stores: &Stores) -> R
 #[tokio::test]
 async fn sessions_survive_restart_without_restore_on_start() {
     let stores = Stores::default();
-    let raft = start_without_restore(SessionStateMachine::new(RecordingMachine::default()), &stores).await;
+    let raft = start_without_restore(SessionStateMachine::new(CommandRecorder::default()), &stores).await;
     let mut session = Session::open(&raft).await.unwrap();
     session.request("one").send(&raft).await.unwrap();
     raft.snapshot().await.unwrap();
     raft.shutdown().await;
-    let raft = start_without_restore(SessionStateMachine::new(RecordingMachine::default()), &stores).await;
+    let raft = start_without_restore(SessionStateMachine::new(CommandRecorder::default()), &stores).await;
     let response = session.request("two").send(&raft).await.expect("the session should survive the restart");
     assert_eq!(response.response, "1", "expected one earlier command");
 }
@@ -74,10 +74,10 @@ async fn stream_starts_with_snapshot_without_restore_on_start() {
     );
 }
 
-/// A [`RecordingMachine`] that also records extensions and configurations, and whose snapshot writer can be blocked.
+/// A [`CommandRecorder`] that also records extensions and configurations, and whose snapshot writer can be blocked.
 #[derive(Clone, Default)]
 struct RecordingMachine {
-    journal: RecordingMachine,
+    journal: CommandRecorder,
     extensions: Arc<Mutex<Vec<Bytes>>>,
     configurations: Arc<Mutex<Vec<(LogIndex, usize)>>>,
     snapshot_gate: Gate,

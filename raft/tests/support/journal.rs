@@ -12,13 +12,13 @@ use raft::{SnapshotWriter, StateMachine};
 ///
 /// Clones share their state.
 #[derive(Clone, Default)]
-pub(crate) struct RecordingMachine {
+pub(crate) struct CommandRecorder {
     commands: Arc<Mutex<Vec<Bytes>>>,
     /// Blocks `apply` while closed.
     pub(crate) gate: Gate,
 }
 
-impl RecordingMachine {
+impl CommandRecorder {
     /// The commands applied so far.
     pub(crate) fn commands(&self) -> Vec<String> {
         let commands = self.commands.lock().unwrap();
@@ -26,7 +26,7 @@ impl RecordingMachine {
     }
 }
 
-impl StateMachine for RecordingMachine {
+impl StateMachine for CommandRecorder {
     fn apply(&mut self, entries: &[Entry]) -> Vec<Bytes> {
         self.gate.wait();
         assert!(entries.iter().all(|entry| entry.data != "panic"), "injected panic");

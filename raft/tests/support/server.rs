@@ -4,7 +4,7 @@ use raft::storage::{MemoryLog, MemorySnapshots};
 use raft::transport::MemoryNetwork;
 use raft::{Configuration, Raft, RaftBuilder, Server, StateMachine};
 
-use super::{RaftExt as _, RecordingMachine};
+use super::{CommandRecorder, RaftExt as _};
 
 /// A bind address whose port stays free while its server restarts, because other sockets use 127.0.0.1. Only Linux has
 /// 127.0.0.2 by default.
@@ -58,12 +58,12 @@ impl Stores {
 pub(crate) struct TestServer {
     pub(crate) id: &'static str,
     pub(crate) raft: Raft,
-    pub(crate) journal: RecordingMachine,
+    pub(crate) journal: CommandRecorder,
     pub(crate) stores: Stores,
 }
 
 impl TestServer {
-    /// Starts a server with a [`RecordingMachine`]. `configure` may override any part of [`Stores::builder`].
+    /// Starts a server with a [`CommandRecorder`]. `configure` may override any part of [`Stores::builder`].
     pub(crate) async fn start(
         id: &'static str,
         stores: Stores,
@@ -76,10 +76,10 @@ impl TestServer {
     pub(crate) async fn start_with_machine<M: StateMachine>(
         id: &'static str,
         stores: Stores,
-        machine: impl FnOnce(RecordingMachine) -> M,
+        machine: impl FnOnce(CommandRecorder) -> M,
         configure: impl FnOnce(RaftBuilder) -> RaftBuilder,
     ) -> Self {
-        let journal = RecordingMachine::default();
+        let journal = CommandRecorder::default();
         let raft = configure(stores.builder(id, machine(journal.clone()))).start().await.unwrap();
         Self { id, raft, journal, stores }
     }
