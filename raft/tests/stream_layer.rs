@@ -263,3 +263,31 @@ async fn address_provider_overrides_configured_address() {
     let refused = a.send_expecting_failure(&Peer { id: "d".into(), address: real }).await.to_string();
     assert!(refused.contains("this is server c, not d"), "{refused}");
 }
+
+#[tokio::test]
+async fn refused_connection_follows_the_address_provider() {
+    let known: Arc<Mutex<Option<ServerAddress>>> = Arc::default();
+    let provider = {
+        let known = Arc::clone(&known);
+        move |_: &ServerId| known.lock().unwrap().clone()
+    };
+    let transport = TcpTransport::bind("127.0.0.1:0", TcpOptions::default()).await.unwrap();
+    let mut a = Endpoint::start("a", transport.with_address_provider(provider));
+    let (mut b, c) = (Endpoint::plain("b").await, Endpoint::plain("c").await);
+
+    // c has taken over the configured address of b, and the provider does not know that yet.
+    let real = std::mem::replace(&mut b.peer.address, c.peer.address.clone());
+    let refused = a.send_expecting_failure(&b.peer).await.to_string();
+    assert!(refused.contains("this is server c, not b"), "{refused}");
+
+    // At most the next request still goes to c.
+    *known.lock().unwrap() = Some(real);
+    for _ in 0..2 {
+        let sequence = a.send_request(&b.peer);
+        tokio::select! {
+            () = b.respond() => return a.expect_response(sequence).await,
+            _ = a.expect_failure(sequence) => {}
+        }
+    }
+    panic!("the connection to c is still in use");
+}

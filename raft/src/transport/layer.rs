@@ -220,8 +220,8 @@ impl StreamLayer for TcpLayer {
 pub trait ServerAddressProvider: Send + Sync + 'static {
     /// Returns the address to dial, or `None` to use the one in the Raft configuration.
     ///
-    /// Called only before each dial: a connection is kept until it fails or times out. Runs on the
-    /// transport's tasks and must not block or panic.
+    /// Called before each dial, and after a refused request: a connection is kept until it fails, times out, or is
+    /// refused at an outdated address. Runs on the transport's tasks and must not block or panic.
     fn address(&self, id: &ServerId) -> Option<ServerAddress>;
 }
 
@@ -242,16 +242,24 @@ pub(super) struct Dialer {
 }
 
 impl Dialer {
-    /// Dials a peer at the provider's address, falling back to the one in the Raft configuration.
-    pub(super) async fn connect(&self, to: &Peer, limit: Duration) -> Result<ByteStream, SendError> {
+    /// Returns the peer with the provider's address, falling back to the one in the Raft configuration.
+    pub(super) fn resolve(&self, to: &Peer) -> Peer {
         let resolved = self.provider.as_ref().and_then(|provider| provider.address(&to.id));
-        let address = resolved.unwrap_or_else(|| to.address.clone());
-        let to = Peer { id: to.id.clone(), address };
-        let result = match timeout(limit, self.layer.dial(&to)).await {
+        Peer { id: to.id.clone(), address: resolved.unwrap_or_else(|| to.address.clone()) }
+    }
+
+    /// Resolves and dials a peer.
+    pub(super) async fn connect(&self, to: &Peer, limit: Duration) -> Result<ByteStream, SendError> {
+        self.dial(&self.resolve(to), limit).await
+    }
+
+    /// Dials a peer that is already resolved.
+    pub(super) async fn dial(&self, to: &Peer, limit: Duration) -> Result<ByteStream, SendError> {
+        let result = match timeout(limit, self.layer.dial(to)).await {
             Ok(result) => result,
             Err(_) => Err(io::ErrorKind::TimedOut.into()),
         };
-        result.map_err(|source| SendError::Unreachable { address: to.address, source })
+        result.map_err(|source| SendError::Unreachable { address: to.address.clone(), source })
     }
 }
 

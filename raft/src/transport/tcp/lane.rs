@@ -184,10 +184,11 @@ impl Lane {
             }
             let address = self.target_changes.borrow_and_update().address.clone();
             let to = Peer { id: self.peer.clone(), address };
-            match self.context.dialer.connect(&to, self.context.options.connect_timeout).await {
+            let dialled = self.context.dialer.resolve(&to);
+            match self.context.dialer.dial(&dialled, self.context.options.connect_timeout).await {
                 Ok(stream) => {
                     tracing::debug!(peer = ?to.id.as_str(), address = ?to.address.as_str(), lane = ?self.kind, "connected");
-                    let responded = self.serve_connection(stream, failures > 0).await;
+                    let responded = self.serve_connection(stream, &to, &dialled.address, failures > 0).await;
                     failures = if responded { 0 } else { failures + 1 };
                 }
                 Err(error) => {
@@ -203,7 +204,13 @@ impl Lane {
 
     /// Uses one connection until it closes. Returns whether the peer responded at least once. With `is_retry`
     /// (the previous attempt failed), a connection that got no response is logged at debug level only.
-    async fn serve_connection(&mut self, stream: ByteStream, is_retry: bool) -> bool {
+    async fn serve_connection(
+        &mut self,
+        stream: ByteStream,
+        to: &Peer,
+        dialled: &ServerAddress,
+        is_retry: bool,
+    ) -> bool {
         let (read, write) = stream.into_split();
         let Self { context, peer, target_changes, jobs, waiting, pipeline, kind, .. } = self;
         let mut responded = false;
@@ -211,7 +218,8 @@ impl Lane {
             LaneKind::Entries => context.options.append_timeout,
             LaneKind::Control => context.options.control_timeout,
         };
-        let reading = ResponseReader { context, peer, pipeline, limit, responded: &mut responded };
+        let reading =
+            ResponseReader { context, peer: to, dialled, pipeline, limit, responded: &mut responded };
         let end = tokio::select! {
             end = write_requests(context, peer, jobs, waiting, pipeline, write) => end,
             end = reading.read(read) => end,
@@ -350,7 +358,10 @@ const fn call_of(request: &Request) -> Call {
 /// The reading side of a connection.
 struct ResponseReader<'a> {
     context: &'a Context,
-    peer: &'a ServerId,
+    /// The peer, with its address in the Raft configuration.
+    peer: &'a Peer,
+    /// The address that this connection goes to.
+    dialled: &'a ServerAddress,
     pipeline: &'a Pipeline,
     limit: Duration,
     responded: &'a mut bool,
@@ -378,10 +389,10 @@ impl ResponseReader<'_> {
                 Err(_) => return CloseReason::TimedOut,
             };
             *self.responded = true;
-            let decoded = convert::read_response(frame, self.peer, oldest.pre_vote);
+            let decoded = convert::read_response(frame, &self.peer.id, oldest.pre_vote);
             let is_wrong_server = matches!(decoded, Err(InvalidMessage::WrongServer { .. }));
             if let Err(error) = &decoded {
-                tracing::debug!(peer = ?self.peer.as_str(), %error, "the peer refused a request");
+                tracing::debug!(peer = ?self.peer.id.as_str(), %error, "the peer refused a request");
             }
             if is_wrong_server {
                 // Closing the connection fails this request along with the others.
@@ -389,7 +400,10 @@ impl ResponseReader<'_> {
                     decoded.map_or_else(|error| error.to_string(), |_| String::new()),
                 );
             }
-            let (from, sequence) = (self.peer.clone(), oldest.sequence);
+            // Another server may have taken over the address. It would refuse every request on this connection.
+            let has_moved =
+                decoded.is_err() && self.context.dialer.resolve(self.peer).address != *self.dialled;
+            let (from, sequence) = (self.peer.id.clone(), oldest.sequence);
             let incoming = match decoded {
                 Ok(response) => Incoming::Response { from, sequence, response },
                 Err(error) => {
@@ -400,6 +414,9 @@ impl ResponseReader<'_> {
                 return CloseReason::Dropped;
             }
             self.pipeline.complete_oldest();
+            if has_moved {
+                return CloseReason::Reconnect;
+            }
         }
     }
 
