@@ -1,7 +1,5 @@
-//! The identity of an application, which keeps its data, backups and cluster apart from those of others.
-//!
-//! The agent is the `autopilot` binary with its key-value store. A format is a version of the application's commands
-//! and rules.
+//! The name and version of the application that embeds a node. The name keeps its data, backups and cluster apart from
+//! those of other applications, such as the agent: the built-in key-value store that the `autopilot` binary runs.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -21,7 +19,7 @@ const NAME_BYTES_MAX: usize = 32;
 pub struct Application {
     pub(crate) name: String,
     pub(crate) version: String,
-    /// The highest format of commands and snapshots that this program can read.
+    /// The highest format (version of the application's commands and snapshots) that this program can read.
     pub(crate) format: u32,
     /// The type of the state, if it is a [`Replicated`](crate::Replicated) one.
     pub(crate) state_type: Option<&'static str>,
@@ -29,7 +27,7 @@ pub struct Application {
     pub(crate) checks_commands: bool,
     /// Whether it can check that a snapshot decodes.
     pub(crate) checks_snapshots: bool,
-    /// Equal on servers that run the same program, which therefore decode alike. Set at startup, and always odd then.
+    /// A checksum of the executable. Servers with equal ones decode alike. Set at startup, and always odd from then on.
     pub(crate) build: u32,
     /// Additional keys of `Config` in `/v1/agent/self`.
     pub(crate) description: BTreeMap<&'static str, serde_json::Value>,
@@ -68,11 +66,12 @@ impl Application {
         self.name == Self::AGENT
     }
 
+    /// Returns whether the state machine is a [`Replicated`](crate::Replicated) one, as opposed to a byte-level one.
     pub(crate) const fn is_typed(&self) -> bool {
         self.state_type.is_some()
     }
 
-    /// Identifies the build by its executable, because a program need not set a version. Blocks.
+    /// Sets the build id. It is derived from the executable, because a program need not set a version. Blocks.
     pub(crate) fn identify_build(&mut self) {
         if self.checks_commands {
             self.build = self.compute_build();

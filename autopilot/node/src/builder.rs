@@ -1,7 +1,9 @@
 //! Configures and starts a node.
 //!
-//! There are three kinds of state machine: typed (serde types), raw (bytes), and controlled (bytes, and it stores
-//! autopilot's replicated state itself). The agent is the `autopilot` binary with its key-value store.
+//! Each kind of state machine has its own constructor: [`Node::builder`] for a typed one (serde types),
+//! [`Node::raw_builder`] for a raw one (bytes), and [`Node::controlled_builder`] for a controlled one (bytes, and it
+//! also stores autopilot's replicated state). The agent, the key-value store of the `autopilot` binary, is of the last
+//! kind.
 
 use std::any::Any;
 use std::fmt;
@@ -57,6 +59,7 @@ pub struct Builder<S> {
     invalid: Option<ConfigError>,
 }
 
+/// Adds request deduplication and autopilot's replicated state to an application's state machine.
 fn wrap_in_envelope(machine: impl StateMachine, context: OpenContext<'_>) -> Machine {
     let OpenContext { application, progress, check_snapshot, .. } = context;
     let (envelope, store) = Envelope::new(Box::new(machine), check_snapshot, progress, application.format);
@@ -69,8 +72,8 @@ fn wrap_in_envelope(machine: impl StateMachine, context: OpenContext<'_>) -> Mac
 }
 
 impl<S: Replicated> Node<S> {
-    /// Begins a node for a state in memory. `initial` is the state before the first command of a new cluster. The first
-    /// leader stores its own in the log.
+    /// Creates a builder for an in-memory state. `initial` is the state before the first command of a new cluster. The
+    /// first leader stores its own value in the log.
     ///
     /// The name identifies the application and must never change: a node refuses the data directory, backups and servers of
     /// an application with another name.
@@ -96,7 +99,7 @@ impl<S: Replicated> Node<S> {
 }
 
 impl<R: Send + Sync + 'static> Node<Raw<R>> {
-    /// Begins a node for a byte-level state machine, which may be durable. See [`Node::builder`] for the name.
+    /// Creates a builder for a byte-level state machine, which may be durable. See [`Node::builder`] for the name.
     ///
     /// `open` gets the data directory once it is locked, and may block. It returns the state machine and the handle that
     /// [`Node::reader`] returns.
@@ -113,9 +116,9 @@ impl<R: Send + Sync + 'static> Node<Raw<R>> {
 }
 
 impl<R: ControlStore + Clone> Node<Controlled<R>> {
-    /// Begins a node for a state machine that applies [`ControlCommand`](crate::control::ControlCommand)s itself and so
-    /// keeps its own log and snapshot format, as the agent does. It has no sessions: propose with [`Node::raft`] in an
-    /// [`Endpoint`] that is served on the leader.
+    /// Creates a builder for a state machine that applies [`ControlCommand`](crate::control::ControlCommand)s (changes
+    /// to autopilot's replicated state) itself and so keeps its own log and snapshot format, as the agent does. Its
+    /// commands are not deduplicated: propose with [`Node::raft`] in an [`Endpoint`] that is served on the leader.
     pub fn controlled_builder(name: &str, machine: impl StateMachine, reader: R) -> Builder<Controlled<R>> {
         let machine = Machine {
             machine: Box::new(machine),
@@ -223,8 +226,8 @@ impl<S: Send + Sync + 'static> Builder<S> {
         self
     }
 
-    /// Declares the highest format that this program supports; the default is 0. Raise it when a version changes a rule in
-    /// `apply`, or adds a command.
+    /// Declares the highest format (version of the application's commands and rules) that this program supports; the
+    /// default is 0. Raise it when a release changes a rule in `apply`, or adds a command.
     ///
     /// For a [`Replicated`] state, a format comes into force once every member supports it, and from then on no older
     /// server starts or joins. [`Context::format`](crate::Context::format) tells `apply` which rules to use. For other
@@ -249,8 +252,8 @@ impl<S: Send + Sync + 'static> Builder<S> {
         self
     }
 
-    /// Sets the promoter, in place of the policies that operators configure. If it implements
-    /// [`Promoter::with_settings`], operators change its settings with `set-config --promoter-settings`.
+    /// Sets the promoter, which decides which servers vote, in place of the policies that operators configure. If it
+    /// implements [`Promoter::with_settings`], operators change its settings with `set-config --promoter-settings`.
     pub fn promoter(mut self, promoter: impl Promoter + 'static) -> Self {
         self.spec.promoter = Some(Arc::new(promoter));
         self
@@ -317,7 +320,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
             metrics.scope(Box::pin(server::start(spec, metrics.clone(), open))).await?;
         let (proposer, mut all_endpoints) = Proposer::start(&server, check_command);
         if is_controlled {
-            // Its state machine has no sessions, and no check for foreign commands.
+            // Do not accept forwarded proposals: this state machine can neither deduplicate nor validate them.
             all_endpoints.clear();
         }
         let node = Node { server: Arc::new(server), proposer, state, encoder, term: None };

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use parking_lot::RwLock;
 
-/// The id and the gossip address of each.
+/// The id and the gossip address of each blocked server.
 #[derive(Debug, Default)]
 pub(crate) struct Partition(pub(crate) RwLock<Vec<(String, Option<SocketAddr>)>>);
 

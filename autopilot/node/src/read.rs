@@ -48,6 +48,7 @@ pub async fn read<T>(
     query: impl Fn() -> Result<T, ApiError>,
 ) -> Result<(T, ReadBy), ApiError> {
     match consistency {
+        // A quarantined server's state differs from the majority's, so it serves not even stale reads.
         Consistency::Stale if raft.current_metrics().quarantined => return Err(ReadError::Quarantined.into()),
         Consistency::Stale => return Ok((query()?, ReadBy::Local)),
         Consistency::Default => {

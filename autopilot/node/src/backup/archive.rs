@@ -42,7 +42,7 @@ pub(crate) fn write(
     (meta, state): (SnapshotMeta, SnapshotState),
     application: &Application,
 ) -> io::Result<u64> {
-    /// The log's syncs wait for at most this much data.
+    /// The file is synced in steps of this size, so that it delays an fsync of the Raft log only briefly.
     const SYNC_BYTES: usize = 1 << 20;
     let write = || {
         let now = unix_ms();

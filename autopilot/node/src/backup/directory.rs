@@ -36,6 +36,7 @@ pub(super) fn add(
     let name = format!("{prefix}{}-{}.snap", archive::timestamp(unix_ms), snapshot.0.last.index);
     let path = std::path::absolute(config.dir.join(name))?;
     let size = archive::write(&temporary, snapshot, application)?;
+    // Decode the snapshot as a restore would, and discard the output.
     if let Err(error) =
         unpack(File::open(&temporary)?, |_, state| control.store.stage_backup(state, &mut io::sink()))
     {

@@ -3,9 +3,9 @@
 //! Both directions stream. An upload is unpacked into an unlinked file in the data directory, and reaches Raft only
 //! after it is verified.
 //!
-//! A `Place` says which server handles a route: the local one or the leader. `control` is the replicated autopilot
-//! configuration and membership records, which a snapshot holds beside the application's state. A format is a version
-//! of the application's commands and rules.
+//! Beside the application's state, a snapshot holds the control state: autopilot's replicated configuration and
+//! records. A restore is refused unless every member supports the snapshot's format, which is the version of the
+//! application's commands and rules.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Cursor, Read, Seek};
@@ -55,6 +55,7 @@ pub(crate) struct Backups {
 }
 
 impl Backups {
+    /// Returns the routes. `Place` selects the server that handles each request (`Call`).
     pub(crate) fn endpoints(self) -> Vec<Endpoint> {
         Routes::new(Arc::new(self))
             .route(Method::GET, "/v1/snapshot", Place::LeaderUnlessStale, Permission::Everything, save)
@@ -132,6 +133,7 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
     });
     let unpacked = unpacked.await.map_err(|error| ApiError::Failed(error.to_string()))?;
     let (_permit, (meta, staged, file)) = unpacked?;
+    // Older versions cannot decode a policy, the configured rules by which autopilot chooses voters.
     if staged.control.policy.is_some()
         && let Some(incompatibility) = earlier_version::policy_incompatibility(membership)
     {
@@ -147,6 +149,7 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
         )));
     }
 
+    // These bytes turn the staged file into a complete snapshot that keeps the cluster's own records.
     let (prefix, suffix) = staged.frame(&membership.control.state()).map_err(write_error)?;
     let actor = call.actor()?;
     let restored = restore_from_file(&membership.raft, &meta, file, (prefix, suffix)).await?;

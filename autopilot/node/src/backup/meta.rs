@@ -1,6 +1,4 @@
-//! The files of an archive, and the content of `meta.json`.
-//!
-//! The agent is the `autopilot` binary with its key-value store.
+//! The names of the files in a backup archive, and the content of `meta.json`.
 
 use raft::Suffrage;
 use raft::core::SnapshotMeta;
@@ -12,7 +10,8 @@ pub(super) const META: &str = "meta.json";
 pub(super) const STATE: &str = "state.bin";
 pub(super) const SUMS: &str = "SHA256SUMS";
 
-/// The product in `meta.json`. Other applications than the agent append a slash and their name.
+/// The product in `meta.json`. Every application but the agent (the built-in key-value store of the `autopilot` binary)
+/// appends a slash and its name.
 const PRODUCT: &str = "autopilot";
 
 /// An archive's metadata. The keys up to `Size` are those of hashicorp/raft, as in Consul's archives.

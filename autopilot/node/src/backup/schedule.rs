@@ -91,7 +91,7 @@ impl Schedule {
         })
     }
 
-    /// Runs until the server stops. `others` asks the other members for their status.
+    /// Runs until the server stops. `others` queries the other members for their backup status.
     pub(crate) async fn run<F: Future<Output = Vec<BackupStatus>>>(self: Arc<Self>, others: impl Fn() -> F) {
         let mut undelivered = None;
         loop {
@@ -99,7 +99,8 @@ impl Schedule {
             let Some(config) = self.config.lock().clone() else { continue };
             let Some(delay) = self.delay(config.interval) else { continue };
             self.record_backup(None).await;
-            // Without a quorum the state may be out of date. A diverged server fails this too.
+            // Without a quorum the state may be out of date. The read also fails if the state differs from the
+            // majority's.
             if !self.status().is_due(unix_ms(), delay)
                 || self.membership.raft.linearizable_read().await.is_err()
             {

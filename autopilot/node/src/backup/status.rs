@@ -49,7 +49,8 @@ impl BackupStatus {
         self.interval_ms > 0 && self.age(now) >= if has_backup { self.interval() + delay } else { delay }
     }
 
-    /// A server that no longer gets its turn forgets its failure after two intervals.
+    /// Returns the error of the last attempt. It expires after two intervals, because another server may have taken
+    /// over the backups.
     pub(crate) fn recent_failure(&self, now: u64) -> Option<&str> {
         let (time, text) = self.failure.as_ref()?;
         (now.saturating_sub(*time) <= self.interval_ms.saturating_mul(2)).then_some(text)

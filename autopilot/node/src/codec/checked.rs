@@ -1,4 +1,4 @@
-//! Encodes a value only if it decodes to the same value.
+//! Encodes a value only if it decodes to the same value. The two values are compared by their digests (hashes).
 
 use std::any::type_name;
 use std::io;
@@ -51,7 +51,8 @@ impl<T: Serialize + DeserializeOwned> Encoder<T> {
         self.verify(UnverifiedEncoding::new(value)?, || round_trip_error(value))
     }
 
-    /// Decodes the value and flags its default fields. `explain` gives the error if it decodes to another value.
+    /// Decodes the value, and marks the fields that have their default value, so that a version without them may skip
+    /// them. `explain` builds the error if it decodes to another value.
     pub(crate) fn verify(
         &self,
         value: UnverifiedEncoding,

@@ -23,7 +23,8 @@ const FIELDS_MAX: usize = 4096;
 #[derive(Debug, Default)]
 pub(super) struct Defaults(RwLock<HashMap<u64, Option<Vec<u8>>>>);
 
-/// The size of the struct separates most variants of an internally tagged enum, which share their path.
+/// Identifies a field by its path and the number of fields in its struct. That number tells apart most variants of an
+/// internally tagged enum, which share their path.
 fn id(field: &Field<'_>) -> u64 {
     mix(field.path, field.siblings.into())
 }

@@ -41,6 +41,7 @@ pub(crate) fn difference<T: Serialize>(left: &T, right: &T, order: Order) -> Res
     Ok((left != right).then(|| path.into_iter().flatten().flat_map(|name| [".", name]).collect()))
 }
 
+/// Combines a hash with one more value.
 pub(super) const fn mix(hash: u64, value: u64) -> u64 {
     let hash = (hash.rotate_left(23) ^ value).wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (hash ^ (hash >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9)

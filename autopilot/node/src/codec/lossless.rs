@@ -12,7 +12,8 @@ use serde::de::DeserializeOwned;
 
 use super::{msgpack, plain};
 
-/// How many names are tested, at the cost of one decoding each. Only a decoder that rewrites map keys has more.
+/// The limit on candidate field names, each of which costs one decoding. Only a decoder that rewrites map keys has
+/// more.
 const SUSPECTS_MAX: usize = 64;
 
 /// Decodes the first value. It may have fields that `T` lacks only if the writer flagged them as defaults.
@@ -40,7 +41,8 @@ fn shape(bytes: &[u8]) -> u64 {
     sum
 }
 
-/// Returns a field that is `written` but not `reencoded`, and that the decoder does not read under another name.
+/// Returns a field that is in `written` but not in `reencoded`, and that the decoder does not read under another name.
+/// Each candidate is replaced with an invalid value; if decoding still succeeds, the decoder ignores that field.
 ///
 /// A wrapper around the decoder would miss the fields of tagged enums and flattened structs, which serde buffers.
 fn ignored_field<'a, T: DeserializeOwned>(written: &'a [u8], reencoded: &[u8]) -> Option<&'a [u8]> {

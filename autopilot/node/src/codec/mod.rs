@@ -1,4 +1,4 @@
-//! The encoding of typed commands, responses and states: `MessagePack` with field names.
+//! Encodes an application's commands, responses and state as `MessagePack` with field names.
 //!
 //! Two rules keep replicas equal. A value is encoded only if it decodes to the same value. And a version may ignore a
 //! field that it does not know only if the field has its default value.

@@ -1,3 +1,5 @@
+//! Tests that the codec loses no data, within one version of a type and between an old and a new one.
+
 use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet};
 use std::fmt::Debug;
 use std::time::{Duration, SystemTime};

@@ -1,4 +1,4 @@
-//! The checked configuration of a server.
+//! The validated configuration of a server, which is called an agent as in Consul.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -107,7 +107,7 @@ pub struct AgentConfig {
     pub meta: BTreeMap<String, String>,
     /// Name of the datacenter.
     pub datacenter: String,
-    /// Policy that proposes promotions.
+    /// The built-in policy that decides which servers are promoted to voters.
     pub promoter: PromoterKind,
     /// The log verbosity.
     pub log_level: LogLevel,
@@ -510,6 +510,7 @@ mod tests {
     }
 
     #[test]
+    // `health`, `removal` and `changes` are groups of autopilot settings, each with its own table.
     fn group_tables_override_defaults() {
         let file =
             "[autopilot]\nremoval = { budget = 2, voter_after = \"1m\" }\n[autopilot.health]\nsamples = 5\n";
@@ -524,6 +525,7 @@ mod tests {
 
     #[test]
     fn policy_is_parsed_alongside_other_groups() {
+        // Aim for five voters, and prefer a leader in zone a. `settle` is a leader's minimum tenure.
         let file = r#"
             [autopilot]
             min_quorum = 3
@@ -558,6 +560,7 @@ mod tests {
             check_error(&format!("[{group}]\n{key} = \"30\""), &[], &["agent.toml:2", key, "write 30s"]);
             check_error(&format!("[{group}]\n{key} = \"5M\""), &[], &["agent.toml:2", key, "write 5m"]);
         }
+        // One duration of each group; `suspension` is how long removals pause when the leader itself may be faulty.
         for (group, key) in [("health", "suspension"), ("removal", "voter_after"), ("changes", "window")] {
             check_error(&format!("[autopilot.{group}]\n{key} = 30"), &[], &[key, "write \"30s\""]);
             check_error(&format!("[autopilot.{group}]\n{key} = \"30\""), &[], &[key, "write 30s"]);

@@ -6,7 +6,7 @@ use super::error::ConfigError;
 use super::security::{SecurityConfig, TlsArgs};
 use super::settings::read_file;
 
-/// The agent's flags for TLS, and a file with its `[tls]`, `[[token]]` and `[limits]` sections.
+/// The TLS flags of `autopilot agent`, and a file with its `[tls]`, `[[token]]` and `[limits]` sections.
 #[derive(Clone, Debug, Default)]
 #[cfg_attr(feature = "cli", derive(clap::Args))]
 pub struct ApiArgs {

@@ -1,4 +1,4 @@
-//! `[backup]`: scheduled backups.
+//! `[backup]`: the settings of scheduled backups. A `Span` is a duration written as text, such as `1h30m`.
 
 use std::path::PathBuf;
 use std::time::Duration;

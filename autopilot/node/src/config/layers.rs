@@ -1,4 +1,4 @@
-//! Merges the sources of settings. Each layer overrides what it names, and keeps the rest.
+//! Merges the sources of settings. Each layer overrides the settings that it sets, and keeps the rest.
 
 use std::sync::Arc;
 
@@ -60,6 +60,7 @@ macro_rules! copy_changed {
     }};
 }
 
+/// Copies the settings that the program changed between `before` and `after` into `config`.
 fn apply_changes(config: &mut AgentConfig, before: &AgentConfig, after: &AgentConfig) {
     copy_changed!(AgentConfig, config, before, after, [
         node_name, node_id, data_dir, advertise, raft_addr, http_addr, gossip_addr, bootstrap_expect, join, zone,

@@ -1,7 +1,8 @@
 //! Server configuration: defaults, overridden by the program, then by the TOML file, then by flags.
 //!
 //! [`Settings`] is parsed from both sources, so a flag and its key always share a name (`raft_addr` and
-//! `--raft-addr`, `[autopilot] min_quorum` and `--autopilot-min-quorum`). [`AgentConfig`] is the validated result.
+//! `--raft-addr`, `[autopilot] min_quorum` and `--autopilot-min-quorum`). [`AgentConfig`] is the validated result. A
+//! [`Span`] is a duration written as text, and a [`PromoterKind`] names a built-in policy for choosing voters.
 
 #![cfg_attr(not(feature = "cli"), allow(dead_code, reason = "the parsers of flags"))]
 

@@ -1,4 +1,5 @@
-//! Unvalidated settings from the configuration file and the command line.
+//! Unvalidated settings from the configuration file and the command line. Durations are parsed from text such as
+//! `1m30s` into a `Span`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -73,7 +73,7 @@ impl Setup {
         self.sources.iter().cloned().chain([changes]).collect()
     }
 
-    /// Applies these settings over others. The start validates the result, because more may follow.
+    /// Applies these settings over `lower`. The result is validated only at startup, because more settings may follow.
     pub(crate) fn over(self, lower: &Self) -> Result<Self, ConfigError> {
         // Without anything to merge, no file needs to be read again.
         if lower.sources.is_empty() && format!("{:?}", lower.config) == format!("{:?}", lower.loaded) {
@@ -120,6 +120,7 @@ mod tests {
 
     #[test]
     fn settings_value_matches_file_and_flags() {
+        // The values are arbitrary; the test only checks that both sources are parsed alike.
         let file = r#"
             node_id = "n1"
             join = ["127.0.0.1:8401"]

@@ -1,7 +1,5 @@
-//! Reads and changes the control state of a running server.
-//!
-//! The control state is the replicated autopilot configuration, ledger and list of operator-removed servers. Extensions
-//! are the metadata bytes of a log entry.
+//! Reads and changes the control state, the part of the replicated state that belongs to autopilot and not to the
+//! application.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +13,8 @@ use super::encoding::Outcome;
 use super::state::ControlState;
 use super::store::ControlStore;
 
-/// The extensions of a log entry that is a control command, unless the state machine stores the control
-/// state itself.
+/// Marks a log entry as a control command, in the entry's metadata bytes (its extensions). Not used if the
+/// application's state machine stores the control state itself.
 pub(crate) const CONTROL_MARKER: &[u8] = b"APc1";
 /// After this time the outcome of a proposal counts as unknown.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,7 +25,7 @@ pub(crate) struct Control {
     pub(crate) store: Arc<dyn ControlStore>,
     /// The extensions that the state machine expects of a control command.
     pub(crate) extensions: Bytes,
-    /// The voter selection that applies while the cluster has no configured policy.
+    /// The built-in policy for choosing voters, which applies while the cluster has no configured one.
     pub(crate) promoter: PromoterKind,
 }
 
@@ -36,6 +34,7 @@ impl Control {
         self.store.control()
     }
 
+    /// Returns the current rules for choosing voters.
     pub(crate) fn rules(&self) -> Rules {
         let state = self.state();
         let settings = state.autopilot.map(|stored| stored.value.clone()).unwrap_or_default();
@@ -45,7 +44,7 @@ impl Control {
     /// Replicates a command. Only the leader can.
     pub(crate) async fn propose(&self, command: &ControlCommand) -> Result<Outcome, ProposeError> {
         let bytes = command.encode();
-        // In the log it would stop every server.
+        // An undecodable command in the log would stop every server.
         if let Err(error) = ControlCommand::decode(&bytes) {
             tracing::error!(%error, "a command that cannot be decoded is not replicated");
             return Ok(Outcome::Unknown);
@@ -56,7 +55,7 @@ impl Control {
         Ok(Outcome::decode(&applied.map_err(|_| ProposeError::OutcomeUnknown)??.response))
     }
 
-    /// Stores a configuration if the current one has this modify index, and returns whether it had.
+    /// Stores a configuration if the current one has this modify index (compare-and-set), and returns whether it did.
     pub(crate) async fn configure(
         &self,
         settings: AutopilotSettings,
@@ -68,7 +67,8 @@ impl Control {
         Ok(self.propose(&command).await? == Outcome::Applied)
     }
 
-    /// Excludes a server until it restarts, which raises its `generation`; 0 readmits it. Idempotent.
+    /// Keeps a removed server out of the cluster until it restarts. `generation` (the command's `life`) identifies its
+    /// current process and rises at each start; 0 readmits the server. Idempotent.
     pub(crate) async fn exclude_server(&self, id: &str, generation: u64) -> Result<(), ProposeError> {
         self.propose(&ControlCommand::KeepOut { id: id.to_owned(), life: generation }).await.map(drop)
     }

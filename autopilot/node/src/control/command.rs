@@ -1,10 +1,9 @@
-//! The commands that change the control state, and their encoding.
+//! The commands that change the control state, and their encoding. That state holds autopilot's configuration, the
+//! servers that an operator removed, and the ledger: the health history and operator overrides that a leader passes on
+//! to the next.
 //!
-//! A command is a format byte, a tag and its fields. Tags 1, 2, 3 and 8 belong to the key-value store.
-//! A server stops at a command that it cannot decode, so a release must read a new form before any release writes it.
-//!
-//! The control state is the replicated autopilot configuration, ledger and list of operator-removed servers. The ledger
-//! is autopilot's state that survives a failover, such as health history and operator overrides.
+//! A command is an encoding version byte, a tag and its fields. Tags 1, 2, 3 and 8 belong to the key-value store. A
+//! server stops at a command that it cannot decode, so a release must read a new form before any release writes it.
 
 use std::time::Duration;
 
@@ -23,18 +22,18 @@ pub(super) const ID_BYTES_MAX: usize = 1024;
 const GROUPS_BYTES_MAX: usize = 16 * 1024;
 
 const FORMAT: u8 = 1;
-/// Settings without groups; only read.
+/// Settings without [`Groups`]; no longer written.
 const CONFIGURE_LEGACY: u8 = 4;
 const EXCLUDE_SERVER: u8 = 5;
 const CONFIGURE: u8 = 6;
-/// A ledger without [`LedgerVersion`]; only read.
+/// A ledger without [`LedgerVersion`]; no longer written.
 const STORE_LEDGER_LEGACY: u8 = 7;
 const STORE_LEDGER: u8 = 9;
-/// Settings with a policy, which the first release cannot read.
+/// Settings with a policy (the rules for choosing voters), which the first release cannot read.
 const CONFIGURE_WITH_POLICY: u8 = 10;
 const RAISE_FORMAT: u8 = 32;
 
-/// The groups of [`AutopilotSettings`], which go through the log as JSON: they may grow.
+/// The nested groups of [`AutopilotSettings`]. They are logged as JSON, so that they can gain fields.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Groups {
@@ -46,9 +45,9 @@ struct Groups {
 /// Orders ledgers: a later one is greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LedgerVersion {
-    /// The term of the leader that made it; 0 if an earlier release did not record it.
+    /// The term of the leader that wrote it; 0 if an earlier release did not record it.
     pub term: u64,
-    /// How many ledgers that leader's process had made before.
+    /// How many ledgers that leader's process had written before.
     pub sequence: u64,
 }
 
@@ -57,7 +56,7 @@ pub struct LedgerVersion {
 pub struct KeptLedger {
     /// The ledger as JSON.
     pub ledger: Bytes,
-    /// When it was made, in milliseconds since 1970 by that leader's clock.
+    /// When it was written, in milliseconds since 1970 by that leader's clock.
     pub unix_ms: u64,
     /// The version: its position in the order of ledgers.
     pub made: LedgerVersion,
@@ -85,7 +84,8 @@ pub enum ControlCommand {
     },
     /// Stores a ledger, unless a later one is stored.
     KeepLedger(KeptLedger),
-    /// Puts a [format](crate::Builder::format) into force, unless a higher one is. Only typed state machines get it.
+    /// Activates a [format](crate::Builder::format), a version of the application's commands and rules, unless a higher
+    /// one is active. Proposed only for a [`Replicated`](crate::Replicated) state machine.
     RaiseFormat(u32),
 }
 

@@ -1,10 +1,11 @@
-//! The control state: autopilot's configuration and ledger, and the servers that an operator removed.
+//! The control state: autopilot's configuration, the servers that an operator removed, and the ledger, which holds the
+//! health history and operator overrides that a leader passes on to the next.
 //!
-//! It is replicated in the application's log, so cordons and tombstones survive a failover. A node wraps the application's
-//! state machine to hold it. Only a state machine that holds it itself, to keep its own snapshot format, needs this module:
-//! see [`Node::controlled_builder`](crate::Node::controlled_builder).
+//! It is replicated in the application's log, so it survives a failover. A node wraps the application's state machine
+//! to hold it. This module is needed only by a state machine that stores the control state itself, to keep its own
+//! snapshot format: see [`Node::controlled_builder`](crate::Node::controlled_builder).
 //!
-//! The ledger is autopilot's state that survives a failover, such as health history and operator overrides.
+//! [`KeptLedger`] is a ledger as stored, and [`KEPT_OUT_MAX`] limits how many removed servers are remembered.
 
 #[doc(hidden)]
 pub mod encoding;

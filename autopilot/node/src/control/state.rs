@@ -1,8 +1,4 @@
-//! The control state, its transitions and its snapshot records.
-//!
-//! The control state is the replicated autopilot configuration, ledger and list of operator-removed servers. The ledger
-//! is autopilot's state that survives a failover, such as health history and operator overrides. A generation (the
-//! field `life`) is a number that each start of a server's process raises.
+//! The control state, which is autopilot's part of the replicated state, with its transitions and snapshot records.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,14 +11,14 @@ use super::command::{
 };
 use super::encoding::{DecodeError, Outcome, Reader, put_bytes};
 
-/// How many removed servers are remembered. Beyond that, the one with the oldest generation is forgotten.
+/// How many removed servers are remembered. Beyond that, the one whose process started first is forgotten.
 pub const KEPT_OUT_MAX: usize = 256;
 
-/// Settings without groups; only read.
+/// Settings without the `health`, `removal` and `changes` tables; no longer written.
 const RECORD_SETTINGS_LEGACY: u8 = 2;
 const RECORD_EXCLUDED_SERVER: u8 = 4;
 const RECORD_SETTINGS: u8 = 5;
-/// A ledger without [`LedgerVersion`]; only read.
+/// A ledger without [`LedgerVersion`]; no longer written.
 const RECORD_LEDGER_LEGACY: u8 = 6;
 const RECORD_LEDGER: u8 = 7;
 const RECORD_POLICY: u8 = 8;
@@ -34,14 +30,16 @@ const RECORD_FORMAT: u8 = 9;
 pub struct ControlState {
     /// The configuration; `None` until the first leader stores it.
     pub autopilot: Option<Arc<Versioned<AutopilotSettings>>>,
-    /// The policy; `None` until one is set. From then on the first release can read neither log nor snapshots.
+    /// The rules for choosing voters; `None` until they are set. From then on the first release can read neither log
+    /// nor snapshots.
     pub policy: Option<Arc<Policy>>,
-    /// The ledger of the last leader.
+    /// The last leader's ledger: the health history and operator overrides that must survive a failover.
     pub ledger: Option<KeptLedger>,
-    /// The excluded servers: those that an operator removed, each with its generation at that time.
+    /// The servers that an operator removed, each with its generation at that time. The generation (`life` in a
+    /// command) rises at each start of a server's process, so a restart ends the exclusion.
     pub kept_out: Arc<BTreeMap<String, u64>>,
-    /// The version of the application's commands and rules that is in force. Once it is set, the earlier release
-    /// 17c2dac can read neither log nor snapshots.
+    /// The active version of the application's commands and rules. Once it is set, release 0.1.0 can read neither log
+    /// nor snapshots.
     pub format: Option<u32>,
 }
 
@@ -73,7 +71,7 @@ impl ControlState {
                 }
             }
             ControlCommand::KeepLedger(ledger) => {
-                // An earlier ledger that arrives late may lack acknowledged overrides.
+                // Compare the versions (`made`): an earlier ledger that arrives late may lack acknowledged overrides.
                 if ledger.made != LedgerVersion::default()
                     && self.ledger.as_ref().is_some_and(|stored| ledger.made < stored.made)
                 {

@@ -1,6 +1,4 @@
-//! How a node reads the control state from the state machine that holds it.
-//!
-//! The control state is the replicated autopilot configuration, ledger and list of operator-removed servers.
+//! How a node reads the control state, autopilot's part of the replicated state, from the state machine that holds it.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -12,7 +10,8 @@ pub trait ControlStore: Send + Sync + 'static {
     /// Returns the control state as this server has applied it.
     fn control(&self) -> ControlState;
 
-    /// Returns the [format](crate::Builder::format) that a server must support to read this state. Others cannot join.
+    /// Returns the [format](crate::Builder::format) (version of the application's commands and rules) that a server
+    /// must support to read this state. Other servers cannot join.
     fn format_in_use(&self) -> u32 {
         0
     }
@@ -40,7 +39,7 @@ impl From<io::Error> for StateError {
     }
 }
 
-/// The bytes before and after the staged ones.
+/// The prefix and suffix to write around the staged bytes.
 type Frame = io::Result<(Vec<u8>, Vec<u8>)>;
 
 /// A backup that has been checked and copied.
@@ -66,7 +65,7 @@ impl StagedBackup {
     /// Returns the prefix and suffix for a cluster whose control state is `current`.
     ///
     /// # Errors
-    /// Those of the function.
+    /// Those of the function passed to [`StagedBackup::new`].
     pub fn frame(self, current: &ControlState) -> Frame {
         (self.frame)(&current.restored_from(&self.control))
     }

@@ -1,4 +1,5 @@
-//! The background tasks that handle low disk space.
+//! The background tasks that handle low disk space: they measure it, report a shortage to the leader, compact the log,
+//! and move leadership to a server with space.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,6 +38,7 @@ async fn compact_early(guard: &DiskGuard, compaction_due: &Notify) {
     }
 }
 
+/// Compacts the log up to what a durable state machine has persisted (its checkpoint), or else takes a snapshot.
 async fn compact(guard: &DiskGuard) {
     if matches!(guard.raft.compact_to_checkpoint().await, Err(RepairError::Refused(_)))
         && let Err(error) = guard.raft.snapshot().await
@@ -45,6 +47,7 @@ async fn compact(guard: &DiskGuard) {
     }
 }
 
+/// Measures the free space, and maintains the reserve: a placeholder file that is deleted when the disk fills up.
 async fn monitor_usage(guard: &DiskGuard, compaction_due: &Notify) {
     let mut warned_about_reserve = false;
     loop {
@@ -130,6 +133,7 @@ async fn transfer_leadership(guard: &DiskGuard, low_servers: &BTreeMap<ServerId,
         let match_id = |id: &ServerId| metrics.peers.get(id).map(|peer| peer.match_id);
         voters.map(|voter| voter.id.clone()).max_by_key(match_id)
     };
+    // `heir` is the log field for the new leader.
     if let Some(target) = target {
         match guard.raft.transfer_leadership(Some(target.clone())).await {
             Ok(()) => {

@@ -15,6 +15,7 @@ use raft::{Raft, ServerId};
 use crate::config::AgentConfig;
 use crate::peer_client::LeaderClient;
 
+/// The route on which a server reports low disk space to the leader.
 const PATH: &str = "/v1/agent/short-of-room";
 /// How long a report stays valid on the leader.
 const REPORT_TTL: Duration = Duration::from_secs(5);
@@ -68,6 +69,7 @@ impl DiskGuard {
         self.refusal().map_or(Ok(()), |reason| Err(ApiError::DiskFull(reason)))
     }
 
+    /// Returns the route for those reports. `Place::Leader` forwards each request (`Call`) to the leader.
     pub(crate) fn endpoints(self: &Arc<Self>) -> Vec<Endpoint> {
         Routes::new(Arc::clone(self))
             .route(Method::PUT, PATH, Place::Leader, Permission::Server, Self::report)

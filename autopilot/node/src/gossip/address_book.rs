@@ -154,7 +154,7 @@ impl AddressBook {
         }
     }
 
-    /// Records the data format that a server advertises. Returns whether it changed.
+    /// Records the highest version of the application's data format that a server supports. Returns whether it changed.
     pub(super) fn set_format(&mut self, id: &str, format: Option<u32>) -> bool {
         self.entries
             .get_mut(id)

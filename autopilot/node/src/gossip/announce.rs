@@ -1,7 +1,5 @@
 //! Schedules announcements to members known only indirectly. They may not know this server yet, and their responses
 //! list more members, so a new server converges in a few rounds regardless of cluster size or join target.
-//!
-//! A generation (the field `life`) is a number that each start of a server's process raises.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -19,6 +17,7 @@ const TRACKED_MAX: usize = 4096;
 
 #[derive(Debug)]
 struct PeerState {
+    /// Identifies the member's process: each start raises it, so the newer of two servers has the higher one.
     generation: u64,
     /// When to announce to it. `None` once it has sent a datagram, which shows that it knows this server.
     retry: Option<Retry>,

@@ -1,10 +1,8 @@
 //! Carries each member's cluster id in gossip.
 //!
-//! The id is stored under a reserved metadata key, so that older versions can decode and forward it, and is stripped
-//! before the profile is exposed. A server without an id has an empty disk or data from an older version; any cluster
-//! accepts it. A server without the key runs an older version.
-//!
-//! A profile is the set of attributes that a member advertises in gossip.
+//! The id is stored under a reserved metadata key in the member's profile (its advertised attributes), so that older
+//! versions can decode and forward it, and is stripped before the profile is exposed. A server without an id has an
+//! empty disk or data from an older version; any cluster accepts it. A server without the key runs an older version.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -52,7 +50,7 @@ pub(super) fn strip_other_meta(profile: &mut Profile) {
     profile.meta.retain(|key, _| key == KEY);
 }
 
-/// Returns the profile without the cluster id and the labels.
+/// Returns the profile without the cluster id and the other reserved keys (`labels`).
 pub(super) fn public_profile(profile: &Profile) -> Profile {
     let mut profile = profile.clone();
     profile.meta.remove(KEY);

@@ -4,11 +4,9 @@
 //! and authenticated. Each datagram's key is derived from the shared key and the salt, so servers need not coordinate
 //! nonces, however many datagrams they send.
 //!
-//! There is no replay protection. Members keep the highest generation and version of each peer, so a replay cannot
-//! make one leave or fail. It can make one appear alive a few seconds longer, or reappear after it was pruned. Raft
-//! tracks contact with its members independently.
-//!
-//! A generation is a number that each start of a server's process raises.
+//! There is no replay protection. Members ignore a record of a peer that is older than the one they have, so a replay
+//! cannot make a peer leave or fail. It can make one appear alive a few seconds longer, or reappear after it was
+//! pruned. Raft tracks contact with its members independently.
 
 use std::borrow::Cow;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Marks members to be pruned from the member list.
+//! Marks a member as forgotten, so that every server prunes it from its member list.
 //!
 //! Like the cluster id, the mark is stored in the metadata so that older versions can decode and forward it. They
 //! show such a member as left.

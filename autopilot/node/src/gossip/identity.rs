@@ -1,4 +1,4 @@
-//! Member identities and the gossip wire format.
+//! Member identities and the gossip wire format, for the SWIM library [foca].
 //!
 //! A member's metadata is part of its identity. Recipients and probe targets are encoded in a short form (address,
 //! generation and version), so a full identity appears only for the sender and for each update. Every length is
@@ -59,6 +59,7 @@ pub struct Identity {
     pub profile: Profile,
 }
 
+// foca's `Feed` is the reply to an `Announce`, and its `TurnUndead` tells a member that it was declared down.
 impl Identity {
     /// Returns the short form, enough to address a member.
     #[must_use]

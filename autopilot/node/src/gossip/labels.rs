@@ -1,8 +1,8 @@
-//! Carries a member's cluster name and data format in gossip.
+//! Carries two labels of a member in gossip: its cluster name, and its format, the highest version of the application's
+//! commands and rules that it supports.
 //!
-//! Like the cluster id, they are stored under reserved metadata keys, so that older versions can decode and forward them.
-//!
-//! A format is a version of the application's commands and rules.
+//! Like the cluster id, they are stored under reserved metadata keys, so that older versions can decode and forward
+//! them.
 
 use super::identity::{IDENTITY_BYTES_MAX, Identity, Profile};
 

@@ -1,12 +1,9 @@
 //! Membership and failure detection by gossip over UDP.
 //!
 //! One task owns the socket and the clock and drives the SWIM state machine ([foca]). It publishes the member list on
-//! a watch channel and takes requests from a bounded queue. Members are keyed by Raft server id; the latest
-//! generation (`life`) of an id wins. [foca] only tracks up and down, so a member's identity records whether it
-//! failed or left gracefully.
-//!
-//! A generation is a number that each start of a server's process raises. A profile is the set of attributes that a
-//! member advertises in gossip.
+//! a watch channel and takes requests from a bounded queue. Members are keyed by Raft server id. Each start of a server
+//! raises its generation number, and the latest generation of an id wins. [foca] only tracks up and down, so a member's
+//! identity records whether it failed or left gracefully, along with its advertised attributes (its [`Profile`]).
 
 mod address_book;
 mod announce;

@@ -30,7 +30,7 @@ pub(crate) struct KnownPeer {
     pub(crate) raft: Option<SocketAddr>,
     #[serde(rename = "HTTP")]
     pub(crate) http: Option<SocketAddr>,
-    /// The highest data format that it supported when it was last seen.
+    /// The highest version of the application's commands and rules that it supported when it was last seen.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) format: Option<u32>,
 }

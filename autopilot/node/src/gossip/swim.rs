@@ -1,8 +1,8 @@
-//! The gossip core: the SWIM state machine, its timers and the address book. It does no I/O and reads no clock; the
-//! driver supplies datagrams and the time, and sends the output.
+//! The gossip core: the SWIM state machine (the `foca` crate), its timers and the address book. It does no I/O and
+//! reads no clock; the driver supplies datagrams and the time, and sends the output.
 //!
-//! A generation (the field `life`) is a number that each start of a server's process raises. A profile is the set of
-//! attributes that a member advertises in gossip. An incarnation is SWIM's counter for refuting a suspicion.
+//! A member's identity holds its advertised attributes (its profile) and its generation, a number that each start of
+//! its process raises.
 
 mod receive;
 mod reconnect;
@@ -124,7 +124,7 @@ pub(super) struct Gossip {
     /// This server's cluster, even if the id does not fit into its identity.
     cluster: Option<ClusterId>,
     foreign_peers: ForeignPeers,
-    /// The addresses at which another server than the expected one was reported.
+    /// The addresses for which a warning about an unexpected server has been logged.
     logged_addresses: BTreeSet<SocketAddr>,
     /// The ids in the Raft configuration.
     raft: BTreeMap<String, SocketAddr>,
@@ -230,6 +230,7 @@ impl Gossip {
     /// Returns whether the timer is for a suspicion that was refuted. foca would keep the member up but still notify
     /// it that it is down; the member would renew its identity and be unreachable until that had propagated.
     fn is_refuted(&self, timer: &Timer<Identity>) -> bool {
+        // The incarnation is SWIM's counter, which a member raises to refute a suspicion.
         let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = timer else { return false };
         let suspect = Member::new(member_id.clone(), *incarnation, State::Suspect);
         !self.foca.iter_membership_state().any(|member| *member == suspect)
@@ -427,6 +428,7 @@ impl Gossip {
         members.insert(&own.profile.id, (own, own_view(now, own)));
         self.publish_duplicate(duplicate);
         self.clusters.send_replace(Arc::new(clusters_of(members.values().map(|(identity, _)| *identity))));
+        // The address book also remembers which version of the application's data format each member supports.
         let formats: Vec<_> =
             members.iter().map(|(id, (identity, _))| (*id, labels::format(identity))).collect();
         let mut list: Vec<MemberView> = members.into_values().map(|(_, member)| member).collect();

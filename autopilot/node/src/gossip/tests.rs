@@ -1,6 +1,6 @@
 //! Gossip over real UDP sockets.
 //!
-//! A generation (the field `life`) is a number that each start of a server's process raises.
+//! Several tests check a member's generation, the number that each start of its process raises.
 
 use super::*;
 

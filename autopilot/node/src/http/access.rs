@@ -14,12 +14,12 @@ use crate::security::Security;
 use crate::security::caller::{Caller, Remote, is_server_token};
 use crate::security::tokens::{ANONYMOUS, Authentication, Secret};
 
-/// Authorizes a request and records the principal.
+/// Authorizes a request (`call`) and records the principal.
 ///
 /// # Errors
 /// A permission is missing. Nothing was read or changed.
 pub(super) fn admit(security: &Security, call: &mut Call, required: Permission) -> Result<(), ApiError> {
-    // Once forwarded, a client's claim would pass for this server's.
+    // Verify the claim to be internal now: once forwarded, a client's claim would look like this server's.
     let mut caller = Caller::read(call);
     caller.is_internal &= caller.is_server(security);
     call.extensions.insert(caller.clone());

@@ -1,6 +1,5 @@
-//! Authorizes each request and serves it where its endpoint says.
-//!
-//! A `Place` says which server handles a route: the local one or the leader.
+//! Authorizes each request (`Call`) and serves it on the server that the endpoint's `Place` selects: this one or the
+//! leader.
 
 use std::sync::Arc;
 
@@ -71,6 +70,7 @@ impl NodeGateway {
                 config.datacenter
             )));
         }
+        // A quarantined server's state differs from the majority's, so it serves not even stale reads.
         let local = match endpoint.place {
             Place::Local => true,
             Place::LeaderUnlessStale | Place::Anywhere => {
@@ -80,7 +80,8 @@ impl NodeGateway {
             }
             _ => false,
         };
-        // A blocking query goes to the leader: after a long wait here it might have to wait again there.
+        // `Anywhere` also allows a consistent read on a follower. A blocking query still goes to the leader: after a
+        // long wait here it might have to wait again there.
         if endpoint.place == Place::Anywhere
             && call.params.flag("consistent")
             && call.params.blocking()?.is_none()
@@ -110,7 +111,8 @@ impl Gateway for NodeGateway {
             Err(ApiError::OutcomeUnknown(text)) if call.method == Method::GET => {
                 Err(ApiError::Unavailable(text))
             }
-            // The response to a write is always sent.
+            // The response to a write is always sent, whatever the memory budget.
+            // Charge the response to the memory budget until the client has read it.
             Ok(reply) if call.method == Method::GET => reply.counted(&self.budget),
             reply => reply,
         }

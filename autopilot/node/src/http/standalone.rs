@@ -18,7 +18,8 @@ const UNSUPPORTED: ApiError = ApiError::NotImplemented(
      that engine's own tools for keys, snapshots and membership changes",
 );
 
-/// Serves endpoints and the web UI with a node's TLS, tokens and limits, for a program that runs another engine.
+/// Serves endpoints and the web UI with a node's TLS, tokens and limits, for a program that runs autopilot for another
+/// Raft implementation (engine), such as etcd.
 #[derive(Debug)]
 pub struct ApiServer {
     args: ApiArgs,
@@ -78,6 +79,7 @@ impl ApiServer {
     }
 }
 
+/// Authorizes each request (`Call`) and serves it locally.
 struct AuthGateway(Arc<Security>);
 
 #[async_trait]

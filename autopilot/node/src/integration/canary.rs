@@ -1,7 +1,6 @@
-//! Records a failed canary in the shared configuration, so that the upgrade stays halted after the canary restarts or is
-//! removed, and under the next leader.
-//!
-//! The canary is the server that runs a new version first during an upgrade.
+//! Watches the canary, the first server to run a new version during an upgrade. Its failure is recorded in the
+//! replicated configuration, so that the upgrade stays halted after the canary restarts or is removed, and under the
+//! next leader.
 
 use std::time::Duration;
 
@@ -25,7 +24,7 @@ pub(crate) async fn run(control: Control, runs: watch::Receiver<Option<Autopilot
 
 /// Sets `Policy.Upgrade.HaltedVersion` if a canary has failed.
 async fn record_failure(control: &Control, autopilot: &Autopilot) {
-    // Read before the rules, so that the compare-and-set covers them too.
+    // Read the modify index before the voter selection rules, so that the compare-and-set covers them too.
     let Some(stored) = control.state().autopilot else { return };
     let mut rules = control.rules();
     if rules.policy.upgrade.canary.is_none() {
@@ -34,6 +33,7 @@ async fn record_failure(control: &Control, autopilot: &Autopilot) {
     let Some(info) = rules.policies().upgrade(&autopilot.state()) else { return };
     let (Some(canary), Some(version)) = (info.failed_canary, info.target_version) else { return };
     rules.policy.upgrade.halted_version = Some(version.clone());
+    // An operator has cordoned or drained the canary, or had its stop approved.
     let stopped_on_purpose = autopilot.last_overrides().is_blocked(&canary, autopilot.now());
     if stopped_on_purpose || rules.policy.validate().is_err() {
         return;

@@ -1,8 +1,5 @@
-//! Supplies autopilot with the shared configuration and the known servers.
-//!
-//! It also stores the ledger: autopilot's state that survives a failover, such as health history and operator
-//! overrides. Witnesses are servers asked to confirm another's failure. A promoter is the policy that selects voters.
-//! Autopilot's `incarnation` is gossip's `life`: a number that each start of a server's process raises.
+//! Supplies autopilot with the replicated configuration and the known servers, and stores its ledger: the health
+//! history and operator overrides that a leader passes on to the next.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -50,15 +47,16 @@ pub(crate) struct Integration {
     pub(crate) started: Instant,
     /// Where unreadable ledgers are copied.
     pub(crate) data_dir: PathBuf,
-    /// The application's promoter, which takes the place of the configured policies.
+    /// The application's own policy for choosing voters, which takes the place of the configured ones.
     pub(crate) promoter: Option<Arc<dyn Promoter>>,
-    /// How many ledgers this process has made.
+    /// How many ledgers this process has written.
     pub(crate) ledgers: AtomicU64,
     pub(crate) peers: PeerClient,
-    /// How long witnesses have to report whether they reach a silent server.
+    /// How long other servers (witnesses) have to report whether they reach an unresponsive one.
     pub(crate) witness_timeout: Duration,
     pub(crate) reachability: Arc<Reachability>,
     pub(crate) links: LinkPoller,
+    /// The members whose state differs from the majority's.
     pub(crate) quarantined: Quarantined,
 }
 
@@ -69,6 +67,7 @@ const VOTERS_KEPT: usize = 3;
 /// Returns autopilot's configuration for this many voters.
 pub(super) fn config_for(settings: &AutopilotSettings, voters: usize) -> Config {
     let mut config = settings.config();
+    // Keep dead server cleanup from shrinking the voter count below the cluster's stable size.
     config.removal.floor_from_size |= voters <= VOTERS_KEPT;
     config
 }
@@ -76,7 +75,7 @@ pub(super) fn config_for(settings: &AutopilotSettings, voters: usize) -> Config 
 /// The assumed maximum clock skew between servers. If more is observed, a ledger's age counts as unknown.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
 
-/// Converts a ledger from the replicated state.
+/// Converts a ledger as the replicated state holds it (`KeptLedger`, whose `made` is its version) to autopilot's type.
 fn to_stored_ledger(replicated: &KeptLedger, now_unix_ms: u64) -> StoredLedger {
     let future = Duration::from_millis(replicated.unix_ms.saturating_sub(now_unix_ms));
     let past = Duration::from_millis(now_unix_ms.saturating_sub(replicated.unix_ms));
@@ -145,6 +144,7 @@ impl ApplicationIntegration for Integration {
     async fn promoter(&self) -> Option<Arc<dyn Promoter>> {
         let rules = self.control.rules();
         Some(Arc::new(match &self.promoter {
+            // `ByRules` is the promoter type that the operator API expects.
             Some(own) => ByRules::custom(configured(own, &rules.policy.promoter).0),
             None => rules.promoter(),
         }))
@@ -233,6 +233,7 @@ fn known_server(member: &MemberView) -> Option<KnownServer> {
             Liveness::Left => NodeStatus::Left,
         },
         meta: meta.into(),
+        // Autopilot's name for the number that each start of the server's process raises.
         incarnation: Some(member.life),
     })
 }
@@ -247,6 +248,7 @@ mod tests {
     use super::*;
 
     fn ledger() -> Ledger {
+        // `Situation` builds the inputs of one control loop iteration (a round).
         let inputs = Situation::new("n1").voter("n2").voter("n3").inputs;
         let state = Round::run(&inputs, &StablePromoter).state;
         let mut overrides = Overrides::default();

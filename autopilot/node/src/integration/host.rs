@@ -1,8 +1,4 @@
-//! What the operator API shows of this node.
-//!
-//! `Host` is the trait through which the operator API reads from the program that embeds it. Notes are the warnings in
-//! a health report, and `locked_out` lists the running servers that were refused membership. A promoter is the policy
-//! that selects voters.
+//! Implements `Host`, the trait through which the operator API reads this node's configuration, warnings and metrics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,13 +33,16 @@ pub(crate) struct NodeHost {
     pub(crate) monitor: Arc<SecurityMonitor>,
     pub(crate) reachability: Arc<Reachability>,
     pub(crate) logger: Option<Arc<dyn Logger>>,
+    /// The application's own policy for choosing voters, if it has one.
     pub(crate) own_promoter: Option<Arc<dyn Promoter>>,
+    /// The members' backup and state divergence status.
     pub(crate) conditions: Arc<Conditions>,
     pub(crate) verifier: Arc<Verifier>,
 }
 
 #[async_trait]
 impl Host for NodeHost {
+    /// Watches the running autopilot; `None` while this server does not lead.
     fn runs(&self) -> watch::Receiver<Option<Autopilot>> {
         self.membership.supervisor.changes()
     }
@@ -76,6 +75,7 @@ impl Host for NodeHost {
         Ok(control.configure(settings, policy, index).await?)
     }
 
+    /// Returns the configuration and voter selection rules that these settings would produce.
     fn candidate(&self, settings: AutopilotSettings, policy: Policy) -> (Config, Option<Rules>) {
         let Membership { raft, config, .. } = &*self.membership;
         let effective = config_for(&settings, raft.configuration().configuration.voters_count());
@@ -90,7 +90,8 @@ impl Host for NodeHost {
         if self.own_promoter.is_some() { Rules::default() } else { self.membership.control.rules() }
     }
 
-    /// Full disks are not an engine alarm, because an alarm would also block the replacement of those servers.
+    /// Reports full disks here, and not as an alarm to autopilot, because an alarm would also block the replacement of
+    /// those servers.
     fn state(&self, autopilot: &Autopilot) -> Arc<State> {
         let mut state = autopilot.state();
         if self.disk.refusal().is_some() {
@@ -100,6 +101,7 @@ impl Host for NodeHost {
         state
     }
 
+    /// Returns the warnings for the health report, each with a stable code.
     fn notes(&self, state: &State) -> Vec<Reason> {
         let mut notes = Vec::new();
         let mut note =
@@ -166,6 +168,7 @@ impl Host for NodeHost {
         names
     }
 
+    /// Returns the running servers that were refused membership.
     fn locked_out(&self) -> Vec<LockedOut> {
         self.membership.findings.locked_out.lock().clone()
     }
@@ -245,6 +248,7 @@ fn application_notes(membership: &Membership) -> Vec<(&'static str, String)> {
             ("snapshots-fail", format!("{name} cannot take a snapshot, so its log grows: {error}"))
         }));
     }
+    // An upgrade is waiting for members that do not support the new version (format) of the commands.
     notes.extend(membership.statuses.pending_format_note.lock().clone().map(|text| ("format-pending", text)));
     notes
 }

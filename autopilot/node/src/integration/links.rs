@@ -1,7 +1,5 @@
-//! Collects the round trips between the members. The leader's own view cannot tell a slow link of its own from a
-//! cluster whose servers are all far apart.
-//!
-//! A round is one iteration of autopilot's control loop.
+//! Collects the round-trip times between all members. From its own measurements alone, the leader cannot tell whether
+//! its own link is slow or all servers are far apart.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,10 +26,10 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// The most members that a poll covers, voters first. Its cost grows with the square of their number.
 const MEMBERS_MAX: usize = 12;
 
-/// One server's round trips; `None` for a member that did not respond.
+/// One server's round-trip times; `None` for a member that did not respond.
 type Row = BTreeMap<ServerId, Option<Duration>>;
 
-/// Runs the polls in the background, so that a member that does not respond delays no round.
+/// Runs the polls in the background, so that an unresponsive member does not delay autopilot's control loop.
 #[derive(Debug, Default)]
 pub(crate) struct LinkPoller(Mutex<PollState>);
 
@@ -108,6 +106,7 @@ async fn measure(raft: &Raft, peers: &PeerClient, members: &Members) -> Row {
     probes.join_all().await.into_iter().collect()
 }
 
+/// Returns the route on which the receiving server (`Place::Local`) measures its round-trip times.
 pub(crate) fn endpoints(membership: &Arc<Membership>) -> Vec<Endpoint> {
     Routes::new(Arc::clone(membership))
         .route(Method::GET, PATH, Place::Local, Permission::Server, round_trips)

@@ -1,7 +1,9 @@
-//! Connects autopilot and the operator API to gossip, the control state and the node's own findings.
+//! Connects autopilot and the operator API to gossip, the replicated state and the node's health checks.
 //!
-//! The control state is the replicated autopilot configuration, ledger and list of operator-removed servers. A finding
-//! is a condition that needs an operator.
+//! `delegate` is autopilot's view of the node, and `host` is the operator API's. `witnesses` asks other servers to
+//! confirm a failure, `links` measures latency, and `reachability` checks that followers can connect to the leader.
+//! `canary` halts an upgrade whose first server failed, and `own_promoter` configures the application's policy for
+//! choosing voters.
 
 pub(crate) mod canary;
 pub(crate) mod delegate;

@@ -1,6 +1,4 @@
-//! Applies the cluster's stored settings to the application's own promoter.
-//!
-//! A promoter is the policy that selects voters.
+//! Applies the cluster's stored settings to the application's own promoter, the policy that decides which servers vote.
 
 use std::sync::Arc;
 

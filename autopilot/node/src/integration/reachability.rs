@@ -3,8 +3,7 @@
 //! The leader opens the Raft connections itself, so replication survives a firewall that drops inbound
 //! traffic. Followers, however, can no longer forward requests.
 //!
-//! `Witnesses` counts the voters that can (`alive`) and cannot (`dead`) connect. A finding is a condition that needs an
-//! operator, and a round is one iteration of autopilot's control loop.
+//! The result of a check is a `Witnesses`: the number of voters that can (`alive`) and cannot (`dead`) connect.
 
 use std::time::{Duration, Instant};
 
@@ -26,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// How many consecutive checks must fail. A single failure may be a load spike.
 const FAILURES: u32 = 3;
 
-/// Runs the checks in the background, so that a follower that does not respond delays no round.
+/// Runs the checks in the background, so that an unresponsive follower does not delay autopilot's control loop.
 #[derive(Debug, Default)]
 pub(crate) struct Reachability(Mutex<Checks>);
 
@@ -44,7 +43,8 @@ struct Checks {
 }
 
 impl Reachability {
-    /// Returns a finding if some followers cannot connect, but too few for a leadership transfer.
+    /// Returns a warning for operators (a `Finding`) if some followers cannot connect, but too few for a leadership
+    /// transfer.
     pub(crate) fn finding(&self) -> Option<Finding> {
         let checks = self.0.lock();
         let Witnesses { dead, alive } = checks.latest;

@@ -1,6 +1,5 @@
-//! Asks other servers whether they can connect to a server.
-//!
-//! Those servers are the witnesses: they confirm or refute a failure that the leader observed.
+//! Asks other servers, the witnesses, whether they can connect to a server. They confirm or refute a failure that the
+//! leader observed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,6 +15,7 @@ use crate::gossip::{Liveness, MemberView, Members};
 use crate::membership::Membership;
 use crate::peer_client::{Peer, PeerClient, cluster_of};
 
+/// Followed by a server id. The response says whether the witness can reach ("hears") that server.
 const PATH: &str = "/v1/agent/autopilot/hears/";
 /// The default and the limit of the time in which the silent server must respond.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -71,13 +71,15 @@ pub(crate) async fn poll(
     reports
 }
 
+/// Returns the route on which the receiving server (`Place::Local`) acts as a witness.
 pub(crate) fn endpoints(membership: &Arc<Membership>) -> Vec<Endpoint> {
     Routes::new(Arc::clone(membership))
         .route(Method::GET, "/v1/agent/autopilot/hears/{id}", Place::Local, Permission::Server, probe)
         .finish()
 }
 
-/// Probes a member. Gossip's verdict is the same on every server, so it would not be independent evidence.
+/// Connects to the member that the request (`call`) names. Gossip's opinion is the same on every server, so it would
+/// not be independent evidence.
 async fn probe(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let Membership { members, leader, peers, raft, .. } = &*membership;
     let id = call.path_after(PATH)?;

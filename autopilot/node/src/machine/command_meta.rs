@@ -1,11 +1,9 @@
-//! The metadata that a typed command carries at the end of its extensions. Release 17c2dac ignores it.
+//! A trailer with the proposer's build id and the leader's time. It is appended to the extensions (the metadata bytes)
+//! of each log entry for a [`Replicated`](crate::Replicated) state machine. Release 0.1.0 ignores it.
 //!
 //! ```text
 //! build:u32le unix_ms:u64le "APt1"
 //! ```
-//!
-//! Extensions are the metadata bytes of a log entry. A build is a checksum that identifies a server's executable.
-//! Release 17c2dac is an earlier release, named after its commit.
 
 use bytes::Bytes;
 
@@ -14,7 +12,7 @@ const BYTES: usize = 16;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CommandMeta {
-    /// The build that encoded the command; 0 if it is unknown.
+    /// The checksum of the executable that encoded the command; 0 if it is unknown.
     pub(crate) build: u32,
     /// The leader's clock.
     pub(crate) unix_ms: u64,

@@ -1,4 +1,5 @@
-//! Wraps an application's state machine with the control state and with sessions.
+//! Wraps an application's state machine, adding client sessions, which deduplicate retried commands, and the control
+//! state, which is autopilot's part of the replicated state.
 //!
 //! ```text
 //! log entry    extensions "APc1": a control command; "APb1": packed commands; anything else goes to the sessions
@@ -7,9 +8,8 @@
 //! control      its records, each behind its length:u32le
 //! ```
 //!
-//! The control state is the replicated autopilot configuration, ledger and list of operator-removed servers. Sessions
-//! deduplicate retried commands. Extensions are the metadata bytes of a log entry. A format is a version of the
-//! application's commands and rules.
+//! The extensions (metadata bytes) of a log entry say what it holds; a packed entry holds several commands. A
+//! checkpoint is what a durable state machine persists in place of a snapshot.
 
 use std::io::{self, Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -38,7 +38,7 @@ pub(crate) struct Envelope {
     /// Whether the control state changed since the last checkpoint.
     changed: bool,
     progress: Arc<Progress>,
-    /// The highest format that this program supports.
+    /// The highest format (version of the application's commands and rules) that this program supports.
     format: u32,
 }
 
@@ -59,7 +59,7 @@ impl Envelope {
         (Self { inner: SessionStateMachine::new(inner), control, changed: false, progress, format }, store)
     }
 
-    /// Fails if this program is too old for the format in force.
+    /// Publishes the cluster's active format. Fails if this program is too old for it.
     fn adopt_format(&self, control: &ControlState) -> io::Result<()> {
         let (in_force, supported) = (control.format.unwrap_or(0), self.format);
         if in_force > supported {

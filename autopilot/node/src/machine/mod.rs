@@ -1,7 +1,8 @@
 //! The three kinds of state machine that a node runs.
 //!
-//! They are typed (serde types), raw (bytes), and controlled (bytes, and it stores the control state, which is
-//! autopilot's replicated configuration and records, itself).
+//! A typed one ([`Replicated`]) works on serde types, and a [`Raw`] one on bytes. A [`Controlled`] one works on bytes
+//! and also stores the control state, autopilot's part of the replicated state, which the node stores for the other
+//! two.
 
 pub(crate) mod command_meta;
 pub(crate) mod envelope;

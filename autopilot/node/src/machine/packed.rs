@@ -1,4 +1,5 @@
-//! Several commands in one log entry. Each keeps its own session, so packing changes no outcome.
+//! Packs several commands into one log entry. Each keeps its own extensions (metadata bytes), which name its client
+//! session, so retries are still deduplicated.
 //!
 //! ```text
 //! extensions   "APb1"
@@ -6,8 +7,6 @@
 //! response     for each command: its response
 //! ```
 //! Each byte string follows its length:u32le.
-//!
-//! Extensions are the metadata bytes of a log entry. A session deduplicates retried commands.
 
 use bytes::Bytes;
 use raft::core::Entry;

@@ -1,7 +1,4 @@
 //! What the rest of a server can see of its state machine without locking the state.
-//!
-//! A format is a version of the application's commands and rules. Release 17c2dac is an earlier release, named after
-//! its commit.
 
 use std::any::Any;
 use std::io;
@@ -23,9 +20,9 @@ pub(crate) struct Progress {
     pub(crate) changed: Notify,
     /// The log index of the last command that was applied since the start.
     pub(crate) index: AtomicU64,
-    /// The format in force.
+    /// The active format: the version of the application's commands and rules that the cluster uses.
     pub(crate) format: AtomicU32,
-    /// Whether an entry has set it, so that no member runs release 17c2dac.
+    /// Whether a log entry has set the format, which shows that no member runs release 0.1.0.
     pub(crate) has_format_entry: AtomicBool,
     /// Whether the state comes from the log or a snapshot, and no longer from this program's initial value.
     pub(crate) is_initialized: AtomicBool,
@@ -55,7 +52,7 @@ impl Progress {
     }
 }
 
-/// The commands that a typed state machine has applied, so that a test can replay them.
+/// The commands that a [`Replicated`](crate::Replicated) state machine has applied, so that a test can replay them.
 #[derive(Clone, Debug, Default)]
 #[cfg_attr(not(feature = "testing"), allow(dead_code, reason = "only a test cluster reads it"))]
 pub(crate) struct Recording {

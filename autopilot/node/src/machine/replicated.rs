@@ -1,7 +1,7 @@
-//! The trait of a typed state machine.
+//! The trait of a state machine whose commands, responses and state are serde types instead of bytes.
 //!
-//! Its commands, responses and state are serde types instead of bytes. A format is a version of the application's
-//! commands and rules.
+//! For rolling upgrades, the application numbers each version of its commands and rules. That number is its format, and
+//! comes into force once every member supports it.
 
 use std::fmt;
 use std::time::SystemTime;

@@ -1,4 +1,4 @@
-//! A state machine for serde types.
+//! Adapts a [`Replicated`] state, which works on serde types, to Raft's byte-level state machine.
 //!
 //! ```text
 //! command         the value; the extensions end with the command's metadata
@@ -6,10 +6,8 @@
 //! response        the value, then index:u64le if the command has metadata; or 0xc1 and the text of an error
 //! snapshot        the value, "APt1" unix_ms:u64le initialized:u8
 //! ```
-//! No `MessagePack` value starts with 0xc1. Release 17c2dac ignores what follows a value, and does not write it.
-//!
-//! Extensions are the metadata bytes of a log entry. A build is a checksum that identifies a server's executable.
-//! Release 17c2dac is an earlier release, named after its commit.
+//! The extensions are the metadata bytes of a log entry. No `MessagePack` value starts with 0xc1. Release 0.1.0 ignores
+//! what follows a value, and does not write it.
 
 use std::io::{self, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -39,6 +37,7 @@ pub(crate) struct Typed<S> {
     state: Arc<RwLock<S>>,
     encoder: Arc<Encoder<S>>,
     progress: Arc<Progress>,
+    /// The checksum of this server's executable. A command from the same build needs no check for unknown fields.
     build: u32,
     /// The time and the index of the last command.
     unix_ms: u64,
@@ -104,6 +103,7 @@ impl<S: Replicated> Typed<S> {
         })?;
         self.unix_ms = self.unix_ms.max(meta.map_or(0, |meta| meta.unix_ms));
         let time = SystemTime::UNIX_EPOCH + Duration::from_millis(self.unix_ms);
+        // The format is the active version of the application's commands and rules.
         let context = Context { index, term: entry.id.term, format: self.progress.format(), time };
         let response = encode_response(&state.apply_with(command, &context), meta.map(|_| index));
         if let Some(recording) = &self.progress.recording {
@@ -138,7 +138,7 @@ pub(crate) fn decode_response<R: DeserializeOwned>(bytes: &[u8]) -> io::Result<R
     }
 }
 
-/// Returns the index of the command that has this response; `None` if the leader runs release 17c2dac.
+/// Returns the index of the command that has this response; `None` if the leader runs release 0.1.0.
 pub(crate) fn index_of_response(bytes: &[u8]) -> Option<CommandIndex> {
     codec::after_value(bytes).try_into().ok().map(u64::from_le_bytes).map(CommandIndex::from)
 }

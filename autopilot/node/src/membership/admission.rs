@@ -1,11 +1,8 @@
 //! Adds the live servers in gossip to the cluster, except those that an operator removed.
 //!
 //! A server that autopilot removed as unreachable is added again once it is reachable, as a non-voter until it is
-//! stable. One that an operator removed stays out until it restarts.
-//!
-//! A generation (the field `life`) is a number that each start of a server's process raises. A tombstone is autopilot's
-//! record of who removed a server and why. Its `incarnation` is the removed generation. `kept_out` maps each
-//! operator-removed server to that generation, and `locked_out` reports the servers that were refused.
+//! stable. One that an operator removed stays out until it restarts, which shows in its generation: a number that each
+//! start of its process raises.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -100,6 +97,7 @@ impl Admission {
                     }
                 }
             };
+            // The health report lists each server that was refused.
             let mut locked_out = LockedOut::default();
             (locked_out.id, locked_out.name, locked_out.reason) = (id.clone(), name.clone(), reason);
             excluded.push(locked_out);
@@ -155,8 +153,9 @@ impl ObservedGeneration {
         self.generation == removed || (self.generation < removed && self.age < GOSSIP_SETTLE_TIME)
     }
 
-    /// Returns whether a tombstone still excludes the server. Automatic removals were for unreachability or an address
-    /// conflict, and neither applies any more.
+    /// Returns whether a tombstone, autopilot's record of a removal, still excludes the server. Its `incarnation` is
+    /// the removed generation. Automatic removals were for unreachability or an address conflict, and neither applies
+    /// any more.
     fn is_excluded_by(self, tombstone: &Tombstone) -> bool {
         is_requested(tombstone.why.code(), tombstone.by.as_str())
             && tombstone.incarnation.is_none_or(|removed| self.may_be(removed))
@@ -170,11 +169,13 @@ async fn admit(
     address: ServerAddress,
     observed: ObservedGeneration,
 ) -> Result<Outcome, String> {
+    // The server must be able to decode the log: both autopilot's entries and the application's data format.
     if let Some(refusal) =
         earlier_version::refusal(membership, &id).or(format::refusal(membership, &id).await)
     {
         return Ok(Outcome::Excluded(refusal.to_owned()));
     }
+    // `kept_out` is the replicated map of the servers that an operator removed.
     let removed_generation = membership.control.state().kept_out.get(id.as_str()).copied();
     if removed_generation.is_some_and(|removed| observed.may_be(removed)) {
         let tombstones = autopilot.tombstones().await.unwrap_or_default();

@@ -3,9 +3,6 @@
 //! The candidate with the smallest id writes the first configuration once all agree (see `bootstrap_agreement`). It
 //! lists the expected number of servers, by smallest id. They receive it through the log, and any others join as new
 //! servers. A server that has Raft state, or sees a member of a cluster, never bootstraps.
-//!
-//! A profile is the set of attributes that a member advertises in gossip. A generation (the field `life`) is a number
-//! that each start of a server's process raises.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -294,6 +291,7 @@ async fn all_agree(membership: &Membership, expect: u32, candidate_ids: &[String
     };
     let request = BootstrapRequest {
         initiator: membership.id.to_string(),
+        // The other servers stay bound to this initiator until it withdraws, or restarts with a higher generation.
         generation: own.life,
         expect,
         candidates: candidate_ids.to_vec(),

@@ -6,22 +6,19 @@
 //! has written. An initiator that is permanently lost in between thus blocks the others until they restart.
 //!
 //! Two clusters would need two disjoint groups of the expected size. A size above half of all servers rules that out.
-//!
-//! A generation (the field `life`) is a number that each start of a server's process raises. A profile is the set of
-//! attributes that a member advertises in gossip.
 
 use serde::{Deserialize, Serialize};
 
 use crate::gossip::{Liveness, MemberView};
 
-/// An initiator's request to bootstrap.
+/// An initiator's request to bootstrap. The serde names are those that earlier releases send.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct BootstrapRequest {
     /// Its server id.
     #[serde(rename = "Founder")]
     pub(crate) initiator: String,
-    /// Its current generation.
+    /// Its current generation, a number that each start of its process raises.
     #[serde(rename = "Life")]
     pub(crate) generation: u64,
     /// How many servers it expects.

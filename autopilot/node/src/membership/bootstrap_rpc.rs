@@ -1,4 +1,4 @@
-//! `/v1/agent/founding`: the internal RPC by which servers agree on which of them bootstraps.
+//! The internal RPC by which servers agree on which of them bootstraps ("founds") the cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,7 +33,8 @@ pub(crate) enum Verdict {
     Unsupported,
 }
 
-/// `PUT` asks whether the initiator may write the first configuration; `DELETE` withdraws.
+/// Handles the HTTP request (`call`). `PUT` asks whether the initiator may write the first configuration; `DELETE`
+/// withdraws. The request's generation identifies the initiator's current process.
 pub(super) async fn handle(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let request: BootstrapRequest = serde_json::from_slice(&call.body)
         .map_err(|error| ApiError::BadRequest(format!("Failed to parse the bootstrap request: {error}")))?;

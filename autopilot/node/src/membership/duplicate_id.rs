@@ -1,7 +1,5 @@
 //! Detects another running server with this server's id, caused by a cloned data directory or a reused `node_id`. The
 //! older server keeps running.
-//!
-//! A generation (the field `life`) is a number that each start of a server's process raises.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -24,6 +22,7 @@ pub(crate) async fn detect(membership: &Membership) -> String {
             // Gossip has ended.
             return std::future::pending().await;
         };
+        // The generation is derived from the start time, so the lower one belongs to the older process.
         let own_generation = membership.members.member(membership.id.as_str()).map_or(0, |own| own.life);
         let older = duplicate.filter(|duplicate| duplicate.life < own_generation);
         if let Some((duplicate, address)) =

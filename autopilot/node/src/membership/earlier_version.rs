@@ -1,7 +1,6 @@
-//! Earlier versions stop at a policy in the log. So no policy can be set while a member may run one of them, and none
-//! of them can join once a policy was set.
-//!
-//! A policy is the replicated set of rules by which autopilot chooses voters.
+//! Keeps earlier versions from meeting a policy, the replicated rules by which autopilot chooses voters. They cannot
+//! decode that log entry, and stop. So no policy can be set while a member may run such a version, and no such server
+//! can join once a policy was set.
 
 use raft::ServerId;
 

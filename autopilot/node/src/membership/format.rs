@@ -1,10 +1,9 @@
+//! Negotiates the format, the version of the application's commands and rules that the cluster uses.
+//!
 //! A server stops at a command that it cannot decode. So an application uses a new format only once every member
-//! supports it, and from then on no server without that support can join.
-//!
-//! For a typed state machine the leader puts the format into force with a log entry.
-//!
-//! A format is a version of the application's commands and rules. A typed state machine is one that implements
-//! `Replicated`, with serde types instead of bytes. A build is a checksum that identifies a server's executable.
+//! supports it, and from then on no server without that support can join. For a [`Replicated`](crate::Replicated) state
+//! machine, the leader puts the format into force with a log entry. A member that reports no build id (the checksum of
+//! its executable) is too old to read that entry.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -83,7 +82,7 @@ pub(crate) fn highest_advertised(membership: &Membership) -> u32 {
         .fold(membership.application.format, u32::min)
 }
 
-/// Like [`incompatibility`], for a snapshot of a typed state machine that holds this format.
+/// Like [`incompatibility`], for a snapshot of a `Replicated` state machine that holds this format.
 pub(crate) async fn restore_incompatibility(membership: &Membership, format: u32) -> Option<String> {
     if format > membership.application.format {
         return Some(format!("upgrade every server to a version with format {format}"));
@@ -111,7 +110,7 @@ pub(crate) async fn refusal(membership: &Membership, id: &ServerId) -> Option<&'
 pub(super) async fn compact_log_for(membership: &Membership, id: &ServerId) {
     let Membership { application, members, statuses, .. } = membership;
     let Some(member) = members.member(id.as_str()).filter(|_| application.is_typed()) else { return };
-    // A server that cannot be added must not cause a snapshot at each attempt.
+    // Try once per process (generation): a server that cannot be added must not cause a snapshot at each attempt.
     let is_first_attempt = {
         let mut compacted_for = statuses.compacted_for.lock();
         compacted_for.retain(|id, _| members.member(id.as_str()).is_some());

@@ -60,6 +60,7 @@ async fn lead(membership: &Membership, autopilot: &Autopilot) {
             // Gossip has stopped, so no more events arrive.
             return std::future::pending().await;
         }
+        // Activate a newer version (format) of the application's commands once all members support it.
         format::advance(membership).await;
         seed_configuration(membership).await;
         list.borrow_and_update();
@@ -114,7 +115,8 @@ async fn update_addresses(membership: &Membership, autopilot: &Autopilot) {
     }
 }
 
-/// The first leader stores its own settings as the shared configuration.
+/// The first leader stores its own settings as the shared configuration. That includes its policy, the rules for
+/// choosing voters.
 async fn seed_configuration(membership: &Membership) {
     if membership.control.state().autopilot.is_some() {
         return;

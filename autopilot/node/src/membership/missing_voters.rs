@@ -1,6 +1,4 @@
 //! Reports that the cluster has fewer voters than when it was healthy, and how to restore them.
-//!
-//! A tombstone is autopilot's record of who removed a server and why. `Situation` builds autopilot's inputs for a test.
 
 use autopilot::health::NodeType;
 use autopilot::membership::Tombstone;
@@ -21,8 +19,9 @@ struct MissingVoters {
 }
 
 impl MissingVoters {
-    /// `name` maps a server id to its display name.
+    /// `removed` holds autopilot's records of removed servers, and `name` maps a server id to its display name.
     fn detect(state: &State, mut removed: Vec<Tombstone>, name: impl Fn(&str) -> String) -> Option<Self> {
+        // The stable size is the number of voters when the cluster was last healthy.
         let (voters, before) = (state.voters.len(), state.stable_size?);
         if voters == 0 || voters >= before {
             return None;
@@ -58,7 +57,7 @@ pub(crate) struct Tracker {
 }
 
 impl Tracker {
-    /// Updates the note, and logs it once per voter count.
+    /// Updates the warning, and logs it once per voter count.
     pub(crate) async fn poll(&mut self, membership: &Membership, autopilot: &Autopilot) {
         let state = autopilot.state();
         let observed = Some((state.configuration_index, state.stable_size));
@@ -96,6 +95,7 @@ mod tests {
         Tombstone { id, incarnation: None, by, why, at, term: Term(1), index: None }
     }
 
+    /// `cluster` describes the servers that autopilot observes.
     fn message(cluster: &Situation, removed: Vec<Tombstone>) -> Option<String> {
         let mut state = cluster.state(&StablePromoter);
         state.stable_size = Some(5);

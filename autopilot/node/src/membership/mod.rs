@@ -2,8 +2,8 @@
 //!
 //! `bootstrap` and `bootstrap_agreement` form a cluster. `leader` is the leader's work for the members, with `admission`
 //! for new servers and `address_changes` for moved ones. `leave` is how a server leaves, and `removed` how it learns of
-//! its removal. `status_poller` finds out which versions the members run, `format` enables the command
-//! version that all of them support, and `watchdog` notices a stalled server.
+//! its removal. `status_poller` finds out which versions the members run, `format` activates the newest version of the
+//! application's commands that all of them support, and `watchdog` notices a stalled server.
 
 pub(crate) mod addresses;
 pub(crate) mod bootstrap;

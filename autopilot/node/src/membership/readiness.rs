@@ -1,6 +1,4 @@
 //! `/livez` and `/readyz`. Both use local state only, and name no server, because they need no token.
-//!
-//! A quarantined server is one whose state has diverged: it votes, but neither leads nor serves requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +14,7 @@ use crate::read::staleness;
 /// How far a ready server's state may trail the leader's, unless the election timeout is longer.
 const STALENESS_MAX: Duration = Duration::from_secs(2);
 
+/// The reason for a quarantine, during which a server votes but neither leads nor serves requests.
 pub(crate) const QUARANTINED: &str = "its state differs from the cluster's";
 
 /// Returns why this server should get no requests; `None` if it is ready.

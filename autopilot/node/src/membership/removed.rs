@@ -1,7 +1,5 @@
-//! Detects this server's removal from its cluster. Raft itself just stops contacting it.
-//!
-//! A generation (the field `life`) is a number that each start of a server's process raises. A tombstone is autopilot's
-//! record of who removed a server and why. Its `incarnation` is the removed generation.
+//! Detects this server's removal from its cluster. Raft itself just stops contacting it, so it asks the leader for its
+//! tombstone: the record of who removed it and why.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +25,8 @@ pub(crate) async fn watch(membership: Arc<Membership>) {
             continue;
         };
         let own_generation = membership.members.member(membership.id.as_str()).map(|member| member.life);
-        // Any generation but the removed one is admitted.
+        // The generation rises at each start of the process, and the tombstone's `incarnation` is the removed one. Any
+        // other generation is admitted again.
         let removal =
             removal.filter(|removal| removal.incarnation.is_none() || own_generation == removal.incarnation);
         let was_requested =

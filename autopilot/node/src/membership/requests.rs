@@ -1,7 +1,4 @@
 //! The membership requests that a server sends to the leader on its own behalf.
-//!
-//! The leader responds with `Stop`, its verdict on whether a stop is safe, or `Removed`, a tombstone (the record of who
-//! removed a server and why).
 
 use std::time::Duration;
 
@@ -56,7 +53,7 @@ async fn request_leave(membership: &Membership, options: &str) -> Result<(), Lea
     }
 }
 
-/// Asks for approval to stop this server.
+/// Asks for approval to stop this server. `Stop` says whether that is safe, and if not, why.
 pub(super) async fn approve_stop(membership: &Membership) -> Result<Stop, ApiError> {
     let query = format!(
         "server={}&by={}",
@@ -76,7 +73,7 @@ fn reasons(response: &str) -> String {
     )
 }
 
-/// Asks whether this server was removed.
+/// Fetches the record of who removed this server and why; `None` if it was not removed.
 pub(super) async fn tombstone(membership: &Membership) -> Result<Option<Removed>, ApiError> {
     let query = format!("server={}", encode(membership.id.as_str(), ""));
     let body = membership.leader.call_ok(Method::GET, "/v1/operator/autopilot/tombstones", &query).await?;

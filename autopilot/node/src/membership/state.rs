@@ -1,7 +1,4 @@
-//! What the membership tasks of one server share.
-//!
-//! A finding is a condition to report to operators. A typed state machine is one that implements `Replicated`, with
-//! serde types instead of bytes.
+//! The state and handles that the tasks of one server share.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -29,19 +26,22 @@ use crate::peer_client::{LeaderClient, Peer, PeerClient};
 
 pub(crate) struct Membership {
     pub(crate) application: Application,
+    /// The state machine's status.
     pub(crate) progress: Arc<Progress>,
-    /// The entry that begins the log of a typed state machine.
+    /// The first log entry of a [`Replicated`](crate::Replicated) state machine, which holds its initial state.
     pub(crate) initial_state: Option<Bytes>,
     pub(crate) statuses: Statuses,
     pub(crate) config: Arc<AgentConfig>,
-    /// The policy of a cluster that this server bootstraps.
+    /// The rules for choosing voters, in a cluster that this server bootstraps.
     pub(crate) policy: Policy,
     pub(crate) id: ServerId,
     pub(crate) addresses: Addresses,
     pub(crate) raft: Raft,
+    /// Reads and changes autopilot's part of the replicated state.
     pub(crate) control: Control,
     pub(crate) members: Members,
     pub(crate) resolver: GossipAddresses,
+    /// Runs autopilot while this server leads.
     pub(crate) supervisor: Supervisor,
     pub(crate) peers: PeerClient,
     pub(crate) leader: LeaderClient,
@@ -52,14 +52,14 @@ pub(crate) struct Membership {
     pub(crate) halted: CancellationToken,
 }
 
-/// The findings of the tasks.
+/// The problems that the tasks have detected, for health reports and error messages.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     /// Who removed this server and why, if it knows of a removal.
     pub(crate) removed: Mutex<Option<String>>,
     /// On the leader, the running servers that were refused membership.
     pub(crate) locked_out: Mutex<Vec<LockedOut>>,
-    /// On the leader, the note that the cluster has lost voters.
+    /// On the leader, the warning that the cluster has lost voters.
     pub(crate) missing_voters: Mutex<Option<String>>,
     /// Why this server cannot serve proposals.
     pub(crate) stall: Mutex<Option<&'static str>>,
@@ -128,12 +128,12 @@ impl Membership {
             .http_of(&self.members.member(id.as_str()).filter(|member| member.liveness == Liveness::Alive)?)
     }
 
-    /// Returns the running autopilot, acting in the name of the caller.
+    /// Returns the running autopilot, which attributes its changes to the sender of this request.
     pub(super) fn acting_for(&self, call: &Call) -> Result<Autopilot, ApiError> {
         Ok(self.supervisor.current().ok_or(ApiError::NoLeader)?.acting_as(call.actor()?))
     }
 
-    /// Prevents leaders from adding a server again before it restarts. Idempotent.
+    /// Prevents leaders from adding a server again before it restarts, which raises its generation. Idempotent.
     pub(super) async fn exclude_server(&self, id: &ServerId) -> Result<(), ProposeError> {
         match self.members.member(id.as_str()) {
             Some(member) => self.control.exclude_server(id.as_str(), member.life).await,

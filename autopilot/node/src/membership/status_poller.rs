@@ -1,7 +1,4 @@
 //! Polls each member for its [`Status`] once per second, while this server leads.
-//!
-//! A build is a checksum that identifies a server's executable. A generation (the field `life`) is a number that each
-//! start of a server's process raises.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -34,7 +31,8 @@ fn live_members(membership: &Membership) -> Vec<(ServerId, MemberView)> {
     members.filter(|(_, member)| member.liveness == Liveness::Alive).collect()
 }
 
-/// Returns the members that run another build, or have not been asked since their start.
+/// Returns the members that run another executable (build), or have not been polled since their start. Each start
+/// raises a member's generation.
 pub(crate) fn other_builds(membership: &Membership) -> Vec<(ServerId, MemberView)> {
     let (mut members, own) = (live_members(membership), membership.application.build);
     let statuses = membership.statuses.members.lock();
@@ -47,7 +45,7 @@ pub(crate) fn other_builds(membership: &Membership) -> Vec<(ServerId, MemberView
     members
 }
 
-/// Call it after the members have changed.
+/// Must be called after the members have changed.
 pub(super) fn update_all_same_build(membership: &Membership) {
     membership.statuses.all_same_build.store(other_builds(membership).is_empty(), Ordering::Release);
 }

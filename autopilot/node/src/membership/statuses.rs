@@ -1,8 +1,4 @@
 //! What the leader knows about the programs that the other members run.
-//!
-//! A format is a version of the application's commands and rules. A build is a checksum that identifies a server's
-//! executable. A generation is a number that each start of a server's process raises. Release 17c2dac is an earlier
-//! release, named after its commit.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
@@ -14,9 +10,10 @@ use serde_json::Value;
 /// A member's report in `/v1/agent/self`.
 #[derive(Clone, Debug)]
 pub(crate) struct Status {
-    /// The highest format that it supports.
+    /// The highest format (version of the application's commands and rules) that it supports.
     pub(crate) format: u32,
-    /// `None` for release 17c2dac, which can neither check a command nor read a format entry.
+    /// The checksum of its executable. `None` for release 0.1.0, which can neither check a command nor read a format
+    /// entry.
     pub(crate) build: Option<u32>,
     /// Why its application makes no progress.
     pub(crate) stall: Option<String>,
@@ -42,7 +39,8 @@ impl Status {
 
 #[derive(Debug, Default)]
 pub(crate) struct Statuses {
-    /// For each member, the gossip generation that was queried, and its report if it responded.
+    /// For each member, the generation that was queried (each start of its process raises it), and its report if it
+    /// responded.
     pub(crate) members: Mutex<BTreeMap<ServerId, (u64, Option<Status>)>>,
     /// Whether no responding member runs another build, so that commands need no check.
     pub(crate) all_same_build: AtomicBool,

@@ -1,7 +1,5 @@
 //! Notices when a server cannot serve proposals although Raft runs. The server is then not ready, and if it leads, it
 //! transfers leadership to a voter that is.
-//!
-//! A quarantined server is one whose state has diverged: it votes, but neither leads nor serves requests.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -48,6 +46,7 @@ async fn detect_stalls(membership: &Membership, runtime: &Handle) {
         (applied, stalled_ticks) =
             (metrics.applied_index, if is_waiting { stalled_ticks.saturating_add(1) } else { 0 });
         let problems = [
+            // Its state differs from the majority's.
             (metrics.quarantined, QUARANTINED),
             (blocked_ticks >= STALLED_TICKS, "the application's runtime is blocked"),
             (stalled_ticks >= STALLED_TICKS, "the state machine applies no commands"),
@@ -108,6 +107,7 @@ async fn step_down_when_stalled(membership: &Membership) {
         let mut voters: Vec<_> =
             metrics.configuration.voters().filter(|voter| voter.id != membership.id).collect();
         if let Some(autopilot) = membership.supervisor.current() {
+            // Try the voters that an operator has cordoned or drained last.
             voters.sort_by_key(|voter| autopilot.last_overrides().is_blocked(&voter.id, autopilot.now()));
         }
         for voter in voters {

@@ -11,6 +11,7 @@ use super::SecurityMonitor;
 use crate::security::certificates::{Certificates, EXPIRY_WARNING_PERIOD, time_until};
 use crate::security::chain::date;
 
+/// The route on which a server reports to the leader when its certificate expires ("ends").
 const PATH: &str = "/v1/agent/certificate-ends";
 /// The poll interval, short so that a renewal soon clears the warning.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -91,7 +92,7 @@ fn warning(name: &str, id: &str, expires: u64) -> String {
     )
 }
 
-/// Returns the leader's notes on certificates that expire soon.
+/// Returns the leader's warnings about certificates that expire soon.
 pub(crate) fn notes(monitor: &SecurityMonitor) -> Vec<String> {
     let expiring = monitor.expiring.lock();
     let recent = expiring.iter().filter(|(_, (_, at))| at.elapsed() < 3 * REPORT_INTERVAL);
@@ -102,6 +103,7 @@ pub(crate) fn notes(monitor: &SecurityMonitor) -> Vec<String> {
         .collect()
 }
 
+/// Returns the route for those reports. `Place::Leader` forwards each request (`Call`) to the leader.
 pub(crate) fn endpoints(monitor: &Arc<SecurityMonitor>) -> Vec<Endpoint> {
     Routes::new(Arc::clone(monitor))
         .route(Method::PUT, PATH, Place::Leader, Permission::Server, report)

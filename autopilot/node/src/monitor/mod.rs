@@ -25,7 +25,7 @@ pub(crate) struct SecurityMonitor {
     pub(crate) leader: LeaderClient,
     /// On the leader, the certificates that expire soon: by server id, the expiry and the time of the report.
     pub(crate) expiring: Mutex<BTreeMap<String, (u64, Instant)>>,
-    /// On the leader, a note for each server that is less secured than the others.
+    /// On the leader, a warning for each server with weaker security settings than the others.
     pub(crate) weaker: Mutex<Vec<String>>,
 }
 
@@ -35,6 +35,7 @@ impl SecurityMonitor {
         self.raft.configuration().configuration.servers().iter().any(|server| server.id != *self.raft.id())
     }
 
+    /// Returns this server's security posture: the level at which each security feature is enabled.
     pub(crate) fn posture(&self) -> Posture {
         Posture::running(&self.security, &self.members.keyring())
     }

@@ -1,6 +1,5 @@
-//! Finds, on the leader, the servers that are less secured than the others.
-//!
-//! A server's posture is the level at which each security feature is enabled.
+//! Finds, on the leader, the servers with a weaker security posture than the others: those on which TLS, tokens or
+//! gossip encryption is off or optional.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The handle of a running server.
 //!
-//! A typed state machine is one that implements `Replicated`, with serde types instead of bytes. A format is a version
-//! of the application's commands and rules.
+//! Its type parameter is the kind of state machine: a [`Replicated`](crate::Replicated) one with serde types ("typed"),
+//! a byte-level [`Raw`] one, or a [`Controlled`] one that also stores autopilot's replicated state.
 
 use std::any::Any;
 use std::fmt;
@@ -65,7 +65,7 @@ impl<R> Node<Raw<R>> {
     /// Replicates a command and returns the state machine's response, with the guarantees of the typed `propose`.
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the typed `propose`.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Bytes, ApiError> {
         self.propose_bytes(command.into()).await
     }
@@ -124,11 +124,11 @@ impl<S> Node<S> {
         self.request_json(Method::PUT, "/v1/operator/autopilot/prune", &query).await
     }
 
-    /// Has the leader compare the states of all members now, as it does every five minutes. A server that differs from a
-    /// majority is rebuilt. It works on any server.
+    /// Has the leader compare the states of all members now, as it does every five minutes. A server that differs from
+    /// a majority is rebuilt from the majority's snapshot. It works on any server.
     ///
     /// # Errors
-    /// No leader responded, or the state machine has no digest. A retry is safe.
+    /// No leader responded, or the state machine cannot hash its state. A retry is safe.
     pub async fn verify(&self) -> Result<Verification, ApiError> {
         self.request_json(Method::POST, crate::repair::verify::PATH, "").await
     }
@@ -293,8 +293,9 @@ impl<S> Node<S> {
         duplicate_id::detect(&self.server.membership).await
     }
 
-    /// Checks that every member supports the [format](crate::Builder::format) of this program. Call it on the leader of a
-    /// byte-level state machine, before the first command in that format.
+    /// Checks that every member supports the [format](crate::Builder::format) of this program, the version of its
+    /// commands and rules. Call it on the leader of a byte-level state machine, before the first command in that
+    /// format.
     ///
     /// # Errors
     /// Names the members that must be upgraded. One that is down counts with the format that it last advertised.
@@ -305,7 +306,7 @@ impl<S> Node<S> {
     /// Like [`Node::check_format`], for this or an earlier format.
     ///
     /// # Errors
-    /// As there.
+    /// The same as for [`Node::check_format`].
     pub async fn check_support(&self, format: u32) -> Result<(), String> {
         format::incompatibility(&self.server.membership, format).await.map_or(Ok(()), Err)
     }
@@ -316,7 +317,7 @@ impl<S> Node<S> {
         format::highest_advertised(&self.server.membership)
     }
 
-    /// Returns the name of the server to which the client sent this request. A client can forge it.
+    /// Returns the name of the server to which the client sent this request (`call`). A client can forge it.
     #[must_use]
     pub fn receiver(&self, call: &Call) -> String {
         self.members()

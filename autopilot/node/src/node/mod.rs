@@ -1,4 +1,5 @@
-//! The handle of a running server, and what an application does with it.
+//! The handle of a running server, and what an application does with it. `typed` has the methods for a state machine
+//! with serde types.
 
 pub(crate) mod leader_task;
 

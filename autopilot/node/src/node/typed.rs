@@ -1,7 +1,4 @@
-//! Proposals and reads of a typed state.
-//!
-//! A typed state machine is one that implements `Replicated`, with serde types instead of bytes. A format is a version
-//! of the application's commands and rules.
+//! Proposals and reads for a [`Replicated`] state machine, whose commands and state are serde types instead of bytes.
 
 use std::sync::atomic::Ordering;
 
@@ -28,7 +25,7 @@ impl<S: Replicated> Node<S> {
     /// Like [`Node::propose`], and also returns the command's index, for [`Node::wait_for_index`] on any server.
     ///
     /// # Errors
-    /// As there.
+    /// The same as for [`Node::propose`].
     pub async fn propose_with_index(
         &self,
         command: &S::Command,
@@ -52,7 +49,7 @@ impl<S: Replicated> Node<S> {
             .encode(command)
             .map_err(|error| ApiError::BadRequest(format!("the command was not proposed: {error}")))?;
         let required = S::required_format(command);
-        // The format never falls, so only a refusal needs the latest state.
+        // The cluster's format never decreases, so only a refusal needs the latest state.
         if required > self.format() {
             self.catch_up().await?;
             let in_force = self.format();
@@ -65,7 +62,8 @@ impl<S: Replicated> Node<S> {
         self.propose_bytes(bytes.into()).await
     }
 
-    /// Returns the [format](crate::Builder::format) in force, as far as this server has applied the log.
+    /// Returns the [format](crate::Builder::format) in force, as far as this server has applied the log. That is the
+    /// version of the application's commands and rules that the cluster uses.
     #[must_use]
     pub fn format(&self) -> u32 {
         self.server.membership.progress.format()

@@ -25,6 +25,7 @@ impl<S> Node<S> {
     /// The server has stopped or failed.
     pub async fn ready(&self) -> Result<(), ApiError> {
         let is_member = || self.raft().configuration().configuration.server(self.id()).is_some();
+        // The first leader has replicated autopilot's configuration.
         let is_configured = || self.server.membership.control.state().autopilot.is_some();
         self.unless_halted(async {
             while !(is_member() && is_configured() && self.raft().linearizable_read().await.is_ok()) {
@@ -44,7 +45,8 @@ impl<S> Node<S> {
         self.read_index().await.map(drop)
     }
 
-    /// Like [`Node::linearizable_read`], and in a new cluster also waits for the first leader to store the format.
+    /// Like [`Node::linearizable_read`], and in a new cluster also waits for the first leader to store the format, the
+    /// version of the application's commands that the cluster uses.
     pub(super) async fn catch_up(&self) -> Result<(), ApiError> {
         tokio::time::timeout(DEADLINE, self.ready())
             .await

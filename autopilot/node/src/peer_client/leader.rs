@@ -1,4 +1,4 @@
-//! Serves a request on the leader: locally if this server leads, and otherwise by forwarding it.
+//! Serves an HTTP request (`Call`) on the leader: locally if this server leads, and otherwise by forwarding it.
 //!
 //! A server that knows no leader keeps looking for a while. A request is repeated only after an error that says that
 //! nothing was changed. A blocking query waits at the next leader for the rest of its time.
@@ -138,7 +138,7 @@ impl LeaderClient {
         }
         let Some(peer) = &metrics.leader else { return Leader::Unknown };
         let from_gossip = self.members.member(peer.id.as_str()).and_then(|member| self.http_of(&member));
-        // Raft follows it, whatever gossip shows.
+        // Raft knows this leader even if gossip does not list it, so fall back to its saved address.
         let last_known = || {
             let http = self.members.last_known_http(peer.id.as_str(), peer.address.as_str())?;
             Some(Peer { id: Some(peer.id.to_string()), http }).filter(|_| http != self.own_http)

@@ -122,8 +122,8 @@ impl<S: Send + Sync + 'static> Builder<S> {
         self.run(&args.unwrap_or_else(|error| error.exit()))
     }
 
-    /// An earlier release (17c2dac) ignored the builder's data directory here.
-    /// A server must not start empty next to its own data.
+    /// Release 0.1.0 ignored the builder's data directory here, so the data may be in the default one. A server must
+    /// not start empty next to its own data.
     fn check_data_dir(&self, args: &Args, setup: Setup) -> Result<Setup, ConfigError> {
         let (default, chosen) = (AgentConfig::default().data_dir, &setup.config.data_dir);
         let holds_data = |path| {

@@ -1,8 +1,7 @@
 //! The leader's side of a proposal: it appends a command once every running member can decode it.
 //!
-//! A build is a checksum that identifies a server's executable. A typed state machine is one that implements
-//! `Replicated`, with serde types instead of bytes. To pack commands is to put several into one log entry. Extensions
-//! are the metadata bytes of a log entry.
+//! Only members with another build id (the checksum of their executable) need to be asked. Small commands are packed:
+//! several share one log entry. A command's client session travels in the entry's extensions, its metadata bytes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -125,13 +124,14 @@ impl Appender {
             true => CommandMeta { build, unix_ms: unix_ms() }.append_to(session),
             false => Bytes::copy_from_slice(session),
         };
+        // Once an entry has set the version (format) of the commands, every member can read packed entries.
         let may_pack = application.is_typed()
             && progress.has_format_entry.load(Ordering::Acquire)
             && data.len() <= PACKED_BYTES_MAX
             && config.raft.command_bytes_max >= batch::BODY_BYTES_MAX;
         match origin {
             Origin::LeaderTask(term) => outcome(raft.propose_in_term(term, data, extensions).await),
-            // The index of its entry identifies a new session.
+            // A request to open a session needs its own entry, whose index becomes the session id.
             _ if may_pack && !Session::is_opening(session) => {
                 let outcome = to_pack.send(data, extensions).await;
                 outcome.unwrap_or_else(|| {

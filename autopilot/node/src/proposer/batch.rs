@@ -4,9 +4,7 @@
 //! request    for each entry: extensions, data
 //! response   for each entry: status:u8, then the response or the error's text
 //! ```
-//! Each byte string follows its length:u32le.
-//!
-//! Extensions are the metadata bytes of a log entry. Release 17c2dac is an earlier release, named after its commit.
+//! Each byte string follows its length:u32le. The extensions are the metadata bytes of a log entry.
 
 use std::sync::Arc;
 
@@ -24,7 +22,7 @@ use crate::machine::packed::COMMANDS_MAX;
 /// A batch takes no further entry once it has this size or length.
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_ENTRIES: usize = COMMANDS_MAX;
-/// Release 17c2dac sends longer batches.
+/// Release 0.1.0 sends longer batches.
 const RECEIVED_ENTRIES_MAX: usize = 1024;
 pub(super) const BODY_BYTES_MAX: usize = 4 * BATCH_BYTES;
 /// Batches in flight to another server.
@@ -50,7 +48,8 @@ struct QueuedCommand {
 pub(super) struct Outbox(mpsc::Sender<QueuedCommand>);
 
 impl Outbox {
-    /// Returns it with its task. `send` gets the body and length of each batch, and returns an outcome for each entry.
+    /// Returns the outbox and its task. `send` gets the body and length of each batch, and returns an outcome for each
+    /// entry.
     /// While `in_flight_max` batches are being sent, the next one grows.
     pub(super) fn new<F: Future<Output = Vec<Outcome>> + Send + 'static>(
         in_flight_max: usize,
@@ -132,7 +131,7 @@ fn read_outcome(reader: &mut Reader) -> Result<Outcome, DecodeError> {
     })
 }
 
-/// Passes each entry of a batch to `handle(data, extensions)`.
+/// Passes each entry of the batch in an HTTP request (`call`) to `handle(data, extensions)`.
 pub(super) async fn serve<F: Future<Output = Outcome>>(
     call: Arc<Call>,
     handle: impl Fn(Bytes, Bytes) -> F,

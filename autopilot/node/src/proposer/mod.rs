@@ -1,10 +1,8 @@
 //! Proposes a command on any server and applies it exactly once.
 //!
-//! Each command goes through a [`Session`], so it can be sent again after a failover. A session carries one command at a
-//! time, and the server keeps a bounded pool of them.
-//!
-//! A typed state machine is one that implements `Replicated`, with serde types instead of bytes. A build is a checksum
-//! that identifies a server's executable.
+//! Each command goes through a client [`Session`], so it can be sent again after a failover. The session is named in
+//! the log entry's extensions, its metadata bytes. A session carries one command at a time, and the server keeps a
+//! bounded pool of them.
 
 mod appender;
 mod batch;
@@ -64,7 +62,8 @@ struct Attempts {
 }
 
 impl Proposer {
-    /// Returns it with the endpoints at which other servers forward and check commands.
+    /// Returns the proposer, and the endpoints at which other servers forward and check commands. The server that
+    /// receives such a request handles it itself (`Place::Local`).
     pub(crate) fn start(server: &Server, check: CommandCheck) -> (Arc<Self>, Vec<Endpoint>) {
         let membership = Arc::clone(&server.membership);
         let (leader, metrics) = (membership.leader.clone(), membership.raft.metrics());
@@ -99,7 +98,7 @@ impl Proposer {
 
     /// With a `term`, the command is appended only by this server as the leader of that term.
     pub(crate) async fn propose(&self, command: Bytes, term: Option<Term>) -> Outcome {
-        // Encoding a typed command has decoded it already.
+        // A serde command was already decoded once when it was encoded.
         if self.membership.application.is_typed() {
             appender::check_size(&command)?;
         } else {
@@ -166,7 +165,8 @@ impl Proposer {
                     attempts.uncertain = false;
                     return Err(ApiError::Failed("the command was applied once, but its response was lost in a failover; do not propose it again".to_owned()));
                 }
-                // A restore or newer sessions have replaced this one, and probably the idle ones.
+                // The session has expired, or a later request has superseded (overtaken) this one. A restore or newer
+                // sessions have replaced it, and probably the idle ones.
                 Err(SessionError::Expired | SessionError::Overtaken) if !attempts.uncertain => {
                     pooled.1 = None;
                 }

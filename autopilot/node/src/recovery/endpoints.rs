@@ -1,7 +1,6 @@
-//! `/v1/operator/raft/recover`, and the steps that it has each survivor take.
+//! `/v1/operator/raft/recover`: recovers from quorum loss by sending a step to each surviving server.
 //!
-//! A survivor is a server that still responds after the quorum was lost. The source is the survivor with the most
-//! complete log; it bootstraps the new cluster, and the others copy its snapshot.
+//! The survivor with the most complete log (the source) bootstraps the new cluster, and the others copy its snapshot.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,6 +58,7 @@ pub(crate) struct Recoverer {
     stepping: Mutex<()>,
 }
 
+/// Returns the routes. There is no leader, so the receiving server (`Place::Local`) handles each request (`Call`).
 pub(crate) fn all(membership: Arc<Membership>, rebuilder: Arc<Rebuilder>, events: Events) -> Vec<Endpoint> {
     let recoverer =
         Recoverer { membership, rebuilder, events, running: Mutex::default(), stepping: Mutex::default() };
@@ -198,6 +198,7 @@ impl Recoverer {
                 result => break result.map(|()| text).map_err(|error| error.to_string())?,
             }
         };
+        // If this server was excluded from serving because its state had diverged, that no longer applies.
         self.rebuilder.clear_quarantine().await;
         self.events.report_as(Repair::Recovered, &by, &format!("{text}; {saved_state}"));
         Ok(())

@@ -1,4 +1,4 @@
-//! Keeps `peers.json` from dropping entries that a running survivor holds.
+//! Keeps a manual recovery with `peers.json` from dropping log entries that another running server still holds.
 
 use std::path::Path;
 use std::time::Duration;

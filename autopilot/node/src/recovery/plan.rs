@@ -1,8 +1,8 @@
-//! Decides from the survivors' reports whether and how to recover. It reads no clock and does no I/O.
+//! Decides whether and how to recover from quorum loss, given the reports of the servers that still respond (the
+//! survivors). It reads no clock and does no I/O.
 //!
-//! A survivor is a server that still responds, and the source is the one with the most complete log. An incarnation is
-//! a random number that identifies a server's disk. A quarantined server is one whose state has diverged: it votes, but
-//! neither leads nor serves requests.
+//! The source is the survivor with the most complete log. Among equals, it is one that is not quarantined, that is,
+//! whose state has not diverged from the majority's.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -38,6 +38,7 @@ impl Report {
 
     /// Whether this server has been through a recovery that the other has not.
     fn is_recovered_from(&self, other: &Self) -> bool {
+        // A recovery raises the term by `RECOVERY_TERMS`.
         let is_later = self.last.term.0 >= other.last.term.0.saturating_add(RECOVERY_TERMS / 2);
         !self.is_same_cluster(other) && is_later && other.lists(&self.id)
     }
@@ -85,6 +86,7 @@ pub(super) fn decide(
     }
     let survivors: Vec<&Report> =
         view.related.iter().copied().filter(|it| it.id == source.id || source.lists(&it.id)).collect();
+    // Whether this plan only completes an earlier, interrupted recovery.
     let resumes = view.check_quorum(source, &survivors)?;
     let lost = view.lost(source, &survivors, declared_lost, resumes)?;
 
@@ -110,7 +112,8 @@ impl ClusterView<'_> {
         names.into_iter().find(|name| *name != id.as_str()).cloned().unwrap_or_else(|| id.to_string())
     }
 
-    /// Refuses while the cluster can help itself. Returns whether an earlier recovery only lacks some survivors.
+    /// Refuses while the cluster can elect a leader by itself. Returns whether an earlier recovery only lacks some
+    /// survivors.
     fn check_quorum(&self, source: &Report, survivors: &[&Report]) -> Result<bool, String> {
         let with_leader: Vec<_> =
             self.related.iter().filter_map(|report| Some((*report, report.leader.as_ref()?))).collect();
@@ -121,6 +124,7 @@ impl ClusterView<'_> {
             let (name, leader) = (self.name(&report.id), self.name(leader));
             return Err(format!("the cluster has a quorum: {name} reports {leader} as the leader"));
         }
+        // The incarnation identifies a server's disk, so a voter whose disk was replaced does not count.
         let is_available = |voter: &&Server| {
             survivors.iter().any(|it| {
                 it.id == voter.id && it.is_same_cluster(source) && it.incarnation == voter.incarnation

@@ -1,7 +1,4 @@
-//! Asks the surviving servers what they hold.
-//!
-//! An incarnation is a random number that identifies a server's disk. A quarantined server is one whose state has
-//! diverged: it votes, but neither leads nor serves requests.
+//! Asks the servers that survived a quorum loss for their last log entry and configuration.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,8 +23,10 @@ pub(super) struct Report {
     pub(super) address: ServerAddress,
     pub(super) last: EntryId,
     pub(super) configuration: Configuration,
+    /// A random number that identifies the server's disk.
     pub(super) incarnation: Incarnation,
     pub(super) leader: Option<ServerId>,
+    /// Whether its state has diverged from the majority's, so that it serves no requests.
     pub(super) is_quarantined: bool,
     /// The names of this server and of its configuration's members.
     pub(super) names: BTreeMap<ServerId, String>,

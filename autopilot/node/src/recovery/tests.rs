@@ -1,7 +1,5 @@
-//! Plans for recovery from quorum loss.
-//!
-//! The source is the surviving server with the most complete log, and the joining servers copy its state. An
-//! incarnation is a random number that identifies a server's disk.
+//! Tests the plans for recovery from quorum loss. In a plan, the source is the surviving server with the most complete
+//! log, and the joining servers copy its state.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +9,8 @@ use raft::{Configuration, EntryId, Incarnation, Server, ServerId};
 use super::plan::{Plan, decide};
 use super::report::{Report, Response};
 
-/// Each letter is a member, and an upper-case one votes.
+/// Builds a server's report. Each letter of `members` is a member, and an upper-case one votes. The server has its
+/// original disk (incarnation), and its state has not diverged (it is not quarantined).
 fn report(id: char, members: &str, cluster: u64, last: (u64, u64)) -> Report {
     let server = |letter: char| {
         let id = letter.to_ascii_lowercase().to_string();
@@ -95,6 +94,7 @@ fn declared_lost_servers_must_match_unreachable_ones() {
 
 #[test]
 fn repeated_recovery_resumes_from_any_survivor() {
+    // A recovery raises the term by `RECOVERY_TERMS`.
     let (mut recovered, straggler) =
         (report('a', "AB", 2, (2 + RECOVERY_TERMS, 10)), report('b', "ABCDE", 1, (2, 9)));
     for reports in [[recovered.clone(), straggler.clone()], [straggler.clone(), recovered.clone()]] {

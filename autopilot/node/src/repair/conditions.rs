@@ -1,7 +1,6 @@
-//! Collects each member's quarantine and backup status, and turns them into findings and metrics.
-//!
-//! A quarantined server is one whose state has diverged: it votes, but neither leads nor serves requests. A member's
-//! condition is that pair of statuses, and a finding (or note) is a warning in the health report.
+//! Collects each member's condition and turns it into health warnings and metrics. The condition is the member's backup
+//! status, and whether it is quarantined: excluded from leading and serving because its state differs from the
+//! majority's.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -193,6 +192,7 @@ impl Conditions {
         gauges
     }
 
+    /// Returns the route on which the receiving server (`Place::Local`) reports its own condition.
     pub(crate) fn endpoints(self: &Arc<Self>) -> Vec<Endpoint> {
         let own = async |conditions: Arc<Self>, call: Arc<Call>| Ok(Reply::json(&call, &conditions.own()));
         Routes::new(Arc::clone(self)).route(Method::GET, PATH, Place::Local, Permission::Server, own).finish()

@@ -1,6 +1,4 @@
 //! Reports each repair to the leader, which adds it to the audit log.
-//!
-//! A quarantined server is one whose state has diverged: it votes, but neither leads nor serves requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,10 +28,13 @@ pub(crate) enum Repair {
     Rejoined,
     /// A damaged file was written again from what this server holds.
     Rewritten,
+    /// The server's state differs from the majority's, so it stopped serving requests.
     Quarantined,
+    /// A diverged state was replaced with the majority's.
     Rebuilt,
     /// A quarantined server agrees with the others again.
     Released,
+    /// The server took part in a recovery from quorum loss.
     Recovered,
 }
 
@@ -96,6 +97,7 @@ pub(crate) async fn deliver(membership: Arc<Membership>, mut events: mpsc::Recei
     }
 }
 
+/// Returns the route for these reports. `Place::Leader` forwards each request (`Call`) to the leader.
 pub(crate) fn endpoints(operator: &Arc<Operator>) -> Vec<Endpoint> {
     Routes::new(Arc::clone(operator))
         .route(Method::PUT, PATH, Place::Leader, Permission::Server, record)

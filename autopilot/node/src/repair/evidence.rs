@@ -1,6 +1,5 @@
-//! Keeps the data that a repair replaces, as `NAME.damaged-TIME` or `NAME.replaced-TIME` in the data directory.
-//!
-//! These files are the evidence from which an operator can find the cause.
+//! Keeps the data that a repair replaces, as evidence from which an operator can find the cause. The files are named
+//! `NAME.damaged-TIME` or `NAME.replaced-TIME`, in the data directory.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -8,12 +8,13 @@ fn unit(config: &AgentConfig) -> Duration {
     config.reconcile_interval.clamp(Duration::from_millis(500), Duration::from_secs(10))
 }
 
-/// Between two verifications: 5 min by default.
+/// The time between two comparisons of the replicas' states: 5 min by default.
 pub(super) fn long(config: &AgentConfig) -> Duration {
     unit(config) * 30
 }
 
-/// Between two passes over the files, and from an election or a restart to the next verification: 30 s by default.
+/// The time between two checks of the files on disk, and from an election or a restart to the next comparison: 30 s by
+/// default.
 pub(super) fn short(config: &AgentConfig) -> Duration {
     unit(config) * 3
 }

@@ -1,8 +1,9 @@
 //! Repairs damaged files and diverged state.
 //!
-//! `rejoin` and `identity` act at the start, and `scrub` while the server runs. The leader compares the replicas in
-//! `verify`, and a server that differs runs `rebuild`. `transfer` copies a sound state, `evidence` keeps what it replaces,
-//! and `events` reports each repair. `conditions` collects the members' problems on the leader.
+//! `rejoin` and `identity` repair files at startup, and `scrub` while the server runs. The leader compares the replicas
+//! in `verify`, and a server that differs replaces its state in `rebuild`. `transfer` copies a snapshot from a healthy
+//! server, `evidence` keeps what it replaces, and `events` reports each repair. `conditions` collects the members'
+//! problems on the leader.
 
 pub(crate) mod conditions;
 pub(crate) mod events;

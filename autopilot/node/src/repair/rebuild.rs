@@ -1,9 +1,7 @@
-//! Quarantines this server when the leader finds that its state has diverged, and replaces that state.
+//! Rebuilds this server's state from a snapshot of the majority, when the leader finds that it has diverged.
 //!
-//! The server keeps its log and its vote throughout, so the cluster's quorum is unaffected.
-//!
-//! While quarantined, it neither leads nor serves requests. A rebuild replaces its state with a snapshot from the
-//! majority. A build is a checksum that identifies a server's executable.
+//! Until then the server is quarantined: it neither leads nor serves requests. It keeps its log and its vote
+//! throughout, so the cluster's quorum is unaffected.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +25,7 @@ pub(super) const PATH: &str = "/v1/agent/rebuild";
 const BARRIER_PATH: &str = "/v1/agent/barrier";
 /// The file in the data directory that makes a quarantine and the limit survive a restart.
 const FILE: &str = "rebuilds";
-/// One build of the program is rebuilt at most this often in a day.
+/// The limit on rebuilds per day. It starts again with a new executable, which has another build id.
 const REBUILDS_MAX: usize = 3;
 const DAY_MS: u64 = 24 * 3600 * 1000;
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -35,7 +33,7 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// How long the local log may take to reach a downloaded snapshot, and the state machine to restore it.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The leader's verdict on this server's digest.
+/// The leader's verdict on this server's digest, the hash of its state at `index`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Verdict {
@@ -218,6 +216,7 @@ impl Rebuilder {
         ))
     }
 
+    /// Returns the routes. `Place` selects the server that handles each request (`Call`).
     pub(crate) fn endpoints(self: &Arc<Self>) -> Vec<Endpoint> {
         let accept = async |rebuilder: Arc<Self>, call: Arc<Call>| {
             let verdict = serde_json::from_slice(&call.body)

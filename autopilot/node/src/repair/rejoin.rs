@@ -1,4 +1,5 @@
-//! Replaces data that is damaged at the start with a snapshot from the cluster.
+//! Replaces data that is found damaged at startup with a snapshot from the cluster. The server gets a new incarnation
+//! (disk identity), and does not vote until a leader admits it.
 
 use std::time::Duration;
 

@@ -1,6 +1,8 @@
-//! Slowly rereads this server's files, and writes damaged ones again from memory.
+//! Slowly rereads this server's files, and writes damaged ones again from memory. The damaged files are kept for
+//! diagnosis.
 //!
-//! The damaged files are kept for diagnosis, as `evidence`.
+//! It covers the log segments, the snapshots, the checkpoint (the log position of a durable state machine), and the
+//! identity files, which say whose data the directory holds.
 
 use std::fs::{self, File};
 use std::io;

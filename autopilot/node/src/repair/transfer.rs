@@ -26,7 +26,7 @@ use crate::peer_client::{Peer, PeerClient};
 const PATH: &str = "/v1/agent/state";
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const CHUNK_BYTES: usize = 256 << 10;
-/// The log's syncs wait for at most this much data.
+/// The file is synced in steps of this size, so that it delays an fsync of the Raft log only briefly.
 const SYNC_BYTES: usize = 4 << 20;
 /// The CRC-32 of any bytes that end with their own CRC-32.
 const RESIDUE: u32 = 0x2144_df1c;
@@ -54,6 +54,7 @@ struct SnapshotStream {
     checksum: crc32fast::Hasher,
 }
 
+// `Source` is a response body that is produced in chunks.
 impl Source for SnapshotStream {
     fn write(&mut self, out: &mut Vec<u8>) -> io::Result<bool> {
         let start = out.len();
@@ -67,6 +68,7 @@ impl Source for SnapshotStream {
     }
 }
 
+/// Returns the route on which the receiving server (`Place::Local`) sends its snapshot.
 pub(crate) fn endpoints(membership: &Arc<Membership>) -> Vec<Endpoint> {
     Routes::new(Arc::clone(membership))
         .route(Method::GET, PATH, Place::Local, Permission::Server, send)

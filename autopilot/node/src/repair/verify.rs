@@ -1,9 +1,7 @@
-//! The leader compares the members' states, and instructs those that differ from a majority to rebuild.
+//! The leader compares the members' digests, the hashes of their states at one log index.
 //!
-//! It compares digests (hashes of the state at one log index). To rebuild is to replace the state with a snapshot from
-//! the majority; until then the server is quarantined: it votes, but neither leads nor serves requests. A build is a
-//! checksum that identifies a server's executable. A generation (the field `life`) is a number that each start of a
-//! server's process raises.
+//! A member that differs from a majority is instructed to rebuild: to replace its state with a snapshot from that
+//! majority. Until then it is quarantined, and neither leads nor serves requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,10 +32,11 @@ const VERDICT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) struct Verifier {
     membership: Arc<Membership>,
+    /// The members' quarantine status.
     conditions: Arc<Conditions>,
     /// Held during a requested verification, because a member keeps only its latest digest.
     requested: tokio::sync::Mutex<()>,
-    /// A difference that no rebuild resolves.
+    /// The warning about a difference that no rebuild resolves.
     finding: Mutex<Option<String>>,
     /// The members whose state machine failed to compute its digest.
     failures: Mutex<Vec<String>>,
@@ -84,6 +83,7 @@ impl Verifier {
                 (due, last_processes) = (Instant::now() + long, None);
                 continue;
             }
+            // Each start of a member's process raises its generation.
             let process = |id: &ServerId| {
                 members.member(id.as_str()).map(|member| (member.life, self.conditions.is_quarantined(id)))
             };
@@ -159,7 +159,7 @@ impl Verifier {
         Ok(Digest::new(build, state))
     }
 
-    /// Returns the build and the hash of the state.
+    /// Returns the build id (the checksum of the executable) and the hash of the state.
     async fn own_digest(&self, index: LogIndex) -> Result<(u64, u64), ApiError> {
         let failed = |error: &dyn std::fmt::Display| ApiError::Unavailable(error.to_string());
         let state = tokio::time::timeout(TIMEOUT, self.membership.raft.digest(index)).await;
@@ -260,6 +260,7 @@ impl Verifier {
         verification
     }
 
+    /// Returns the routes. `Place` selects the server that handles each request (`Call`).
     pub(crate) fn endpoints(self: &Arc<Self>) -> Vec<Endpoint> {
         let verify = async |verifier: Arc<Self>, call: Arc<Call>| {
             let timeout = call.params.wait()?.map_or(REQUEST_TIMEOUT, |wait| wait.min(TIMEOUT));

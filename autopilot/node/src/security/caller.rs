@@ -1,4 +1,4 @@
-//! Extracts the caller's credentials from the connection and the request.
+//! Extracts the caller's credentials from the connection and the HTTP request (`Call`).
 
 use std::net::IpAddr;
 

@@ -1,6 +1,5 @@
-//! Tracks which security features are enabled, for comparison across reloads, restarts and servers.
-//!
-//! That set of levels is the server's security posture.
+//! Tracks a server's security posture, the level at which each security feature is enabled, for comparison across
+//! reloads, restarts and servers.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -20,6 +20,7 @@ pub(super) fn open(
     security: SecurityConfig,
 ) -> Result<(DataDirectory, ServerId, Arc<Security>), StartError> {
     let failed = |cause| StartError::DataDir { path: config.data_dir.clone(), cause };
+    // On a full disk, delete the placeholder file that reserves space for this case.
     usage::release_reserve_if_full(&config.data_dir);
     let mut directory = DataDirectory::open(&config.data_dir).map_err(failed)?;
     let unusable = |cause| StartError::State { path: config.data_dir.clone(), cause };

@@ -21,6 +21,7 @@ use crate::monitor::certificates;
 use crate::peer_client::cluster_of;
 
 impl Server {
+    /// Returns every route. `Place` selects the server that handles each request (`Call`).
     pub(super) fn endpoints(self: &Arc<Self>, with_index: bool) -> Vec<Endpoint> {
         let mut own = Routes::new(Arc::clone(self))
             .route(Method::GET, "/v1/agent/self", Place::Local, Permission::View, describe)
@@ -39,6 +40,7 @@ impl Server {
             own.finish(),
             self.operator.endpoints(),
             membership::endpoints::all(&self.membership, &self.operator),
+            // The routes with which the leader has other members confirm a failure and measure their latency.
             witnesses::endpoints(&self.membership),
             links::endpoints(&self.membership),
             certificates::endpoints(&self.monitor),
@@ -74,6 +76,7 @@ async fn describe(server: Arc<Server>, call: Arc<Call>) -> Result<Reply, ApiErro
     let mut body = AgentSelf::default();
     body.debug_config = BTreeMap::from([
         ("Application", application.name.clone()),
+        // The highest version of the application's commands and rules that this program supports.
         ("Format", application.format.to_string()),
         ("DataDir", config.data_dir.display().to_string()),
         ("RaftAddr", addresses.raft.to_string()),
@@ -81,6 +84,7 @@ async fn describe(server: Arc<Server>, call: Arc<Call>) -> Result<Reply, ApiErro
         ("GossipAddr", addresses.gossip.to_string()),
         ("BootstrapExpect", config.bootstrap_expect.to_string()),
         ("Join", config.join.join(",")),
+        // The built-in policy for choosing voters.
         ("Promoter", format!("{:?}", config.promoter)),
     ]);
     if !application.is_agent() {
@@ -129,6 +133,7 @@ fn stats(server: &Server) -> BTreeMap<&'static str, BTreeMap<&'static str, Strin
         ("removed", membership.findings.removed.lock().clone().unwrap_or_default()),
         ("uptime", duration::format(Duration::from_secs(server.started.elapsed().as_secs()))),
     ]);
+    // The reason why disk space is low, or empty.
     let disk = BTreeMap::from([("short_of_room", server.disk.local_shortage().unwrap_or_default())]);
     let unreachable =
         Some(membership.findings.unreachable_term.load(Ordering::Acquire)).filter(|term| *term > 0);

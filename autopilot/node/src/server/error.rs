@@ -30,7 +30,8 @@ pub enum StartError {
         /// The cause. It is part of the message, so it is not also a source.
         cause: StorageError,
     },
-    /// The operator's `peers.json` cannot be applied. The file is kept.
+    /// The operator's `peers.json`, which forces a new configuration after a quorum loss, cannot be applied. The file
+    /// is kept.
     #[error("data_dir {}: {cause}", .path.display())]
     Recovery {
         /// The directory.

@@ -20,9 +20,11 @@ use crate::repair::rebuild::Rebuilder;
 use crate::repair::verify::Verifier;
 use crate::repair::{scrub, transfer};
 
-/// What the start leaves for these parts.
+/// What startup hands to these tasks.
 pub(super) struct StartupParts {
+    /// Checks the files on disk for corruption.
     pub(super) scrubber: Scrubber,
+    /// A copy of the files that say whose data the directory holds.
     pub(super) identity: IdentityCopy,
     pub(super) events: Events,
     pub(super) queue: mpsc::Receiver<Event>,
@@ -30,10 +32,12 @@ pub(super) struct StartupParts {
 
 pub(super) struct Maintenance {
     membership: Arc<Membership>,
+    /// The members' backup status, and which of them are quarantined because their state has diverged.
     pub(super) conditions: Arc<Conditions>,
+    /// Compares the replicas' states, so that a diverged one is rebuilt from the majority's snapshot.
     pub(super) verifier: Arc<Verifier>,
     events: Events,
-    /// Taken at the launch.
+    /// Consumed by [`Maintenance::tasks`].
     startup_parts: Mutex<Option<StartupParts>>,
 }
 

@@ -45,7 +45,7 @@ fn secured(layer: TcpLayer, certificates: Arc<Certificates>) -> TlsLayer {
         .revoked_by(move |peer| certificates.revocation(peer))
 }
 
-/// Lets the server keep the transport that Raft uses, to wait until its port is free.
+/// Lets the server keep a handle to the transport that Raft uses, to wait until its port is free.
 pub(super) struct SharedTransport {
     inner: Arc<TcpTransport>,
     partition: Arc<Partition>,

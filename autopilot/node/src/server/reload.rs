@@ -1,6 +1,5 @@
-//! Reloads settings while the server runs. A reload applies all of them or none, and never weakens security.
-//!
-//! A `Posture` is the level at which each security feature is enabled.
+//! Reloads settings while the server runs. A reload applies all of them or none, and never weakens the security
+//! posture: the level at which each security feature is enabled.
 
 use std::fmt::{Debug, Display};
 use std::sync::Arc;
@@ -232,6 +231,7 @@ fn restart_required_for(started: &AgentConfig, new: &AgentConfig) -> Vec<&'stati
         ("read_replica", different(read_replica, &new.read_replica)),
         ("meta", different(meta, &new.meta)),
         ("datacenter", different(datacenter, &new.datacenter)),
+        // The built-in policy for choosing voters.
         ("promoter", different(promoter, &new.promoter)),
         ("autopilot.update_interval", different(update_interval, &new.update_interval)),
         ("autopilot.reconcile_interval", different(reconcile_interval, &new.reconcile_interval)),

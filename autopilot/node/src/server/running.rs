@@ -69,6 +69,8 @@ impl Server {
             self.stop_immediately().await;
             return Err(error);
         }
+        // If the state had diverged from the majority's before the restart, keep refusing requests until it is
+        // replaced.
         self.maintenance.conditions.rebuilder.resume().await;
         let Self { membership, monitor, tasks, runtimes, .. } = &**self;
         // The server ends with the application's runtime, as a task of that runtime would.
@@ -78,6 +80,7 @@ impl Server {
             guard.0.membership.stopping.cancelled().await;
         });
         let _entered = runtimes.node.handle.enter();
+        // Save which security features are enabled, to warn if a later start has fewer.
         monitor.posture().record(&membership.config.data_dir);
         self.warn_if_exposed();
         membership.leader.set_local(endpoints.clone());
@@ -97,6 +100,7 @@ impl Server {
         tasks.spawn(removed::watch(Arc::clone(membership)));
         self.spawn(halt_on_failure(Arc::clone(membership)));
         self.spawn(watchdog::run(Arc::clone(membership), runtimes.application.clone()));
+        // Halts an upgrade if the first upgraded server (the canary) fails.
         self.spawn(canary::run(membership.control.clone(), membership.supervisor.changes()));
         self.spawn(ignored_settings::warn_if_ignored(Arc::clone(membership)));
         self.spawn(disk::guard::run(Arc::clone(&self.disk)));

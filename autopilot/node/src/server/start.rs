@@ -1,8 +1,4 @@
 //! Opens the storage and the ports, then starts Raft, gossip and autopilot.
-//!
-//! The control state is the replicated autopilot configuration, ledger and list of operator-removed servers. A typed
-//! state machine is one that implements `Replicated`, with serde types instead of bytes. The generation is a number
-//! that each start of the process raises.
 
 use std::io;
 use std::net::SocketAddr;
@@ -52,13 +48,14 @@ use crate::repair::events::{Events, Repair};
 use crate::repair::identity::IdentityCopy;
 use crate::security::Security;
 
-/// The file in the data directory that holds this server's gossip generation.
+/// The file in the data directory that holds this server's gossip generation, a number that each start raises.
 const GENERATION_FILE: &str = "generation";
 
 /// Everything about a server except its state machine.
 pub(crate) struct ServerSpec {
     pub(crate) application: Application,
     pub(crate) setup: Setup,
+    /// The application's own policy for choosing voters.
     pub(crate) promoter: Option<Arc<dyn Promoter>>,
     pub(crate) logger: Option<Arc<dyn Logger>>,
     pub(crate) progress: Arc<Progress>,
@@ -67,13 +64,13 @@ pub(crate) struct ServerSpec {
     pub(crate) repair_at_start: Option<bool>,
 }
 
-/// A state machine that holds the control state.
+/// A state machine that also holds the control state, autopilot's part of the replicated state.
 pub(crate) struct Machine {
     pub(crate) machine: Box<dyn StateMachine>,
     pub(crate) store: Arc<dyn ControlStore>,
-    /// The extensions of a control command.
+    /// The metadata bytes that mark a log entry as a command for the control state.
     pub(crate) extensions: Bytes,
-    /// The entry that begins the log of a typed state machine.
+    /// The first log entry of a [`Replicated`](crate::Replicated) state machine, which holds its initial state.
     pub(crate) initial_state: Option<Bytes>,
 }
 
@@ -139,6 +136,7 @@ fn assemble(spec: ServerSpec, replica: Replica, metrics: Metrics, runtimes: Runt
         startup_parts,
     } = replica;
     let (layers, config) = (setup.layers(), Arc::new(setup.config));
+    // The members whose state has diverged. The repair tasks fill the set, and autopilot reads it.
     let quarantined = Quarantined::default();
     let own_promoter = promoter.clone();
     let (supervisor, reachability) =
@@ -312,7 +310,8 @@ async fn start_gossip(
         http: Some(addresses.http),
         meta: config.meta.clone(),
     };
-    // The leader of a typed state machine polls the supported formats itself.
+    // Advertise the supported version (format) of the application's commands. For a `Replicated` state machine, the
+    // leader polls it instead.
     let format = if application.is_typed() { 0 } else { application.format };
     labels::add(&mut profile, extra.cluster_name.as_deref(), format);
     let [generation_file, peers_path] =
@@ -346,8 +345,10 @@ fn start_autopilot(
         started: Instant::now(),
         data_dir: config.data_dir.clone(),
         promoter,
+        // Counts the ledgers, the records of autopilot's state that this leader stores for the next.
         ledgers: AtomicU64::new(0),
         peers: peers.clone(),
+        // Witnesses are the servers that are asked to confirm another's failure.
         witness_timeout: query * 3 / 4,
         reachability: Arc::clone(&reachability),
         links: LinkPoller::default(),

@@ -1,4 +1,5 @@
-//! Starts Raft on the data directory, after a recovery from `peers.json` or a repair if one is due.
+//! Starts Raft on the data directory. Before that, it applies an operator's `peers.json`, which forces a new
+//! configuration after a quorum loss, and replaces damaged data with the cluster's.
 
 use std::sync::Arc;
 
@@ -88,6 +89,7 @@ impl RaftStart {
             && let Some((name, theirs)) =
                 peers_file::survivor_ahead(&self.config, &self.peers, own, &configuration).await
         {
+            // `own` and `theirs` are the last log entries of this server and of the other one.
             return Err(StartError::SurvivorAhead { path, own, name, theirs });
         }
         Ok(directory)

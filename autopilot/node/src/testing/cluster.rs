@@ -43,7 +43,7 @@ struct RunningNode {
     typed: Box<dyn Any + Send + Sync>,
     /// The same server without its state.
     node: Node<()>,
-    /// Set unless the node has the cluster's first type.
+    /// Compares and replays its state. `None` if the node has the cluster's first type.
     replica: Option<Arc<dyn Replica>>,
 }
 
@@ -193,7 +193,7 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
         self.slots.len() - 1
     }
 
-    /// Stops a node in order; a leader transfers leadership first.
+    /// Stops a node gracefully; a leader transfers leadership first.
     pub async fn stop(&mut self, index: usize) {
         if let Some(running) = self.slots[index].running.take() {
             running.node.stop().await;

@@ -1,4 +1,5 @@
-//! Compares typed states, and replays their commands to find an `apply` that is not deterministic.
+//! Compares the states of [`Replicated`] state machines, and replays their commands to find an `apply` that is not
+//! deterministic.
 
 use std::time::{Duration, SystemTime};
 

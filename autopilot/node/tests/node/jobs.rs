@@ -1,6 +1,5 @@
-//! The job queue example, and its upgrade to a second version.
-//!
-//! A format is a version of the application's commands and rules. It comes into force once every member supports it.
+//! The job queue example, and its upgrade to a second version. That version raises the format, the number of the
+//! application's commands and rules, which comes into force once every member supports it.
 
 #[path = "../../examples/jobs.rs"]
 #[allow(dead_code, reason = "the example's `main` is unused here")]

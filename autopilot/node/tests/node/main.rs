@@ -81,7 +81,7 @@ fn assert_error<T: std::fmt::Debug>(result: Result<T, impl ToString>, part: &str
     assert!(error.contains(part), "{error}");
 }
 
-/// Waits until the health report has a warning (a note) with this code and text.
+/// Waits until the health report has a warning (in `notes`) with this code and text.
 async fn wait_for_note<S>(node: &Node<S>, code: &str, part: &str) {
     let has_note = async || {
         let health = node.health().await;

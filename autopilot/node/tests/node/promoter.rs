@@ -1,7 +1,5 @@
-//! An application's own promoter: run-time settings, memory and the audit log across failovers.
-//!
-//! A promoter is the policy that selects voters. Its memory is stored in the ledger, which is autopilot's state that
-//! survives a failover. A round is one iteration of the control loop.
+//! Tests an application's own promoter, the policy that decides which servers vote. Its run-time settings, its memory
+//! (the values that it stores between runs) and the audit log must survive a failover.
 
 use autopilot_node::autopilot::promoter::{Configurable, PromoterMemory};
 use autopilot_node::autopilot::{Changes, Promoter, PromoterInput};
@@ -57,7 +55,7 @@ async fn settings_memory_and_audit_survive_a_crash() {
     assert_eq!(put("configuration", json!({ "voters": 3 })).await.0, 200);
     let voters = || cluster.node(leader).raft().configuration().configuration.voters_count();
     wait_until("three voters remain", async || voters() == 3).await;
-    // An override returns once the ledger is stored.
+    // A cordon returns only once autopilot's state, with the promoter's memory, is replicated.
     cluster.node(leader).autopilot().expect("the leader").cordon("spare", "").await.expect("stored");
 
     cluster.crash(leader).await;
@@ -74,6 +72,7 @@ async fn settings_memory_and_audit_survive_a_crash() {
         autopilot.compute_state().await.expect("a state").promoter_memory().get("first leader"),
         Some(first)
     );
+    // Each iteration (round) of the control loop records the settings that it used.
     let settings = autopilot.recorded_rounds().await.expect("rounds").pop().and_then(|round| round.settings);
     assert!(settings.expect("settings").contains(r#""Promoter":{"voters":3}"#));
     cluster.shutdown().await;

@@ -1,7 +1,7 @@
-//! Verification and rebuilds of a typed state, and the library's side of the repair at start.
+//! Tests the repair of diverged state and of damaged files.
 //!
-//! A quarantined server is one whose state has diverged: it votes, but neither leads nor serves requests. A rebuild
-//! replaces its state with the majority's. An incarnation is a random number that identifies a server's disk.
+//! A verification compares the replicas' digests (state hashes). A server that differs is quarantined, so that it
+//! neither leads nor serves requests, until it is rebuilt from the majority's snapshot.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -74,6 +74,7 @@ async fn diverged_leader_is_rebuilt_and_keeps_its_vote() {
 
     assert_eq!(node.read(|state| state.tags.contains(&100)).await, Ok(true), "no read sees the wrong state");
     let after = node.raft().current_metrics();
+    // The incarnation identifies the server's disk; a new one would cost it its vote.
     assert!(after.term > before.term && after.incarnation == before.incarnation);
     assert_eq!(after.configuration_index, before.configuration_index);
     cluster.assert_replicas_agree().await;

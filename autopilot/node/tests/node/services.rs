@@ -44,6 +44,7 @@ async fn context_has_index_term_and_leader_time() {
     // A leader whose clock is behind. The time of the last command comes from a snapshot on one server.
     cluster.restart(0).await;
     cluster.ready().await;
+    // The entry's metadata: build id 1, a time of 5 ms since 1970, and the trailer's magic bytes.
     let early = [&1_u32.to_le_bytes()[..], &5_u64.to_le_bytes(), b"APt1"].concat();
     let leader = cluster.node(cluster.leader().await);
     leader.raft().propose_with(vec![0xc0], early.into()).await.expect("a write");
@@ -53,6 +54,7 @@ async fn context_has_index_term_and_leader_time() {
     cluster.shutdown().await;
 }
 
+/// Concurrent commands may be packed into one log entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn packed_commands_have_distinct_indexes() {
     let cluster = TestCluster::start(3, || Node::builder("contexts", Contexts::default())).await;
@@ -151,6 +153,7 @@ async fn route_conflicting_with_node_path_is_rejected() {
         assert_error(start(router).await, &format!("{path}, so the route"));
     }
     let livez = |_| {
+        // `Place::Local`: the receiving server handles the request.
         let handler = async |_, _| Ok(Reply::empty());
         Routes::new(Arc::new(()))
             .route(Method::GET, "/livez", Place::Local, Permission::None, handler)

@@ -1,6 +1,5 @@
-//! New versions of an application: changed rules, changed fields, formats and rollbacks.
-//!
-//! A format is a version of the application's commands and rules. It comes into force once every member supports it.
+//! Upgrades of an application: changed rules, changed fields and rollbacks. An application numbers the versions of its
+//! commands and rules; such a format comes into force once every member supports it.
 
 use autopilot_node::testing::TestCluster;
 use autopilot_node::{Builder, Context, Error, Node, Replicated};
@@ -218,6 +217,7 @@ async fn format_rises_once_every_member_supports_it() {
     assert_eq!(cluster.node(2).read(|formats| formats.0.clone()).await, Ok(vec![1, 1, 2]));
 
     let late = cluster.add_with(formats(1)).await;
+    // `locked_out` lists the servers that were refused membership.
     let is_locked_out = async || {
         let health = cluster.node(0).health().await;
         health.is_ok_and(|health| health.locked_out.iter().any(|it| it.reason.contains("upgrade it")))

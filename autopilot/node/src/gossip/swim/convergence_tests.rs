@@ -1,6 +1,4 @@
 //! Measures membership convergence with many servers on a simulated network and clock.
-//!
-//! A generation is a number that each start of a server's process raises.
 
 use std::collections::BTreeSet;
 
@@ -74,6 +72,7 @@ impl Simulation {
             http: Some(http),
             ..Profile::default()
         };
+        // The generation identifies a process, and is normally its start time in milliseconds.
         let generation = 1_700_000_000_000 + u64::from(number);
         let identity = Identity { profile, ..Identity::at(address, generation, 0) };
         let mut gossip = Gossip::new(self.now, identity, None, Vec::new());
@@ -197,6 +196,7 @@ fn refuted_suspicion_keeps_the_identity() {
         .foca
         .iter_membership_state()
         .find(|member| member.id().address == address_of(2));
+    // A member raises its SWIM incarnation to refute a suspicion, and its version if it was declared down.
     let observed = observed.map(|member| (member.state(), member.incarnation(), member.id().version));
     assert_eq!(observed, Some((State::Alive, 1, 0)), "one refuted suspicion and no new identity");
 }

@@ -1,6 +1,8 @@
-//! Filters incoming datagrams. A server of another cluster gets a refusal and cannot change the membership.
+//! Filters incoming datagrams before they reach `foca`, the SWIM library. A server of another cluster gets a refusal
+//! and cannot change the membership.
 //!
-//! A generation (the field `life`) is a number that each start of a server's process raises.
+//! Of two identities at one address, the one with the higher generation wins; each start of a server raises that
+//! number.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -59,7 +61,7 @@ impl Gossip {
     }
 
     /// Rewrites a header addressed to an older identity of this server, whose message foca would drop although the
-    /// sender merely missed the change. Notices that the older identity is down are not rewritten.
+    /// sender merely missed the change. Notices that the older identity is down (`TurnUndead`) are not rewritten.
     fn readdressed(&self, header: &Header<Identity>) -> Option<Vec<u8>> {
         let own = self.foca.identity();
         let is_outdated =
@@ -100,6 +102,7 @@ impl Gossip {
         // Never reply to a reply, which would loop, or without a cluster id, which would signal acceptance.
         let has_cluster_id = cluster::advertised_id(self.foca.identity()).is_some();
         if has_cluster_id && matches!(header.message, Message::Announce | Message::Ping(_)) {
+            // `Feed` is foca's reply to an announcement.
             self.reply(&header.src, Message::Feed);
         }
     }
@@ -159,6 +162,7 @@ impl Gossip {
     fn advance_generation(&mut self, remembered: &Identity) {
         let own = self.foca.identity();
         if remembered.address == own.address && remembered.life > own.life {
+            // `life` is the log field for this server's generation.
             tracing::warn!(
                 remembered = remembered.life,
                 life = own.life,

@@ -2,8 +2,6 @@
 //!
 //! Members keep probing the address of a dead one. A server that receives such a probe from an unknown sender does not
 //! act on it, and replies with only its identity. The sender contacts it again only if it is the expected server.
-//!
-//! A generation (the field `life`) is a number that each start of a server's process raises.
 
 use std::net::SocketAddr;
 
@@ -13,7 +11,8 @@ use super::super::identity::Identity;
 use super::super::{cluster, labels};
 use super::Gossip;
 
-/// The recipient's version in a reconnection attempt. A join has version 0, and both have generation 0.
+/// The recipient's version in a reconnection attempt; a join has version 0. Both have generation 0, because the sender
+/// does not know the recipient's real one, the number that identifies its current process.
 const RECONNECT: u32 = 1;
 /// The reply that carries only an identity. The message has no other use, and older versions take it as
 /// proof that its sender is alive.

@@ -1,7 +1,4 @@
-//! `/v1/agent`: this server and its gossip members.
-//!
-//! A profile is the set of attributes that a member advertises in gossip. A tombstone is autopilot's record of who
-//! removed a server and why.
+//! `/v1/agent`: this server and its gossip members. Each handler takes the HTTP request as a `Call`.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -26,6 +23,7 @@ pub(super) async fn members(membership: Arc<Membership>, call: Arc<Call>) -> Res
     Ok(Reply::json(&call, &members))
 }
 
+/// Converts a gossip member to the form of Consul's API, with Serf's tags, status codes and protocol versions.
 pub(crate) fn to_api_member(membership: &Membership, member: &MemberView) -> Member {
     let profile = &member.profile;
     let mut tags = BTreeMap::from([
@@ -148,7 +146,7 @@ pub(super) async fn readmit(
         ApiError::BadRequest("Missing server: specify an id or name with ?server=".to_owned())
     })?;
     let id = match operator.find_server(requested) {
-        // Gossip may have forgotten a server that still has a tombstone.
+        // Gossip may have forgotten a server that autopilot still has a removal record (tombstone) for.
         Err(ApiError::NotFound(text)) => {
             let mut removed = autopilot.tombstones().await?.into_iter().map(|tombstone| tombstone.id);
             removed.find(|id| id.as_str() == requested).ok_or(ApiError::NotFound(text))?
@@ -161,11 +159,13 @@ pub(super) async fn readmit(
             "{id} is not alive; start it: a restarted server is readmitted automatically"
         ))
     })?;
+    // The server must be able to decode the log: both autopilot's entries and the application's data format.
     if let Some(refusal) =
         earlier_version::refusal(membership, &id).or(format::refusal(membership, &id).await)
     {
         return Err(ApiError::Conflict(refusal.to_owned()));
     }
+    // 0 deletes the replicated record that keeps the server out.
     membership.control.exclude_server(id.as_str(), 0).await?;
     format::compact_log_for(membership, &id).await;
     autopilot.add_server(id, address.to_string()).await.map_err(|error| match error {

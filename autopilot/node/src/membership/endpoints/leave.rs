@@ -1,7 +1,4 @@
 //! The leader's side of a graceful leave: removes a server once that is safe.
-//!
-//! A tombstone is autopilot's record of who removed a server and why. `locked_out` lists the running servers that were
-//! refused membership.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,7 +24,7 @@ const EXPLAINED_SERVERS_MAX: usize = 8;
 /// How long a leaving voter waits for a new server to join and catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Removes a server once that is safe, waiting up to the request's `wait`.
+/// Removes a server once that is safe, waiting up to the `wait` parameter of the request (`call`).
 pub(super) async fn remove_when_safe(
     membership: &Membership,
     call: &Call,
@@ -38,9 +35,10 @@ pub(super) async fn remove_when_safe(
     wait_for_new_servers(membership, &autopilot, &id, deadline).await;
     loop {
         wait_for_quorum_contact(membership, &id).await;
+        // `soon` says whether the obstacle may clear shortly, so that waiting is worthwhile.
         let (reason, soon) = match autopilot.leave(id.clone()).await {
             Ok(LeaveResponse::Left) => {
-                // Its tombstone also excludes it, until that expires.
+                // If this fails, autopilot's own record of the removal excludes the server until it expires.
                 let _ = membership.exclude_server(&id).await;
                 tracing::info!(%id, "removed a leaving server");
                 return Ok(Reply::empty());
@@ -147,7 +145,8 @@ async fn wait_for_quorum_contact(membership: &Membership, id: &ServerId) {
     let _ = tokio::time::timeout(CONTACT_TIMEOUT, membership.raft.metrics().wait_for(has_quorum)).await;
 }
 
-/// Builds the `safe-to-stop` response, with why each other server cannot take over and when that may change.
+/// Builds the `safe-to-stop` response, with why each other server cannot take over and when that may change. Undoubted
+/// voters (healthy, and not suspect) need no explanation.
 fn refusal_response(call: &Call, autopilot: &Autopilot, id: &ServerId, reason: &Reason) -> Reply {
     let state = autopilot.state();
     let others = state.servers.values().filter(|other| other.id != *id && !other.is_undoubted_voter());

@@ -1,6 +1,5 @@
-//! The HTTP endpoints for members and the Raft configuration.
-//!
-//! A `Place` says which server handles a route: the local one or the leader.
+//! The HTTP endpoints for members and the Raft configuration. Each route names the server that handles it (its `Place`)
+//! and the permission that it requires.
 
 pub(crate) mod agent;
 mod leave;
@@ -28,10 +27,12 @@ pub(crate) fn all(membership: &Arc<Membership>, operator: &Arc<Operator>) -> Vec
         .route(Method::GET, "/v1/agent/members", Local, View, agent::members)
         .route(Method::PUT, "/v1/agent/join/{address}", Local, Operate, agent::join)
         .route(Method::PUT, "/v1/agent/leave", Local, Operate, agent::leave_cluster)
+        // The RPC by which servers agree on which of them bootstraps ("founds") the cluster.
         .route(Method::PUT, "/v1/agent/founding", Local, Server, bootstrap_rpc::handle)
         .route(Method::DELETE, "/v1/agent/founding", Local, Server, bootstrap_rpc::handle);
     let by_name = Routes::new(Arc::new((Arc::clone(membership), Arc::clone(operator))))
         .route(Method::PUT, "/v1/agent/force-leave/{node}", Local, Operate, agent::force_leave)
+        // Deleting a server's removal record (tombstone) readmits it.
         .route(Method::DELETE, "/v1/operator/autopilot/tombstones", Leader, Operate, agent::readmit);
     [own.finish(), by_name.finish()].concat()
 }

@@ -1,6 +1,5 @@
-//! `/v1/operator/raft`: the Raft configuration and manual changes to it.
-//!
-//! A tombstone is autopilot's record of who removed a server and why.
+//! `/v1/operator/raft`: the Raft configuration and manual changes to it. Each handler takes the HTTP request as a
+//! `Call`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,12 +108,12 @@ pub(super) async fn remove_peer(membership: Arc<Membership>, call: Arc<Call>) ->
             return Err(ApiError::BadRequest("Must specify only one of ?id or ?address".to_owned()));
         }
     };
-    // Go through autopilot, which records the tombstone.
+    // Go through autopilot, which records who removed the server and why.
     let autopilot = membership.acting_for(&call)?;
     let autopilot = if call.params.flag("force") { autopilot.force() } else { autopilot };
     autopilot.check_removal(server.id.clone()).await.map_err(removal_error)?;
     if server.id == membership.id && state.configuration.voters().any(|voter| voter.id != membership.id) {
-        // A leader that removed itself would stop before replicating the tombstone.
+        // A leader that removed itself would stop before replicating that record.
         transfer::to_best_candidate(&membership.raft, Some(&autopilot)).await.map_err(|error| {
             // A transfer that missed its deadline may still succeed, or succeed at the next attempt.
 ApiError::Unavailable(format!(
@@ -162,6 +161,7 @@ pub(super) async fn transfer_leader(membership: Arc<Membership>, call: Arc<Call>
                 "server {id:?} is already the leader; choose another voter"
             )));
         }
+        // An operator override, such as a cordon or a drain, can bar a server from leading.
         if let Some(reason) = autopilot.overrides().await?.blocked_by(&server.id, autopilot.now()) {
             return Err(ApiError::Conflict(format!(
                 "server {id:?} must not lead: {reason}; retry after that override is lifted or expires"
