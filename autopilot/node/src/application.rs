@@ -28,7 +28,7 @@ pub struct Application {
     /// Whether it can check that a snapshot decodes.
     pub(crate) checks_snapshots: bool,
     /// A checksum of the executable. Servers with equal ones decode alike. Set at startup, and always odd from then on.
-    pub(crate) build: u32,
+    pub(crate) build_id: u32,
     /// Additional keys of `Config` in `/v1/agent/self`.
     pub(crate) description: BTreeMap<&'static str, serde_json::Value>,
 }
@@ -45,7 +45,7 @@ impl Application {
             state_type: None,
             checks_commands: false,
             checks_snapshots: false,
-            build: 0,
+            build_id: 0,
             description: BTreeMap::new(),
         }
     }
@@ -62,24 +62,24 @@ impl Application {
         &self.version
     }
 
-    pub(crate) fn is_agent(&self) -> bool {
+    pub(crate) fn is_builtin_kv_store(&self) -> bool {
         self.name == Self::AGENT
     }
 
     /// Returns whether the state machine is a [`Replicated`](crate::Replicated) one, as opposed to a byte-level one.
-    pub(crate) const fn is_typed(&self) -> bool {
+    pub(crate) const fn has_serde_state(&self) -> bool {
         self.state_type.is_some()
     }
 
     /// Sets the build id. It is derived from the executable, because a program need not set a version. Blocks.
-    pub(crate) fn identify_build(&mut self) {
+    pub(crate) fn init_build_id(&mut self) {
         if self.checks_commands {
-            self.build = self.compute_build();
+            self.build_id = self.compute_build_id();
         }
     }
 
-    /// Returns [`Application::build`], even for an application that does not need it at the start. Blocks the first time.
-    pub(crate) fn compute_build(&self) -> u32 {
+    /// Returns [`Application::build_id`], even if it was not set at startup. Blocks the first time.
+    pub(crate) fn compute_build_id(&self) -> u32 {
         static EXECUTABLE: OnceLock<u32> = OnceLock::new();
         let executable =
             EXECUTABLE.get_or_init(|| checksum_of_executable().unwrap_or_else(|_| rand::random()));
@@ -94,7 +94,7 @@ impl Application {
             format!(
                 "the name {name:?} must be 1 to {NAME_BYTES_MAX} letters, digits, dots, hyphens or underscores"
             )
-        } else if self.is_agent() && !may_be_agent {
+        } else if self.is_builtin_kv_store() && !may_be_agent {
             format!("the name {name:?} is reserved for the agent; choose another")
         } else if self.version.is_empty()
             || self.version.len() > 64
@@ -109,7 +109,7 @@ impl Application {
 
     /// Returns the datacenter as gossip carries it. Servers with different ones ignore each other.
     pub(crate) fn gossip_datacenter(&self, datacenter: &str) -> String {
-        if self.is_agent() { datacenter.to_owned() } else { format!("{datacenter}/{}", self.name) }
+        if self.is_builtin_kv_store() { datacenter.to_owned() } else { format!("{datacenter}/{}", self.name) }
     }
 
     /// Returns the application that owns a data directory. `used` says whether a server has run there.
@@ -123,7 +123,7 @@ impl Application {
 
     /// Durably marks a new data directory as this application's.
     pub(crate) fn claim(&self, data_dir: &Path) -> io::Result<()> {
-        if self.is_agent() {
+        if self.is_builtin_kv_store() {
             return Ok(());
         }
         files::replace(&data_dir.join(FILE), format!("{}\n", self.name).as_bytes())

@@ -25,7 +25,7 @@ use crate::config::{AgentConfig, ConfigError, Setup};
 use crate::control::{CONTROL_MARKER, ControlStore};
 use crate::machine::envelope::Envelope;
 use crate::machine::progress::Progress;
-use crate::machine::typed::{self, CommandEncoder, Typed};
+use crate::machine::typed::{self, CommandEncoder, SerdeStateMachine};
 use crate::machine::{CommandCheck, Controlled, Raw, Replicated, SnapshotCheck};
 use crate::node::Node;
 use crate::node::leader_task::{self, LeaderTask};
@@ -80,8 +80,11 @@ impl<S: Replicated> Node<S> {
     pub fn builder(name: &str, initial: S) -> Builder<S> {
         let state = Arc::new(RwLock::new(initial));
         let open = move |context: OpenContext<'_>| {
-            let typed =
-                Typed::new(Arc::clone(&state), Arc::clone(&context.progress), context.application.build);
+            let typed = SerdeStateMachine::new(
+                Arc::clone(&state),
+                Arc::clone(&context.progress),
+                context.application.build_id,
+            );
             let initial_state = Some(typed.initial_state()?);
             Ok((Machine { initial_state, ..wrap_in_envelope(typed, context) }, state))
         };
@@ -325,7 +328,8 @@ impl<S: Send + Sync + 'static> Builder<S> {
         }
         let node = Node { server: Arc::new(server), proposer, state, encoder, term: None };
         // The agent's handlers do not block, so they need not change threads.
-        let runtime = Some(&node.server.runtimes.application).filter(|_| !node.application().is_agent());
+        let runtime =
+            Some(&node.server.runtimes.application).filter(|_| !node.application().is_builtin_kv_store());
         let app_endpoints = endpoints.into_iter().flat_map(|endpoints| endpoints(node.clone()));
         all_endpoints.extend(
             app_endpoints.map(|endpoint| runtime.cloned().into_iter().fold(endpoint, Endpoint::on_runtime)),

@@ -112,11 +112,12 @@ mod tests {
     use raft::{Config, Configuration, Executor, Server};
 
     use super::*;
-    use crate::machine::typed::Typed;
+    use crate::machine::typed::SerdeStateMachine;
     use crate::tests::Counter;
 
     async fn leader(lease_reads: bool) -> Raft {
-        let machine = Typed::<Counter>::new(std::sync::Arc::default(), std::sync::Arc::default(), 1);
+        let machine =
+            SerdeStateMachine::<Counter>::new(std::sync::Arc::default(), std::sync::Arc::default(), 1);
         let network = MemoryNetwork::new();
         let raft = Raft::builder("a", machine)
             .config(Config { lease_reads, ..Config::default() })

@@ -81,7 +81,7 @@ async fn save(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError>
     let last = archive::take_snapshot(raft).await?;
     let application = &backups.application;
     // A state machine of serde types has already decoded its snapshot before storing it.
-    if application.checks_snapshots && !application.is_typed() {
+    if application.checks_snapshots && !application.has_serde_state() {
         let (_, mut state) = raft.open_snapshot(last).await.map_err(|error| snapshot_error(&error))?;
         let store = Arc::clone(&backups.membership.control.store);
         let checked =
@@ -153,7 +153,7 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
     let (prefix, suffix) = staged.frame(&membership.control.state()).map_err(write_error)?;
     let actor = call.actor()?;
     let restored = restore_from_file(&membership.raft, &meta, file, (prefix, suffix)).await?;
-    let what = if application.is_agent() { "keys" } else { "state" };
+    let what = if application.is_builtin_kv_store() { "keys" } else { "state" };
     operator.audit("restored", &actor, &format!("{what} and configuration replaced by snapshot {}", meta.id));
     tracing::warn!(
         snapshot = %meta.id, index = %restored.index,

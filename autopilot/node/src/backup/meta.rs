@@ -92,7 +92,7 @@ impl Meta {
             configuration: Members { servers: servers.collect() },
             configuration_index: snapshot.configuration_index.0,
             size: snapshot.size,
-            product: if application.is_agent() {
+            product: if application.is_builtin_kv_store() {
                 PRODUCT.to_owned()
             } else {
                 format!("{PRODUCT}/{}", application.name)

@@ -8,8 +8,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::defaults::Defaults;
-use super::digest::{self, Order};
-use super::plain::{self, encode_error};
+use super::digest::{self, SequenceOrder};
+use super::unchecked::{self, encode_error};
 
 /// Encodes a response, which no other version stores.
 pub(crate) fn encode_checked<T: Serialize + DeserializeOwned>(value: &T) -> io::Result<Vec<u8>> {
@@ -29,7 +29,10 @@ pub(crate) struct UnverifiedEncoding {
 
 impl UnverifiedEncoding {
     pub(crate) fn new<T: Serialize>(value: &T) -> io::Result<Self> {
-        Ok(Self { bytes: plain::encode(value)?, digest: digest::digest(value).map_err(encode_error::<T>)? })
+        Ok(Self {
+            bytes: unchecked::encode(value)?,
+            digest: digest::digest(value).map_err(encode_error::<T>)?,
+        })
     }
 }
 
@@ -68,14 +71,15 @@ impl<T: Serialize + DeserializeOwned> Encoder<T> {
 }
 
 fn decode_encoded<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
-    plain::decode(bytes)
+    unchecked::decode(bytes)
         .map_err(|error| io::Error::other(format!("the encoded value cannot be decoded: {error}")))
 }
 
 /// Describes how a value changes in a round trip.
 pub(crate) fn round_trip_error<T: Serialize + DeserializeOwned>(value: &T) -> io::Error {
-    let decoded = plain::encode(value).and_then(|bytes| plain::decode::<T>(&bytes)).ok();
-    let path = decoded.and_then(|decoded| digest::difference(value, &decoded, Order::Ignored).ok().flatten());
+    let decoded = unchecked::encode(value).and_then(|bytes| unchecked::decode::<T>(&bytes)).ok();
+    let path = decoded
+        .and_then(|decoded| digest::difference(value, &decoded, SequenceOrder::Ignored).ok().flatten());
     io::Error::other(format!(
         "{}{} decodes to another value than was encoded; for example, `Some(None)` and `Some(())` decode to `None`, so use an enum or a bool there",
         type_name::<T>(),

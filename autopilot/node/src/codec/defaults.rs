@@ -12,20 +12,20 @@ use serde::de::DeserializeOwned;
 
 use super::digest::{Names, mix};
 use super::msgpack::{self, Field};
-use super::plain;
+use super::unchecked;
 
 /// A larger value is not compared with the default.
 const VALUE_BYTES_MAX: usize = 1024;
 /// Limits the cache for recursive types, which have any number of paths.
 const FIELDS_MAX: usize = 4096;
 
-/// The known defaults of one type, by [`id`]; `None` for a field without one.
+/// The known defaults of one type, by [`field_id`]; `None` for a field without one.
 #[derive(Debug, Default)]
 pub(super) struct Defaults(RwLock<HashMap<u64, Option<Vec<u8>>>>);
 
 /// Identifies a field by its path and the number of fields in its struct. That number tells apart most variants of an
 /// internally tagged enum, which share their path.
-fn id(field: &Field<'_>) -> u64 {
+fn field_id(field: &Field<'_>) -> u64 {
     mix(field.path, field.siblings.into())
 }
 
@@ -46,7 +46,7 @@ impl Defaults {
         let mut values = BTreeMap::new();
         fields(&bytes, names, |field| {
             let value = Some(&bytes[field.value.clone()]).filter(|value| value.len() <= VALUE_BYTES_MAX);
-            values.entry(id(&field)).or_insert(value).take_if(|first| Some(*first) != value);
+            values.entry(field_id(&field)).or_insert(value).take_if(|first| Some(*first) != value);
         });
         values.retain(|id, value| {
             value.is_some_and(|value| self.is_default(*id, value, || default_of::<T>(*id, &bytes, names)))
@@ -56,7 +56,7 @@ impl Defaults {
         }
         let mut edits = Vec::new();
         fields(&bytes, names, |field| {
-            if values.contains_key(&id(&field)) {
+            if values.contains_key(&field_id(&field)) {
                 edits.extend(field.flag_as_default());
             }
         });
@@ -80,14 +80,14 @@ impl Defaults {
 fn default_of<T: Serialize + DeserializeOwned>(target: u64, bytes: &[u8], names: &Names) -> Option<Vec<u8>> {
     let mut edits = Vec::new();
     fields(bytes, names, |field| {
-        if id(&field) == target {
+        if field_id(&field) == target {
             edits.extend(field.remove());
         }
     });
     let value: T = rmp_serde::from_slice(&msgpack::edit(bytes, edits)).ok()?;
-    let (filled, mut default) = (plain::encode(&value).ok()?, None);
+    let (filled, mut default) = (unchecked::encode(&value).ok()?, None);
     fields(&filled, names, |field| {
-        if id(&field) == target {
+        if field_id(&field) == target {
             default = Some(field.value);
         }
     });

@@ -8,7 +8,7 @@ use serde::ser::{self, Serialize, Serializer};
 
 /// Whether the order of a sequence counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Order {
+pub(crate) enum SequenceOrder {
     /// Never, because any sequence may be a set.
     #[default]
     Ignored,
@@ -29,7 +29,11 @@ pub(super) fn digest_with_names(value: &impl Serialize) -> Result<(u64, Names), 
 }
 
 /// Returns the path of the innermost field in which two values differ, such as `.jobs.owner`; `None` if they are equal.
-pub(crate) fn difference<T: Serialize>(left: &T, right: &T, order: Order) -> Result<Option<String>, Error> {
+pub(crate) fn difference<T: Serialize>(
+    left: &T,
+    right: &T,
+    order: SequenceOrder,
+) -> Result<Option<String>, Error> {
     let sums = |value: &T| {
         let mut digester = Digester { order, sums: Some(BTreeMap::new()), ..Digester::default() };
         Ok::<_, Error>((value.serialize(&mut digester)?, digester.sums.unwrap_or_default()))
@@ -66,7 +70,7 @@ enum Kind {
 
 #[derive(Default)]
 struct Digester {
-    order: Order,
+    order: SequenceOrder,
     names: Option<Names>,
     /// For each path, the sum of the hashes of the values there.
     sums: Option<BTreeMap<Vec<&'static str>, u64>>,
@@ -224,7 +228,7 @@ impl<'a> Serializer for &'a mut Digester {
             let collection = std::any::type_name::<I>().split('<').next().unwrap_or_default();
             !collection.contains("Hash") && !collection.contains("Heap")
         };
-        let ordered = self.order == Order::Significant && has_order();
+        let ordered = self.order == SequenceOrder::Significant && has_order();
         let mut compound = self.compound(ordered, None);
         items.into_iter().try_for_each(|item| compound.element(&item))?;
         Ok(compound.finish())

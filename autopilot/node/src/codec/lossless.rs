@@ -10,19 +10,19 @@ use std::io;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{msgpack, plain};
+use super::{msgpack, unchecked};
 
 /// The limit on candidate field names, each of which costs one decoding. Only a decoder that rewrites map keys has
 /// more.
-const SUSPECTS_MAX: usize = 64;
+const CANDIDATES_MAX: usize = 64;
 
 /// Decodes the first value. It may have fields that `T` lacks only if the writer flagged them as defaults.
 pub(crate) fn decode_lossless<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
-    let value = plain::decode(bytes)?;
-    let written = shape(bytes);
+    let value = unchecked::decode(bytes)?;
+    let written = hash_field_paths(bytes);
     if written != 0 {
-        let reencoded = plain::encode(&value)?;
-        if shape(&reencoded) != written
+        let reencoded = unchecked::encode(&value)?;
+        if hash_field_paths(&reencoded) != written
             && let Some(name) = ignored_field::<T>(bytes, &reencoded)
         {
             let (name, owner) = (String::from_utf8_lossy(name), type_name::<T>());
@@ -35,7 +35,7 @@ pub(crate) fn decode_lossless<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> 
 }
 
 /// A hash of the paths of all fields; zero without fields.
-fn shape(bytes: &[u8]) -> u64 {
+fn hash_field_paths(bytes: &[u8]) -> u64 {
     let mut sum = 0_u64;
     msgpack::fields(bytes, |_| true, |field| sum = sum.wrapping_add(field.path));
     sum
@@ -50,22 +50,22 @@ fn ignored_field<'a, T: DeserializeOwned>(written: &'a [u8], reencoded: &[u8]) -
     for (bytes, count) in [(written, 1), (reencoded, -1)] {
         msgpack::fields(bytes, |_| true, |field| *missing.entry(field.path).or_default() += count);
     }
-    let mut suspects: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    let mut candidates: BTreeMap<_, Vec<_>> = BTreeMap::new();
     msgpack::fields(
         written,
         |_| true,
         |field| {
             if !field.is_default && missing[&field.path] > 0 {
-                suspects.entry((field.depth, field.name)).or_default().push(field.invalidate());
+                candidates.entry((field.depth, field.name)).or_default().push(field.invalidate());
             }
         },
     );
-    let mut suspects: Vec<_> = suspects.into_iter().collect();
+    let mut candidates: Vec<_> = candidates.into_iter().collect();
     // A name that occurs once may be a map key.
-    suspects.sort_by_key(|(_, edits)| Reverse(edits.len() > 1));
-    suspects.truncate(SUSPECTS_MAX);
-    suspects.sort_by_key(|(key, _)| *key);
-    suspects.into_iter().find_map(|((_, name), edits)| {
+    candidates.sort_by_key(|(_, edits)| Reverse(edits.len() > 1));
+    candidates.truncate(CANDIDATES_MAX);
+    candidates.sort_by_key(|(key, _)| *key);
+    candidates.into_iter().find_map(|((_, name), edits)| {
         rmp_serde::from_slice::<T>(&msgpack::edit(written, edits)).is_ok().then_some(name)
     })
 }

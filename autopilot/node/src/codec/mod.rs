@@ -8,12 +8,12 @@ mod defaults;
 mod digest;
 mod lossless;
 mod msgpack;
-mod plain;
 #[cfg(test)]
 mod tests;
+mod unchecked;
 
 pub(crate) use checked::{Encoder, UnverifiedEncoding, encode_checked, round_trip_error};
-pub(crate) use digest::{Order, difference, digest};
+pub(crate) use digest::{SequenceOrder, difference, digest};
 pub(crate) use lossless::decode_lossless;
-pub(crate) use msgpack::after_value;
-pub(crate) use plain::{decode, encode};
+pub(crate) use msgpack::trailing_bytes;
+pub(crate) use unchecked::{decode, encode};

@@ -64,7 +64,7 @@ pub(super) fn edit(bytes: &[u8], mut edits: Vec<Edit>) -> Vec<u8> {
 }
 
 /// Returns the bytes that follow the first value.
-pub(crate) fn after_value(bytes: &[u8]) -> &[u8] {
+pub(crate) fn trailing_bytes(bytes: &[u8]) -> &[u8] {
     fields(bytes, |_| false, |_| {}).map_or(&[], |end| &bytes[end..])
 }
 

@@ -162,17 +162,17 @@ fn ordinary_values_pass() {
         (set, heap, keys, json, time, Ok::<(), String>(()), bytes::Bytes::from_static(b"raw").to_vec());
     let mut bytes = Encoder::default().encode(&value).expect("encoded");
     bytes.extend(b"rest");
-    assert_eq!(after_value(&bytes), b"rest");
+    assert_eq!(trailing_bytes(&bytes), b"rest");
     assert_eq!(
-        difference(&value, &decode_lossless(&bytes).expect("decoded"), Order::Significant).ok(),
+        difference(&value, &decode_lossless(&bytes).expect("decoded"), SequenceOrder::Significant).ok(),
         Some(None)
     );
-    (0..200).for_each(|length| assert!(after_value(&bytes[..length]).is_empty()));
+    (0..200).for_each(|length| assert!(trailing_bytes(&bytes[..length]).is_empty()));
 }
 
 #[test]
 fn list_order_matters_only_if_significant() {
     let (one, other) = (vec![1, 2], vec![2, 1]);
-    assert_eq!(difference(&one, &other, Order::Ignored).ok(), Some(None));
-    assert_eq!(difference(&one, &other, Order::Significant).ok(), Some(Some(String::new())));
+    assert_eq!(difference(&one, &other, SequenceOrder::Ignored).ok(), Some(None));
+    assert_eq!(difference(&one, &other, SequenceOrder::Significant).ok(), Some(Some(String::new())));
 }

@@ -16,7 +16,7 @@ use crate::address::{self, GOSSIP_PORT, HTTP_PORT, RAFT_PORT};
 use crate::gossip::Keyring;
 use crate::security::certificates::{Section, TlsConfig};
 use autopilot_operator::settings::{AutopilotSettings, PromoterKind};
-use autopilot_operator::typed::plain;
+use autopilot_operator::typed::plain as trim_and_unquote;
 
 /// Maximum total bytes of metadata, which every gossip datagram carries.
 const META_BYTES_MAX: usize = 256;
@@ -412,7 +412,8 @@ fn invalid(key: &'static str, message: String) -> Result<(), ConfigError> {
 /// Rejects a new directory whose name has leftovers from a shell or environment file. An existing one is accepted.
 fn check_new_data_dir(path: &Path) -> Result<(), ConfigError> {
     let Some(text) = path.to_str() else { return Ok(()) };
-    let looks_unexpanded = text.starts_with('~') || plain(text) != text || text.chars().any(char::is_control);
+    let looks_unexpanded =
+        text.starts_with('~') || trim_and_unquote(text) != text || text.chars().any(char::is_control);
     if looks_unexpanded && !path.exists() {
         let text =
             format!("{text:?} does not exist and is not expanded; use the full path without ~ or quotes");

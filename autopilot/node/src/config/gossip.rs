@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use autopilot_operator::typed::read_text;
 use serde::Deserialize;
 use serde::de::Error;
 use toml::Spanned;
@@ -72,7 +73,7 @@ impl GossipSection {
                 );
             }
             (Some(keys), None) => Ok(keys),
-            (None, Some(file)) => match autopilot_operator::typed::read_text(&file) {
+            (None, Some(file)) => match read_text(&file) {
                 Ok(text) => text.lines().filter(|line| !line.trim().is_empty()).map(Key::parse).collect(),
                 Err(error) => {
                     return invalid("gossip.keys_file", format!("cannot read {}: {error}", file.display()));

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use autopilot::config::{ChangePolicy, HealthPolicy, RemovalPolicy};
 use autopilot_operator::duration::Span;
 use autopilot_operator::settings::{AutopilotSettings, PromoterKind};
+use autopilot_operator::typed::read_text;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use toml::de::DeTable;
@@ -248,7 +249,7 @@ pub(super) fn read_file(path: &Path) -> Result<(Settings, ExtraFile), ConfigErro
     if std::fs::metadata(path).map_err(unreadable)?.len() > FILE_BYTES_MAX {
         return Err(ConfigError::TooLarge { path: path.to_owned() });
     }
-    let text = autopilot_operator::typed::read_text(path).map_err(unreadable)?;
+    let text = read_text(path).map_err(unreadable)?;
     parse_file(path, &text)
 }
 

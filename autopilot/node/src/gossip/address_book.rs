@@ -223,6 +223,7 @@ mod tests {
     fn member(host: u8, liveness: Liveness) -> MemberView {
         let KnownPeer { id, name, gossip, raft, http, .. } = peer(host);
         let profile = Profile { id, name, raft, http, ..Profile::default() };
+        // `life` is the generation of its process, which the address book ignores.
         MemberView { gossip, life: 1, liveness, since: Instant::now(), profile }
     }
 

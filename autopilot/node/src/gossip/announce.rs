@@ -31,7 +31,7 @@ impl Announcer {
     /// Records a datagram from a member.
     pub(super) fn record_contact(&mut self, from: &Identity) {
         if self.0.len() < TRACKED_MAX || self.0.contains_key(&from.address) {
-            self.0.insert(from.address, PeerState { generation: from.life, retry: None });
+            self.0.insert(from.address, PeerState { generation: from.generation(), retry: None });
         }
     }
 
@@ -45,10 +45,12 @@ impl Announcer {
         let mut previous = std::mem::take(&mut self.0);
         let mut due = Vec::new();
         for member in members {
-            let state = previous.remove(&member.address).filter(|state| state.generation == member.life);
+            let state =
+                previous.remove(&member.address).filter(|state| state.generation == member.generation());
             let mut state = state.unwrap_or_else(|| {
-                let delay = if own.life > member.life { Duration::ZERO } else { OLDER_SERVER_DELAY };
-                PeerState { generation: member.life, retry: Some(Retry::at(now + delay)) }
+                let delay =
+                    if own.generation() > member.generation() { Duration::ZERO } else { OLDER_SERVER_DELAY };
+                PeerState { generation: member.generation(), retry: Some(Retry::at(now + delay)) }
             });
             if due.len() < BATCH_MAX && state.retry.as_mut().is_some_and(|retry| retry.is_due(now)) {
                 due.push(member.clone());

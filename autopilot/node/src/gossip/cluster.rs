@@ -61,24 +61,25 @@ pub(super) fn public_profile(profile: &Profile) -> Profile {
 /// A cluster id mismatch. Its `Display` is the only source of the message and remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterMismatch {
-    pub(crate) theirs: ClusterId,
-    pub(crate) own: ClusterId,
+    /// The other server's cluster.
+    pub(crate) remote: ClusterId,
+    pub(crate) local: ClusterId,
 }
 
 impl ClusterMismatch {
     /// Returns the mismatch, if any. A server without a cluster matches every cluster.
-    pub(crate) fn between(own: Option<ClusterId>, theirs: Option<ClusterId>) -> Option<Self> {
-        let (theirs, own) = (theirs?, own?);
-        (theirs != own).then_some(Self { theirs, own })
+    pub(crate) fn between(local: Option<ClusterId>, remote: Option<ClusterId>) -> Option<Self> {
+        let (remote, local) = (remote?, local?);
+        (remote != local).then_some(Self { remote, local })
     }
 }
 
 impl fmt::Display for ClusterMismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { theirs, own } = self;
+        let Self { remote, local } = self;
         write!(
             f,
-            "it belongs to cluster {theirs}, this server to cluster {own}; nothing was changed; to move a server, \
+            "it belongs to cluster {remote}, this server to cluster {local}; nothing was changed; to move a server, \
              stop it, clear its data directory and start it with join, or join a server of the right cluster instead"
         )
     }
@@ -127,10 +128,10 @@ mod tests {
     #[test]
     fn mismatch_requires_two_different_ids() {
         assert!(ClusterMismatch::between(cluster_id(1), cluster_id(2)).is_some());
-        for (own, theirs) in
+        for (local, remote) in
             [(None, None), (cluster_id(1), None), (None, cluster_id(1)), (cluster_id(1), cluster_id(1))]
         {
-            assert_eq!(ClusterMismatch::between(own, theirs), None);
+            assert_eq!(ClusterMismatch::between(local, remote), None);
         }
     }
 

@@ -67,9 +67,14 @@ impl Identity {
         Self { address, life: generation, version, left: false, profile: Profile::default() }
     }
 
+    /// Returns the number that identifies the server's current process.
+    pub(crate) const fn generation(&self) -> u64 {
+        self.life
+    }
+
     /// Returns the ordering key for one member's identities; the higher wins.
     pub(super) const fn precedence_key(&self) -> (u64, u32) {
-        (self.life, self.version)
+        (self.generation(), self.version)
     }
 
     /// Returns the next version in the same generation.
@@ -249,7 +254,7 @@ fn get_message(buf: &mut impl Buf) -> Result<Message<Identity>, DatagramError> {
 
 fn put_short(out: &mut Vec<u8>, identity: &Identity) {
     put_address(out, Some(identity.address));
-    out.put_u64(identity.life);
+    out.put_u64(identity.generation());
     out.put_u32(identity.version);
 }
 
@@ -529,6 +534,6 @@ mod tests {
         assert!(forced.win_addr_conflict(&old), "{forced:?}");
         let renewed = old.renew().expect("renewal always succeeds");
         assert!(renewed.win_addr_conflict(&forced) && !renewed.left, "{renewed:?}");
-        assert_eq!(renewed.life, old.life, "renewal keeps the generation");
+        assert_eq!(renewed.generation(), old.generation(), "renewal keeps the generation");
     }
 }

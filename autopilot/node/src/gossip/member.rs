@@ -32,5 +32,12 @@ pub struct MemberView {
     pub profile: Profile,
 }
 
+impl MemberView {
+    /// Returns the number that identifies the server's current process.
+    pub(crate) const fn generation(&self) -> u64 {
+        self.life
+    }
+}
+
 /// All members, including this server, sorted by name and then id.
 pub type MemberList = Arc<[MemberView]>;

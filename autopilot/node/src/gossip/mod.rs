@@ -110,7 +110,7 @@ pub enum JoinError {
         datacenter: String,
     },
     /// The target belongs to another cluster. Retries fail while both servers keep their data.
-    #[error("{}", ClusterMismatch { theirs: *.theirs, own: *.own })]
+    #[error("{}", ClusterMismatch { remote: *.theirs, local: *.own })]
     OtherCluster {
         /// The target's cluster.
         theirs: ClusterId,
@@ -359,7 +359,7 @@ impl Members {
         };
         tokio::select! {
             responded = responded => responded.map(|_| target).map_err(|_| JoinError::Stopped),
-            ClusterMismatch { theirs, own } = refused => Err(JoinError::OtherCluster { theirs, own }),
+            ClusterMismatch { remote, local } = refused => Err(JoinError::OtherCluster { theirs: remote, own: local }),
             () = tokio::time::sleep(JOIN_TIMEOUT) => Err(self.timeout_error(target)),
         }
     }

@@ -162,7 +162,7 @@ impl Gossip {
         let (publish, _) = watch::channel(list);
         let (clusters, _) = watch::channel(Arc::new(clusters_of([&identity])));
         let book = AddressBook::new(identity.address, &peers, FORGET_AFTER, now);
-        let seed = identity.life ^ u64::from(identity.address.port());
+        let seed = identity.generation() ^ u64::from(identity.address.port());
         let rng = Xoshiro256PlusPlus::seed_from_u64(seed);
         Self {
             foca: Foca::new(identity, config(), rng, DatagramCodec),
@@ -372,7 +372,7 @@ impl Gossip {
     fn publish_duplicate(&self, duplicate: Option<MemberView>) {
         self.duplicate.send_if_modified(|known| {
             let key = |duplicate: &Option<MemberView>| {
-                duplicate.as_ref().map(|duplicate| (duplicate.gossip, duplicate.life))
+                duplicate.as_ref().map(|duplicate| (duplicate.gossip, duplicate.generation()))
             };
             let changed = key(known) != key(&duplicate);
             if let Some(duplicate) = duplicate.as_ref().filter(|_| changed) {
@@ -454,7 +454,7 @@ fn clusters_of<'a>(identities: impl IntoIterator<Item = &'a Identity>) -> Cluste
 fn own_view(now: Instant, identity: &Identity) -> MemberView {
     MemberView {
         gossip: identity.address,
-        life: identity.life,
+        life: identity.generation(),
         liveness: if identity.left { Liveness::Left } else { Liveness::Alive },
         since: now,
         profile: cluster::public_profile(&identity.profile),
@@ -472,7 +472,7 @@ fn view(now: Instant, member: &Member<Identity>, before: &BTreeMap<&str, &Member
     let known = before.get(identity.profile.id.as_str()).filter(|known| known.liveness == liveness);
     MemberView {
         gossip: identity.address,
-        life: identity.life,
+        life: identity.generation(),
         liveness,
         since: known.map_or(now, |known| known.since),
         profile: forgotten::strip_mark(cluster::public_profile(&identity.profile)),

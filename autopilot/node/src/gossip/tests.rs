@@ -117,12 +117,12 @@ async fn profile_change_propagates_without_a_failure() {
     let b = start("b", &[a.address()], dir.path()).await;
     wait_for_members(&b, &[("a", Liveness::Alive), ("b", Liveness::Alive)]).await;
     let mut list = b.watch();
-    let generation = a.member("id-a").expect("the local member").life;
+    let generation = a.member("id-a").expect("the local member").generation();
     a.set_bootstrapped();
     loop {
         let observed = list.borrow_and_update().iter().find(|m| m.profile.name == "a").cloned();
         let observed = observed.expect("the member stays listed");
-        assert_eq!((observed.liveness, observed.life), (Liveness::Alive, generation));
+        assert_eq!((observed.liveness, observed.generation()), (Liveness::Alive, generation));
         if observed.profile.bootstrapped {
             break;
         }
@@ -193,14 +193,14 @@ async fn wiped_server_with_slow_clock_rejoins() {
     let b = start("b", &[a.address()], dir.path()).await;
     let address = b.address();
     wait_for_members(&a, &[("a", Liveness::Alive), ("b", Liveness::Alive)]).await;
-    let old_generation = a.member("id-b").expect("known").life;
+    let old_generation = a.member("id-b").expect("known").generation();
     b.stop().await;
     wait_for_members(&a, &[("a", Liveness::Alive), ("b", Liveness::Failed)]).await;
     std::fs::remove_file(dir.path().join("b")).expect("the file exists");
     let b = start_at(address, "b", &[a.address()], dir.path()).await;
     wait_for_members(&a, &[("a", Liveness::Alive), ("b", Liveness::Alive)]).await;
     wait_for_members(&b, &[("a", Liveness::Alive), ("b", Liveness::Alive)]).await;
-    assert!(a.member("id-b").expect("known").life > old_generation, "the generation increased");
+    assert!(a.member("id-b").expect("known").generation() > old_generation, "the generation increased");
 }
 
 /// The server has a new disk and address, and its clock is no longer ahead.
@@ -230,6 +230,7 @@ async fn join_across_clusters_is_rejected() {
 
     let error = c.join(&a.address().to_string()).await.expect_err("two clusters");
     let [one, two] = [1, 2].map(ClusterId);
+    // `theirs` is the cluster of the join target.
     assert_eq!(error, JoinError::OtherCluster { theirs: one, own: two });
     let text = error.to_string();
     assert!(text.contains(&one.to_string()) && text.contains(&two.to_string()), "{text}");

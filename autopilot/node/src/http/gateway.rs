@@ -58,7 +58,7 @@ impl NodeGateway {
     async fn dispatch(&self, call: &Arc<Call>, endpoint: &Endpoint) -> Result<Reply, ApiError> {
         let Membership { application, leader, raft, config, .. } = &*self.membership;
         leader.refuse_other_clusters(call)?;
-        let follows_consul = application.is_agent() || unsupported::is_built_in(call);
+        let follows_consul = application.is_builtin_kv_store() || unsupported::is_built_in(call);
         if follows_consul {
             unsupported::refuse(call)?;
         }

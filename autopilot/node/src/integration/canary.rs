@@ -12,10 +12,10 @@ use crate::control::Control;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Checks the canary while this server leads. The next check retries a failed write.
-pub(crate) async fn run(control: Control, runs: watch::Receiver<Option<Autopilot>>) {
+pub(crate) async fn run(control: Control, running_autopilot: watch::Receiver<Option<Autopilot>>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let current = runs.borrow().clone();
+        let current = running_autopilot.borrow().clone();
         if let Some(autopilot) = current {
             record_failure(&control, &autopilot).await;
         }

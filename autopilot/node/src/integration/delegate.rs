@@ -234,7 +234,7 @@ fn known_server(member: &MemberView) -> Option<KnownServer> {
         },
         meta: meta.into(),
         // Autopilot's name for the number that each start of the server's process raises.
-        incarnation: Some(member.life),
+        incarnation: Some(member.generation()),
     })
 }
 

@@ -103,32 +103,36 @@ impl Host for NodeHost {
 
     /// Returns the warnings for the health report, each with a stable code.
     fn notes(&self, state: &State) -> Vec<Reason> {
-        let mut notes = Vec::new();
-        let mut note =
-            |code: &str, text: Option<String>| notes.extend(text.map(|text| Reason::new(code, &text)));
-        note("out-of-space", self.disk.refusal());
-        for (code, text) in self.verifier.notes().into_iter().chain(self.conditions.notes()) {
-            note(code, Some(text));
+        let mut warnings = Vec::new();
+        let mut warn =
+            |code: &str, text: Option<String>| warnings.extend(text.map(|text| Reason::new(code, &text)));
+        warn("out-of-space", self.disk.refusal());
+        for (code, text) in self.verifier.warnings().into_iter().chain(self.conditions.warnings()) {
+            warn(code, Some(text));
         }
-        if let Some(finding) = self.reachability.finding() {
-            note(&finding.code, Some(finding.text.clone()));
+        if let Some(warning) = self.reachability.warning() {
+            warn(&warning.code, Some(warning.text.clone()));
         }
-        self.monitor.weaker.lock().iter().for_each(|text| note("less-secured", Some(text.clone())));
-        note(
+        self.monitor
+            .weak_security_warnings
+            .lock()
+            .iter()
+            .for_each(|text| warn("less-secured", Some(text.clone())));
+        warn(
             "distant-voter",
             distant_voter(state, self.membership.raft.reloadable_config().election_timeout),
         );
-        note("many-voters", many_voters::note(state.voters.len()));
-        note("fewer-voters", self.membership.findings.missing_voters.lock().clone());
+        warn("many-voters", many_voters::warning(state.voters.len()));
+        warn("fewer-voters", self.membership.diagnostics.missing_voters.lock().clone());
         let mut rules = self.membership.control.rules();
         let own = self.own_promoter.clone().unwrap_or_else(|| Arc::new(StablePromoter));
         for error in configured(&own, &std::mem::take(&mut rules.policy.promoter)).1 {
             let text =
                 format!("a stored promoter setting has no effect: {error} (set-config --promoter-settings)");
-            note("promoter-setting-ignored", Some(text));
+            warn("promoter-setting-ignored", Some(text));
         }
         if self.own_promoter.is_some() && rules != Rules::default() {
-            note(
+            warn(
                 "policy-ignored",
                 Some(
                     "this application has its own promoter, so the configured policies have no effect"
@@ -136,13 +140,13 @@ impl Host for NodeHost {
                 ),
             );
         }
-        for (code, text) in application_notes(&self.membership) {
-            note(code, Some(text));
+        for (code, text) in application_warnings(&self.membership) {
+            warn(code, Some(text));
         }
-        monitor::certificates::notes(&self.monitor)
+        monitor::certificates::warnings(&self.monitor)
             .into_iter()
-            .for_each(|text| note("certificate-ends", Some(text)));
-        notes
+            .for_each(|text| warn("certificate-ends", Some(text)));
+        warnings
     }
 
     fn last_backup(&self) -> Option<Backup> {
@@ -170,7 +174,7 @@ impl Host for NodeHost {
 
     /// Returns the running servers that were refused membership.
     fn locked_out(&self) -> Vec<LockedOut> {
-        self.membership.findings.locked_out.lock().clone()
+        self.membership.diagnostics.rejected_servers.lock().clone()
     }
 
     fn progress(&self) -> LogProgress {
@@ -229,9 +233,9 @@ impl Host for NodeHost {
 }
 
 /// Returns the problems of the application on this server and on the members that have reported.
-fn application_notes(membership: &Membership) -> Vec<(&'static str, String)> {
+fn application_warnings(membership: &Membership) -> Vec<(&'static str, String)> {
     let own = (
-        membership.findings.stall.lock().map(str::to_owned),
+        membership.diagnostics.stall_reason.lock().map(str::to_owned),
         membership.raft.current_metrics().snapshot_failure.clone(),
     );
     let mut problems = vec![(membership.config.node_name.clone(), own)];
@@ -239,18 +243,20 @@ fn application_notes(membership: &Membership) -> Vec<(&'static str, String)> {
         let name = membership.name(id);
         problems.extend(status.clone().map(|status| (name, (status.stall, status.snapshot_failure))));
     }
-    let mut notes = Vec::new();
+    let mut warnings = Vec::new();
     for (name, (stall, failure)) in problems {
-        notes.extend(
+        warnings.extend(
             stall.map(|stall| ("application-stalled", format!("{name} cannot serve proposals: {stall}"))),
         );
-        notes.extend(failure.map(|error| {
+        warnings.extend(failure.map(|error| {
             ("snapshots-fail", format!("{name} cannot take a snapshot, so its log grows: {error}"))
         }));
     }
     // An upgrade is waiting for members that do not support the new version (format) of the commands.
-    notes.extend(membership.statuses.pending_format_note.lock().clone().map(|text| ("format-pending", text)));
-    notes
+    warnings.extend(
+        membership.statuses.pending_format_warning.lock().clone().map(|text| ("format-pending", text)),
+    );
+    warnings
 }
 
 /// Warns if the round trip to a voter leaves too little of the election timeout.

@@ -45,7 +45,7 @@ struct Checks {
 impl Reachability {
     /// Returns a warning for operators (a `Finding`) if some followers cannot connect, but too few for a leadership
     /// transfer.
-    pub(crate) fn finding(&self) -> Option<Finding> {
+    pub(crate) fn warning(&self) -> Option<Finding> {
         let checks = self.0.lock();
         let Witnesses { dead, alive } = checks.latest;
         (checks.partial_failures >= FAILURES && dead <= alive).then(|| {

@@ -2,7 +2,7 @@
 //! of each log entry for a [`Replicated`](crate::Replicated) state machine. Release 0.1.0 ignores it.
 //!
 //! ```text
-//! build:u32le unix_ms:u64le "APt1"
+//! build_id:u32le unix_ms:u64le "APt1"
 //! ```
 
 use bytes::Bytes;
@@ -13,7 +13,7 @@ const BYTES: usize = 16;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CommandMeta {
     /// The checksum of the executable that encoded the command; 0 if it is unknown.
-    pub(crate) build: u32,
+    pub(crate) build_id: u32,
     /// The leader's clock.
     pub(crate) unix_ms: u64,
 }
@@ -23,10 +23,10 @@ impl CommandMeta {
     pub(crate) fn split(extensions: &[u8]) -> (&[u8], Option<Self>) {
         let split = || {
             let (rest, unix_ms) = extensions.strip_suffix(MAGIC)?.split_last_chunk()?;
-            let (rest, build) = rest.split_last_chunk()?;
+            let (rest, build_id) = rest.split_last_chunk()?;
             Some((
                 rest,
-                Some(Self { build: u32::from_le_bytes(*build), unix_ms: u64::from_le_bytes(*unix_ms) }),
+                Some(Self { build_id: u32::from_le_bytes(*build_id), unix_ms: u64::from_le_bytes(*unix_ms) }),
             ))
         };
         split().unwrap_or((extensions, None))
@@ -34,7 +34,7 @@ impl CommandMeta {
 
     pub(crate) fn append_to(self, extensions: &[u8]) -> Bytes {
         let mut out = Vec::with_capacity(extensions.len() + BYTES);
-        for part in [extensions, &self.build.to_le_bytes(), &self.unix_ms.to_le_bytes(), MAGIC] {
+        for part in [extensions, &self.build_id.to_le_bytes(), &self.unix_ms.to_le_bytes(), MAGIC] {
             out.extend_from_slice(part);
         }
         out.into()

@@ -24,7 +24,7 @@ use serde::de::DeserializeOwned;
 use super::command_meta::CommandMeta;
 use super::progress::{Progress, Recording};
 use super::replicated::{CommandIndex, Context, Replicated};
-use crate::codec::{self, Encoder, Order, UnverifiedEncoding};
+use crate::codec::{self, Encoder, SequenceOrder, UnverifiedEncoding};
 
 /// The extensions of the entry that holds the initial state.
 pub(crate) const INITIAL_STATE: &[u8] = b"APi1";
@@ -33,24 +33,24 @@ const TRAILER: &[u8] = b"APt1";
 
 pub(crate) struct CommandEncoder<S: Replicated>(pub(crate) Encoder<S::Command>);
 
-pub(crate) struct Typed<S> {
+pub(crate) struct SerdeStateMachine<S> {
     state: Arc<RwLock<S>>,
     encoder: Arc<Encoder<S>>,
     progress: Arc<Progress>,
     /// The checksum of this server's executable. A command from the same build needs no check for unknown fields.
-    build: u32,
+    build_id: u32,
     /// The time and the index of the last command.
     unix_ms: u64,
     index: CommandIndex,
 }
 
-impl<S: Replicated> Typed<S> {
-    pub(crate) fn new(state: Arc<RwLock<S>>, progress: Arc<Progress>, build: u32) -> Self {
+impl<S: Replicated> SerdeStateMachine<S> {
+    pub(crate) fn new(state: Arc<RwLock<S>>, progress: Arc<Progress>, build_id: u32) -> Self {
         let typed = Self {
             state,
             encoder: Arc::default(),
             progress,
-            build,
+            build_id,
             unix_ms: 0,
             index: CommandIndex::default(),
         };
@@ -82,7 +82,7 @@ impl<S: Replicated> Typed<S> {
         if !self.progress.is_initialized.load(Ordering::Acquire) {
             let initial = self.decode_state(entry.data.get(1..).unwrap_or_default())?;
             // An equal state is kept, for its fields that are not serialized.
-            if !matches!(codec::difference(state, &initial, Order::Significant), Ok(None)) {
+            if !matches!(codec::difference(state, &initial, SequenceOrder::Significant), Ok(None)) {
                 *state = initial;
                 self.restart_recording(state);
             }
@@ -92,7 +92,7 @@ impl<S: Replicated> Typed<S> {
 
     fn apply_command(&mut self, state: &mut S, entry: &Entry) -> io::Result<Bytes> {
         let (index, meta) = (self.index, CommandMeta::split(&entry.extensions).1);
-        let is_same_build = meta.is_some_and(|meta| meta.build == self.build);
+        let is_same_build = meta.is_some_and(|meta| meta.build_id == self.build_id);
         let command =
             if is_same_build { codec::decode(&entry.data) } else { codec::decode_lossless(&entry.data) };
         // Skipping it would make this replica differ from the others for ever.
@@ -140,10 +140,10 @@ pub(crate) fn decode_response<R: DeserializeOwned>(bytes: &[u8]) -> io::Result<R
 
 /// Returns the index of the command that has this response; `None` if the leader runs release 0.1.0.
 pub(crate) fn index_of_response(bytes: &[u8]) -> Option<CommandIndex> {
-    codec::after_value(bytes).try_into().ok().map(u64::from_le_bytes).map(CommandIndex::from)
+    codec::trailing_bytes(bytes).try_into().ok().map(u64::from_le_bytes).map(CommandIndex::from)
 }
 
-impl<S: Replicated> StateMachine for Typed<S> {
+impl<S: Replicated> StateMachine for SerdeStateMachine<S> {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
         self.try_apply(commands).expect("the state machine failed")
     }
@@ -196,7 +196,7 @@ impl<S: Replicated> StateMachine for Typed<S> {
         let mut bytes = Vec::new();
         snapshot.read_to_end(&mut bytes)?;
         let restored = self.decode_state(&bytes)?;
-        let trailer = codec::after_value(&bytes).strip_prefix(TRAILER).and_then(<[u8]>::split_first_chunk);
+        let trailer = codec::trailing_bytes(&bytes).strip_prefix(TRAILER).and_then(<[u8]>::split_first_chunk);
         self.index = CommandIndex::default();
         self.unix_ms = trailer.map_or(0, |(unix_ms, _)| u64::from_le_bytes(*unix_ms));
         self.progress.is_initialized.store(trailer.is_none_or(|(_, rest)| rest != [0]), Ordering::Release);

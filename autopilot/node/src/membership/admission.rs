@@ -74,7 +74,7 @@ impl Admission {
             if membership.raft.configuration().configuration.server(&server).is_some() {
                 continue;
             }
-            let reason = if let Some(failure) = self.active_backoff(id, member.life) {
+            let reason = if let Some(failure) = self.active_backoff(id, member.generation()) {
                 failure.reason.clone()
             } else {
                 match admit(membership, autopilot, server, address, observed).await {
@@ -83,14 +83,15 @@ impl Admission {
                         continue;
                     }
                     Ok(Outcome::Excluded(reason)) => {
-                        if self.reported.insert(id.clone(), member.life) != Some(member.life) {
+                        if self.reported.insert(id.clone(), member.generation()) != Some(member.generation())
+                        {
                             tracing::warn!(%id, %name, "{reason}");
                         }
                         reason
                     }
                     Err(error) => {
                         let reason = format!("cannot be added yet: {error}");
-                        if self.record_failure(id, member.life, &reason) {
+                        if self.record_failure(id, member.generation(), &reason) {
                             tracing::warn!(%id, %name, %error, "cannot add a server; will retry");
                         }
                         reason
@@ -102,7 +103,7 @@ impl Admission {
             (locked_out.id, locked_out.name, locked_out.reason) = (id.clone(), name.clone(), reason);
             excluded.push(locked_out);
         }
-        *membership.findings.locked_out.lock() = excluded;
+        *membership.diagnostics.rejected_servers.lock() = excluded;
     }
 
     /// Returns the last failure if its backoff is still running. A restart resets the backoff.
@@ -129,11 +130,11 @@ impl Admission {
     /// Returns a server's generation and how long it has been seen.
     fn observe(&mut self, member: &MemberView) -> ObservedGeneration {
         let now = Instant::now();
-        let entry = self.generations.entry(member.profile.id.clone()).or_insert((member.life, now));
-        if entry.0 != member.life {
-            *entry = (member.life, now);
+        let entry = self.generations.entry(member.profile.id.clone()).or_insert((member.generation(), now));
+        if entry.0 != member.generation() {
+            *entry = (member.generation(), now);
         }
-        ObservedGeneration { generation: member.life, age: now - entry.1 }
+        ObservedGeneration { generation: member.generation(), age: now - entry.1 }
     }
 }
 
@@ -264,7 +265,7 @@ mod tests {
         for tombstone in [
             tombstone("autopilot", failed.clone(), Some(7)),
             tombstone("autopilot", Reason::Stale, None),
-            tombstone("night shift", failed, Some(7)),
+            tombstone("alice", failed, Some(7)),
             tombstone(ACTOR, Reason::Requested, Some(7)),
         ] {
             assert!(!observed(7, 0).is_excluded_by(&tombstone), "{tombstone:?}");
@@ -273,7 +274,7 @@ mod tests {
 
     #[test]
     fn operator_removal_lasts_until_restart() {
-        let tombstone = tombstone("night shift", Reason::Requested, Some(7));
+        let tombstone = tombstone("alice", Reason::Requested, Some(7));
         assert!(observed(7, 999).is_excluded_by(&tombstone));
         assert!(!observed(8, 0).is_excluded_by(&tombstone), "a later generation is admitted");
         let without_generation = Tombstone { incarnation: None, ..tombstone };
@@ -285,7 +286,7 @@ mod tests {
 
     #[test]
     fn lower_generation_is_admitted_once_gossip_settles() {
-        let tombstone = tombstone("night shift", Reason::Requested, Some(7));
+        let tombstone = tombstone("alice", Reason::Requested, Some(7));
         assert!(
             observed(6, 0).is_excluded_by(&tombstone),
             "gossip may not have delivered the removed generation yet"

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 use super::Membership;
 use super::bootstrap_agreement::{BootstrapRequest, candidates};
-use super::bootstrap_rpc::{Verdict, agree, send_to_candidates};
+use super::bootstrap_rpc::{BootstrapResponse, agree, send_to_candidates};
 use crate::gossip::{JoinError, Liveness, MemberView};
 
 /// How long the same candidates must be seen, so that a late one is not left out.
@@ -292,7 +292,7 @@ async fn all_agree(membership: &Membership, expect: u32, candidate_ids: &[String
     let request = BootstrapRequest {
         initiator: membership.id.to_string(),
         // The other servers stay bound to this initiator until it withdraws, or restarts with a higher generation.
-        generation: own.life,
+        generation: own.generation(),
         expect,
         candidates: candidate_ids.to_vec(),
     };
@@ -303,16 +303,16 @@ async fn all_agree(membership: &Membership, expect: u32, candidate_ids: &[String
     let others: Vec<MemberView> =
         candidates(&list).filter(|member| member.profile.id != own.profile.id).cloned().collect();
     let mut agreed = true;
-    let verdicts = send_to_candidates(&membership.peers, Method::PUT, &request, &others).await;
+    let responses = send_to_candidates(&membership.peers, Method::PUT, &request, &others).await;
     for other in &others {
-        let objection = match verdicts.get(&other.profile.id).cloned() {
-            Some(Verdict::Agrees) => continue,
+        let objection = match responses.get(&other.profile.id).cloned() {
+            Some(BootstrapResponse::Agrees) => continue,
             // Earlier versions bootstrap with exactly the expected servers, without asking.
-            Some(Verdict::Unsupported) if candidate_ids.len() == expect as usize => continue,
-            Some(Verdict::Unsupported) => {
+            Some(BootstrapResponse::Unsupported) if candidate_ids.len() == expect as usize => continue,
+            Some(BootstrapResponse::Unsupported) => {
                 "its version bootstraps only with exactly the expected number of servers".to_owned()
             }
-            Some(Verdict::Objects(why)) => why,
+            Some(BootstrapResponse::Objects(why)) => why,
             None => "it does not respond over HTTP".to_owned(),
         };
         tracing::warn!("cannot bootstrap yet because {} does not agree: {objection}", other.profile.name);
@@ -330,7 +330,7 @@ async fn all_agree(membership: &Membership, expect: u32, candidate_ids: &[String
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
     if !agreed {
-        membership.findings.promise.lock().release(&request.initiator, request.generation);
+        membership.bootstrap_promise.lock().release(&request.initiator, request.generation);
     }
     agreed
 }
@@ -356,7 +356,7 @@ mod tests {
     fn member(id: &str, expect: u32) -> MemberView {
         MemberView {
             gossip: "127.0.0.1:1".parse().expect("address"),
-            life: 1,
+            life: 1, // The generation of its process.
             liveness: Liveness::Alive,
             since: Instant::now(),
             profile: Profile {

@@ -62,7 +62,7 @@ impl Promise {
         }
         if let Some((initiator, generation)) = &self.0
             && *initiator != request.initiator
-            && !alive().any(|member| member.profile.id == *initiator && member.life > *generation)
+            && !alive().any(|member| member.profile.id == *initiator && member.generation() > *generation)
         {
             return Err(format!(
                 "it has agreed that server {initiator} bootstraps the cluster; if {initiator} is permanently gone, \

@@ -25,7 +25,7 @@ const RESPONSE_BYTES_MAX: usize = 4096;
 
 /// A server's response to a bootstrap request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum BootstrapResponse {
     Agrees,
     /// The server objects for this reason.
     Objects(String),
@@ -39,7 +39,7 @@ pub(super) async fn handle(membership: Arc<Membership>, call: Arc<Call>) -> Resu
     let request: BootstrapRequest = serde_json::from_slice(&call.body)
         .map_err(|error| ApiError::BadRequest(format!("Failed to parse the bootstrap request: {error}")))?;
     if call.method == Method::DELETE {
-        membership.findings.promise.lock().release(&request.initiator, request.generation);
+        membership.bootstrap_promise.lock().release(&request.initiator, request.generation);
         return Ok(Reply::empty());
     }
     agree(&membership, &request).map_err(ApiError::Conflict)?;
@@ -51,7 +51,7 @@ pub(crate) fn agree(membership: &Membership, request: &BootstrapRequest) -> Resu
     if membership.raft.has_state() {
         return Err("it is part of a cluster".to_owned());
     }
-    membership.findings.promise.lock().grant(
+    membership.bootstrap_promise.lock().grant(
         request,
         membership.config.bootstrap_expect,
         &membership.members.list(),
@@ -64,7 +64,7 @@ pub(crate) async fn send_to_candidates(
     method: Method,
     request: &BootstrapRequest,
     others: &[MemberView],
-) -> BTreeMap<String, Verdict> {
+) -> BTreeMap<String, BootstrapResponse> {
     let body = Bytes::from(serde_json::to_vec(request).expect("serializable as JSON"));
     let mut responses = JoinSet::new();
     for other in others {
@@ -72,20 +72,20 @@ pub(crate) async fn send_to_candidates(
         let (id, http) = (other.profile.id.clone(), other.profile.http);
         responses.spawn(async move {
             let to = Peer { id: Some(id.clone()), http: http? };
-            let verdict = tokio::time::timeout(TIMEOUT, send(&peers, method, &to, body)).await.ok()??;
-            Some((id, verdict))
+            let response = tokio::time::timeout(TIMEOUT, send(&peers, method, &to, body)).await.ok()??;
+            Some((id, response))
         });
     }
     responses.join_all().await.into_iter().flatten().collect()
 }
 
-async fn send(peers: &PeerClient, method: Method, to: &Peer, body: Bytes) -> Option<Verdict> {
+async fn send(peers: &PeerClient, method: Method, to: &Peer, body: Bytes) -> Option<BootstrapResponse> {
     let request = peers.request(method, to, PATH).header(INTERNAL, 1).body(Body::from(body)).ok()?;
     let (parts, body) = peers.send(request).await.ok()?.into_parts();
     let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.ok()?.to_bytes();
     Some(match parts.status {
-        StatusCode::OK => Verdict::Agrees,
-        StatusCode::NOT_FOUND => Verdict::Unsupported,
-        _ => Verdict::Objects(String::from_utf8_lossy(&body).into_owned()),
+        StatusCode::OK => BootstrapResponse::Agrees,
+        StatusCode::NOT_FOUND => BootstrapResponse::Unsupported,
+        _ => BootstrapResponse::Objects(String::from_utf8_lossy(&body).into_owned()),
     })
 }

@@ -23,8 +23,9 @@ pub(crate) async fn detect(membership: &Membership) -> String {
             return std::future::pending().await;
         };
         // The generation is derived from the start time, so the lower one belongs to the older process.
-        let own_generation = membership.members.member(membership.id.as_str()).map_or(0, |own| own.life);
-        let older = duplicate.filter(|duplicate| duplicate.life < own_generation);
+        let own_generation =
+            membership.members.member(membership.id.as_str()).map_or(0, |own| own.generation());
+        let older = duplicate.filter(|duplicate| duplicate.generation() < own_generation);
         if let Some((duplicate, address)) =
             older.and_then(|duplicate| duplicate.profile.http.map(|http| (duplicate, http)))
             && gossip_address_of(membership, address, PROBE_TIMEOUT).await == Some(duplicate.gossip)

@@ -88,7 +88,7 @@ pub(crate) async fn restore_incompatibility(membership: &Membership, format: u32
         return Some(format!("upgrade every server to a version with format {format}"));
     }
     upgrade_hint(&fetch_all_reports(membership).await, |status| {
-        status.build.is_some() && status.format >= format
+        status.build_id.is_some() && status.format >= format
     })
 }
 
@@ -100,7 +100,7 @@ pub(crate) async fn refusal(membership: &Membership, id: &ServerId) -> Option<&'
         return None;
     }
     match status_poller::fetch_status(membership, id).await {
-        Some(status) if status.format >= format && (status.build.is_some() || !is_stored) => None,
+        Some(status) if status.format >= format && (status.build_id.is_some() || !is_stored) => None,
         Some(_) => Some("its version cannot read this cluster's data; upgrade it"),
         None => Some("its version is unknown, because its HTTP port does not respond"),
     }
@@ -109,16 +109,16 @@ pub(crate) async fn refusal(membership: &Membership, id: &ServerId) -> Option<&'
 /// Makes a server of another build start from the current state, so that it replays no command with other rules.
 pub(super) async fn compact_log_for(membership: &Membership, id: &ServerId) {
     let Membership { application, members, statuses, .. } = membership;
-    let Some(member) = members.member(id.as_str()).filter(|_| application.is_typed()) else { return };
+    let Some(member) = members.member(id.as_str()).filter(|_| application.has_serde_state()) else { return };
     // Try once per process (generation): a server that cannot be added must not cause a snapshot at each attempt.
     let is_first_attempt = {
         let mut compacted_for = statuses.compacted_for.lock();
         compacted_for.retain(|id, _| members.member(id.as_str()).is_some());
-        compacted_for.insert(id.clone(), member.life) != Some(member.life)
+        compacted_for.insert(id.clone(), member.generation()) != Some(member.generation())
     };
     if is_first_attempt
-        && status_poller::fetch_status(membership, id).await.and_then(|it| it.build)
-            != Some(application.build)
+        && status_poller::fetch_status(membership, id).await.and_then(|it| it.build_id)
+            != Some(application.build_id)
     {
         snapshot_and_compact(membership).await;
     }
@@ -133,7 +133,7 @@ async fn snapshot_and_compact(membership: &Membership) {
 /// The highest format that all members support; `None` if one of them cannot read the entry.
 fn common_format(membership: &Membership, reports: &Reports) -> Option<u32> {
     reports.iter().try_fold(membership.application.format, |format, (_, status)| match status {
-        Some(status) => status.build.map(|_| format.min(status.format)),
+        Some(status) => status.build_id.map(|_| format.min(status.format)),
         None => Some(0),
     })
 }
@@ -141,7 +141,7 @@ fn common_format(membership: &Membership, reports: &Reports) -> Option<u32> {
 /// Stores the initial state of a new cluster, and raises the format as far as all members support it.
 pub(super) async fn advance(membership: &Membership) {
     let Membership { application, progress, statuses, .. } = membership;
-    if !application.is_typed() {
+    if !application.has_serde_state() {
         return;
     }
     if !statuses.initial_state_proposed.load(Ordering::Acquire) {
@@ -161,9 +161,9 @@ pub(super) async fn advance(membership: &Membership) {
         tracing::info!("format {format} is in force");
     }
     let (own, in_force) = (application.format, progress.format());
-    let hint = upgrade_hint(&known, |status| status.build.is_some() && status.format >= own)
+    let hint = upgrade_hint(&known, |status| status.build_id.is_some() && status.format >= own)
         .filter(|_| own > in_force);
-    *statuses.pending_format_note.lock() = hint.map(|hint| {
+    *statuses.pending_format_warning.lock() = hint.map(|hint| {
         format!("format {in_force} stays in force until every server supports format {own}: {hint}")
     });
 }

@@ -30,13 +30,15 @@ pub(crate) async fn run(membership: Arc<Membership>) {
         status_poller::clear(&membership);
         let work = async {
             match &current {
-                Some(autopilot) if membership.application.is_agent() => lead(&membership, autopilot).await,
+                Some(autopilot) if membership.application.is_builtin_kv_store() => {
+                    lead(&membership, autopilot).await
+                }
                 Some(autopilot) => {
                     tokio::join!(status_poller::run(&membership), lead(&membership, autopilot));
                 }
                 None => {
-                    membership.findings.locked_out.lock().clear();
-                    *membership.findings.missing_voters.lock() = None;
+                    membership.diagnostics.rejected_servers.lock().clear();
+                    *membership.diagnostics.missing_voters.lock() = None;
                     std::future::pending::<()>().await;
                 }
             }

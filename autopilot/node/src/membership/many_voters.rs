@@ -4,7 +4,7 @@
 const VOTERS_MAX: usize = 7;
 
 /// Returns the warning for this many voters, if any.
-pub(crate) fn note(voters: usize) -> Option<String> {
+pub(crate) fn warning(voters: usize) -> Option<String> {
     (voters > VOTERS_MAX).then(|| {
         format!(
             "the cluster has {voters} voters; more than {VOTERS_MAX} slow down writes, because the leader waits for \
@@ -23,15 +23,15 @@ pub(crate) struct ManyVoters {
 
 impl ManyVoters {
     pub(crate) fn poll(&mut self, voters: usize) {
-        if let Some(note) = self.new_warning(voters) {
-            tracing::warn!("{note}");
+        if let Some(warning) = self.new_warning(voters) {
+            tracing::warn!("{warning}");
         }
     }
 
     fn new_warning(&mut self, voters: usize) -> Option<String> {
-        let note = note(voters);
-        let warned = std::mem::replace(&mut self.warned, note.is_some());
-        note.filter(|_| !warned)
+        let warning = warning(voters);
+        let warned = std::mem::replace(&mut self.warned, warning.is_some());
+        warning.filter(|_| !warned)
     }
 }
 

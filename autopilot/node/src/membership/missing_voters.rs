@@ -67,17 +67,17 @@ impl Tracker {
         let is_short = state.stable_size.is_some_and(|size| state.voters.len() < size);
         let removed = if is_short { autopilot.tombstones().await.unwrap_or_default() } else { Vec::new() };
         let name = |id: &str| membership.members.name(id).unwrap_or_else(|| id.to_owned());
-        let finding = MissingVoters::detect(&state, removed, name);
-        let counts = finding.as_ref().map(|finding| (finding.voters, finding.before));
-        match &finding {
-            Some(finding) if counts != self.logged => tracing::warn!("{}", finding.text),
+        let warning = MissingVoters::detect(&state, removed, name);
+        let counts = warning.as_ref().map(|warning| (warning.voters, warning.before));
+        match &warning {
+            Some(warning) if counts != self.logged => tracing::warn!("{}", warning.text),
             None if self.logged.is_some() => {
                 tracing::info!("the cluster is back to its previous number of voters");
             }
             _ => {}
         }
         (self.observed, self.logged) = (observed, counts);
-        *membership.findings.missing_voters.lock() = finding.map(|finding| finding.text);
+        *membership.diagnostics.missing_voters.lock() = warning.map(|warning| warning.text);
     }
 }
 
@@ -99,14 +99,14 @@ mod tests {
     fn message(cluster: &Situation, removed: Vec<Tombstone>) -> Option<String> {
         let mut state = cluster.state(&StablePromoter);
         state.stable_size = Some(5);
-        MissingVoters::detect(&state, removed, str::to_uppercase).map(|finding| finding.text)
+        MissingVoters::detect(&state, removed, str::to_uppercase).map(|warning| warning.text)
     }
 
     #[test]
     fn message_names_missing_voters_and_remedy() {
         let three = Situation::new("n1").voter("n2").voter("n3");
         let tombstones = || {
-            let operator = Actor::named("night shift");
+            let operator = Actor::named("alice");
             vec![
                 removed("old", 1, Actor::AUTOPILOT),
                 removed("n4", 2, Actor::AUTOPILOT),

@@ -28,7 +28,7 @@ pub(crate) fn cause(membership: &Membership) -> Option<String> {
                 .text(expect),
         });
     }
-    let removed = membership.findings.removed.lock().clone();
+    let removed = membership.diagnostics.removal_reason.lock().clone();
     match removed {
         Some(text) => Some(format!("this server is no longer a cluster member: {text}")),
         None => voters_lost(&configuration, &members, &membership.id),

@@ -36,8 +36,8 @@ pub(crate) fn not_ready(membership: &Membership) -> Option<&'static str> {
     ];
     problems
         .into_iter()
-        .find_map(|(holds, problem)| holds.then_some(problem))
-        .or(*membership.findings.stall.lock())
+        .find_map(|(applies, problem)| applies.then_some(problem))
+        .or(*membership.diagnostics.stall_reason.lock())
 }
 
 pub(super) async fn livez(_: Arc<Membership>, _: Arc<Call>) -> Result<Reply, ApiError> {

@@ -16,7 +16,7 @@ pub(crate) async fn watch(membership: Arc<Membership>) {
         let metrics = membership.raft.current_metrics();
         let is_member = metrics.configuration.server(&membership.id).is_some();
         if is_member && metrics.leader.is_some() {
-            *membership.findings.removed.lock() = None;
+            *membership.diagnostics.removal_reason.lock() = None;
             continue;
         }
         let Some(Ok(removal)) =
@@ -24,7 +24,8 @@ pub(crate) async fn watch(membership: Arc<Membership>) {
         else {
             continue;
         };
-        let own_generation = membership.members.member(membership.id.as_str()).map(|member| member.life);
+        let own_generation =
+            membership.members.member(membership.id.as_str()).map(|member| member.generation());
         // The generation rises at each start of the process, and the tombstone's `incarnation` is the removed one. Any
         // other generation is admitted again.
         let removal =
@@ -34,7 +35,7 @@ pub(crate) async fn watch(membership: Arc<Membership>) {
         let text = removal.map(|removal| {
             format!("removed by {} at {}: {}", removal.by, removal.since, removal.reason.text)
         });
-        let mut known = membership.findings.removed.lock();
+        let mut known = membership.diagnostics.removal_reason.lock();
         if let Some(text) = text.as_ref().filter(|text| known.as_ref() != Some(text)) {
             if was_requested {
                 tracing::error!(

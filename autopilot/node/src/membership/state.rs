@@ -45,7 +45,9 @@ pub(crate) struct Membership {
     pub(crate) supervisor: Supervisor,
     pub(crate) peers: PeerClient,
     pub(crate) leader: LeaderClient,
-    pub(crate) findings: Findings,
+    pub(crate) diagnostics: Diagnostics,
+    /// The server that this one allows to bootstrap.
+    pub(crate) bootstrap_promise: Mutex<Promise>,
     pub(crate) departure: Departure,
     pub(crate) stopping: CancellationToken,
     /// Cancelled once the server stops or has failed. It ends every waiting call.
@@ -54,19 +56,17 @@ pub(crate) struct Membership {
 
 /// The problems that the tasks have detected, for health reports and error messages.
 #[derive(Debug, Default)]
-pub(crate) struct Findings {
+pub(crate) struct Diagnostics {
     /// Who removed this server and why, if it knows of a removal.
-    pub(crate) removed: Mutex<Option<String>>,
+    pub(crate) removal_reason: Mutex<Option<String>>,
     /// On the leader, the running servers that were refused membership.
-    pub(crate) locked_out: Mutex<Vec<LockedOut>>,
+    pub(crate) rejected_servers: Mutex<Vec<LockedOut>>,
     /// On the leader, the warning that the cluster has lost voters.
     pub(crate) missing_voters: Mutex<Option<String>>,
     /// Why this server cannot serve proposals.
-    pub(crate) stall: Mutex<Option<&'static str>>,
+    pub(crate) stall_reason: Mutex<Option<&'static str>>,
     /// The term whose leader this server cannot reach over HTTP, or 0.
     pub(crate) unreachable_term: AtomicU64,
-    /// The server that this one allows to bootstrap.
-    pub(super) promise: Mutex<Promise>,
 }
 
 impl Membership {
@@ -81,8 +81,8 @@ impl Membership {
     ) -> Self {
         let raft = control.raft.clone();
         let leader = LeaderClient::new(raft.clone(), members.clone(), peers.clone(), addresses.http);
-        let (id, findings, departure, stopping) =
-            (raft.id().clone(), Findings::default(), Departure::default(), CancellationToken::new());
+        let (id, diagnostics, departure, stopping) =
+            (raft.id().clone(), Diagnostics::default(), Departure::default(), CancellationToken::new());
         Self {
             application,
             progress: Arc::default(),
@@ -100,7 +100,8 @@ impl Membership {
             supervisor,
             peers,
             leader,
-            findings,
+            diagnostics,
+            bootstrap_promise: Mutex::default(),
             departure,
             stopping,
         }
@@ -136,7 +137,7 @@ impl Membership {
     /// Prevents leaders from adding a server again before it restarts, which raises its generation. Idempotent.
     pub(super) async fn exclude_server(&self, id: &ServerId) -> Result<(), ProposeError> {
         match self.members.member(id.as_str()) {
-            Some(member) => self.control.exclude_server(id.as_str(), member.life).await,
+            Some(member) => self.control.exclude_server(id.as_str(), member.generation()).await,
             None => Ok(()),
         }
     }

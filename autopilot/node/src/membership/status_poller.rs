@@ -34,11 +34,11 @@ fn live_members(membership: &Membership) -> Vec<(ServerId, MemberView)> {
 /// Returns the members that run another executable (build), or have not been polled since their start. Each start
 /// raises a member's generation.
 pub(crate) fn other_builds(membership: &Membership) -> Vec<(ServerId, MemberView)> {
-    let (mut members, own) = (live_members(membership), membership.application.build);
+    let (mut members, own) = (live_members(membership), membership.application.build_id);
     let statuses = membership.statuses.members.lock();
     members.retain(|(id, member)| match statuses.get(id) {
-        Some((generation, status)) if *generation == member.life => {
-            status.as_ref().and_then(|status| status.build).is_some_and(|build| build != own)
+        Some((generation, status)) if *generation == member.generation() => {
+            status.as_ref().and_then(|status| status.build_id).is_some_and(|build_id| build_id != own)
         }
         _ => true,
     });
@@ -53,7 +53,7 @@ pub(super) fn update_all_same_build(membership: &Membership) {
 async fn refresh(membership: &Membership) {
     let requests = live_members(membership).into_iter().map(async |(id, member)| {
         let status = fetch_status(membership, &id).await;
-        (id, (member.life, status))
+        (id, (member.generation(), status))
     });
     let statuses = join_all(requests).await.into_iter().collect();
     *membership.statuses.members.lock() = statuses;
@@ -84,5 +84,5 @@ pub(super) fn clear(membership: &Membership) {
     statuses.initial_state_proposed.store(false, Ordering::Release);
     statuses.members.lock().clear();
     statuses.compacted_for.lock().clear();
-    *statuses.pending_format_note.lock() = None;
+    *statuses.pending_format_warning.lock() = None;
 }

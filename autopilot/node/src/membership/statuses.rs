@@ -14,7 +14,7 @@ pub(crate) struct Status {
     pub(crate) format: u32,
     /// The checksum of its executable. `None` for release 0.1.0, which can neither check a command nor read a format
     /// entry.
-    pub(crate) build: Option<u32>,
+    pub(crate) build_id: Option<u32>,
     /// Why its application makes no progress.
     pub(crate) stall: Option<String>,
     pub(crate) snapshot_failure: Option<String>,
@@ -28,7 +28,7 @@ impl Status {
             |path: &str| description.pointer(path).and_then(Value::as_str).filter(|text| !text.is_empty());
         Self {
             format: text("/DebugConfig/Format").and_then(|text| text.parse().ok()).unwrap_or(0),
-            build: text("/DebugConfig/Build").and_then(|text| text.parse().ok()),
+            build_id: text("/DebugConfig/Build").and_then(|text| text.parse().ok()),
             stall: text("/Stats/application/stalled").map(str::to_owned),
             snapshot_failure: text("/Stats/raft/snapshot_failure").map(str::to_owned),
             unreachable_term: text("/Stats/application/leader_unreachable_in_term")
@@ -49,5 +49,5 @@ pub(crate) struct Statuses {
     /// The new servers for which this leader has compacted its log, each with its gossip generation.
     pub(crate) compacted_for: Mutex<BTreeMap<ServerId, u64>>,
     /// Why this program's format is not in force yet.
-    pub(crate) pending_format_note: Mutex<Option<String>>,
+    pub(crate) pending_format_warning: Mutex<Option<String>>,
 }

@@ -52,8 +52,8 @@ async fn detect_stalls(membership: &Membership, runtime: &Handle) {
             (stalled_ticks >= STALLED_TICKS, "the state machine applies no commands"),
             (is_unreachable(membership), "the other voters cannot reach its HTTP port"),
         ];
-        let stall = problems.into_iter().find_map(|(holds, problem)| holds.then_some(problem));
-        let before = std::mem::replace(&mut *membership.findings.stall.lock(), stall);
+        let stall = problems.into_iter().find_map(|(applies, problem)| applies.then_some(problem));
+        let before = std::mem::replace(&mut *membership.diagnostics.stall_reason.lock(), stall);
         match stall {
             _ if stall == before => {}
             Some(problem) => tracing::warn!("this server cannot serve proposals: {problem}"),
@@ -72,7 +72,7 @@ fn is_unreachable(membership: &Membership) -> bool {
 
 async fn ping_leader(membership: &Membership) {
     // The `autopilot` binary's leader does not poll statuses, so it would not read the result.
-    if membership.application.is_agent() {
+    if membership.application.is_builtin_kv_store() {
         return;
     }
     let mut failing_since = None;
@@ -88,7 +88,7 @@ async fn ping_leader(membership: &Membership) {
             failing_since.filter(|(term, _)| *term == metrics.term).map_or(started, |(_, since)| since);
         failing_since = has_failed.then_some((metrics.term, since));
         let term = if has_failed && since.elapsed() >= UNREACHABLE_AFTER { metrics.term.0 } else { 0 };
-        membership.findings.unreachable_term.store(term, Ordering::Release);
+        membership.diagnostics.unreachable_term.store(term, Ordering::Release);
     }
 }
 
@@ -102,7 +102,8 @@ async fn responds(membership: &Membership, id: &ServerId, path: &str) -> bool {
 async fn step_down_when_stalled(membership: &Membership) {
     loop {
         tokio::time::sleep(TICK).await;
-        let (metrics, stall) = (membership.raft.current_metrics(), *membership.findings.stall.lock());
+        let (metrics, stall) =
+            (membership.raft.current_metrics(), *membership.diagnostics.stall_reason.lock());
         let Some(problem) = stall.filter(|_| metrics.role == Role::Leader) else { continue };
         let mut voters: Vec<_> =
             metrics.configuration.voters().filter(|voter| voter.id != membership.id).collect();

@@ -93,7 +93,7 @@ fn warning(name: &str, id: &str, expires: u64) -> String {
 }
 
 /// Returns the leader's warnings about certificates that expire soon.
-pub(crate) fn notes(monitor: &SecurityMonitor) -> Vec<String> {
+pub(crate) fn warnings(monitor: &SecurityMonitor) -> Vec<String> {
     let expiring = monitor.expiring.lock();
     let recent = expiring.iter().filter(|(_, (_, at))| at.elapsed() < 3 * REPORT_INTERVAL);
     recent

@@ -26,7 +26,7 @@ pub(crate) struct SecurityMonitor {
     /// On the leader, the certificates that expire soon: by server id, the expiry and the time of the report.
     pub(crate) expiring: Mutex<BTreeMap<String, (u64, Instant)>>,
     /// On the leader, a warning for each server with weaker security settings than the others.
-    pub(crate) weaker: Mutex<Vec<String>>,
+    pub(crate) weak_security_warnings: Mutex<Vec<String>>,
 }
 
 impl SecurityMonitor {

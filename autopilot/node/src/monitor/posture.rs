@@ -22,12 +22,12 @@ pub(crate) async fn run(monitor: Arc<SecurityMonitor>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let is_leader = monitor.raft.current_metrics().role == Role::Leader;
-        let notes = if is_leader { notes(&monitor).await } else { Vec::new() };
-        *monitor.weaker.lock() = notes;
+        let warnings = if is_leader { warnings(&monitor).await } else { Vec::new() };
+        *monitor.weak_security_warnings.lock() = warnings;
     }
 }
 
-async fn notes(monitor: &Arc<SecurityMonitor>) -> Vec<String> {
+async fn warnings(monitor: &Arc<SecurityMonitor>) -> Vec<String> {
     let mut requests = JoinSet::new();
     for server in monitor
         .raft
@@ -47,13 +47,13 @@ async fn notes(monitor: &Arc<SecurityMonitor>) -> Vec<String> {
     servers.sort_by(|one, other| one.0.cmp(&other.0));
     let mut strongest = Posture::default();
     servers.iter().for_each(|(_, posture)| strongest.raise_to(posture));
-    let note = |(name, posture): &(String, Posture)| {
+    let warning = |(name, posture): &(String, Posture)| {
         let weaker = posture.weaker_than(&strongest)?;
         Some(format!(
             "{name} is less secured than other servers: {weaker}; give it the same security settings"
         ))
     };
-    servers.iter().filter_map(note).collect()
+    servers.iter().filter_map(warning).collect()
 }
 
 /// Fetches a server's security settings. A 403 implies that it requires tokens.

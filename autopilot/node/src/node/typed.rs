@@ -19,7 +19,7 @@ impl<S: Replicated> Node<S> {
     /// After [`OutcomeUnknown`](ApiError::OutcomeUnknown) the command may still be applied, and the text of
     /// [`Failed`](ApiError::Failed) says if it was. After any other error it was not and will not be.
     pub async fn propose(&self, command: &S::Command) -> Result<S::Response, ApiError> {
-        response::<S>(&self.propose_typed(command).await?)
+        response::<S>(&self.encode_and_propose(command).await?)
     }
 
     /// Like [`Node::propose`], and also returns the command's index, for [`Node::wait_for_index`] on any server.
@@ -30,7 +30,7 @@ impl<S: Replicated> Node<S> {
         &self,
         command: &S::Command,
     ) -> Result<(S::Response, CommandIndex), ApiError> {
-        let bytes = self.propose_typed(command).await?;
+        let bytes = self.encode_and_propose(command).await?;
         let index = match index_of_response(&bytes) {
             Some(index) => index,
             // A later index is as good to wait for.
@@ -41,7 +41,7 @@ impl<S: Replicated> Node<S> {
         Ok((response::<S>(&bytes)?, index))
     }
 
-    async fn propose_typed(&self, command: &S::Command) -> Result<Bytes, ApiError> {
+    async fn encode_and_propose(&self, command: &S::Command) -> Result<Bytes, ApiError> {
         let encoder: &CommandEncoder<S> =
             self.encoder.downcast_ref().expect("the builder of a typed state sets it");
         let bytes = encoder

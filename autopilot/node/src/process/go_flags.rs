@@ -98,7 +98,7 @@ mod tests {
         let get = Command::new("get")
             .arg(Arg::new("id").long("id"))
             .arg(switch("recurse"))
-            .arg(Arg::new("story").long("story").num_args(0..=1))
+            .arg(Arg::new("demo").long("demo").num_args(0..=1))
             .arg(Arg::new("swap").long("swap").num_args(0..=1).value_parser(clap::value_parser!(bool)));
         let put = Command::new("put").arg(Arg::new("value"));
         let kv = Command::new("kv").subcommand(get).subcommand(put);
@@ -130,8 +130,8 @@ mod tests {
 
     #[test]
     fn flags_with_optional_values_act_as_switches() {
-        let input = ["autopilot", "kv", "get", "-story=true", "-story=false", "-story=zones", "--story"];
-        check(&input, &["autopilot", "kv", "get", "--story", "--story=zones", "--story"]);
+        let input = ["autopilot", "kv", "get", "-demo=true", "-demo=false", "-demo=zones", "--demo"];
+        check(&input, &["autopilot", "kv", "get", "--demo", "--demo=zones", "--demo"]);
     }
 
     #[test]

@@ -36,7 +36,7 @@ pub(super) enum Origin {
     LeaderTask(Term),
     /// From a server with this build; 0 if that is unknown.
     Forwarded {
-        build: u32,
+        build_id: u32,
     },
 }
 
@@ -90,20 +90,20 @@ impl Appender {
             return Err(ApiError::BadRequest("only commands of the application are forwarded".to_owned()));
         }
         let (session, meta) = CommandMeta::split(&extensions);
-        let build = meta.map_or(0, |meta| meta.build);
-        if build != 0 && build == self.membership.application.build {
+        let build_id = meta.map_or(0, |meta| meta.build_id);
+        if build_id != 0 && build_id == self.membership.application.build_id {
             check_size(&data)?;
         } else if !Session::is_opening(session) {
             self.validate(&data)?;
         }
-        self.append(data, session, Origin::Forwarded { build }).await
+        self.append(data, session, Origin::Forwarded { build_id }).await
     }
 
     /// Appends a command that this server can apply.
     pub(super) async fn append(&self, data: Bytes, session: &[u8], origin: Origin) -> Outcome {
         let Membership { application, config, progress, statuses, raft, .. } = &*self.membership;
         self.disk.check()?;
-        if application.is_typed()
+        if application.has_serde_state()
             && !progress.is_initialized.load(Ordering::Acquire)
             && !statuses.initial_state_proposed.load(Ordering::Acquire)
         {
@@ -116,16 +116,16 @@ impl Appender {
             let checked = self.to_check.send(data.clone(), Bytes::new()).await;
             checked.unwrap_or_else(|| Err(self.membership.halted_error()))?;
         }
-        let (build, to_pack) = match origin {
-            Origin::Forwarded { build } => (build, &self.forwarded_to_pack),
-            Origin::Local | Origin::LeaderTask(_) => (application.build, &self.local_to_pack),
+        let (build_id, to_pack) = match origin {
+            Origin::Forwarded { build_id } => (build_id, &self.forwarded_to_pack),
+            Origin::Local | Origin::LeaderTask(_) => (application.build_id, &self.local_to_pack),
         };
-        let extensions = match application.is_typed() {
-            true => CommandMeta { build, unix_ms: unix_ms() }.append_to(session),
+        let extensions = match application.has_serde_state() {
+            true => CommandMeta { build_id, unix_ms: unix_ms() }.append_to(session),
             false => Bytes::copy_from_slice(session),
         };
         // Once an entry has set the version (format) of the commands, every member can read packed entries.
-        let may_pack = application.is_typed()
+        let may_pack = application.has_serde_state()
             && progress.has_format_entry.load(Ordering::Acquire)
             && data.len() <= PACKED_BYTES_MAX
             && config.raft.command_bytes_max >= batch::BODY_BYTES_MAX;
@@ -180,7 +180,7 @@ async fn check_on_members(membership: Arc<Membership>, body: Bytes, length: usiz
         let response =
             membership.leader.post_to(&peer, "/v1/agent/check", body.clone(), status_poller::TIMEOUT).await;
         if response.is_err() {
-            membership.statuses.members.lock().insert(id, (member.life, None));
+            membership.statuses.members.lock().insert(id, (member.generation(), None));
         }
         Some(batch::outcomes(Ok(response.ok()?), length))
     });

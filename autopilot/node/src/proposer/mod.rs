@@ -99,7 +99,7 @@ impl Proposer {
     /// With a `term`, the command is appended only by this server as the leader of that term.
     pub(crate) async fn propose(&self, command: Bytes, term: Option<Term>) -> Outcome {
         // A serde command was already decoded once when it was encoded.
-        if self.membership.application.is_typed() {
+        if self.membership.application.has_serde_state() {
             appender::check_size(&command)?;
         } else {
             self.appender.validate(&command)?;
@@ -214,8 +214,8 @@ impl Proposer {
         if self.metrics.borrow().role == Role::Leader {
             return self.appender.append(data, session, Origin::Local).await;
         }
-        let extensions = match application.is_typed() {
-            true => CommandMeta { build: application.build, unix_ms: 0 }.append_to(session),
+        let extensions = match application.has_serde_state() {
+            true => CommandMeta { build_id: application.build_id, unix_ms: 0 }.append_to(session),
             false => session.clone(),
         };
         let outcome = self.to_forward.send(data, extensions).await;

@@ -18,7 +18,7 @@ use super::report::{self, Report};
 use crate::membership::Membership;
 use crate::peer_client::Peer;
 use crate::repair::events::{Events, Repair};
-use crate::repair::evidence;
+use crate::repair::old_data;
 use crate::repair::rebuild::Rebuilder;
 use crate::repair::transfer::{self, SnapshotKind};
 
@@ -170,7 +170,7 @@ impl Recoverer {
             return Err("it is not the leaderless server of the plan".to_owned());
         }
         // The snapshot also lets a durable state machine return to this state after a crash.
-        let saved_state = evidence::save_state(&self.membership).await;
+        let saved_state = old_data::save_state(&self.membership).await;
         let deadline = Instant::now() + TIMEOUT;
         let text = loop {
             let (result, text) = match &action {

@@ -41,6 +41,6 @@ pub(crate) async fn survivor_ahead(
         .await
         .into_iter()
         .flatten()
-        .filter(|(_, theirs)| *theirs > last)
-        .max_by_key(|(_, theirs)| *theirs)
+        .filter(|(_, peer_last)| *peer_last > last)
+        .max_by_key(|(_, peer_last)| *peer_last)
 }

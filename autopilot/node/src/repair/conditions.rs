@@ -138,11 +138,11 @@ impl Conditions {
         self.schedule.status().last
     }
 
-    pub(crate) fn notes(&self) -> Vec<(&'static str, String)> {
-        let (mut notes, now) = (Vec::new(), unix_ms());
+    pub(crate) fn warnings(&self) -> Vec<(&'static str, String)> {
+        let (mut warnings, now) = (Vec::new(), unix_ms());
         for (name, Condition { quarantine, backup }) in self.all() {
-            notes.extend(quarantine.map(|text| ("state-diverged", format!("{name} {text}"))));
-            notes.extend(
+            warnings.extend(quarantine.map(|text| ("state-diverged", format!("{name} {text}"))));
+            warnings.extend(
                 backup
                     .recent_failure(now)
                     .map(|error| ("backup-failing", format!("the last backup on {name} failed: {error}"))),
@@ -151,12 +151,12 @@ impl Conditions {
         if let Some(status) = self.cluster_backups().filter(|status| status.is_overdue(now)) {
             let [age, interval] =
                 [Duration::from_secs(status.age(now).as_secs()), status.interval()].map(duration::format);
-            notes.push((
+            warnings.push((
                 "backup-overdue",
                 format!("no backup has succeeded for {age}, and one is due every {interval}"),
             ));
         }
-        notes
+        warnings
     }
 
     /// Returns the name, the help text and the value of each gauge.

@@ -8,7 +8,7 @@ use std::path::Path;
 use raft::ClusterId;
 use serde::{Deserialize, Serialize};
 
-use super::evidence;
+use super::old_data;
 use crate::{application, files};
 
 const FILE: &str = "identity-copy";
@@ -61,14 +61,14 @@ impl IdentityCopy {
             if !is_running && format(&actual) > format(text.as_bytes()) {
                 continue;
             }
-            let evidence_path = path.with_extension(evidence::damaged_suffix());
-            fs::write(&evidence_path, actual)?;
+            let saved_path = path.with_extension(old_data::damaged_suffix());
+            fs::write(&saved_path, actual)?;
             files::replace(&path, text.as_bytes())?;
-            evidence::prune(data_dir);
+            old_data::prune(data_dir);
             repairs.push(format!(
                 "{} was damaged, and is restored from a copy; the old file is {}",
                 path.display(),
-                evidence_path.display()
+                saved_path.display()
             ));
         }
         Ok(repairs)

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use crate::config::AgentConfig;
 
-fn unit(config: &AgentConfig) -> Duration {
+fn base(config: &AgentConfig) -> Duration {
     config.reconcile_interval.clamp(Duration::from_millis(500), Duration::from_secs(10))
 }
 
 /// The time between two comparisons of the replicas' states: 5 min by default.
 pub(super) fn long(config: &AgentConfig) -> Duration {
-    unit(config) * 30
+    base(config) * 30
 }
 
 /// The time between two checks of the files on disk, and from an election or a restart to the next comparison: 30 s by
 /// default.
 pub(super) fn short(config: &AgentConfig) -> Duration {
-    unit(config) * 3
+    base(config) * 3
 }

@@ -2,13 +2,13 @@
 //!
 //! `rejoin` and `identity` repair files at startup, and `scrub` while the server runs. The leader compares the replicas
 //! in `verify`, and a server that differs replaces its state in `rebuild`. `transfer` copies a snapshot from a healthy
-//! server, `evidence` keeps what it replaces, and `events` reports each repair. `conditions` collects the members'
+//! server, `old_data` keeps what it replaces, and `events` reports each repair. `conditions` collects the members'
 //! problems on the leader.
 
 pub(crate) mod conditions;
 pub(crate) mod events;
-pub(crate) mod evidence;
 pub(crate) mod identity;
+pub(crate) mod old_data;
 pub(crate) mod rebuild;
 pub(crate) mod rejoin;
 pub(crate) mod scrub;

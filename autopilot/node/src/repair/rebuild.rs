@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::events::{Events, Repair};
-use super::evidence;
+use super::old_data;
 use super::transfer::{self, SnapshotKind};
 use crate::files;
 use crate::membership::Membership;
@@ -170,11 +170,12 @@ impl Rebuilder {
         let Membership { raft, application, config, leader, peers, .. } = &*self.membership;
         let failed = |error: &dyn std::fmt::Display| format!("its rebuild failed, and is retried: {error}");
         let application = application.clone();
-        let build =
-            files::unblock(move || Ok(application.compute_build())).await.map_err(|error| failed(&error))?;
-        self.check_limit(build)?;
+        let build_id = files::unblock(move || Ok(application.compute_build_id()))
+            .await
+            .map_err(|error| failed(&error))?;
+        self.check_limit(build_id)?;
         if saved_state.is_none() {
-            *saved_state = Some(evidence::save_state(&self.membership).await);
+            *saved_state = Some(old_data::save_state(&self.membership).await);
         }
         let rebuild = raft.begin_rebuild().await.map_err(|error| failed(&error))?;
         // The source's snapshot must be newer than this server's own.
@@ -193,7 +194,7 @@ impl Rebuilder {
         let _changing = self.changing.lock().await;
         let finished = tokio::time::timeout(FINISH_TIMEOUT, rebuild.finish(meta.last, state)).await;
         finished.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
-        self.record.lock().rebuilds.push((build, unix_ms()));
+        self.record.lock().rebuilds.push((build_id, unix_ms()));
         self.set(None).await;
         let (source, saved_state) = (self.membership.name(source), saved_state.take().unwrap_or_default());
         self.events.report(
@@ -203,10 +204,11 @@ impl Rebuilder {
         Ok(())
     }
 
-    fn check_limit(&self, build: u32) -> Result<(), String> {
+    fn check_limit(&self, build_id: u32) -> Result<(), String> {
         let rebuilds = &mut self.record.lock().rebuilds;
-        rebuilds
-            .retain(|(rebuilt_build, time)| *rebuilt_build == build && unix_ms().abs_diff(*time) < DAY_MS);
+        rebuilds.retain(|(recorded_build_id, time)| {
+            *recorded_build_id == build_id && unix_ms().abs_diff(*time) < DAY_MS
+        });
         if rebuilds.len() < REBUILDS_MAX {
             return Ok(());
         }

@@ -8,8 +8,8 @@ use raft::storage::{DataDirectory, StorageError};
 use raft::{ClusterId, ServerId};
 use tokio::time::Instant;
 
-use super::evidence;
 use super::identity::IdentityCopy;
+use super::old_data;
 use super::transfer::{self, SnapshotKind};
 use crate::config::AgentConfig;
 use crate::files;
@@ -50,7 +50,7 @@ pub(crate) async fn run(
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     };
-    let suffix = evidence::damaged_suffix();
+    let suffix = old_data::damaged_suffix();
     let text = format!(
         "{damage}; the server continues from the cluster's snapshot at index {} with a new incarnation; the old files are in {}/*.{suffix}",
         meta.last.index,
@@ -58,7 +58,7 @@ pub(crate) async fn run(
     );
     let replace = move || {
         directory.replace_damaged(&meta, &mut state, &suffix).map_err(std::io::Error::other)?;
-        evidence::prune(directory.path());
+        old_data::prune(directory.path());
         Ok((directory, text))
     };
     files::unblock(replace).await.map_err(|error| format!("the repair failed: {error}"))

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::events::{Events, Repair};
 use super::identity::IdentityCopy;
 use super::rejoin::describe;
-use super::{evidence, interval};
+use super::{interval, old_data};
 use crate::files;
 use crate::membership::Membership;
 use crate::peer_client::cluster_of;
@@ -124,13 +124,13 @@ async fn repair(membership: &Membership, file: Option<StoredFile>) -> io::Result
         Some(StoredKind::Checkpoint) => ("checkpoint", "checkpoint"),
         _ => ("segment", "log"),
     };
-    let evidence_path = data_dir.join(format!("{name}.{}", evidence::damaged_suffix()));
+    let saved_path = data_dir.join(format!("{name}.{}", old_data::damaged_suffix()));
     let link = move || {
-        let linked = file.as_ref().map(|file| link_all(&file.path, &evidence_path).map(|()| evidence_path));
-        evidence::prune(&data_dir);
+        let linked = file.as_ref().map(|file| link_all(&file.path, &saved_path).map(|()| saved_path));
+        old_data::prune(&data_dir);
         Ok((file, linked.and_then(Result::ok)))
     };
-    let (file, evidence_path) = files::unblock(link).await?;
+    let (file, saved_path) = files::unblock(link).await?;
     match file.map(|file| (file.kind, file.path)) {
         Some((StoredKind::Snapshot, path)) => {
             raft.retake_snapshot().await.map_err(io::Error::other)?;
@@ -146,9 +146,9 @@ async fn repair(membership: &Membership, file: Option<StoredFile>) -> io::Result
         },
         _ => raft.rewrite_log().await.map_err(io::Error::other)?,
     }
-    let evidence_path = evidence_path
-        .map_or_else(String::new, |evidence_path| format!("; the old {name} is {}", evidence_path.display()));
-    Ok(format!("the server wrote its {what} again from its state{evidence_path}"))
+    let saved_path = saved_path
+        .map_or_else(String::new, |saved_path| format!("; the old {name} is {}", saved_path.display()));
+    Ok(format!("the server wrote its {what} again from its state{saved_path}"))
 }
 
 /// Hard links keep the evidence without reading it.

@@ -37,7 +37,7 @@ pub(crate) struct Verifier {
     /// Held during a requested verification, because a member keeps only its latest digest.
     requested: tokio::sync::Mutex<()>,
     /// The warning about a difference that no rebuild resolves.
-    finding: Mutex<Option<String>>,
+    warning: Mutex<Option<String>>,
     /// The members whose state machine failed to compute its digest.
     failures: Mutex<Vec<String>>,
 }
@@ -50,14 +50,14 @@ impl Verifier {
             membership,
             conditions,
             requested: tokio::sync::Mutex::default(),
-            finding: Mutex::default(),
+            warning: Mutex::default(),
             failures: Mutex::default(),
         }
     }
 
-    pub(crate) fn notes(&self) -> Vec<(&'static str, String)> {
+    pub(crate) fn warnings(&self) -> Vec<(&'static str, String)> {
         let failures = self.failures.lock().clone().into_iter().map(|text| ("digest-fails", text));
-        self.finding
+        self.warning
             .lock()
             .clone()
             .map(|text| ("replicas-differ", text))
@@ -67,7 +67,7 @@ impl Verifier {
     }
 
     pub(crate) fn replicas_differ(&self) -> bool {
-        self.finding.lock().is_some()
+        self.warning.lock().is_some()
     }
 
     /// Runs until the server stops, or turns out to have a state machine without a digest.
@@ -79,13 +79,15 @@ impl Verifier {
             tokio::time::sleep(short / 12).await;
             let metrics = raft.current_metrics();
             if metrics.role != Role::Leader {
-                (*self.finding.lock(), *self.failures.lock()) = Default::default();
+                (*self.warning.lock(), *self.failures.lock()) = Default::default();
                 (due, last_processes) = (Instant::now() + long, None);
                 continue;
             }
             // Each start of a member's process raises its generation.
             let process = |id: &ServerId| {
-                members.member(id.as_str()).map(|member| (member.life, self.conditions.is_quarantined(id)))
+                members
+                    .member(id.as_str())
+                    .map(|member| (member.generation(), self.conditions.is_quarantined(id)))
             };
             let processes: BTreeSet<_> =
                 metrics.configuration.all_servers().map(|server| process(&server.id)).collect();
@@ -129,11 +131,11 @@ impl Verifier {
         let verdict = digest::compare(&configuration, &known);
         let verification = self.describe(index, &digests, &verdict);
         match &verdict {
-            Verdict::Agree => self.announce(&configuration, index, &known, &[]).await,
-            Verdict::Diverged(ids) => self.announce(&configuration, index, &known, ids).await,
+            Verdict::Agree => self.send_verdicts(&configuration, index, &known, &[]).await,
+            Verdict::Diverged(ids) => self.send_verdicts(&configuration, index, &known, ids).await,
             Verdict::Incomplete => {}
             _ => {
-                if self.finding.lock().replace(verification.result.text.clone()).is_none() {
+                if self.warning.lock().replace(verification.result.text.clone()).is_none() {
                     tracing::error!("{}", verification.result.text);
                 }
             }
@@ -147,7 +149,7 @@ impl Verifier {
 
     async fn digest_of(&self, id: &ServerId, index: LogIndex) -> Result<Digest, String> {
         let Membership { raft, peers, id: own, .. } = &*self.membership;
-        let (build, state) = if id == own {
+        let (build_id, state) = if id == own {
             self.own_digest(index).await.map_err(|error| error.to_string())?
         } else {
             let peer = self.membership.live_peer(id).ok_or("it is down")?;
@@ -156,7 +158,7 @@ impl Verifier {
                 peers.call(cluster_of(raft), &peer, Method::GET, &path, &()).await?;
             Some(digest).filter(|_| responder == id).ok_or("another server has its address")?
         };
-        Ok(Digest::new(build, state))
+        Ok(Digest::new(build_id, state))
     }
 
     /// Returns the build id (the checksum of the executable) and the hash of the state.
@@ -165,13 +167,14 @@ impl Verifier {
         let state = tokio::time::timeout(TIMEOUT, self.membership.raft.digest(index)).await;
         let state = state.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
         let application = self.membership.application.clone();
-        let build =
-            files::unblock(move || Ok(application.compute_build())).await.map_err(|error| failed(&error))?;
-        Ok((build.into(), state))
+        let build_id = files::unblock(move || Ok(application.compute_build_id()))
+            .await
+            .map_err(|error| failed(&error))?;
+        Ok((build_id.into(), state))
     }
 
     /// Sends every member its verdict. One that misses it gets the next.
-    async fn announce(
+    async fn send_verdicts(
         &self,
         configuration: &Configuration,
         index: LogIndex,
@@ -179,7 +182,7 @@ impl Verifier {
         diverged: &[ServerId],
     ) {
         let Membership { raft, peers, id: own, .. } = &*self.membership;
-        *self.finding.lock() = None;
+        *self.warning.lock() = None;
         let mut majority: Vec<ServerId> =
             digests.keys().filter(|id| !diverged.contains(id)).cloned().collect();
         // A snapshot slows its server down, which matters most on the leader.

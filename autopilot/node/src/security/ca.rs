@@ -64,7 +64,7 @@ pub enum MakeError {
     /// An output file exists. Nothing was written.
     #[error("{} already exists and is not overwritten; move it away, or omit this server", .0.display())]
     Exists(PathBuf),
-    /// An incomplete CA: its certificate or its key is missing.
+    /// An incomplete CA: one of its certificate and key is present (`there`), and the other is `missing`.
     #[error(
         "{} exists but {} is missing; a CA needs both: restore the missing file, or choose another --dir",
         .there.display(), .missing.display()
@@ -110,8 +110,8 @@ pub fn make(
     }
     std::fs::create_dir_all(dir).map_err(|cause| MakeError::File { path: dir.to_owned(), cause })?;
     let [authority, authority_key] = CA_FILES.map(|name| dir.join(name));
-    let known = authority.exists();
-    let issuer = if known || authority_key.exists() {
+    let ca_exists = authority.exists();
+    let issuer = if ca_exists || authority_key.exists() {
         load_ca(&authority, &authority_key)?
     } else {
         create_ca(&authority, &authority_key)?
@@ -141,7 +141,7 @@ pub fn make(
         write(key_file, &key.serialize_pem())?;
         write(certificate, &signed.pem())?;
     }
-    Ok(IssuedFiles { authority, authority_key, known, files })
+    Ok(IssuedFiles { authority, authority_key, known: ca_exists, files })
 }
 
 fn create_ca(certificate: &Path, key_file: &Path) -> Result<Issuer<'static, KeyPair>, MakeError> {
@@ -155,9 +155,12 @@ fn create_ca(certificate: &Path, key_file: &Path) -> Result<Issuer<'static, KeyP
 }
 
 fn load_ca(certificate: &Path, key_file: &Path) -> Result<Issuer<'static, KeyPair>, MakeError> {
-    for (there, missing) in [(certificate, key_file), (key_file, certificate)] {
+    for (present, missing) in [(certificate, key_file), (key_file, certificate)] {
         if !missing.exists() {
-            return Err(MakeError::HalfAnAuthority { there: there.to_owned(), missing: missing.to_owned() });
+            return Err(MakeError::HalfAnAuthority {
+                there: present.to_owned(),
+                missing: missing.to_owned(),
+            });
         }
     }
     let unusable = |problem: String| MakeError::UnusableCa { path: certificate.to_owned(), problem };

@@ -87,8 +87,8 @@ async fn describe(server: Arc<Server>, call: Arc<Call>) -> Result<Reply, ApiErro
         // The built-in policy for choosing voters.
         ("Promoter", format!("{:?}", config.promoter)),
     ]);
-    if !application.is_agent() {
-        body.debug_config.insert("Build", application.build.to_string());
+    if !application.is_builtin_kv_store() {
+        body.debug_config.insert("Build", application.build_id.to_string());
     }
     (body.config.datacenter, body.config.node_name) = (config.datacenter.clone(), config.node_name.clone());
     (body.config.node_id, body.config.server, body.config.version) =
@@ -130,22 +130,22 @@ fn stats(server: &Server) -> BTreeMap<&'static str, BTreeMap<&'static str, Strin
         ("leader_addr", leader),
         ("bootstrap", (membership.config.bootstrap_expect == 1).to_string()),
         ("cluster", cluster_of(&membership.raft).map_or_else(String::new, |cluster| cluster.to_string())),
-        ("removed", membership.findings.removed.lock().clone().unwrap_or_default()),
+        ("removed", membership.diagnostics.removal_reason.lock().clone().unwrap_or_default()),
         ("uptime", duration::format(Duration::from_secs(server.started.elapsed().as_secs()))),
     ]);
     // The reason why disk space is low, or empty.
     let disk = BTreeMap::from([("short_of_room", server.disk.local_shortage().unwrap_or_default())]);
     let unreachable =
-        Some(membership.findings.unreachable_term.load(Ordering::Acquire)).filter(|term| *term > 0);
+        Some(membership.diagnostics.unreachable_term.load(Ordering::Acquire)).filter(|term| *term > 0);
     let application = BTreeMap::from([
         ("format_in_force", membership.progress.format().to_string()),
-        ("stalled", membership.findings.stall.lock().unwrap_or_default().to_owned()),
+        ("stalled", membership.diagnostics.stall_reason.lock().unwrap_or_default().to_owned()),
         ("leader_unreachable_in_term", unreachable.map_or_else(String::new, |term| term.to_string())),
     ]);
     let groups =
         [("raft", raft), ("consul", consul), ("disk", disk), ("security", server.monitor.posture().stats())];
     groups
         .into_iter()
-        .chain((!membership.application.is_agent()).then_some(("application", application)))
+        .chain((!membership.application.is_builtin_kv_store()).then_some(("application", application)))
         .collect()
 }

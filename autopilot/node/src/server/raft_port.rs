@@ -21,7 +21,7 @@ pub(super) async fn bind_raft(config: AgentConfig, security: Arc<Security>) -> i
     let options = TcpOptions { advertise, ..TcpOptions::default() };
     let layer = TcpLayer::bind(config.raft_addr).await?;
     if let Some(certificates) = security.raft_certificates.clone() {
-        let layer = secured(layer, certificates);
+        let layer = with_tls(layer, certificates);
         let layer = match config.raft_tls.server_name().map_err(io::Error::other)? {
             Some(name) => layer.with_name(name),
             None => layer,
@@ -30,14 +30,14 @@ pub(super) async fn bind_raft(config: AgentConfig, security: Arc<Security>) -> i
         TcpTransport::over(layer, options)
     } else if let Some(certificates) = security.certificates.clone() {
         let TlsConfig { name, optional, .. } = certificates.current().config.clone();
-        let layer = secured(layer, certificates).with_name(name).with_server_ids();
+        let layer = with_tls(layer, certificates).with_name(name).with_server_ids();
         TcpTransport::over(if optional { layer.allow_plaintext() } else { layer }, options)
     } else {
         TcpTransport::over(layer, options)
     }
 }
 
-fn secured(layer: TcpLayer, certificates: Arc<Certificates>) -> TlsLayer {
+fn with_tls(layer: TcpLayer, certificates: Arc<Certificates>) -> TlsLayer {
     let MutualTls { server, client } = certificates.current().mutual.clone();
     let renewed = Arc::clone(&certificates);
     TlsLayer::new(layer, server, client)

@@ -182,12 +182,13 @@ impl Server {
 
     /// Leaves no command for the next start to replay, because the next version may apply it differently.
     async fn take_last_snapshot(&self) {
-        let Membership { application, raft, findings, .. } = &*self.membership;
-        if !application.is_typed() || raft.current_metrics().storage_failed {
+        let Membership { application, raft, diagnostics, .. } = &*self.membership;
+        if !application.has_serde_state() || raft.current_metrics().storage_failed {
             return;
         }
         let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, raft.linearizable_read()).await;
-        let limit = if findings.stall.lock().is_some() { CATCH_UP_TIMEOUT } else { SNAPSHOT_TIMEOUT };
+        let limit =
+            if diagnostics.stall_reason.lock().is_some() { CATCH_UP_TIMEOUT } else { SNAPSHOT_TIMEOUT };
         // Raft logs a failed snapshot.
         if tokio::time::timeout(limit, raft.snapshot()).await.is_err() {
             tracing::warn!("stopping without a snapshot after {limit:?}; the next start replays the log");

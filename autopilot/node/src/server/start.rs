@@ -105,7 +105,7 @@ pub(crate) async fn start<T: Send + 'static>(
     let runtimes = Runtimes::start().map_err(StartError::Threads)?;
     let mut application = spec.application.clone();
     let identify = tokio::task::spawn_blocking(move || {
-        application.identify_build();
+        application.init_build_id();
         application
     });
     spec.application = identify.await.expect("reading a file does not panic");
@@ -222,7 +222,7 @@ async fn start_replica<T>(
     if raft.has_state() {
         provider.set_has_state();
     }
-    if application.is_typed() {
+    if application.has_serde_state() {
         // Another version may have applied the entries in the snapshot. No server may replay them with this one.
         raft.compact_log().await;
     }
@@ -256,7 +256,7 @@ fn monitor(membership: &Membership, security: Arc<Security>) -> SecurityMonitor 
         peers: membership.peers.clone(),
         leader: membership.leader.clone(),
         expiring: Mutex::default(),
-        weaker: Mutex::default(),
+        weak_security_warnings: Mutex::default(),
     }
 }
 
@@ -312,7 +312,7 @@ async fn start_gossip(
     };
     // Advertise the supported version (format) of the application's commands. For a `Replicated` state machine, the
     // leader polls it instead.
-    let format = if application.is_typed() { 0 } else { application.format };
+    let format = if application.has_serde_state() { 0 } else { application.format };
     labels::add(&mut profile, extra.cluster_name.as_deref(), format);
     let [generation_file, peers_path] =
         [GENERATION_FILE, peer_file::FILE].map(|name| config.data_dir.join(name));

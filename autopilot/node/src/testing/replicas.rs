@@ -3,7 +3,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use crate::codec::{self, Order};
+use crate::codec::{self, SequenceOrder};
 use crate::machine::progress::Recording;
 use crate::machine::typed::decode_response;
 use crate::{Node, Replicated};
@@ -56,7 +56,7 @@ fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> T {
 }
 
 fn difference<T: serde::Serialize>(one: &T, other: &T) -> Option<String> {
-    let path = codec::difference(one, other, Order::Significant).expect("the value can be encoded");
+    let path = codec::difference(one, other, SequenceOrder::Significant).expect("the value can be encoded");
     path.map(|path| format!("{}{path}", std::any::type_name::<T>()))
 }
 

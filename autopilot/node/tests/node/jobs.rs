@@ -3,7 +3,7 @@
 
 #[path = "../../examples/jobs.rs"]
 #[allow(dead_code, reason = "the example's `main` is unused here")]
-mod first;
+mod v1;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use autopilot_node::testing::TestCluster;
 use autopilot_node::{Builder, Context, Error, Node, Replicated};
-use first::{Lease, Outcome};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use v1::{Lease, Outcome};
 
 use crate::{assert_error, http, wait_until};
 
@@ -85,7 +85,7 @@ impl Replicated for Queue {
     }
 }
 
-fn second() -> Builder<Queue> {
+fn v2_builder() -> Builder<Queue> {
     Node::builder("jobs", Queue::default()).version("2.0.0").format(2).leader_task(async |node| {
         loop {
             tokio::time::sleep(Duration::from_millis(500)).await;
@@ -105,7 +105,7 @@ fn example_fits_in_150_lines() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn job_is_leased_expires_and_is_completed() {
-    let cluster = TestCluster::start(2, first::builder).await;
+    let cluster = TestCluster::start(2, v1::builder).await;
     let call = |server: usize, request: String, body: &'static [u8]| {
         let address = cluster.node(server).addresses().http;
         async move { serde_json::from_slice::<Value>(&http(address, &request, body).await.1).expect("JSON") }
@@ -127,19 +127,19 @@ async fn job_is_leased_expires_and_is_completed() {
 
 #[derive(Clone)]
 enum Server {
-    First(Node<first::Queue>),
-    Second(Node<Queue>),
+    V1(Node<v1::Queue>),
+    V2(Node<Queue>),
 }
 
 impl Server {
     /// Adds a job and leases one, and returns the id of the new job.
     async fn write(&self) -> Result<u64, Error> {
         let (added, _) = match self {
-            Self::First(node) => (
-                node.propose(&first::Command::Enqueue { payload: "first".to_owned() }).await?,
-                node.propose(&first::Command::Claim { lease_ms: 50 }).await,
+            Self::V1(node) => (
+                node.propose(&v1::Command::Enqueue { payload: "first".to_owned() }).await?,
+                node.propose(&v1::Command::Claim { lease_ms: 50 }).await,
             ),
-            Self::Second(node) => {
+            Self::V2(node) => {
                 (node.propose(&enqueue(0)).await?, node.propose(&Command::Claim { lease_ms: 50 }).await)
             }
         };
@@ -150,8 +150,8 @@ impl Server {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn queue_upgrades_under_writes_with_a_crash() {
-    let mut cluster = TestCluster::start(3, first::builder).await;
-    let servers = Arc::new(Mutex::new(cluster.running().cloned().map(Server::First).collect::<Vec<_>>()));
+    let mut cluster = TestCluster::start(3, v1::builder).await;
+    let servers = Arc::new(Mutex::new(cluster.running().cloned().map(Server::V1).collect::<Vec<_>>()));
     let (acknowledged, is_done) =
         (Arc::new(Mutex::new(vec![Vec::new(); 3])), Arc::new(AtomicBool::new(false)));
     let writers = [0, 1, 2].map(|index| {
@@ -184,8 +184,8 @@ async fn queue_upgrades_under_writes_with_a_crash() {
             cluster.crash(index).await;
             assert_error(cluster.node_as::<Queue>(0).propose(&enqueue(9)).await, "it needs format 2");
         }
-        cluster.upgrade(index, second).await;
-        servers.lock()[index] = Server::Second(cluster.node_as(index).clone());
+        cluster.upgrade(index, v2_builder).await;
+        servers.lock()[index] = Server::V2(cluster.node_as(index).clone());
     }
     let node = cluster.node_as::<Queue>(1);
     wait_until("format 2 is in force", async || node.format() == 2).await;

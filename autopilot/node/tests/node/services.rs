@@ -209,7 +209,8 @@ async fn test_cluster_detects_clocks_and_hash_order() {
         (Step::Stamp, Some(".seconds")),
     ];
     let checks = checks.map(async |(step, expected)| {
-        let cluster = TestCluster::start(1, || Node::builder("careless", Nondeterministic::default())).await;
+        let cluster =
+            TestCluster::start(1, || Node::builder("nondeterministic", Nondeterministic::default())).await;
         for step in [Step::Add, step] {
             cluster.node(0).propose(&step).await.expect("a write");
         }

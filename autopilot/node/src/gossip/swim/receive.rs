@@ -33,9 +33,9 @@ impl Gossip {
             return;
         }
         let known = self.known(header.src.address);
-        if let Some(newer) = known.filter(|known| known.life > header.src.life) {
+        if let Some(newer) = known.filter(|known| known.generation() > header.src.generation()) {
             // The sender lost its disk and its clock is behind. Send it the generation that it must exceed.
-            let newer = Identity::at(newer.address, newer.life, newer.version);
+            let newer = Identity::at(newer.address, newer.generation(), newer.version);
             return self.announce(newer);
         }
         let full = self.foca.iter_membership_state().len() >= MEMBERS_MAX;
@@ -55,7 +55,7 @@ impl Gossip {
             return tracing::debug!(%from, %error, "a gossip datagram was dropped");
         }
         // A server that joins by bare address does not know this server's identity yet.
-        if header.message != Message::Announce || header.dst.life > 0 {
+        if header.message != Message::Announce || header.dst.generation() > 0 {
             self.announcer.record_contact(&header.src);
         }
     }
@@ -122,7 +122,7 @@ impl Gossip {
     }
 
     fn log_foreign(&mut self, other: &Identity, from: SocketAddr, mismatch: ClusterMismatch) {
-        if self.foreign_peers.record([other.address, from], mismatch.theirs) {
+        if self.foreign_peers.record([other.address, from], mismatch.remote) {
             tracing::warn!(name = %other.profile.name, gossip = %other.address, "rejected a server: {mismatch}");
         }
     }
@@ -161,15 +161,15 @@ impl Gossip {
     /// Moves past a later generation that a peer remembers for this address; otherwise peers ignore this server.
     fn advance_generation(&mut self, remembered: &Identity) {
         let own = self.foca.identity();
-        if remembered.address == own.address && remembered.life > own.life {
+        if remembered.address == own.address && remembered.generation() > own.generation() {
             // `life` is the log field for this server's generation.
             tracing::warn!(
-                remembered = remembered.life,
-                life = own.life,
+                remembered = remembered.generation(),
+                life = own.generation(),
                 "peers remember a later generation of this server: its data directory is new and its clock was \
                  behind; starting a new generation"
             );
-            let generation = remembered.life.saturating_add(1);
+            let generation = remembered.generation().saturating_add(1);
             self.change_identity(Identity { life: generation, version: 0, ..own.clone() });
         }
     }

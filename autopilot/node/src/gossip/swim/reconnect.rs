@@ -33,10 +33,10 @@ impl Gossip {
         }
         let own = self.foca.identity();
         let names = (labels::cluster_name(own), labels::cluster_name(src));
-        if let (Some(own), Some(theirs)) = names
-            && own != theirs
+        if let (Some(own), Some(remote)) = names
+            && own != remote
         {
-            let reason = format!("its cluster_name is {theirs:?}, and this server's is {own:?}");
+            let reason = format!("its cluster_name is {remote:?}, and this server's is {own:?}");
             self.log_ignored(src, &reason);
             return false;
         }
@@ -51,7 +51,7 @@ impl Gossip {
         let is_known = self.known(src.address).is_some_and(|known| known.profile.id == src.profile.id);
         let is_join_target = self.join.contains(&src.address)
             || self.joining.iter().any(|(target, waiting)| *target == src.address && !waiting.is_closed());
-        if is_known || is_join_target || dst.life == own.life {
+        if is_known || is_join_target || dst.generation() == own.generation() {
             return true;
         }
         // An older version's reconnection attempt looks like a join.

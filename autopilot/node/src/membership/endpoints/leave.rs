@@ -53,7 +53,7 @@ pub(super) async fn remove_when_safe(
                         "{successor} is now the leader and will remove {id}"
                     )));
                 }
-                Err(error) => (engine_refusal(&error), true),
+                Err(error) => (raft_refusal(&error), true),
             },
             Ok(LeaveResponse::Needed { reason, soon }) => (reason, soon),
             // Leadership has moved. The next leader sees the outcome of any pending change.
@@ -62,7 +62,7 @@ pub(super) async fn remove_when_safe(
                 | RequestError::Stopped
                 | RequestError::Cluster(ClusterError::NotLeader { .. }),
             ) => return Err(ApiError::NoLeader),
-            Err(error) => (engine_refusal(&error), true),
+            Err(error) => (raft_refusal(&error), true),
             Ok(other) => return Err(ApiError::Failed(format!("unexpected response: {other:?}"))),
         };
         if !soon || Instant::now() >= deadline {
@@ -115,7 +115,7 @@ async fn wait_for_new_servers(
             let id = &member.profile.id;
             let is_pending = match state.server(&id.as_str().into()) {
                 Some(server) => !server.is_voter() && !server.health.healthy,
-                None => !membership.findings.locked_out.lock().iter().any(|server| server.id == *id),
+                None => !membership.diagnostics.rejected_servers.lock().iter().any(|server| server.id == *id),
             };
             is_pending && member.liveness == Liveness::Alive && !member.profile.read_replica
         };
@@ -126,7 +126,7 @@ async fn wait_for_new_servers(
     }
 }
 
-fn engine_refusal(error: &RequestError) -> Reason {
+fn raft_refusal(error: &RequestError) -> Reason {
     Reason::EngineRefused { error: error.to_string() }
 }
 
