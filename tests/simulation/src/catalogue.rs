@@ -1,11 +1,13 @@
-//! The fault catalogue, `tests/simulation/catalogue.md`: known failure modes of consensus systems. Each item's
-//! description is written manually. With `UPDATE_DOCS=1`, tests generate the list below it, one line per test.
+//! Reads and updates the fault catalogue, `tests/simulation/catalogue.md`, which lists known failure modes of consensus
+//! systems. Each item's description is written manually. With `UPDATE_DOCS=1`, tests generate the list below it, one
+//! line per test.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The id prefix and item count of each part.
+/// The id prefix and item count of each section: elections, replication, disks, snapshots, membership, leadership and
+/// autopilot.
 pub const PARTS: [(char, usize); 7] =
     [('E', 19), ('R', 23), ('D', 16), ('P', 16), ('M', 18), ('L', 13), ('A', 16)];
 
@@ -32,17 +34,17 @@ pub fn descriptions() -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Compares each item's line that starts with `mark` against `expected`. `UPDATE_DOCS=1` rewrites the lines instead.
+/// Compares each item's line that starts with `prefix` against `expected`. `UPDATE_DOCS=1` rewrites the lines instead.
 ///
 /// # Panics
 /// If a line is outdated or missing.
-pub fn check(mark: &str, expected: &BTreeMap<String, String>) {
+pub fn check(prefix: &str, expected: &BTreeMap<String, String>) {
     let document = fs::read_to_string(path()).expect("the catalogue");
     let mut missing: BTreeSet<&str> = expected.keys().map(String::as_str).collect();
     let (mut id, mut outdated, mut updated) = ("", Vec::new(), String::new());
     for line in document.lines() {
         id = line.strip_prefix("### ").unwrap_or(id);
-        let Some(actual) = line.strip_prefix(mark) else {
+        let Some(actual) = line.strip_prefix(prefix) else {
             updated.push_str(&format!("{line}\n"));
             continue;
         };
@@ -51,9 +53,9 @@ pub fn check(mark: &str, expected: &BTreeMap<String, String>) {
         if actual.trim() != expected_text {
             outdated.push(id);
         }
-        updated.push_str(&format!("{mark} {expected_text}\n"));
+        updated.push_str(&format!("{prefix} {expected_text}\n"));
     }
-    assert!(missing.is_empty(), "tests/simulation/catalogue.md has no line {mark:?} for {missing:?}");
+    assert!(missing.is_empty(), "tests/simulation/catalogue.md has no line {prefix:?} for {missing:?}");
     if std::env::var_os("UPDATE_DOCS").is_none() {
         assert!(
             outdated.is_empty(),

@@ -1,5 +1,5 @@
-//! Lasting conditions: how long each disk needs for a sync, and how far apart the servers are. They are not faults, so
-//! they never end.
+//! The latency profile of a run: how long each disk needs for a sync, and how far apart the servers are. These
+//! latencies are not faults, so they never end.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use rand::RngExt;
 
 use crate::random::{between, stream};
 
-/// Servers beyond this number repeat the conditions of earlier ones.
+/// Servers beyond this number repeat the latencies of earlier ones.
 const SERVERS: usize = 8;
 
 /// The sync times and round trips of one run, in addition to the short random delays.
@@ -61,14 +61,15 @@ impl Conditions {
         if self.regions[a % SERVERS] == self.regions[b % SERVERS] { Duration::ZERO } else { self.round_trip }
     }
 
-    /// Whether only some disks need more than a second for two syncs. Safe-to-stop then refuses to depend on them.
+    /// Whether only some disks need more than a second for two syncs. Autopilot then refuses to approve stopping a
+    /// server if the quorum would depend on those disks.
     #[must_use]
     pub fn has_slow_minority(&self) -> bool {
         let slow = |sync: &Duration| *sync * 2 + self.round_trip > Duration::from_secs(1);
         self.syncs.iter().any(slow) && !self.syncs.iter().all(slow)
     }
 
-    /// The longest sync plus the longest round trip: the time of one replication step.
+    /// The longest sync plus the longest round trip: the time to replicate one entry.
     #[must_use]
     pub fn slowest_step(&self) -> Duration {
         let round_trips = (0..SERVERS).map(|node| self.round_trip_between(0, node));

@@ -1,13 +1,9 @@
 //! The simulated control plane: [`autopilot::core`] on the current leader, an application whose gossip can be late,
 //! incomplete or wrong, and machines that join, leave and are lost.
 //!
-//! * A *round* is one iteration of autopilot's control loop. It yields a state and at most one *step*: a membership
-//!   change or a leadership transfer.
-//! * A *probe* is a no-op entry that shows which servers can persist.
-//! * The *ledger* is autopilot's state that survives a failover, including operator overrides.
-//! * A *witness* is a server that is asked to confirm another's failure.
-//! * A process's *generation* is a number that each restart raises.
-//! * The `reference()` settings are those of hashicorp/raft-autopilot.
+//! Each round (iteration) of autopilot's control loop yields a state and at most one step: a membership change or a
+//! leadership transfer. The application stores the ledger, the autopilot state that survives a failover, and identifies
+//! each process by a generation, a number that each restart raises.
 //!
 //! Events take the place of the tokio driver's tasks and deadlines. This module defines the state and the events;
 //! [`crate::world`] handles them.
@@ -72,7 +68,8 @@ pub struct AutopilotSettings {
 }
 
 impl AutopilotSettings {
-    /// The setup for scripted scenarios: no random events, and queries return at once.
+    /// The setup for scripted scenarios: no random events, and queries return at once. `reference()` selects the
+    /// defaults of hashicorp/raft-autopilot.
     #[must_use]
     pub fn fault_free() -> Self {
         let ms = Duration::from_millis;
@@ -129,6 +126,8 @@ impl AutopilotSettings {
     pub fn change_delay_max(&self) -> Duration {
         let Config { health, removal, changes, server_stabilization_time, .. } = &self.config;
         let grace = removal.voter_after.max(removal.nonvoter_after).unwrap_or_default();
+        // Removals also wait while the leader itself may be faulty (`suspension`), and while a new server catches up
+        // (`joining`).
         let delays = health.suspension + health.joining + removal.cool_down + grace;
         let windows = [(removal.budget, removal.window), (changes.max, changes.window)];
         let limits = windows.iter().filter(|(max, _)| *max > 0).map(|(_, window)| *window);
@@ -148,6 +147,7 @@ impl AutopilotSettings {
     /// Draws a setup from the seed. `heartbeat` and `delay` are the run's heartbeat interval and maximum network delay.
     #[must_use]
     pub fn from_seed(seed: u64, heartbeat: Duration, delay: Duration) -> Self {
+        // The names of random streams are arbitrary labels. Changing one would change what every seed does.
         let r = &mut stream(seed, "flight");
         let ms = Duration::from_millis;
         let update = ms([150, 200, 300, 500][r.random_range(0..4)]);
@@ -196,6 +196,7 @@ fn operator_every(seed: u64) -> Duration {
 
 fn random_health_policy(seed: u64) -> HealthPolicy {
     let r = &mut stream(seed, "health");
+    // The number of other servers that must confirm a failure.
     let witnesses = [0, 0, 0, 1, 2][stream(seed, "witnesses").random_range(0..5)];
     if chance(r, 500) {
         return HealthPolicy { witnesses, ..HealthPolicy::reference() };
@@ -219,6 +220,7 @@ fn random_removal_policy(seed: u64) -> RemovalPolicy {
     let ms = Duration::from_millis;
     let after = |r: &mut Random| chance(r, 500).then(|| between(r, ms(600), ms(4000)));
     RemovalPolicy {
+        // Whether removals preserve the number of voters that the cluster had when it was last stable.
         floor_from_size: chance(r, 500),
         only_when_replaced: chance(r, 200),
         swap: chance(r, 700),
@@ -246,7 +248,7 @@ pub enum Stage {
     Querying,
     /// The next operation of the update in progress.
     Updating,
-    /// A probe that a step or a response depends on.
+    /// A probe (a no-op entry that shows which servers can persist) that a step or a response depends on.
     Probing,
     /// The outcome of a change.
     Changing {
@@ -278,7 +280,7 @@ pub struct AutopilotTask {
     pub request: Option<Inputs>,
     /// The update in progress.
     pub sequence: Option<Sequence>,
-    /// The alarms and slow disks.
+    /// The storage alarms and slow disks that autopilot knows of.
     pub conditions: Conditions,
     /// The number of published rounds.
     pub rounds: u64,
@@ -290,9 +292,9 @@ pub struct AutopilotTask {
     pub timer: u64,
     /// The refusals of the last round, so that each is counted only once.
     pub refusals: BTreeSet<(ServerId, Action, &'static str)>,
-    /// The server that the task last asked the engine to add.
+    /// The server that the task last asked Raft to add.
     pub admitting: Option<ServerId>,
-    /// The active operator overrides.
+    /// The active operator overrides: cordons, drains, pauses and maintenance windows.
     pub overrides: Overrides,
     /// Whether the task has asked the application for the previous leader's ledger.
     pub ledger_loaded: bool,
@@ -368,7 +370,7 @@ pub struct Fleet {
     pub excluded: BTreeSet<usize>,
     /// The software version of each server, known to every application.
     pub versions: BTreeMap<usize, u32>,
-    /// The slots of servers that replace others, see [`Fleet::slot`].
+    /// The placement of each server that replaces another, see [`Fleet::slot`].
     pub slots: BTreeMap<usize, usize>,
     /// The latest released version.
     pub latest_version: u32,
@@ -378,11 +380,11 @@ pub struct Fleet {
     pub upgrade_random: Random,
     /// The operators.
     pub operators: Operators,
-    /// The witnesses that currently lie.
+    /// The servers that currently lie when they are asked to confirm another's failure.
     pub lying_witnesses: BTreeMap<usize, WitnessLie>,
     /// The share of members that still get stats during a stats fault, per mille.
     pub partial_stats_per_mille: u32,
-    /// The server for which the engine rejects every change, and until when.
+    /// The server for which Raft rejects every change, and until when.
     pub rejected_server: Option<(ServerId, Time)>,
     /// Reconciliation is disabled until this time.
     pub disabled_until: Time,
@@ -428,7 +430,7 @@ impl Fleet {
         self.slots.get(&node).copied().unwrap_or(node)
     }
 
-    /// Ends all faults of applications, engines and operators.
+    /// Ends all faults of applications, Raft and operators.
     pub fn heal(&mut self) {
         self.false_statuses.clear();
         self.application_faults.clear();
@@ -444,7 +446,7 @@ impl Fleet {
 /// An event outside Raft: autopilot, gossip, machines or operators.
 #[derive(Clone, Debug)]
 pub enum ControlEvent {
-    /// A server's supervisor checks whether it is the leader.
+    /// A server checks whether it is the leader, and starts or stops its autopilot task.
     Supervise {
         /// The server.
         node: usize,
@@ -487,7 +489,7 @@ pub enum ControlEvent {
         /// Its outcome.
         outcome: Box<Outcome>,
     },
-    /// A probe polls the engine.
+    /// A probe polls the followers' progress.
     PollProbe {
         /// The server.
         node: usize,
@@ -552,7 +554,7 @@ pub struct QueryResults {
     pub at: Time,
     /// What the round is for.
     pub mode: autopilot::core::Mode,
-    /// The engine's view.
+    /// The cluster as Raft sees it.
     pub view: ClusterView,
     /// The configuration from the application.
     pub config: Option<Config>,

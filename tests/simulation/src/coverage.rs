@@ -1,8 +1,8 @@
-//! Tracks which regions of the fault catalogue (`tests/simulation/catalogue.md`) a run enters. A passing run says
-//! nothing about regions that it missed.
+//! Tracks which known failure modes of `tests/simulation/catalogue.md` a run could have triggered. A passing run says
+//! nothing about the others.
 //!
-//! A region is the situation in which a catalogued fault can occur, not the defect itself. [`Regions`] observes every
-//! core step, crash and start; [`regions`] defines the conditions.
+//! Each failure mode has a coverage *region*: the situation in which it can occur, not the defect itself. [`Regions`]
+//! observes every step of a Raft core, and every crash and start; [`regions`] defines the conditions.
 
 pub mod regions;
 

@@ -23,8 +23,8 @@ pub struct Defect {
     /// The related catalogue ids, followed by a description.
     pub about: String,
     /// What is expected to detect the defect.
-    #[serde(default)]
-    pub found: Detection,
+    #[serde(default, rename = "found")]
+    pub detection: Detection,
     /// The file to edit, relative to the repository root.
     file: String,
     /// The first edit.
@@ -54,8 +54,10 @@ impl Defect {
 pub enum Detection {
     /// Random runs.
     #[default]
+    #[serde(rename = "always")]
     Always,
     /// A scenario. Random runs may miss it within the usual number of seeds.
+    #[serde(rename = "seldom")]
     Seldom,
     /// Only scenarios: random runs almost never trigger it.
     ByScenarios,
@@ -70,6 +72,7 @@ struct Edit {
     function: Option<String>,
     /// An expression, or whole statements.
     find: String,
+    /// The replacement.
     put: String,
 }
 

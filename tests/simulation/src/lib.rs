@@ -5,9 +5,12 @@
 //! from a named stream of the seed. After every event the invariants in [`check`] are checked across all servers,
 //! including against what would survive a crash at that moment.
 //!
-//! Read in this order: [`options`], [`world`], [`server`], [`clock`], [`network`], [`disk`], [`nemesis`], [`workload`],
-//! [`register`], [`control_plane`], [`routines`], [`check`], [`linearizable`], [`spec`], [`mutant`], [`defects`],
-//! [`plant`], [`swarm`], [`shrink`], [`coverage`], [`catalogue`].
+//! Start with the parameters of a run ([`options`]) and the event loop ([`world`]). Then read the simulated environment
+//! ([`server`], [`clock`], [`network`], [`disk`]), the fault injector ([`nemesis`]), the clients ([`workload`],
+//! [`register`]), autopilot ([`control_plane`]) and the operator's procedures ([`routines`]). Runs are verified by
+//! [`check`], [`linearizable`] and the specification in [`spec`], which are themselves tested with deliberate bugs
+//! ([`mutant`], [`defects`], [`plant`]). Finally, [`swarm`] runs many seeds, [`shrink`] minimizes a failure, and
+//! [`coverage`] relates runs to the known failure modes in [`catalogue`].
 //!
 //! **Not here.** Threads, sockets and files: the tests in `tests/live` use real ones.
 

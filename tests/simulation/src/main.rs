@@ -65,7 +65,7 @@ enum Mode {
     Autopilot,
     /// Raft with autopilot and the built-in policies.
     Policies,
-    /// Operator routines under the default limits.
+    /// An operator who performs routine procedures, such as upgrades, under autopilot's default limits.
     Routines,
 }
 
@@ -226,6 +226,7 @@ fn print_totals(totals: &Totals, seconds: f64) {
     for (name, count) in &totals.coverage {
         println!("{count:>12}  {name}");
     }
+    // A region is the situation in which one of the known failure modes in `catalogue.md` can occur.
     println!("\nseeds that enter each region of the fault catalogue:");
     let seeds = |region| totals.regions.get(region).copied().unwrap_or(0);
     for (region, description) in REGIONS {

@@ -2,8 +2,8 @@
 //! refer to `tests/simulation/catalogue.md` and to the invariants in `tests/simulation/README.md`.
 //!
 //! Most variants break a guarantee that the core gets from its environment, as a faulty driver, disk or network would.
-//! [`Mutant::Core`], [`Mutant::Autopilot`] and [`Mutant::Policy`] refer to [`crate::defects`], which exist only in the
-//! planted copy of the repository.
+//! [`Mutant::Core`], [`Mutant::Autopilot`] and [`Mutant::Policy`] refer to [`crate::defects`], which are source edits.
+//! They exist only in the copy of the repository that `cargo sim planted` builds.
 
 use std::sync::OnceLock;
 
@@ -65,7 +65,7 @@ pub enum Mutant {
     DeafForever,
     /// A server's timers stop after a restart (V1).
     TimersStop,
-    /// A server that differs from the leader is rebuilt, even if the majority agrees with it.
+    /// A server whose state differs from the leader's is rebuilt, even if the majority agrees with that server.
     TrustsLeader,
     /// The named defect in the Raft core.
     Core(&'static str),
@@ -129,7 +129,7 @@ impl Mutant {
             Self::RestoreLeftLying => Detection::Seldom,
             Self::Core(name) | Self::Autopilot(name) | Self::Policy(name) => {
                 let has_name = |(candidate, _): &(&str, &Defect)| *candidate == name;
-                defects::all().find(has_name).map_or(Detection::Always, |(_, defect)| defect.found)
+                defects::all().find(has_name).map_or(Detection::Always, |(_, defect)| defect.detection)
             }
             _ => Detection::Always,
         }

@@ -287,8 +287,8 @@ impl World {
         let (now, drift) = (self.now, self.options.drift);
         let random = &mut self.nemesis.random;
         // Leases assume bounded drift. A forward jump ends the holder's own lease early, which is safe, but it also
-        // ends a follower's promise not to vote early. So only a leader's clock may jump, and not in runs with
-        // restores, where a new leader has to wait out its predecessor's lease.
+        // lets a follower vote while the lease is still valid. So only a leader's clock may jump, and not in runs that
+        // restore backups, where a new leader has to wait out its predecessor's lease.
         let has_leases = self.options.config.lease_reads;
         let has_restores = !self.options.restore_every.is_zero();
         let may_jump = !has_leases || (self.servers[node].leads() && !has_restores);

@@ -1,4 +1,5 @@
-//! The parameters of a run, derived from its seed.
+//! The parameters of a run, derived from its seed. Each group of parameters is drawn from its own random stream, whose
+//! name is an arbitrary label; changing a name would change what every seed does.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,13 +72,13 @@ pub struct Options {
     pub segment_bytes: u64,
     /// A second cluster with the same server ids on the same network.
     pub neighbour: Option<Box<Self>>,
-    /// The index of this cluster: 0 for the first or only one, 1 for the neighbour.
+    /// The index of this cluster: 0 for the first or only one, 1 for the second.
     pub cluster: u64,
     /// Whether the cluster was bootstrapped by an older version, without a cluster id.
     pub legacy_bootstrap: bool,
     /// The autopilot setup; `None` for a run without autopilot.
     pub autopilot: Option<AutopilotSettings>,
-    /// For how long an operator runs [routines](crate::routines), in place of random faults.
+    /// For how long an operator runs [routine procedures](crate::routines) such as upgrades, in place of random faults.
     pub routines: Option<Duration>,
     /// The numbers of the faults to skip. If set, each fault uses its own random stream.
     pub skip: Option<std::collections::BTreeSet<u64>>,
@@ -98,12 +99,13 @@ pub enum Compaction {
     Snapshots,
     /// They also evict applied entries from memory, and a restart leaves some entries on disk.
     Eviction,
-    /// As `Eviction`, and a checkpoint replaces each snapshot that no follower needs.
+    /// As `Eviction`, and a checkpoint (the position of an on-disk state machine) replaces each snapshot that no
+    /// follower needs.
     Checkpoints,
 }
 
 impl Options {
-    /// The options that the swarm uses for this seed.
+    /// The options of the random run with this seed.
     #[must_use]
     pub fn from_seed(seed: u64, events: u64) -> Self {
         let r = &mut stream(seed, "clusters");
@@ -127,7 +129,7 @@ impl Options {
         if single_server { Self { voters: 1, spares: 0, membership_changes: false, ..other } } else { other }
     }
 
-    /// A cluster without a neighbour.
+    /// A cluster that is alone on its network.
     fn single_cluster(seed: u64, events: u64) -> Self {
         let mut random = stream(seed, "options");
         let r = &mut random;
@@ -270,7 +272,7 @@ impl Options {
         }
     }
 
-    /// Adds standbys for the built-in policies to select from. Upgrades double the cluster, so they get fewer.
+    /// Adds spare servers for the built-in policies to select from. Upgrades double the cluster, so they get fewer.
     fn with_standbys(mut self) -> Self {
         let Some(builtin) = self.autopilot.as_ref().and_then(|settings| settings.policy.builtin()) else {
             return self;

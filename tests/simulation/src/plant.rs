@@ -10,8 +10,8 @@ use std::process::Command;
 
 use crate::defects;
 
-/// Text appended to files of the copy. The switch is in `raft-types`, which both cores depend on; the policies reach it
-/// through autopilot.
+/// Text appended to files of the copy: the switch that enables one defect at run time. It is in `raft-types`, which
+/// both Raft and autopilot depend on; the policies reach it through autopilot.
 const APPENDED: [(&str, &str); 4] = [
     (
         "raft/types/src/lib.rs",

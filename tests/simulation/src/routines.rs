@@ -1,8 +1,8 @@
 //! A simulated operator who performs routines (tasks such as an upgrade or a resize) on a cluster for up to hours, with
 //! autopilot's default limits and intervals.
 //!
-//! Unlike the [nemesis](crate::nemesis), the operator causes one failure at a time, so the cluster has to stay
-//! available throughout. `observer` advances time and checks the [ground truth](crate::check::truth), `procedures`
+//! Unlike the [random fault injector](crate::nemesis), the operator causes one failure at a time, so the cluster has to
+//! stay available throughout. `observer` advances time and checks [availability](crate::check::truth), `procedures`
 //! replaces and upgrades servers, `faults` breaks disks and links, and `mistakes` makes wrong requests.
 
 mod faults;
@@ -32,7 +32,7 @@ struct Operator {
 /// Starts one routine after another until `length` has passed, and finishes the last one.
 #[must_use]
 pub fn run(mut world: World, length: Duration) -> Report {
-    // The specification keeps every entry and supports only a few servers.
+    // The check against the Raft specification keeps every entry and supports only a few servers.
     world.specification.stop();
     world.fleet.versions = (0..world.servers.len()).map(|node| (node, 1)).collect();
     let mut operator = Operator {
@@ -54,8 +54,8 @@ pub fn run(mut world: World, length: Duration) -> Report {
 impl Operator {
     fn next_routine(&mut self) {
         let (name, routine): (_, fn(&mut Self)) = match self.random.random_range(0..24) {
-            0..=1 => ("routines: instance refreshes", Self::refresh),
-            2..=3 => ("routines: spot reclaims", Self::reclaim),
+            0..=1 => ("routines: instance refreshes", Self::replace_all_servers),
+            2..=3 => ("routines: spot reclaims", Self::reclaim_spot_instances),
             4 => ("routines: upgrades one by one", Self::upgrade),
             5 => ("routines: blue-green upgrades", Self::blue_green),
             6 => ("routines: rollbacks", Self::roll_back),

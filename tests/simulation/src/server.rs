@@ -143,7 +143,7 @@ pub struct SimServer {
     pub unconfirmed_writes: VecDeque<(WriteId, Time)>,
     /// The state machine.
     pub machine: StateMachine,
-    /// The state's hash and divergence after each recently applied entry.
+    /// The state machine's hash and injected divergence (zero for none) after each recently applied entry.
     pub states: BTreeMap<EntryId, (u64, u64)>,
     /// Committed entries that are not applied yet.
     pub to_apply: VecDeque<Entry>,
@@ -177,7 +177,7 @@ pub struct SimServer {
     pub moved: bool,
     /// Whether it was lost and has been replaced.
     pub replaced: bool,
-    /// Whether it lost data and has not been readmitted yet.
+    /// Whether it lost data, and the leader has not yet accepted its new disk into the configuration.
     pub lost_data: bool,
     /// Whether a non-empty disk of this server was ever wiped.
     pub wiped: bool,
@@ -187,7 +187,7 @@ pub struct SimServer {
     pub disk_copy: Option<Disk>,
     /// The highest term that it has reached, across restarts.
     pub highest_term: Term,
-    /// The highest term that it has sent in a message. No crash may take it below this term (S3).
+    /// The highest term that it has sent in a message. No crash may take it below this term (invariant S3).
     pub announced_term: Term,
 }
 

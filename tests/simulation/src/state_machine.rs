@@ -23,9 +23,10 @@ pub struct StateMachine {
     pub registers: Registers,
     /// The latest applied configuration and its index.
     pub configuration: (LogIndex, Configuration),
-    /// The id of the latest restored backup, which started a new history. Zero if there was none.
+    /// The entry id at which a backup was last restored. Zero if none was.
     pub restored: EntryId,
-    /// An injected divergence, or zero. Snapshots preserve it, and only the digest reveals it.
+    /// An injected corruption of the state, or zero. Snapshots preserve it, and only comparing digests between servers
+    /// reveals it.
     pub divergence: u64,
 }
 

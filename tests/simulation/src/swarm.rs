@@ -1,4 +1,5 @@
-//! Runs many seeds in parallel, and searches for seeds that detect a mutant (a deliberately planted bug).
+//! Runs many seeds in parallel (swarm testing), and searches for seeds that detect a mutant: a deliberately planted
+//! bug.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -52,7 +53,7 @@ pub struct Totals {
     pub time: Duration,
     /// The sum of each coverage counter, or the maximum if its name ends in "at most".
     pub coverage: BTreeMap<&'static str, u64>,
-    /// How many runs entered each coverage region: a situation in which a catalogued fault can occur.
+    /// How many runs entered each coverage region: a situation in which a known failure mode can occur.
     pub regions: BTreeMap<&'static str, u64>,
 }
 

@@ -1,4 +1,5 @@
-//! Simulated clients: commands with unique values, reads, membership changes and leadership transfers.
+//! Simulated clients: commands with unique values, reads, membership changes and leadership transfers. A `Mutant` is a
+//! deliberately planted bug that the checkers should detect.
 
 mod batch_changes;
 mod lease;
@@ -181,21 +182,24 @@ impl World {
             self.read(oldest);
             return;
         }
-        // A paused leader may be deposed meanwhile, and must not serve a stale read when it resumes (L07).
+        // A paused leader may be deposed meanwhile, and must not serve a stale read when it resumes (known failure mode
+        // L07).
         let now = self.now;
         let paused = leaders.iter().copied().find(|node| self.servers[*node].paused_until > now);
         if let Some(paused) = paused.filter(|_| chance(random, 500)) {
             self.read(paused);
             return;
         }
-        // A server must not expose a restored state that no quorum has.
-        let undecided = up.iter().copied().find(|node| {
+        // A server must not expose a restored backup that no quorum has.
+        let with_uncommitted_restore = up.iter().copied().find(|node| {
             let server = &self.servers[*node];
             !server.leads() && !self.checks.commit.is_decided(server.machine.restored)
         });
-        if let Some(undecided) = undecided.filter(|_| chance(&mut self.workload.register_random, 300)) {
+        if let Some(with_uncommitted_restore) =
+            with_uncommitted_restore.filter(|_| chance(&mut self.workload.register_random, 300))
+        {
             self.record_coverage("reads at a server with an uncommitted restore");
-            self.read(undecided);
+            self.read(with_uncommitted_restore);
             return;
         }
         // Leases only matter for reads, so runs with leases read more often.
@@ -532,7 +536,7 @@ impl World {
         }
     }
 
-    // Fails the proposals from this index on with an unknown outcome.
+    /// Fails the proposals from this index on with an unknown outcome.
     pub(crate) fn abandon_from(&mut self, node: usize, from: LogIndex) {
         let lost = self.servers[node].pending_proposals.split_off(&from);
         self.abandon_proposals(lost);

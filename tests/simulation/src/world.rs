@@ -73,9 +73,9 @@ pub struct World {
     pub network: Network,
     /// The checkers.
     pub checks: Checks,
-    /// The coverage regions entered: situations in which a catalogued fault can occur.
+    /// The coverage regions entered: situations in which a known failure mode can occur.
     pub regions: Regions,
-    /// Checks the run against the specification.
+    /// Checks the run against the executable Raft specification.
     pub specification: Trace,
     /// The clients.
     pub workload: Workload,
@@ -98,7 +98,7 @@ pub struct World {
     foreign_outbox: Vec<(Time, ForeignMessage)>,
     /// Whether the input being handled comes from the other cluster.
     input_is_foreign: bool,
-    /// The random stream for mix-ups and messages between the clusters.
+    /// The random stream for the operator's mix-ups of the two clusters, and for the messages between them.
     neighbour_random: Random,
     /// Machines, applications and autopilot tasks, in runs with autopilot.
     pub fleet: Fleet,
@@ -449,8 +449,8 @@ impl World {
         if !self.is_current(node, generation) {
             return;
         }
-        // A superseded wake-up would schedule another one, and over hours they would fill the queue. Short runs keep
-        // them: their length, and with it what each seed does, is counted in events.
+        // A superseded wake-up would schedule another one, and in the hours that operator routines take they would fill
+        // the queue. Short runs keep them: their length, and with it what each seed does, is counted in events.
         if self.options.routines.is_some() && self.servers[node].next_wake.is_none_or(|at| at > self.now) {
             return;
         }

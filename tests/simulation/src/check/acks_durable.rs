@@ -1,4 +1,5 @@
-//! Checks that a server acknowledges only what is durable (S10), and that the term of a response survives a crash (S3).
+//! Checks that a server acknowledges only what is durable (invariant S10), and that the term of a response survives a
+//! crash (S3).
 
 use raft::core::{Request, Response};
 use raft::{EntryId, Term};
@@ -9,7 +10,7 @@ use crate::server::{ReceivedRequest, SimServer};
 /// Checks a response as it is sent. `term` is the server's term before the current step.
 ///
 /// # Errors
-/// The response acknowledges more than the disk holds, or carries a stale term (R18).
+/// The response acknowledges more than the disk holds, or carries a stale term (known failure mode R18).
 pub fn check_response(
     server: &SimServer,
     term: Term,

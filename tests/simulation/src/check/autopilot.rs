@@ -1,12 +1,12 @@
-//! Autopilot's invariants. The checkers record the inputs of each autopilot task (the control loop of one leader in one
-//! term), and compute health, stabilization times, grace periods and failure tolerance independently of the library. A
-//! round is one iteration of that loop, and the ledger is autopilot's state that survives a failover.
+//! Checks autopilot's invariants. The checkers record the inputs of each round (one iteration of the control loop), and
+//! compute health, stabilization times, grace periods and failure tolerance independently of the library. They keep
+//! separate state for each autopilot task: the control loop of one leader in one term.
 //!
 //! * [`observations`] tracks the health of each member.
 //! * [`decision`] and [`limits`] check every round.
 //! * [`guarantees`] checks operator overrides, budgets, removal records and stop approvals across failovers.
 //! * [`policies`] checks the built-in policies.
-//! * [`accepted`] checks every change that the engine accepts.
+//! * [`accepted`] checks every change that Raft accepts.
 //! * [`goal`] checks the final state.
 
 pub mod accepted;
@@ -34,17 +34,17 @@ pub struct TaskChecks {
     pub observations: Observations,
     /// Whether the application returned its known servers in the last round.
     pub application_responded: bool,
-    /// The last failed step, and the end of its cool-down.
+    /// The last step (membership change or leadership transfer) that failed, and the earliest time for a retry.
     pub last_failure: Option<(Step, Time)>,
     /// The highest configuration index on which the task has decided a step.
     pub decided_index: LogIndex,
     /// The voter removals since the set of dead voters last changed.
     pub removal_pass: RemovalPass,
-    /// When the task inherited a ledger, and how long each member had been healthy by then.
+    /// When the task imported an earlier leader's state, and how long each member had been healthy by then.
     pub inherited_health: Option<(Time, BTreeMap<ServerId, Duration>)>,
     /// The largest number of voters that were all stable at once, capped by any later, lower voter count.
     pub stable_size: Option<usize>,
-    /// The flap history of each member.
+    /// How often each member has recently become unhealthy.
     pub flaps: BTreeMap<ServerId, Flaps>,
     /// Until when removals and demotions are suspended, because the leader itself may be faulty.
     pub suspended_until: Time,
@@ -53,8 +53,8 @@ pub struct TaskChecks {
 }
 
 impl TaskChecks {
-    /// Takes over an earlier leader's ledger. With `trust_history`, the members that it recorded as healthy count as
-    /// healthy until a round shows otherwise.
+    /// Imports the ledger (the autopilot state that survives a failover) of an earlier leader. With `trust_history`,
+    /// the members that it recorded as healthy count as healthy until a round shows otherwise.
     pub fn inherit(&mut self, stored: &StoredLedger, trust_history: bool, now: Time) {
         self.stable_size = stored.size;
         if trust_history {

@@ -1,5 +1,5 @@
-//! Checks that a membership change is refused if it expects a configuration other than the one in force (A5). Otherwise
-//! it completes once it is committed and no longer joint (C2).
+//! Checks that a membership change is refused if it expects a configuration other than the one in force (invariant A5).
+//! Otherwise it completes once it is committed and no longer joint (C2).
 
 use std::collections::BTreeSet;
 

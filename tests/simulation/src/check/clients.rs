@@ -1,5 +1,5 @@
-//! Checks that an acknowledged command is never lost, a refused one is never applied, and none is applied twice (C3),
-//! and that every client request completes (C2).
+//! Checks that an acknowledged command is never lost, a refused one is never applied, and none is applied twice
+//! (invariant C3), and that every client request completes (C2).
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,6 @@
-//! Checks that the committed log only grows, and is the same on all servers (S8). A committed entry is durable on a
-//! quorum (of both sets of voters, if joint), and the last entry that a leader commits is from its own term (S9).
+//! Checks that the committed log only grows, and is the same on all servers (invariant S8). A committed entry is
+//! durable on a quorum (of both sets of voters, if joint), and the last entry that a leader commits is from its own
+//! term (S9).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,8 +13,8 @@ use super::{Step, Verdict};
 /// Every committed entry.
 ///
 /// Restoring a backup starts a new *history*, identified by the entry id of its snapshot; the initial history has the
-/// zero id. A history is *decided* once an entry after its snapshot is committed. From then on, nothing more is
-/// committed in the previous one.
+/// zero id. A restore counts as committed once an entry after its snapshot is committed. From then on, nothing more is
+/// committed in the previous history.
 #[derive(Debug)]
 pub struct Commit {
     /// The entries in commit order.
@@ -26,7 +27,7 @@ pub struct Commit {
     restores: BTreeMap<EntryId, EntryId>,
     /// The restores that were reported as complete.
     acknowledged_restores: BTreeSet<EntryId>,
-    /// The decided histories in order, with the time at which each was decided.
+    /// The committed histories in order, with the time at which each began.
     histories: Vec<(EntryId, Time)>,
 }
 
@@ -100,7 +101,7 @@ impl Commit {
         self.histories.iter().any(|(known, _)| *known == history)
     }
 
-    /// Whether a restore was started that is not, or not yet, decided.
+    /// Whether a restore was started that has not committed, and may never.
     #[must_use]
     pub fn has_undecided(&self) -> bool {
         self.restores.keys().any(|history| !self.is_decided(*history))
@@ -157,10 +158,11 @@ impl Commit {
                 self.check_newly_committed(step, count, core.configuration_at(*in_force).1)?;
             }
         }
-        if let Some(undecided) = self.acknowledged_restores.iter().find(|history| !self.is_decided(**history))
+        if let Some(uncommitted) =
+            self.acknowledged_restores.iter().find(|history| !self.is_decided(**history))
         {
             return Err(format!(
-                "{} reports restore {undecided} as complete before a quorum has it",
+                "{} reports restore {uncommitted} as complete before a quorum has it",
                 core.me().id
             ));
         }

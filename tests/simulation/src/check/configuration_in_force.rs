@@ -1,6 +1,6 @@
-//! Checks that the configuration in force is the last one in the snapshot and log (M4, M5). The checker recomputes it
-//! from the server's memory (also right after a start), and from its disk once all writes are complete. The log on disk
-//! must then match the one in memory too (S5, S12).
+//! Checks that the configuration in force is the last one in the snapshot and log (invariants M4, M5). The checker
+//! recomputes it from the server's memory (also right after a start), and from its disk once all writes are complete.
+//! The log on disk must then match the one in memory too (S5, S12).
 
 use super::{Step, Verdict};
 use crate::server::SimServer;
@@ -14,7 +14,8 @@ pub fn check_step(step: &Step<'_>) -> Verdict {
     if core.last() == step.before.last && core.commit_index() == step.before.commit {
         return Ok(());
     }
-    // The core's own snapshot: a newer one may be stored that it has not accepted yet.
+    // Use the core's own snapshot, or the position of its on-disk state machine (`checkpoint`) if that is later. A
+    // newer snapshot may be stored that the core has not accepted yet.
     let (index, configuration) = server.log.configuration(core.checkpoint().or(core.snapshot()));
     if (index, &configuration) != (core.configuration_index(), core.configuration()) {
         return Err(format!(

@@ -1,7 +1,7 @@
-//! A leader's contact with a quorum.
+//! Checks that leadership, reads and leases rest on recent responses from a quorum.
 //!
-//! * A leader confirms no read before it has committed an entry of its own term (L8).
-//! * A leader steps down in time if no quorum of voters responds (E14).
+//! * A leader confirms no read before it has committed an entry of its own term (invariant L8).
+//! * A leader steps down in time if no quorum of voters responds (known failure mode E14).
 //! * A response proves contact at the time its request was sent, not when it arrives (L05). So a read is confirmed only
 //!   by requests sent after the read arrived, and a lease starts when the requests behind it were sent.
 

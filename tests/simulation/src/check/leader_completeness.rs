@@ -1,4 +1,4 @@
-//! Checks that a leader holds every entry that was committed in an earlier term (S6).
+//! Checks that a leader holds every entry that was committed in an earlier term (invariant S6).
 
 use raft::core::Role;
 

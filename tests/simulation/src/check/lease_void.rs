@@ -1,7 +1,7 @@
-//! Checks the cases in which a leader lease is invalid (L4). A server has no lease before it commits in its term,
-//! during a leadership transfer, for the rest of a term in which it sent TimeoutNow, or while its disk is stalled. Nor
-//! does a non-leader, a newly started server or one whose disk has failed. `leases` checks expiry under clock drift,
-//! and `reads` that no lease is used after a pause.
+//! Checks the cases in which a leader lease is invalid (invariant L4). A server has no lease before it commits in its
+//! term, during a leadership transfer, for the rest of a term in which it sent TimeoutNow, or while its disk is
+//! stalled. Nor does a non-leader, a newly started server or one whose disk has failed. The `leases` checker covers
+//! expiry under clock drift, and the `reads` checker that no lease is used after a pause.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ impl LeaseVoid {
     /// Checks one step by its server's clock.
     ///
     /// # Errors
-    /// The server holds a lease that should be void.
+    /// The server holds a lease although it must not.
     pub fn check_step(&self, step: &Step<'_>, local: Time, transferring: bool, config: &Config) -> Verdict {
         let (core, server) = (step.core(), step.server());
         if core.lease().is_none_or(|until| until <= local) {

@@ -1,8 +1,8 @@
-//! Checks that the clients' history of register reads and writes is linearizable (C1).
+//! Checks that the clients' history of register reads and writes is linearizable (invariant C1).
 //!
-//! The history is recorded during the run and checked at the end by [`crate::linearizable`]. A restore splits it: the
-//! operations on the states before and after are checked separately, the latter starting from the restored values.
-//! `reads` and `commit` check that no operation on the old state starts after the restore.
+//! The history is recorded during the run and checked at the end by [`crate::linearizable`]. Restoring a backup splits
+//! it: the operations on the states before and after are checked separately, the latter starting from the restored
+//! values. The `reads` and `commit` checkers verify that no operation on the old state starts after the restore.
 
 use std::collections::BTreeMap;
 

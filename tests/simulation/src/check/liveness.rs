@@ -1,5 +1,5 @@
-//! Checks that once the faults end, a leader is elected (V1), a new command commits (V2), and all members converge (V3,
-//! V7). The cluster then stays stable (V5), and no joint configuration remains (V6).
+//! Checks that once the faults end, a leader is elected (invariant V1), a new command commits (V2), and all members
+//! converge (V3, V7). The cluster then stays stable (V5), and no joint configuration remains (V6).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,8 +19,8 @@ const ELECTION_TIMEOUTS_IF_SLOW: u32 = 40;
 /// A run is slow if a message and a write together can take longer than this.
 const SLOW_THRESHOLD: Duration = Duration::from_millis(20);
 
-/// How long a phase may take: the bound on elections, plus four round trips for every append request that the slowest
-/// server needs to catch up.
+/// How long each phase of the recovery (election, commit, convergence) may take: the bound on elections, plus four
+/// round trips for every append request that the slowest server needs to catch up.
 #[must_use]
 pub fn phase_timeout(options: &Options, servers: &[SimServer]) -> Duration {
     let newest = servers.iter().map(|server| server.log.last().index.0).max().unwrap_or(0);
@@ -58,7 +58,7 @@ pub fn check_stable(term_growth: u64, leaders: u64, snapshots: u64) -> Verdict {
     Ok(())
 }
 
-/// The leader with the highest term among those that are ready (have committed an entry of their term), if any.
+/// The leader with the highest term among those that have committed an entry of their term (`is_ready`), if any.
 #[must_use]
 pub fn ready_leader(servers: &[SimServer]) -> Option<usize> {
     let cores = servers.iter().enumerate().filter_map(|(node, server)| Some((node, server.core.as_ref()?)));
@@ -89,7 +89,7 @@ pub fn check_converged(servers: &[SimServer], leader: usize, broken: &BTreeSet<u
             .iter()
             .position(|server| server.peer.id == member.id)
             .ok_or("a member is not a simulated server")?;
-        // A lost and replaced server may stay a member, because autopilot may not be allowed to remove it.
+        // A terminated and replaced server may stay a member, because autopilot may not be allowed to remove it.
         if broken.contains(&node) || (servers[node].lost && servers[node].replaced) {
             continue;
         }

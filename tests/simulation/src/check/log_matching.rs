@@ -1,4 +1,4 @@
-//! Checks that entries with the same term and index are identical, and so are all entries before them (S5).
+//! Checks that entries with the same term and index are identical, and so are all entries before them (invariant S5).
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Checks that a follower's match index never decreases within a leader's term (R09, S16), unless the follower has a
-//! new incarnation (the random number that identifies its disk).
+//! Checks that a follower's match index never decreases within a leader's term (invariant S16; known failure mode R09),
+//! unless the follower has a new incarnation (the random number that identifies its disk).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use super::{Step, Verdict};
 /// Tracks what each leader believes about each follower.
 #[derive(Debug, Default)]
 pub struct MatchGrows {
-    /// The leader's term, and the follower's match and incarnation, at the last check.
+    /// The leader's term, and the follower's match index and incarnation, at the last check.
     last_view: BTreeMap<(usize, usize), (Term, EntryId, Option<Incarnation>)>,
     /// The follower's incarnations that the leader has seen replaced, and in which term.
     replaced: BTreeMap<(usize, usize), (Term, BTreeSet<Incarnation>)>,

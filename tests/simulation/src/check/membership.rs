@@ -1,6 +1,7 @@
 //! The safety of membership changes.
 //!
-//! * A leader's log has at most one uncommitted configuration, so a joint one is committed before it is left (M1).
+//! * A leader's log has at most one uncommitted configuration, so a joint one is committed before it is left (invariant
+//!   M1).
 //! * Any two quorums of consecutive configurations intersect. A joint configuration leads from its old voters to its
 //!   new ones (M2).
 //! * A leader makes no change before committing an entry of its own term (M3).
@@ -41,6 +42,7 @@ pub fn check_step(step: &Step<'_>, commit: &Commit) -> Verdict {
 
 /// The number of membership changes above an index. An entry that only adds a cluster id is not a change.
 fn changes_above(step: &Step<'_>, index: LogIndex) -> usize {
+    // A checkpoint is the position of an on-disk state machine, which can take the place of a snapshot.
     let mut previous = step.core().checkpoint().or(step.core().snapshot()).map(|meta| &meta.configuration);
     let mut changes = 0;
     for entry in &step.server().log.entries {
@@ -92,7 +94,7 @@ pub fn check_write(step: &Step<'_>, write: &Write) -> Verdict {
     Ok(())
 }
 
-/// Checks the transitions into and out of a joint configuration (M1, M04).
+/// Checks the transitions into and out of a joint configuration (invariant M1; known failure mode M04).
 fn check_joint_transition(current: &Configuration, next: &Configuration) -> Verdict {
     if current.is_joint() && *next != current.leave_joint() {
         return Err(format!("the joint configuration {current:?} is followed by {next:?}"));

@@ -1,6 +1,6 @@
 //! Checks that compacted ≤ snapshot ≤ applied ≤ commit ≤ last, and that neither these nor the term decrease within a
-//! process (S11). A leader removes no entries, and no server removes committed ones (S4, S14). There is no gap before
-//! the log (S12).
+//! process (invariant S11). A leader removes no entries, and no server removes committed ones (S4, S14). There is no
+//! gap before the log (S12).
 
 use raft::LogIndex;
 use raft::core::{Role, Write};
@@ -57,7 +57,7 @@ pub fn check_step(step: &Step<'_>) -> Verdict {
         ));
     }
     let base = server.log.base;
-    // A server on an abandoned restore may hold snapshots from a newer term that end at a lower index.
+    // A server whose restored backup never committed may hold snapshots from a newer term that end at a lower index.
     let covers_base =
         |snapshot: &Snapshot| snapshot.meta.last.index >= base.index || snapshot.meta.last.term > base.term;
     if base.index > LogIndex::ZERO && !server.disk.snapshots.iter().any(covers_base) {

@@ -1,5 +1,5 @@
-//! Checks that server ids and addresses are unique in every configuration (M9). The simulated network stands in for the
-//! transport's identity check: it delivers a request only to a server with the expected id at that address.
+//! Checks that server ids and addresses are unique in every configuration (invariant M9). The simulated network stands
+//! in for the transport's identity check: it delivers a request only to a server with the expected id at that address.
 
 use std::collections::BTreeSet;
 

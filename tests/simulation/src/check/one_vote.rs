@@ -1,6 +1,6 @@
-//! Checks that a server sends a vote for at most one candidate per term, across restarts (S2), and that the vote is
-//! durable first (S3). A server whose disk was lost or replaced by an older copy has forgotten its vote, and may vote
-//! once more.
+//! Checks that a server sends a vote for at most one candidate per term, across restarts (invariant S2), and that the
+//! vote is durable first (S3). A server whose disk was lost or replaced by an older copy has forgotten its vote, and
+//! may vote once more.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Checks that a leader never overestimates a follower's durable log, and tracks only members (S16).
+//! Checks that a leader never overestimates a follower's durable log, and tracks only members (invariant S16).
 
 use raft::core::Role;
 
@@ -25,7 +25,7 @@ pub fn check_step(step: &Step<'_>) -> Verdict {
         }
         let snapshot_index =
             disk.newest_snapshot().map_or(raft::LogIndex::ZERO, |snapshot| snapshot.meta.last.index);
-        // The leader may still remember what a lost disk held. The incarnation identifies the disk that it means.
+        // The leader may still remember what a lost disk held. Each disk has a random id, its incarnation.
         let on_lost_disks =
             server.lost_disks.iter().filter(|lost| Some(lost.incarnation) == view.incarnation);
         let on_lost_disks = on_lost_disks.map(|lost| lost.log.last().index.max(lost.snapshot.index)).max();

@@ -1,4 +1,4 @@
-//! Checks that a linearizable read sees everything that was acknowledged before it began (L3).
+//! Checks that a linearizable read sees everything that was acknowledged before it began (invariant L3).
 
 use raft::{EntryId, LogIndex, Time};
 
@@ -23,8 +23,8 @@ impl Reads {
         self.newest = self.newest.max(index);
     }
 
-    /// Checks the history of the state that serves a read. Restoring a backup starts a new history, which is decided
-    /// once an entry after it commits.
+    /// Checks the history of the state that serves a read. Restoring a backup starts a new history, which counts as
+    /// committed once an entry after it commits.
     ///
     /// # Errors
     /// No quorum has that state, or a restore replaced it before the read began.

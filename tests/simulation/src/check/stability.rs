@@ -1,7 +1,7 @@
-//! Requests that must not disrupt a server.
+//! Checks that stale or illegitimate requests do not disrupt a server.
 //!
-//! * A request from an older term changes nothing (S15).
-//! * A pre-vote changes no term, and is granted only if a vote would be (E10, M10).
+//! * A request from an older term changes nothing (invariant S15).
+//! * A pre-vote changes no term, and is granted only if a vote would be (invariant M10; known failure mode E10).
 //! * A server in contact with its leader ignores other candidates (E13, E19).
 //! * Only the leader of the current term can send an effective TimeoutNow (E18).
 //! * Committed entries never conflict (R03).
@@ -71,8 +71,8 @@ impl IncomingRequest {
         })
     }
 
-    /// Whether this server's log starts with a restore that the leader went on without: the leader has a different
-    /// entry at that index, or one of a newer term before it.
+    /// Whether this server's log starts with a restored backup that the leader went on without: the leader has a
+    /// different entry at that index, or one of a newer term before it.
     fn is_on_abandoned_restore(core: &RaftCore, prev: EntryId, entries: &[Entry]) -> bool {
         let Some(base) = core.snapshot().map(|meta| meta.last) else { return false };
         let conflicts = |id: EntryId| match id.index.cmp(&base.index) {
@@ -95,7 +95,7 @@ impl IncomingRequest {
             Effect::Respond { reply, response } if *reply == self.reply => Some(response),
             _ => None,
         });
-        let started_over =
+        let has_new_disk_id =
             effects.iter().any(|effect| matches!(effect, Effect::Notify(Event::StartedOver { .. })));
         let is_stale = self.request.term().is_some_and(|term| term < term_before);
         if is_stale && after != self.before {
@@ -106,7 +106,7 @@ impl IncomingRequest {
             // campaign.
             (Request::PreVote { .. }, _)
                 if (after.term, after.role)
-                    != (term_before, if started_over { Role::Follower } else { self.before.role }) =>
+                    != (term_before, if has_new_disk_id { Role::Follower } else { self.before.role }) =>
             {
                 Err(format!("a pre-vote from {from} disrupts {me} (term {term_before} to {})", after.term))
             }

@@ -1,5 +1,5 @@
 //! Checks that a leader steps down once its oldest write has been pending for longer than the limit, and that no server
-//! campaigns while its disk is stalled (D03).
+//! campaigns while its disk is stalled (known failure mode D03).
 
 use raft::core::Role;
 use raft::{Config, Time};

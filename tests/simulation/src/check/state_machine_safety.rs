@@ -1,5 +1,5 @@
-//! Checks that all state machines go through the same states, without gaps (S7), and that snapshots do too (S13).
-//! Restoring a backup starts a new history: a separate sequence of states.
+//! Checks that all state machines go through the same states, without gaps (invariant S7), and that snapshots do too
+//! (S13). Restoring a backup starts a new history: a separate sequence of states.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,6 @@
-//! Checks that leadership is transferred only to an up-to-date voter, and that the caller gets a response in time (L01,
-//! L02). `proposals` checks that nothing is appended meanwhile, and `lease_void` that the leader has no lease.
+//! Checks that leadership is transferred only to an up-to-date voter, and that the caller gets a response in time
+//! (known failure modes L01, L02). Other checkers verify that nothing is appended meanwhile, and that the leader has no
+//! lease.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,17 +43,17 @@ impl Transfers {
     /// than its next tick.
     ///
     /// # Errors
-    /// A caller has waited for more than one and a half election timeouts plus four times `step`, the longest sync and
-    /// round trip.
+    /// A caller has waited for more than one and a half election timeouts plus four times `latency`, the longest sync
+    /// and round trip.
     pub fn check_deadline(
         &self,
         node: usize,
         core: &RaftCore,
         local: Time,
         election_timeout: Duration,
-        step: Duration,
+        latency: Duration,
     ) -> Verdict {
-        let bound = election_timeout * 3 / 2 + step * 4;
+        let bound = election_timeout * 3 / 2 + latency * 4;
         let late = |(server, requested): &&(usize, Time)| *server == node && local.since(*requested) > bound;
         self.pending.values().find(late).map_or(Ok(()), |(_, requested)| {
             let waited = local.since(*requested);

@@ -1,5 +1,5 @@
-//! Availability, checked against the ground truth: the actual state of disks, links and processes, rather than
-//! autopilot's observations.
+//! Checks availability against the actual state of disks, links and processes, rather than against what autopilot
+//! observes.
 //!
 //! The time bounds assume the default configuration and intervals, and an application that detects a dead server
 //! within 5 s.
@@ -15,8 +15,8 @@ use crate::conditions::Conditions;
 /// The longest time without a committed write after a single failure, on fast disks and links: five of the longest
 /// election timeouts.
 const ELECTION: Duration = Duration::from_secs(4);
-/// The syncs and round trips that add to it: two for each of a pending write, two rounds of voting, and the first
-/// commits.
+/// How many replication latencies (a sync plus a round trip) a slow cluster adds to that: two each for a pending write,
+/// the pre-vote, the vote and the first commits.
 pub const ELECTION_STEPS: u32 = 8;
 /// The time in which autopilot must notice a failure while clients write.
 pub const DETECTION: Duration = Duration::from_secs(10);
@@ -60,7 +60,7 @@ pub fn check_write_outage(outage: Duration, needs_detection: bool, conditions: &
     if outage > bound { Err(format!("no write has committed for {outage:?}")) } else { Ok(()) }
 }
 
-/// The reported tolerance exceeds the true one for at most [`DETECTION`] and the steps of an election.
+/// The reported failure tolerance exceeds the true one for at most [`DETECTION`] plus the latency of an election.
 ///
 /// # Errors
 /// It has been too high for longer.

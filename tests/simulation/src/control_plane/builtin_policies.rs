@@ -29,12 +29,13 @@ impl BuiltinPolicies {
         let r = &mut stream(seed, "ready-made policies");
         let single = r.random_range(0..12);
         let mut has = |policy| if single < 6 { single == policy } else { chance(r, 500) };
-        let [replicas, upgraded, sized, zoned, spread, prefers_leader] = std::array::from_fn(&mut has);
+        let [replicas, upgraded, has_target, zoned, spread, prefers_leader] = std::array::from_fn(&mut has);
         let mut policies = Policies::default();
         policies.read_replicas = replicas;
         policies.upgrade = upgraded.then(|| random_upgrade(r));
-        policies.target = sized.then(|| [1, 3, 3, 4, 5][r.random_range(0..5)]);
+        policies.target = has_target.then(|| [1, 3, 3, 4, 5][r.random_range(0..5)]);
         policies.zones = zoned.then(Zones::default);
+        // Keeps any region or rack from holding a majority of the voters.
         policies.spread = spread.then(|| Spread::over(["region", "rack"]));
         policies.leader = prefers_leader.then(|| random_leader_preference(r));
         Self { policies, zones: [1, 2, 3, 3, 3, 4][r.random_range(0..6)] }
@@ -88,6 +89,7 @@ fn random_leader_preference(r: &mut Random) -> LeaderPreference {
     if chance(r, 700) {
         leader.avoided.push(region((first + 1) % 3));
     }
+    // The minimum time for which a leader leads before a preferred server replaces it.
     leader.settle = between(r, Duration::from_secs(1), Duration::from_secs(8));
     leader
 }

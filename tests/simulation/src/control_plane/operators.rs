@@ -53,7 +53,7 @@ pub enum GuaranteeKind {
     BudgetSpent,
     /// A dead voter was removed, so the next removal has to wait.
     CoolDown,
-    /// A step was performed, which counts against the rate limit.
+    /// A membership change or leadership transfer was performed, which counts against the rate limit.
     RateSpent,
 }
 
@@ -117,7 +117,7 @@ pub struct Operators {
     pub guarantees: Vec<Guarantee>,
     /// Removed servers that an operator wants readmitted.
     pub to_readmit: BTreeSet<usize>,
-    /// Overrides that wait for an idle leader.
+    /// Overrides (cordons, drains, pauses and maintenance windows) that wait for an idle leader.
     pub queued_overrides: Vec<OverrideRequest>,
     /// The latest safe-to-stop response.
     pub stop_response: Option<bool>,
@@ -130,6 +130,7 @@ impl Operators {
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self {
+            // The name of the stream is an arbitrary label. Changing it would change what every seed does.
             random: stream(seed, "people"),
             ledgers: BTreeMap::new(),
             uncommitted_ledgers: BTreeSet::new(),

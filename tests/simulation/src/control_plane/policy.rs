@@ -1,4 +1,5 @@
-//! The promotion policies that the simulator runs autopilot with.
+//! The promotion policies that the simulator runs autopilot with. A policy implements `Promoter` and selects the
+//! voters.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ pub enum Policy {
     Stable,
     /// Every stable server votes, except read replicas. Every fourth server is a read replica.
     ReadReplicas,
-    /// See [`Reckless`].
+    /// Proposes unsafe changes; see [`Reckless`].
     Reckless,
     /// The built-in policies of `promoter_plugins`.
     Builtin(Arc<BuiltinPolicies>),
@@ -50,7 +51,8 @@ impl Policy {
         }
     }
 
-    /// The target number of voters when servers run in these slots; `None` if all should vote.
+    /// The target number of voters for servers with these placements (the numbers that determine their zones); `None`
+    /// if all should vote.
     #[must_use]
     pub fn target_voters(&self, slots: impl Iterator<Item = usize>) -> Option<usize> {
         let Some(builtin) = self.builtin() else {
@@ -99,7 +101,8 @@ impl Promoter for Reckless {
         let state = input.state;
         let servers = || state.servers.values();
         if state.voters.len() < Self::VOTERS {
-            // Propose all candidates, because an override may block the first. Only one is promoted.
+            // Propose all candidates, because an operator may have barred the first from promotion. Only one is
+            // promoted.
             let candidates = servers().filter(|server| server.is_promotable(input.now));
             candidates.for_each(|next| changes.promote(&next.id, "too few voters"));
         }

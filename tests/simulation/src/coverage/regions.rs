@@ -1,5 +1,6 @@
 //! The coverage regions. A region is the situation in which a known fault can occur, and has that fault's id in
-//! `tests/simulation/catalogue.md`. [`REGIONS`] describes each id used below.
+//! `tests/simulation/catalogue.md`. [`REGIONS`] describes each id used below. A leader is ready once it has committed
+//! an entry in its term, and a server's process generation is a number that each restart raises.
 
 use raft::core::{Effect, EntryKind, Event, Input, Outcome, RaftCore, Refusal, Request, Response, Role};
 use raft::{Configuration, LogIndex, Suffrage, Time};

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A crash interrupts the stores at a random operation, then keeps a random part of the unsynced data. The next start
-//! recovers through the stores' own code. Probabilities passed to `chance` are per mille.
+//! recovers through the stores' own code. Scrubbing verifies the checksums of stored files while the server runs.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -73,13 +73,15 @@ pub struct Damage {
 struct RandomCrash<'a>(&'a mut Random);
 
 impl CrashChoice for RandomCrash<'_> {
-    fn file(&mut self, _path: &Path, units: u64) -> Kept {
+    fn file(&mut self, _path: &Path, unsynced_bytes: u64) -> Kept {
         let kept = match self.0.random_range(0..10) {
             0..=2 => 0,
             3..=4 => u64::MAX,
-            _ => self.0.random_range(0..=units),
+            _ => self.0.random_range(0..=unsynced_bytes),
         };
+        // The torn sector ends the file, or is filled with zeros or garbage.
         let torn = [Torn::Cut, Torn::Zeros, Torn::Garbage][self.0.random_range(0..3)];
+        // `units` is the number of surviving bytes. With `hole`, the first of their sectors is lost nevertheless.
         Kept { units: kept, torn, hole: chance(self.0, 200) }
     }
 
@@ -261,7 +263,7 @@ impl Files {
         directory.bind_id(id)?;
         let mut options = LogOptions::default();
         options.segment_bytes = self.segment_bytes;
-        // Low enough that every run uses preallocated segments.
+        // The number of writes after which the next segment is preallocated; low enough for every run to reach it.
         options.spare_after_writes = u32::try_from(self.segment_bytes / 10_000).unwrap_or(u32::MAX);
         let mut log = directory.log(options)?;
         let snapshots = directory.snapshots(RETAIN)?.with_clock(|| 1000);

@@ -144,22 +144,22 @@ impl Search {
     }
 
     /// The latest invocation time of an operation that may come next.
-    fn horizon(&self, partial: &Partial) -> u64 {
-        let mut horizon = u64::MAX;
+    fn earliest_return(&self, partial: &Partial) -> u64 {
+        let mut earliest_return = u64::MAX;
         for step in partial.pending(self.completed) {
             let Step { invoked, returned, .. } = self.steps[step];
-            if invoked > horizon {
+            if invoked > earliest_return {
                 break;
             }
-            horizon = returned.map_or(horizon, |(at, _)| horizon.min(at));
+            earliest_return = returned.map_or(earliest_return, |(at, _)| earliest_return.min(at));
         }
-        horizon
+        earliest_return
     }
 
     /// The completed operations that may come next.
     fn completed_candidates(&self, partial: &Partial) -> Vec<usize> {
-        let horizon = self.horizon(partial);
-        let is_invoked = |step: &usize| self.steps[*step].invoked <= horizon;
+        let earliest_return = self.earliest_return(partial);
+        let is_invoked = |step: &usize| self.steps[*step].invoked <= earliest_return;
         partial.pending(self.completed).take_while(is_invoked).collect()
     }
 
@@ -188,11 +188,11 @@ impl Search {
 
     /// The writes that may come next. One with an unknown outcome is included only if it changes the current value.
     fn next(&self, partial: &Partial) -> Vec<usize> {
-        let horizon = self.horizon(partial);
+        let earliest_return = self.earliest_return(partial);
         let mut returned = self.completed_candidates(partial);
         returned.sort_by_key(|step| self.steps[*step].returned.map(|(at, _)| at));
         let unknown = (self.completed..self.steps.len())
-            .take_while(|step| self.steps[*step].invoked <= horizon)
+            .take_while(|step| self.steps[*step].invoked <= earliest_return)
             .filter(|step| !partial.has(*step));
         let mut tried = BTreeSet::new();
         let mut found = Vec::new();

@@ -58,8 +58,8 @@ impl Operator {
 
     /// A server restarts until it counts as flapping. Then another voter is lost, and replaced only afterwards.
     pub(super) fn crash_loop(&mut self) {
-        let standby = self.eligible().into_iter().find(|node| !self.world.is_voter(*node));
-        let Some(node) = standby.or_else(|| self.followers().pop()) else { return };
+        let nonvoter = self.eligible().into_iter().find(|node| !self.world.is_voter(*node));
+        let Some(node) = nonvoter.or_else(|| self.followers().pop()) else { return };
         for _ in 0..4 {
             self.world.crash(node);
             self.wait(DETECTION);

@@ -107,7 +107,7 @@ impl Operator {
         truth::tolerance(self.world.core(ready_leader(&self.world.servers)?).configuration(), &working)
     }
 
-    /// Stops a server that safe-to-stop approved, and checks that the cluster still commits.
+    /// Stops a server that autopilot approved as safe to stop, and checks that the cluster still commits.
     pub(super) fn stop_approved(&mut self, node: usize) {
         self.trace_and_count("routines: servers stopped after approval");
         self.world.crash(node);
@@ -131,18 +131,19 @@ impl Operator {
         target.unwrap_or(usize::MAX).min(working).saturating_sub(1) / 2
     }
 
-    /// A terminated voter that autopilot keeps to preserve the minimum voter count (the floor), because there is no
-    /// non-voter to replace it.
-    fn kept_by_floor(&self) -> Option<usize> {
+    /// A terminated voter that autopilot keeps to preserve the minimum voter count, because there is no non-voter to
+    /// replace it.
+    fn unreplaced_dead_voter(&self) -> Option<usize> {
         let mut dead = self.world.fleet.terminated.iter().copied().filter(|node| self.world.is_voter(*node));
-        let no_standby = self.eligible().iter().all(|node| self.world.is_voter(*node));
-        dead.next().filter(|_| no_standby && dead.next().is_none())
+        let no_nonvoter = self.eligible().iter().all(|node| self.world.is_voter(*node));
+        dead.next().filter(|_| no_nonvoter && dead.next().is_none())
     }
 
     /// Waits for the recovery time, and checks that the cluster has its best tolerance by then.
     pub(super) fn recover(&mut self) {
         let (began, best) = (self.world.now, self.best_tolerance());
-        let recovered = |this: &mut Self| this.tolerance() >= Some(best) || this.kept_by_floor().is_some();
+        let recovered =
+            |this: &mut Self| this.tolerance() >= Some(best) || this.unreplaced_dead_voter().is_some();
         self.wait_until(RECOVERY, recovered);
         let elapsed = self.world.now.since(began);
         self.world.record_max("routines: ms until the best tolerance, at most", elapsed);
@@ -157,7 +158,7 @@ impl Operator {
 
     /// Removes a terminated voter that only an operator may remove.
     pub(super) fn remove_terminated(&mut self) {
-        if let Some(node) = self.kept_by_floor() {
+        if let Some(node) = self.unreplaced_dead_voter() {
             self.trace_and_count("routines: dead voters removed by the operator");
             self.wait_until(DETECTION, |this| this.world.request_leave(node));
             self.recover();

@@ -1,5 +1,5 @@
-//! Planned work: replacing, upgrading, adding and removing servers. A server's slot determines its zone and role, and
-//! passes to its replacement.
+//! Planned work: replacing, upgrading, adding and removing servers. A server's placement is a number that determines
+//! its zone and role, and passes to its replacement.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use crate::check::truth::RECOVERY;
 use crate::control_plane::{AutopilotSettings, Policy};
 use crate::random::{between, chance};
 
-/// The time in which a new server becomes a spare: it joins, stabilizes, and the next reconcile sees it.
+/// The time until a new server can replace a voter: it joins, stabilizes, and the next reconciliation sees it.
 const WARM_UP: Duration = Duration::from_secs(30);
 
 impl Operator {
     /// Replaces every server, the oldest first. The old server is terminated without notice once the new one runs.
-    pub(super) fn refresh(&mut self) {
+    pub(super) fn replace_all_servers(&mut self) {
         for old in self.machines() {
             self.launch(self.world.fleet.slot(old));
             self.wait(WARM_UP);
@@ -27,7 +27,7 @@ impl Operator {
     }
 
     /// Terminates a few voters without notice, one at a time. Each replacement starts afterwards.
-    pub(super) fn reclaim(&mut self) {
+    pub(super) fn reclaim_spot_instances(&mut self) {
         for _ in 0..self.random.random_range(1..=6) {
             let mut voters = self.machines();
             voters.retain(|node| self.world.is_voter(*node));
@@ -146,7 +146,7 @@ impl Operator {
         self.world.query_safe_to_stop(node) == Some(true)
     }
 
-    /// Starts a server on the current version, with the zone and role of this slot.
+    /// Starts a server on the current version, with the zone and role of this placement.
     pub(super) fn launch(&mut self, slot: usize) -> usize {
         let node = self.world.servers.len();
         self.world.trace(|| format!("routines: s{node} starts in slot {slot} on version {}", self.version));

@@ -1,7 +1,8 @@
-//! The actions of the specification: the precondition and the effect of each.
+//! The actions of the executable Raft specification: the precondition and the effect of each.
 //!
 //! A *restore* loads a backup into the running cluster, as a snapshot above the leader's log. A server *abandons* it if
-//! a later leader continues without it.
+//! a later leader continues without it. Logs are never compacted, so a snapshot is modelled as a prefix of the
+//! committed log or of a log that ends in a restore.
 
 use raft::Term;
 
@@ -106,7 +107,8 @@ pub enum Action {
         /// The server's resulting commit index.
         commit: usize,
     },
-    /// A bootstrap member adopts another one's copy of the first entry, and discards the entries after its own.
+    /// An initial member adopts another one's copy of the first entry, which may carry a different cluster id, and
+    /// discards the entries after its own.
     AdoptBootstrapEntry {
         /// The server.
         node: Node,

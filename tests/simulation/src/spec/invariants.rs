@@ -11,9 +11,9 @@ pub fn first_violation(state: &State, rules: Rules) -> Option<(&'static str, Str
         .or_else(|| named("log matching", log_matching(state)))
         .or_else(|| named("leader completeness", leader_completeness(state)))
         .or_else(|| named("state machine safety", state_machine_safety(state)))
-        .or_else(|| named("M1", one_uncommitted_change(state, rules)))
-        .or_else(|| named("M2", consecutive_quorums_intersect(state, rules)))
-        .or_else(|| named("M3", own_term_entry_before_change(state, rules)))
+        .or_else(|| named("one uncommitted change", one_uncommitted_change(state, rules)))
+        .or_else(|| named("quorum intersection", consecutive_quorums_intersect(state, rules)))
+        .or_else(|| named("own-term entry before change", own_term_entry_before_change(state, rules)))
 }
 
 /// Checks the invariants that electing a leader can violate.
@@ -87,7 +87,7 @@ fn configurations(log: &[Entry]) -> impl Iterator<Item = (usize, Members)> {
     })
 }
 
-/// No log holds two uncommitted configurations (M1).
+/// No log holds two uncommitted configurations (invariant M1).
 fn one_uncommitted_change(state: &State, rules: Rules) -> Option<String> {
     let has_two =
         |log: &[Entry]| configurations(log).filter(|(index, _)| *index > state.committed.len()).count() > 1;

@@ -32,6 +32,7 @@ pub(super) fn may_vote(state: &State, server: &Server, candidate: Node, rules: R
 
 pub(super) const DURABLE_TERM: Refusal = "a term must be durable before it is sent";
 
+/// Forbids an action while a backup that is being restored, or was abandoned, is still on the server's disk.
 pub(super) const RESTORE_ON_DISK: Refusal = "a restart could still find a restore's snapshot";
 
 pub(super) const NO_OWN_COMMIT: Refusal = "no entry of the leader's own term is committed";

@@ -160,6 +160,7 @@ impl Trace {
         }
         self.current_node(step.node);
         for effect in step.effects {
+            // `StartedOver` reports that the server has lost data and begins a new incarnation.
             if let Effect::Notify(Event::StartedOver { incarnation }) = effect {
                 let nodes = self.incarnations.record_new_incarnation(step.node, *incarnation);
                 self.switch_node(nodes);
@@ -266,7 +267,7 @@ impl Trace {
         Ok(())
     }
 
-    /// Checks that a restore is aborted: its snapshot is not on the server's disk, and never will be.
+    /// Checks that restoring a backup is aborted: its snapshot is not on the server's disk, and never will be.
     ///
     /// # Errors
     /// No restore was in progress.

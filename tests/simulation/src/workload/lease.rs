@@ -1,5 +1,5 @@
 //! Lease reads. The client gets an index and the lease's expiry, reads the state after a delay, and checks the server's
-//! clock last, because the process may have been paused meanwhile (catalogue L07).
+//! clock last, because the process may have been paused meanwhile (known failure mode L07).
 
 use std::time::Duration;
 

@@ -1,12 +1,10 @@
-//! Runs autopilot on the leader. The library decides the sequence of operations, and this module carries them out as
-//! events.
+//! Runs autopilot on the leader, as one task per term. The library decides the sequence of operations, and this module
+//! carries them out as events.
 //!
-//! * A *round* is one iteration of the control loop. It yields a state and at most one *step*: a membership change or a
-//!   leadership transfer.
-//! * A *probe* is a no-op entry that shows which servers can persist.
-//! * The *ledger* is autopilot's state that survives a failover.
-//! * A server's *supervisor* starts an autopilot task when it becomes leader, and stops it afterwards.
-//! * A process's *generation* (`incarnation` in the library) is a number that each restart raises.
+//! The main operation is a round, one iteration of the control loop, which yields a state and at most one step: a
+//! membership change or a leadership transfer. Others run a probe, a no-op entry that shows which servers can persist,
+//! or store the ledger, the autopilot state that survives a failover. `Run` holds the library's state between rounds,
+//! and a `Mutant` is a deliberately planted bug.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -36,16 +34,16 @@ use crate::workload::ClientRequest;
 
 /// How long an update is postponed while a request is being handled.
 const BUSY_RETRY: Duration = Duration::from_millis(20);
-/// The simulated engine supports every operation.
+/// The simulated Raft implementation supports every operation.
 const CAPABILITIES: Capabilities =
     Capabilities { nonvoters: true, demotion: true, transfer: true, compare_and_set: true, atomic: true };
-/// The maximum delay before a supervisor notices a leadership change.
-const SUPERVISOR_LAG: Duration = Duration::from_millis(3);
+/// The maximum delay before a server starts or stops its autopilot task after a leadership change.
+const TASK_SWITCH_DELAY: Duration = Duration::from_millis(3);
 
 impl World {
     pub(super) fn handle_control_event(&mut self, event: ControlEvent) {
         match event {
-            ControlEvent::Supervise { node, generation } => self.supervise(node, generation),
+            ControlEvent::Supervise { node, generation } => self.start_or_stop_task(node, generation),
             ControlEvent::FirstRound { node, task_id } => self.gather(node, task_id, Mode::Watch),
             ControlEvent::Update { node, task_id, timer, trigger } => {
                 self.begin_update(node, task_id, timer, trigger);
@@ -97,7 +95,7 @@ impl World {
         server.is_up() && self.fleet.tasks.get(&node).is_some_and(same)
     }
 
-    /// Notifies the supervisor if the last step gained or lost leadership.
+    /// Schedules the start or stop of the autopilot task if the server has gained or lost leadership.
     pub(super) fn follow_leadership(&mut self, node: usize) {
         if self.options.autopilot.is_none() {
             return;
@@ -112,12 +110,12 @@ impl World {
             .filter(|task| task.generation == generation)
             .map(|task| task.run.term());
         if leader_term != task_term {
-            let lag = between(&mut self.fleet.random, Duration::ZERO, SUPERVISOR_LAG);
+            let lag = between(&mut self.fleet.random, Duration::ZERO, TASK_SWITCH_DELAY);
             self.schedule_control(lag, ControlEvent::Supervise { node, generation });
         }
     }
 
-    fn supervise(&mut self, node: usize, generation: u64) {
+    fn start_or_stop_task(&mut self, node: usize, generation: u64) {
         let Some(settings) = self.options.autopilot.clone() else { return };
         let server = &self.servers[node];
         if !server.is_up() || server.generation != generation {
@@ -167,7 +165,8 @@ impl World {
         self.schedule_control(Duration::ZERO, ControlEvent::FirstRound { node, task_id });
     }
 
-    /// Whether this leader has applied everything that earlier leaders stored. The agent waits for that with a barrier.
+    /// Whether this leader has applied everything that earlier leaders stored. A real server waits for that with a
+    /// barrier.
     fn has_caught_up(&self, node: usize) -> bool {
         let server = &self.servers[node];
         server.core.as_ref().is_some_and(|c| c.is_ready() && server.machine.last.term == c.term())
@@ -228,7 +227,7 @@ impl World {
                 }
             }
             Operation::BeginPeriodicProbe => self.begin_periodic_probe(node),
-            // The engine finishes a joint change by itself.
+            // Raft finishes a joint change by itself.
             Operation::Notify | Operation::FinishJointChange => {}
             other => panic!("the simulator does not support {other:?}"),
         }
@@ -240,7 +239,7 @@ impl World {
         self.schedule_control(after, ControlEvent::Continue { node, task_id, outcome: Box::new(outcome) });
     }
 
-    /// Queries the engine and the application for a round.
+    /// Queries Raft and the application for a round. In `Mode::Watch`, the round only observes.
     fn gather(&mut self, node: usize, task_id: u64, mode: Mode) {
         let (Some(settings), true) = (self.options.autopilot.clone(), self.has_task(node, task_id)) else {
             return;
@@ -267,6 +266,7 @@ impl World {
         let local = self.servers[node].clock.local(self.now);
         let promoter = settings.policy.promoter();
         let QueryResults { at, mode, view, config, known } = results;
+        // Witnesses are other servers that are asked to confirm a failure.
         let witnesses =
             config.clone().map(|config| self.collect_witnesses(node, &config)).unwrap_or_default();
         let (latencies, links) = (self.latencies(node), self.links(node));
@@ -279,7 +279,7 @@ impl World {
             task.run.record_responses(at, Some(config), known);
             task.run.measured(latencies, links);
             let capabilities = CAPABILITIES;
-            // The library calls the operator overrides `hand`.
+            // The library calls the operator overrides `hand`, and the application's server stats `fetched`.
             let gathered = Gathered {
                 view,
                 capabilities,
@@ -300,6 +300,7 @@ impl World {
             && local < task.first_deadline
             && !task.run.is_first_round_complete(&inputs.view, &round.state, true)
         {
+            // Keep the health history (`memory`) for the next attempt.
             task.run.memory = inputs.memory;
             self.schedule_control(Run::FIRST_ROUND_PAUSE, ControlEvent::FirstRound { node, task_id });
             return None;
@@ -407,7 +408,7 @@ impl World {
         let decided_on = plan.configuration_index;
         let expected = Mutant::with_enabled(mutant, || expected(decided_on, CAPABILITIES));
         let step = planned.step.clone();
-        if self.engine_refuses(step.id()) {
+        if self.raft_refuses(step.id()) {
             let refused = Outcome::Refused(Refusal::StorageFailed);
             return self.finish_change(node, Some(&step), &refused);
         }
@@ -416,7 +417,7 @@ impl World {
             .core
             .as_ref()
             .map(|core| (EngineState::of(core), core.configuration().clone()));
-        let Some((engine, configuration)) = before else { return };
+        let Some((raft_state, configuration)) = before else { return };
         let transferring = self.checks.transfers.is_transferring(node);
         let request = match (changes.len(), changes.pop()) {
             (1, Some(change)) => self.change_expecting(node, change, expected),
@@ -430,11 +431,12 @@ impl World {
                 self.transfer_leadership(node, to)
             }
         };
-        let accepted = self.servers[node].core.as_ref().is_some_and(|core| engine.has_accepted_change(core));
+        let accepted =
+            self.servers[node].core.as_ref().is_some_and(|core| raft_state.has_accepted_change(core));
         if accepted {
             self.check(
                 "accepted",
-                engine.check_accepted(&plan, local, settings.update_interval, transferring),
+                raft_state.check_accepted(&plan, local, settings.update_interval, transferring),
             );
             self.count_stale_steps(node, &step);
             if let Some(task) = self.fleet.tasks.get_mut(&node) {
@@ -490,6 +492,7 @@ impl World {
         let task_id = task.id;
         task.stage = Stage::Updating;
         let known = step.and_then(Step::demoted_or_removed).and_then(|id| task.run.known().servers.get(id));
+        // The library's `incarnation` is the process generation, a number that each restart raises.
         let incarnation = known.and_then(|server| server.incarnation);
         let Some(step) = step else {
             if let (None, Some(id)) = (&failure, task.admitting.take()) {
@@ -545,6 +548,7 @@ impl World {
         self.continue_after(Duration::ZERO, node, task_id, failure.map_or(library::Outcome::Done, failed));
     }
 
+    /// Counts a step by its outcome. A swap replaces one voter with another; its `class` is set if the old one is dead.
     fn count_step(&mut self, failure: Option<&ClusterError>, step: &Step) {
         self.record_coverage(match (failure, step) {
             (None, Step::Promote { .. }) => "autopilot: promotions",
@@ -614,11 +618,11 @@ impl World {
         self.submit(node, ClientRequest::Change, input)
     }
 
-    fn engine_refuses(&self, id: &ServerId) -> bool {
+    fn raft_refuses(&self, id: &ServerId) -> bool {
         self.fleet.rejected_server.as_ref().is_some_and(|(refused, until)| refused == id && *until > self.now)
     }
 
-    /// The server stats that the application supplies, if any: those of the engine, minus some during a stats fault.
+    /// The server stats that the application supplies, if any: those of Raft, minus some during a stats fault.
     fn application_stats(&mut self, node: usize) -> Option<BTreeMap<ServerId, ServerStats>> {
         let settings = self.options.autopilot.as_ref()?;
         if !settings.supplies_stats {

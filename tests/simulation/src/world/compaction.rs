@@ -1,7 +1,8 @@
-//! Compaction without a snapshot: entries that are only on disk, and checkpoints of a durable state machine.
+//! Compaction without a snapshot. A server either evicts applied entries from memory and keeps them only on disk, or
+//! records a checkpoint: the log position that an on-disk state machine has made durable.
 //!
-//! The disk stores a checkpoint as a snapshot that represents the database. The server can restart from it, but cannot
-//! send it.
+//! The simulated disk stores a checkpoint as a snapshot that represents the database. The server can restart from it,
+//! but cannot send it.
 
 use raft::core::{EntryKind, Input, Persisted, Prefix, SnapshotMeta};
 use rand::RngExt;
@@ -14,6 +15,7 @@ impl World {
     pub(super) fn maybe_evict(&mut self, node: usize) {
         let server = &mut self.servers[node];
         let is_idle = !server.snapshotting && server.restoring == 0;
+        // A server that is rolling back a restored backup that never committed does not compact.
         let Some(core) = server.core.as_mut().filter(|core| is_idle && !core.is_abandoning_restore()) else {
             return;
         };
@@ -30,7 +32,9 @@ impl World {
     pub(super) fn report_stored(&mut self, node: usize, meta: SnapshotMeta) {
         let server = &mut self.servers[node];
         let Some(core) = &mut server.core else { return };
-        let is_durable = meta.last.index > core.origin().index && meta.last.index <= core.durable_index();
+        let previous_checkpoint_or_snapshot = core.origin().index;
+        let is_durable =
+            meta.last.index > previous_checkpoint_or_snapshot && meta.last.index <= core.durable_index();
         if self.options.compaction != Compaction::Checkpoints || core.wants_snapshot() || !is_durable {
             server.disk.checkpoint.take_if(|checkpoint| *checkpoint == meta.last);
             let on_demand = core.wants_snapshot() && core.first_index().0 > 1;
@@ -49,12 +53,13 @@ impl World {
         self.record_coverage("checkpoints stored");
     }
 
-    /// Turns the snapshot back into a checkpoint, and leaves some committed entries to be applied from the disk.
+    /// Turns the snapshot back into a checkpoint, and leaves some committed entries to be applied from the disk. The
+    /// returned `Prefix` describes what was not loaded: that checkpoint and those entries.
     pub(super) fn load_partially(&mut self, node: usize, mut persisted: Persisted) -> (Prefix, Persisted) {
         let (server, mut prefix) = (&mut self.servers[node], Prefix::default());
-        let origin = server.machine.last;
+        let applied = server.machine.last;
         if self.options.compaction == Compaction::Snapshots
-            || server.log.term_at(origin.index) != Some(origin.term)
+            || server.log.term_at(applied.index) != Some(applied.term)
         {
             return (prefix, persisted);
         }
@@ -65,9 +70,9 @@ impl World {
             if let EntryKind::Configuration(configuration) = &entry.kind {
                 prefix.configurations.push((entry.id.index, configuration.clone()));
             }
-            server.to_apply.extend(Some(entry).filter(|entry| entry.id.index > origin.index));
+            server.to_apply.extend(Some(entry).filter(|entry| entry.id.index > applied.index));
         }
-        if persisted.base.index > origin.index {
+        if persisted.base.index > applied.index {
             self.record_coverage("restarts that replay from the disk");
         }
         if prefix.checkpoint.is_some() {

@@ -87,6 +87,7 @@ impl World {
                 self.start(node);
             }
         }
+        // This deliberately planted bug leaves one server partitioned, which the liveness check must detect.
         if self.options.mutant == Some(Mutant::DeafForever) {
             for from in 1..self.servers.len() {
                 self.network.cuts.insert((from, 0));
@@ -153,7 +154,7 @@ impl World {
         }
     }
 
-    /// Checks that a follower that restarts in an idle cluster learns the commit index (R15).
+    /// Checks that a follower that restarts in an idle cluster learns the commit index (known failure mode R15).
     fn check_idle_restart(&mut self, limit: Duration) {
         let leader = liveness::ready_leader(&self.servers);
         let follower = (0..self.servers.len())

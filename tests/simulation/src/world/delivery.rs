@@ -1,4 +1,6 @@
-//! Delivers requests, responses, request failures and client inputs to the cores.
+//! Delivers requests, responses, request failures and client inputs to the Raft cores. A message carries a process
+//! generation, which each restart raises, so that it does not reach a later process. A `Mutant` is a deliberately
+//! planted bug.
 
 use raft::core::{Input, ReplyToken, Request, Response, Sequence};
 

@@ -1,6 +1,6 @@
-//! Requests to leave or to remove a member, decided on an extra round of autopilot's control loop. A removal may first
-//! need a probe: a no-op entry that shows which servers can persist. Servers only leave healthy clusters, so a leave
-//! needs none.
+//! Handles a server's request to leave and an operator's request to remove a member. Each is decided on an extra round
+//! (iteration) of autopilot's control loop. A removal may first need a probe: a no-op entry that shows which servers
+//! can persist. Servers only leave healthy clusters, so a leave needs none.
 
 use autopilot::core::{Inputs, Performed};
 use autopilot::core::{Leave, Probe, Purpose, leave};
@@ -84,6 +84,7 @@ impl World {
             by: &Actor::named("operator"),
             why: &Reason::Requested,
             index: None,
+            // The process generation, which each restart raises. The server may rejoin once it has restarted.
             incarnation: inputs.known.servers.get(id).and_then(|known| known.incarnation),
         };
         task.run.reconcile_soon(inputs.now);

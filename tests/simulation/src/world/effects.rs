@@ -1,5 +1,7 @@
-//! Performs a core's effects, as the real driver does. A mutant is a deliberately planted bug that the checkers should
-//! detect, and a checkpoint is the position of a state machine that is itself durable.
+//! Performs a Raft core's effects, as the real driver does: disk writes, messages, applying entries, and snapshots.
+//!
+//! A `Mutant` is a deliberately planted bug that the checkers should detect. An incarnation is the random id of a
+//! server's disk, and a generation a number that each restart of its process raises.
 
 use std::time::Duration;
 
@@ -21,6 +23,7 @@ impl World {
     pub(super) fn perform(&mut self, node: usize, before: CoreState, effect: Effect) {
         match effect {
             Effect::Persist(write) => self.persist(node, before, write),
+            // `regard` is the identity that the sender expects the receiver to have.
             Effect::Send { to, sequence, request, regard: expected_peer } => {
                 self.send(node, &to, sequence, request, expected_peer);
             }
@@ -48,7 +51,7 @@ impl World {
                 return;
             }
         }
-        self.cover_joint(node, &write);
+        self.count_joint_configurations(node, &write);
         if write.truncate_from.is_some() {
             self.record_coverage("truncations");
         }
@@ -81,7 +84,7 @@ impl World {
         self.schedule_at(done_at, Event::DiskDone { node, generation, through, notify: true });
     }
 
-    fn cover_joint(&mut self, node: usize, write: &Write) {
+    fn count_joint_configurations(&mut self, node: usize, write: &Write) {
         let leads = self.servers[node].leads();
         for entry in &write.entries {
             if let EntryKind::Configuration(configuration) = &entry.kind
@@ -184,7 +187,7 @@ impl World {
     }
 
     /// Handles a request to an address where its receiver no longer is. Another server there refuses it; otherwise it
-    /// times out (M12).
+    /// times out (known failure mode M12).
     fn send_to_stale_address(&mut self, node: usize, to: &Peer, sequence: raft::core::Sequence) {
         let Some(intended) = self.servers.iter().position(|server| server.peer.id == to.id) else {
             return self.check(
@@ -212,6 +215,7 @@ impl World {
     pub(super) fn snapshot_for(&mut self, node: usize, request: &Request) -> Option<Snapshot> {
         let Request::InstallSnapshot { meta, .. } = request else { return None };
         self.record_coverage("snapshots sent");
+        // A checkpoint only marks the position of an on-disk state machine, so it has no data to send.
         if self.servers[node].disk.checkpoint == Some(meta.last) {
             self.check(
                 "snapshots",
@@ -236,9 +240,9 @@ impl World {
             self.record_announced_term(node, term);
         }
         let server = &self.servers[node];
-        let poison_verdict = poisoned::check_response(server, &response);
+        let failed_disk_verdict = poisoned::check_response(server, &response);
         let verdict = acks_durable::check_response(server, before.term, &received, &response);
-        self.check("poisoned", poison_verdict);
+        self.check("poisoned", failed_disk_verdict);
         self.check("acks_durable", verdict);
         if self.respond_to_neighbour(node, &received, &response) {
             return;
@@ -388,6 +392,7 @@ impl World {
         let is_checkpoint = server.disk.checkpoint == Some(server.machine.last);
         let threshold = if on_demand { u64::from(!is_checkpoint) } else { self.options.snapshot_every };
         let due = server.machine.last.index.ahead_of(stored) >= threshold;
+        // The server is rolling back a restored backup that never committed.
         let abandoning = server.core.as_ref().is_some_and(raft::core::RaftCore::is_abandoning_restore);
         if !due || abandoning || server.snapshotting || server.disk.failed {
             return;

@@ -1,4 +1,5 @@
-//! What the engine and the network report to autopilot, as the adapter for `raft::Raft` and the node report it.
+//! Builds autopilot's view of the cluster (membership, replication progress, latencies and errors) from a simulated
+//! server, as the production adapter does from `raft::Raft`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -104,6 +105,7 @@ pub(super) fn cluster_error(outcome: &Outcome) -> Option<ClusterError> {
         Refusal::LeadershipLost | Refusal::TransferFailed => {
             ClusterError::OutcomeUnknown { reason: refusal.to_string() }
         }
+        // A member does not support joint consensus.
         Refusal::NotSpoken { .. } => ClusterError::Unsupported { what: "change several members at once" },
         other => ClusterError::Refused { reason: other.to_string() },
     })

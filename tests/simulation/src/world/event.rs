@@ -215,7 +215,7 @@ pub enum Event {
     MixUpClusters,
     /// The operator removes members that belong to the other cluster.
     RemoveForeignMembers,
-    /// A step of the servers' self-repair.
+    /// A step in detecting and repairing damaged files or diverged state machines.
     Repair(Repair),
     /// A client sends a request.
     Client,

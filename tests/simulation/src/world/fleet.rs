@@ -287,7 +287,7 @@ impl World {
         self.is_steady() && self.survives_without(&BTreeSet::from([node]))
     }
 
-    /// Whether the policy or an override may demote this server.
+    /// Whether the promotion policy or an operator's drain request may demote this server.
     fn may_be_demoted(&self, node: usize) -> bool {
         let Some(settings) = &self.options.autopilot else { return false };
         let id = self.servers[node].id();
@@ -315,6 +315,7 @@ impl World {
             let now = self.servers[leader].clock.local(self.now);
             let recent = self.options.config.heartbeat_interval * 3 + self.options.delay.1 * 2;
             let follower = core.follower(server.id());
+            // `heard`: whether the follower has responded in this term.
             node == leader || follower.is_none_or(|f| f.heard && now.since(f.contact) <= recent)
         };
         let is_healthy = |node: usize| {
@@ -399,7 +400,8 @@ impl World {
         }
     }
 
-    /// Restarts all servers in turn, at an interval that may be shorter or longer than the stabilization time (A03).
+    /// Restarts all servers in turn, at an interval that may be shorter or longer than the stabilization time (known
+    /// failure mode A03).
     fn rolling_reboot(&mut self, stabilization: Duration) {
         self.record_coverage("machines: rolling reboots");
         let random = &mut self.fleet.random;
@@ -461,7 +463,8 @@ impl World {
         self.change_membership(leader, change);
     }
 
-    /// An operator adds or removes a non-voter just before autopilot performs this step.
+    /// An operator adds or removes a non-voter just before autopilot performs this step (its next membership change or
+    /// leadership transfer).
     pub(super) fn race_with_step(&mut self, leader: usize, step: &autopilot::Step) {
         let Some(core) = &self.servers[leader].core else { return };
         let configuration = core.configuration();
@@ -566,8 +569,8 @@ impl World {
         }
     }
 
-    /// Checks that the membership converges to the policy's goal (V4), and that the reported state becomes accurate
-    /// (A15).
+    /// Checks that the membership converges to what the policy requires (invariant V4), and that the reported state
+    /// becomes accurate (A15).
     pub fn check_fleet_convergence(&mut self) {
         let Some(settings) = self.options.autopilot.clone() else { return };
         self.lift_some_overrides();
@@ -594,7 +597,8 @@ impl World {
                 verdict = Err("autopilot is not running, or overrides are still queued".to_owned());
                 return false;
             };
-            // Checking the built-in policies is expensive, and the result only changes with a new round.
+            // Checking the built-in policies is expensive, and the result only changes with a new round (iteration) of
+            // the control loop.
             let round = Some((leader, task.rounds));
             if settings.policy.builtin().is_some() && std::mem::replace(&mut checked_round, round) == round {
                 return false;

@@ -78,8 +78,8 @@ impl World {
         self.servers[node].peer.address = ServerAddress::from(address);
     }
 
-    /// Decides whether a crashing server returns at another address (M12). The cluster must tolerate its absence until
-    /// the address is updated.
+    /// Decides whether a crashing server returns at another address (known failure mode M12). The cluster must tolerate
+    /// its absence until the address is updated.
     pub(crate) fn should_move(&mut self, node: usize) -> bool {
         self.options.autopilot.is_none()
             && chance(&mut self.operator_random, MOVE_PER_MILLE)
@@ -128,7 +128,8 @@ impl World {
     }
 
     /// Whether an initial voter that has at most the bootstrap entry could request this server's vote. A wiped server
-    /// would grant it, and count as an initial voter from then on (decision 13).
+    /// would grant it, and count as an initial voter from then on, because initial voters have no incarnation of their
+    /// own.
     fn could_pass_as_initial_voter(&self, node: usize) -> bool {
         let ends_at =
             |server: &SimServer, at: EntryId| server.disk.log.last() == at || server.log.last() == at;
@@ -140,8 +141,8 @@ impl World {
         self.servers.iter().enumerate().any(is_bootstrapping)
     }
 
-    /// Whether this server's disk can safely be rolled back to `copy`. A rollback may go undetected (decision 13), so
-    /// the data that it loses must not let any server win an election or commit.
+    /// Whether this server's disk can safely be rolled back to `copy`. A rollback keeps the incarnation and may go
+    /// undetected, so the data that it loses must not let any server win an election or commit.
     ///
     /// In every configuration that may still be used, this server and those that lack its last entry or its term must
     /// not form a quorum.

@@ -1,5 +1,5 @@
-//! A second cluster, the neighbour, on the same network (catalogue M16). Both use the same server ids, and operator
-//! mistakes (mix-ups) bring them into contact. Servers and messages of the other cluster are *foreign*.
+//! A second cluster on the same network (known failure mode M16). Both use the same server ids, and operator mistakes
+//! (mix-ups) bring them into contact. Servers and messages of the other cluster are *foreign*.
 //!
 //! Each cluster is a separate [`World`] with its own checkers. The first owns the second, runs whichever event is due
 //! first, and forwards messages between them. A server's identity is its disk, so moving a disk to a machine of the
@@ -101,7 +101,7 @@ impl World {
         self.neighbour.is_some() || self.options.cluster > 0
     }
 
-    /// Runs `action` on the other cluster, with this one as its neighbour. Does nothing if there is none.
+    /// Runs `action` on the other cluster, with the roles of the two swapped. Does nothing if there is none.
     pub fn in_neighbour(&mut self, action: impl FnOnce(&mut Self)) {
         if self.swap_with_neighbour() {
             action(self);
@@ -258,6 +258,7 @@ impl World {
                     expected_peer: Some(expected_peer),
                 };
                 self.servers[node].received.insert(reply, received);
+                // `regard` is the identity that the sender expects the receiver to have.
                 self.step_foreign(
                     node,
                     Input::Request { from, request: request_copy, reply, regard: Some(expected_peer) },
@@ -279,7 +280,8 @@ impl World {
         }
     }
 
-    /// Steps a core with a foreign input. The specification does not see the input, so it must change nothing.
+    /// Steps a core with a foreign input. The checker of the Raft specification does not see the input, so it must
+    /// change nothing.
     fn step_foreign(&mut self, node: usize, input: Input) {
         self.input_is_foreign = true;
         self.step(node, input);

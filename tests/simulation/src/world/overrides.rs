@@ -1,13 +1,9 @@
-//! Operator overrides (cordons, drains, pauses and maintenance windows; `hand` in the library) and safe-to-stop
-//! queries.
+//! Simulates operators' overrides and safe-to-stop queries, and checks that autopilot honours them. An override is a
+//! cordon (no promotion), a drain (no vote), a pause or a maintenance window.
 //!
-//! * The *ledger* is autopilot's state that survives a failover. It passes from one leader to the next through the
-//!   replicated state, as in the agent.
-//! * A *round* is one iteration of the control loop, and a *probe* a no-op entry that shows which servers can persist.
-//! * A *hold* is a stop approval: the server counts as down until it restarts, for at most `Overrides::LEAVING`.
-//! * A *witness* is a server that is asked to confirm another's failure.
-//! * A *tombstone* records a removed server and its *generation* (`incarnation` in the library), a number that each
-//!   restart raises.
+//! Overrides pass from one leader's autopilot task to the next in the ledger, the autopilot state that survives a
+//! failover. Requests are decided on a round (iteration) of the control loop, which also yields autopilot's next step:
+//! a membership change or leadership transfer. A `Mutant` is a deliberately planted bug.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -87,7 +83,8 @@ impl World {
         self.fleet.terminated.iter().all(|node| !self.is_voter_id(self.servers[*node].id()))
     }
 
-    /// Makes a witness give the same report about every server for `duration`.
+    /// Makes a witness (a server that is asked to confirm another's failure) give the same report about every server
+    /// for `duration`.
     fn make_witness_lie(&mut self, node: usize, duration: Duration) {
         let dead = chance(&mut self.fleet.operators.random, 700);
         self.fleet.lying_witnesses.insert(node, WitnessLie { until: self.now + duration, dead });
@@ -303,6 +300,7 @@ impl World {
         let Some((stored, age)) = ledger else { return };
         let has_history = guarantees::has_history(&stored, inputs, age);
         let counter = match Mutant::with_enabled(mutant, || stored.ledger.import(inputs, age)) {
+            // The library calls the health history `memory`, and the overrides `hand`.
             Ok(Takeover { memory, hand: overrides, refused }) => {
                 (inputs.memory, inputs.hand) = (memory, overrides.clone());
                 task.overrides = overrides;
@@ -343,6 +341,7 @@ impl World {
             safe_to_stop(&round.state, overrides, &server, inputs.now)
         });
         let configuration = &inputs.view.configuration;
+        // A probe is a no-op entry that shows which servers can persist.
         let needs_probe = response.safe && (configuration.is_voter(&server) || configuration.is_joint());
         if needs_probe && self.begin_probe(leader, Purpose::Stop(server.clone())) {
             self.fleet.tasks.get_mut(&leader)?.request = Some(inputs);
@@ -352,7 +351,8 @@ impl World {
         Some(leader)
     }
 
-    /// Ends the holds that the library considers over, and checks that those servers have restarted.
+    /// Ends the stop approvals (holds) that the library considers over, and checks that those servers have restarted.
+    /// An approved server counts as down until it restarts, for at most `Overrides::LEAVING`.
     pub(super) fn end_holds(&mut self, leader: usize) {
         let Some(task) = self.fleet.tasks.get_mut(&leader) else { return };
         let ended = Mutant::with_enabled(self.options.mutant, || {
@@ -410,6 +410,7 @@ impl World {
             guarantees::check_stop_approval(&task.checks.observations, inputs, server, &approved, drained);
         self.check("a_safe_to_stop", verdict);
         self.trace(|| format!("{} {summary}", self.servers[leader].id()));
+        // The library's `incarnation` is the process generation, a number that each restart raises.
         let incarnation = inputs.known.servers.get(server).and_then(|known| known.incarnation);
         self.fleet.operators.approved_generations.entry(server.clone()).or_insert(incarnation);
         self.end_holds(leader);
@@ -542,8 +543,8 @@ impl World {
         }
     }
 
-    /// The first non-member that the leader's application reports as alive. A removed server is skipped until it
-    /// restarts or an operator readmits it.
+    /// The first non-member that the leader's application reports as alive. A removed server has a tombstone, and is
+    /// skipped until it restarts or an operator readmits it.
     pub(super) fn next_joiner(&mut self, node: usize) -> Option<usize> {
         let known = self.known_servers(node).ok()?;
         let configuration = self.servers[node].core.as_ref()?.configuration();
@@ -600,6 +601,7 @@ impl World {
         self.record_guarantee(node, GuaranteeKind::RateSpent, window(settings.config.changes.window));
         let removed = match step {
             Step::Remove { id, class } => Some((id, class.is_voter())),
+            // A swap replaces the voter `out`, and removes it if it is dead (`class` is set).
             Step::Swap { out, class: Some(_), .. } => Some((out, true)),
             _ => None,
         };

@@ -1,5 +1,6 @@
-//! Runs autopilot's probes. A probe is a no-op entry that shows which servers can persist; the engine is polled until
-//! they have. It runs periodically, or before a step, a stop approval or a removal (its `Purpose`).
+//! Runs autopilot's probes. A probe is a no-op entry that shows which servers can persist; their match indexes are
+//! polled until they have. It runs periodically, or to confirm that a membership change, a leadership transfer,
+//! stopping a server or a requested removal is safe (its `Purpose`).
 
 use autopilot::core::{Outcome, Probe, Probing, Purpose};
 use raft::Time;
@@ -69,6 +70,7 @@ impl World {
             return;
         }
         let busy = local.since(began).min(timeout + pause);
+        // Without this, autopilot would mistake the wait for a process pause.
         task.run.was_busy(busy);
         task.checks.observations.record_probe_wait(busy);
         let Some(inputs) = task.request.take() else {
@@ -76,6 +78,7 @@ impl World {
         };
         task.stage = Stage::Idle;
         let stale = local.since(inputs.now) > Probe::SLOW;
+        // After a slow probe, repeat the control loop iteration to get fresh inputs.
         let inputs = if stale { self.on_demand_round(node).map(|(inputs, _)| inputs) } else { Some(inputs) };
         match (inputs, purpose) {
             (Some(inputs), Purpose::Stop(id)) => self.decide_safe_to_stop(node, &id, &inputs, Some(&probe)),

@@ -1,7 +1,7 @@
 //! Process starts and crashes, and the completion of disk writes.
 //!
-//! Each start and crash raises the server's generation, so that events for an earlier process are dropped. `regions`
-//! tracks which catalogued fault situations the run covers, and a mutant is a deliberately planted bug.
+//! Each start and crash raises the server's generation, so that events for an earlier process are dropped. A `Mutant`
+//! is a deliberately planted bug that the checkers should detect.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::server::CoreState;
 const POWER_FAILURE_CHECK_EVERY: u64 = 50;
 
 impl World {
-    /// Starts a server from its disk, unless it is permanently down (`lost`).
+    /// Starts a server from its disk, unless it is permanently down.
     pub fn start(&mut self, node: usize) {
         if self.servers[node].lost {
             return;

@@ -1,4 +1,4 @@
-//! Self-repair: damaged files and diverged states, and what a node does about them.
+//! Self-repair: how servers detect and repair damaged files, and state machines that have diverged from the majority's.
 //!
 //! All other invariants still apply, so no acknowledged write may be lost. In addition, no correct server may be
 //! rebuilt while the correct servers are a majority.
@@ -174,6 +174,7 @@ impl World {
         let diverged = match digest::compare(&members, &digests) {
             Verdict::Agree | Verdict::Incomplete => return,
             Verdict::Diverged(diverged) => diverged,
+            // This deliberately planted bug treats the leader's state as correct when there is no majority.
             _ if self.options.mutant == Some(Mutant::TrustsLeader) => {
                 let own = digests.get(self.servers[leader].id());
                 digests.iter().filter(|(_, digest)| Some(*digest) != own).map(|(id, _)| id.clone()).collect()
@@ -205,6 +206,7 @@ impl World {
     fn rebuild(&mut self, node: usize, source: usize) -> bool {
         let (server, snapshot) = (&self.servers[node], self.servers[source].machine.snapshot());
         let (Some(core), last) = (&server.core, snapshot.meta.last) else { return false };
+        // A server that is abandoning a restore is rolling back a backup that never committed.
         let is_busy = server.snapshotting
             || server.restoring > 0
             || server.pending_restore.is_some()

@@ -50,7 +50,8 @@ impl World {
         !self.is_replacing() && self.can_spare(nodes)
     }
 
-    /// Like [`World::can_lose`], but allows servers that await readmission, provided that they are in `nodes`.
+    /// Like [`World::can_lose`], but allows servers that lost their data and are not voters again yet, provided that
+    /// they are in `nodes`.
     pub(super) fn can_spare(&self, nodes: &BTreeSet<usize>) -> bool {
         let nodes = nodes | &self.fleet.terminated;
         let ids: BTreeSet<&ServerId> = nodes.iter().map(|node| &self.servers[*node].peer.id).collect();

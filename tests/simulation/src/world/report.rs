@@ -29,7 +29,8 @@ pub struct Report {
     pub hash: u64,
     /// The coverage counters.
     pub coverage: BTreeMap<&'static str, u64>,
-    /// How often the run entered each coverage region: a situation in which a catalogued fault can occur.
+    /// How often the run reached the situation (region) in which each known failure mode can occur, by its id in
+    /// `catalogue.md`.
     pub regions: BTreeMap<&'static str, u64>,
     /// The number of faults started, including skipped ones.
     pub faults: u64,

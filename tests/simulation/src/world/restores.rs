@@ -1,5 +1,6 @@
 //! The operator takes backups and occasionally restores one into the running cluster. Servers that miss a restore have
-//! to recover without help. Each restore starts a new *history*, which is *decided* once an entry after it commits.
+//! to recover without help. Each restore starts a new *history* of states, which counts as committed once an entry
+//! after it commits. Until then, a later leader may make a server abandon it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -119,12 +120,12 @@ impl World {
 
     /// Whether a restore is in progress, or has left a server with a state that the cluster has not adopted.
     pub(crate) fn is_restoring(&self) -> bool {
-        let is_undecided = |history: EntryId| !self.checks.commit.is_decided(history);
+        let is_uncommitted = |history: EntryId| !self.checks.commit.is_decided(history);
         let is_affected = |server: &SimServer| {
             let stored = server.disk.newest_snapshot().map(|snapshot| snapshot.state.restored);
             server.pending_restore.is_some()
-                || is_undecided(server.machine.restored)
-                || stored.is_some_and(is_undecided)
+                || is_uncommitted(server.machine.restored)
+                || stored.is_some_and(is_uncommitted)
         };
         let requested = self
             .workload
@@ -290,7 +291,8 @@ impl World {
         }
     }
 
-    /// Checks that a server only moves back to an earlier index if it abandons a restore that never committed (S11).
+    /// Checks that a server only moves back to an earlier index if it abandons a restore that never committed
+    /// (invariant S11).
     pub(super) fn check_rollback(
         &mut self,
         node: usize,
@@ -316,6 +318,7 @@ impl World {
             return;
         }
         self.record_coverage("restores that came too late");
+        // This deliberately planted bug leaves the backup on the disk.
         if self.options.mutant == Some(Mutant::RestoreLeftLying) {
             return self.report_backup_stored(node, last, None);
         }

@@ -13,10 +13,11 @@ use crate::server::ReceivedRequest;
 use crate::workload::ClientRequest;
 
 impl World {
-    /// Creates a fault-free cluster and waits for a ready leader.
+    /// Creates a fault-free cluster with `spares` further servers that are not members yet, and waits for a leader that
+    /// has committed an entry in its term.
     ///
     /// # Panics
-    /// If no leader is ready within a few election timeouts.
+    /// If there is no such leader within a few election timeouts.
     #[must_use]
     pub fn fault_free(voters: usize, spares: usize) -> Self {
         let mut world = Self::new(Options::fault_free(voters, spares));
@@ -66,7 +67,7 @@ impl World {
     /// The leader, waiting for one if there is none.
     ///
     /// # Panics
-    /// If no leader is ready within the liveness bound, or an invariant is violated.
+    /// If no leader commits an entry in its term within the liveness bound, or an invariant is violated.
     #[track_caller]
     pub fn leader(&mut self) -> usize {
         let limit = liveness::phase_timeout(&self.options, &self.servers);
@@ -142,7 +143,7 @@ impl World {
         expected_peer: Option<ExpectedPeer>,
     ) {
         if !matches!(request, Request::TimeoutNow { .. }) {
-            // The specification only models messages that servers really sent.
+            // The Raft specification only models messages that servers really sent.
             self.specification.stop();
         }
         self.next_token += 1;

@@ -1,5 +1,6 @@
-//! Checks that a cluster that has converged stays stable (V5). This detects livelocks, which look healthy at any
-//! instant: there is a leader and commands commit, but leaders keep changing or the same snapshot is sent repeatedly.
+//! Checks that a cluster that has converged stays stable (invariant V5). This detects livelocks, which look healthy at
+//! any instant: there is a leader and commands commit, but leaders keep changing or the same snapshot is sent
+//! repeatedly.
 
 use raft::Term;
 
@@ -21,6 +22,7 @@ impl World {
         for _ in 0..PERIODS {
             if let Some(leader) = liveness::ready_leader(&self.servers) {
                 self.propose(leader);
+                // This deliberately planted bug causes a livelock, which the check must detect.
                 if self.options.mutant == Some(Mutant::Restless) {
                     self.transfer_leadership(leader, None);
                 }
@@ -38,7 +40,8 @@ impl World {
     /// The highest term among the members that are not broken. Removed servers are ignored, because they may campaign
     /// forever.
     ///
-    /// While no leader is ready, for example during a transfer, the membership comes from the most up-to-date log.
+    /// While there is no established leader, for example during a transfer, the membership comes from the most
+    /// up-to-date log.
     fn highest_member_term(&self) -> Term {
         let working = self.servers.iter().enumerate().filter(|(node, _)| !self.broken.contains(node));
         let cores = working.filter_map(|(_, server)| server.core.as_ref());

@@ -1,5 +1,6 @@
-//! Steps a core, and feeds the step to the checkers, the specification and the coverage regions (the situations in
-//! which a catalogued fault can occur).
+//! Passes one input to a Raft core, and feeds that step to the checkers, the executable Raft specification and the
+//! coverage regions (the situations in which a known failure mode can occur). An input is foreign if it comes from
+//! another cluster.
 
 use raft::Time;
 use raft::core::{Effect, Input, Role};
@@ -132,9 +133,19 @@ impl World {
     }
 
     fn enter_regions(&mut self, node: usize, before: StateBefore, input: &Input, effects: &[Effect]) {
-        let Self { now, servers, network, options, regions, .. } = self;
+        let Self { now, servers, network, options, fault_coverage, .. } = self;
         let (now, Some(core)) = (*now, &servers[node].core) else { return };
-        regions.on_step(&ObservedStep { now, node, before, input, core, effects, servers, network, options });
+        fault_coverage.on_step(&ObservedStep {
+            now,
+            node,
+            before,
+            input,
+            core,
+            effects,
+            servers,
+            network,
+            options,
+        });
     }
 
     /// Checks a core's step against the specification. Callers record this verdict last, because the other checkers

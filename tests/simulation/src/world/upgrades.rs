@@ -1,5 +1,6 @@
-//! Operators who roll out a new version as the upgrade policy directs. They either add new servers and then remove the
-//! old ones, or restart the servers one at a time.
+//! Operators who roll out a new version as the upgrade policy directs. In a blue-green upgrade they add new servers,
+//! which take over the votes, and then remove the old ones. In a rolling upgrade they restart the servers one at a
+//! time.
 
 use std::time::Duration;
 
@@ -65,7 +66,7 @@ impl World {
         self.trace(|| {
             format!("upgrade: {}", self.policy_view(task).map(|view| view.summary()).unwrap_or_default())
         });
-        // The operator forces out a terminated canary, which resumes the upgrade.
+        // The operator forces out a terminated canary (the first server on the new version), which resumes the upgrade.
         let lost = self
             .fleet
             .terminated
@@ -86,7 +87,7 @@ impl World {
         Mutant::with_enabled(self.options.mutant, || policies.upgrade(&task.state))
     }
 
-    /// The policy checker's view of this task's latest round.
+    /// The policy checker's view of the latest state that this autopilot task computed.
     pub(super) fn policy_view<'a>(&'a self, task: &'a AutopilotTask) -> Option<PolicyView<'a>> {
         let settings = self.options.autopilot.as_ref()?;
         let policies = &settings.policy.builtin()?.policies;

@@ -30,7 +30,7 @@ fn inject_fault(world: &mut World, peers: &[&str], last_jump: &mut [u64]) {
             world.pause(id, time);
         }
         8 => drop(world.request(id, Request::Resign {})),
-        // More than one clock jump during a follower's promise to its leader can break that promise.
+        // After a heartbeat, a follower refuses to vote for a while. More than one clock jump can cut that time short.
         _ if last_jump[index] + 10_000_000_000 < world.now.as_nanos() => {
             last_jump[index] = world.now.as_nanos();
             let (ahead, offset) =

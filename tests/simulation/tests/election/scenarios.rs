@@ -203,7 +203,7 @@ fn clock_jump_creates_no_second_leader() {
 /// Neither implementation prevents the other from leading or from being followed by all servers.
 #[test]
 fn election_interoperates_with_holster() {
-    let (mut ours, mut theirs) = (0, 0);
+    let (mut native_leaders, mut holster_leaders) = (0, 0);
     for_each_seed(|seed| {
         let mut world = World::new(seed);
         let count = if seed % 2 == 0 { 2 } else { 3 };
@@ -215,11 +215,14 @@ fn election_interoperates_with_holster() {
             });
             let leader = world.leaders().remove(0);
             world.run_for(seconds(60), |world| assert_eq!(world.leaders(), [leader.as_str()], "seed {seed}"));
-            *if world.holster.contains(&leader) { &mut theirs } else { &mut ours } += 1;
+            *if world.holster.contains(&leader) { &mut holster_leaders } else { &mut native_leaders } += 1;
             assert_eq!(world.request(&leader, Request::Resign {}), Response::Resign { success: true });
         }
     });
-    assert!(ours > 0 && theirs > 0, "expected leaders of both kinds: {ours} of ours, {theirs} of holster");
+    assert!(
+        native_leaders > 0 && holster_leaders > 0,
+        "expected leaders of both kinds: {native_leaders} native, {holster_leaders} holster"
+    );
 }
 
 #[test]

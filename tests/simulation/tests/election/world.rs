@@ -14,29 +14,32 @@ pub(crate) const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
+/// The election implementation that a server runs.
 enum Core {
-    Ours(ElectionCore),
+    /// `raft::election`.
+    Native(ElectionCore),
+    /// A model of mailgun/holster, a Go library with which `raft::election` interoperates.
     Holster(Holster),
 }
 
 impl Core {
     fn step(&mut self, now: Time, input: Input, effects: &mut Vec<Effect>) {
         match self {
-            Self::Ours(core) => core.step(now, input, effects),
+            Self::Native(core) => core.step(now, input, effects),
             Self::Holster(core) => core.step(now, input, effects),
         }
     }
 
     fn next_wake(&self) -> Time {
         match self {
-            Self::Ours(core) => core.next_wake(),
+            Self::Native(core) => core.next_wake(),
             Self::Holster(core) => core.next_wake(),
         }
     }
 
     fn state(&self) -> State {
         match self {
-            Self::Ours(core) => core.state(),
+            Self::Native(core) => core.state(),
             Self::Holster(core) => core.state(),
         }
     }
@@ -99,7 +102,7 @@ impl World {
         Self {
             now: Time::ZERO,
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
-            config: ElectionConfig::new("", ["nobody"]),
+            config: ElectionConfig::new("", ["placeholder"]),
             loss_percent: 0,
             max_delay: Duration::from_millis(20),
             holster: BTreeSet::new(),
@@ -123,7 +126,7 @@ impl World {
         let seed = self.rng.random();
         let core = match self.holster.contains(id) {
             true => Core::Holster(Holster::new(config, seed, reading)),
-            false => Core::Ours(ElectionCore::new(config, seed, reading).expect("a valid configuration")),
+            false => Core::Native(ElectionCore::new(config, seed, reading).expect("a valid configuration")),
         };
         let server = Server { core, generation, clock, paused_until: self.now, wake: (self.now, 0) };
         self.servers.insert(id.to_owned(), server);
@@ -184,7 +187,7 @@ impl World {
 
     pub(crate) fn leader_term(&self, id: &str) -> Option<u64> {
         match &self.servers[id].core {
-            Core::Ours(core) => core.leader_term(),
+            Core::Native(core) => core.leader_term(),
             Core::Holster(_) => None,
         }
     }

@@ -1,7 +1,8 @@
-//! Membership automation. Autopilot runs on the current leader, and its invariants are checked after every round
-//! (iteration of its control loop). A server counts as stable, or as dead, after two seconds.
+//! Membership automation. Autopilot runs on the current leader, and its invariants are checked after every iteration of
+//! its control loop. Each iteration plans at most one step: a membership change or leadership transfer. A server counts
+//! as stable, or as dead, after two seconds.
 //!
-//! Test prefixes such as `a01_` are ids in `tests/simulation/catalogue.md`.
+//! Test prefixes such as `a01_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
 
 mod edge_cases;
 
@@ -16,6 +17,7 @@ use simulation::world::{Event, World};
 
 use crate::{commit, drop_appends, seconds, setup_done};
 
+/// The counters of removed servers. A stale server is a member that the application does not know.
 const REMOVALS: [&str; 2] = ["autopilot: removals of failed servers", "autopilot: removals of stale servers"];
 
 fn removals(world: &World) -> u64 {

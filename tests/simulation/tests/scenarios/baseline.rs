@@ -62,7 +62,7 @@ pub(crate) fn first_failing(defect: Mutant, with_autopilot: bool) -> Option<&'st
         let options = setup();
         let files = options.files && !defect.alters_disk();
         let options = Options { mutant: Some(defect), files, ..options };
-        // A core panics when it detects an impossible state.
+        // Raft and autopilot panic when they detect an impossible state.
         options.autopilot.is_some() == with_autopilot && !catch_unwind(|| passes(options)).unwrap_or(false)
     };
     BASELINES.iter().find(|(_, setup)| fails(*setup)).map(|(name, _)| *name)

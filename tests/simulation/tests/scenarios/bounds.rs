@@ -1,6 +1,6 @@
 //! Limits that must hold across leader changes.
 //!
-//! Test prefixes such as `r20_` are ids in `tests/simulation/catalogue.md`.
+//! Test prefixes such as `r20_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
 
 use raft::core::Request;
 use simulation::options::Options;

@@ -37,7 +37,7 @@ const ELSEWHERE: &[(&str, &str, &str)] = &[
 
 /// Items whose scenarios detect no planted defect, with the reason.
 const WITHOUT_DEFECT: &[(&str, &str)] = &[
-    ("R08", "no planted defect confuses the responses of two incarnations"),
+    ("R08", "no planted defect confuses responses from before and after a disk loss"),
     ("R21", "no planted defect widens the window"),
     ("R22", "heartbeats and the state machine interact in the driver, which has no planted defects"),
     ("R23", "sessions are implemented above the core, where no defect is planted"),

@@ -1,7 +1,7 @@
 //! Two clusters whose servers, disks and addresses get mixed up, and legacy clusters (bootstrapped without a cluster
 //! id) that are assigned one.
 //!
-//! Test prefixes such as `m16_` are ids in `tests/simulation/catalogue.md`.
+//! Test prefixes such as `m16_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
 
 use raft::core::{EntryKind, ExpectedPeer, Request};
 use raft::{ClusterId, ConfigurationChange, EntryId, LogIndex, Suffrage, Term};
@@ -10,10 +10,11 @@ use simulation::world::World;
 
 use crate::{change_completed, commit, other_than, seconds};
 
-/// Two fault-free clusters, each with a leader and committed entries. Ours is in a much higher term.
-fn two_clusters(ours: usize, theirs: usize) -> World {
-    let other = Options { seed: 2, ..Options::fault_free(theirs, 0) };
-    let mut world = World::new(Options { neighbour: Some(Box::new(other)), ..Options::fault_free(ours, 0) });
+/// Two fault-free clusters, each with a leader and committed entries. The first is in a much higher term.
+fn two_clusters(voters: usize, other_voters: usize) -> World {
+    let other = Options { seed: 2, ..Options::fault_free(other_voters, 0) };
+    let mut world =
+        World::new(Options { neighbour: Some(Box::new(other)), ..Options::fault_free(voters, 0) });
     raise_term(&mut world, 8);
     commit_in_both(&mut world);
     world.run_for(seconds(1));
@@ -42,7 +43,7 @@ fn commit_in_both(world: &mut World) {
 }
 
 /// The terms of the other cluster's servers.
-fn their_terms(world: &World) -> Vec<Term> {
+fn other_cluster_terms(world: &World) -> Vec<Term> {
     let other = world.neighbour.as_ref().expect("another cluster");
     (0..other.servers.len()).map(|node| other.core(node).term()).collect()
 }
@@ -62,39 +63,39 @@ fn assert_both_converge(mut world: World) {
 #[test]
 fn m16_server_added_to_another_cluster_keeps_its_own() {
     let mut world = two_clusters(3, 5);
-    let terms = their_terms(&world);
+    let terms = other_cluster_terms(&world);
     for (foreign, as_voter) in [(3, false), (4, true)] {
         let leader = world.leader();
         world.add_foreign_server(leader, foreign, as_voter);
         world.run_for(seconds(3));
-        assert_eq!(their_terms(&world), terms, "the other cluster's terms must not change");
+        assert_eq!(other_cluster_terms(&world), terms, "the other cluster's terms must not change");
     }
     assert_both_converge(world);
 }
 
 #[test]
-fn m16_trial_server_with_higher_term_captures_no_member() {
+fn m16_single_server_with_higher_term_captures_no_member() {
     let mut world = two_clusters(1, 3);
     raise_term(&mut world, 20);
-    let terms = their_terms(&world);
-    assert!(world.core(0).term() > terms[1], "the trial server has the higher term");
+    let terms = other_cluster_terms(&world);
+    assert!(world.core(0).term() > terms[1], "the single server must have the higher term");
     world.add_foreign_server(0, 1, false);
     world.run_for(seconds(3));
-    assert_eq!(their_terms(&world), terms, "the other cluster's terms must not change");
+    assert_eq!(other_cluster_terms(&world), terms, "the other cluster's terms must not change");
     assert_both_converge(world);
 }
 
 #[test]
 fn m16_servers_with_swapped_addresses_keep_their_clusters() {
     let mut world = two_clusters(3, 3);
-    let mut their_leader = 0;
-    world.in_neighbour(|other| their_leader = other.leader());
+    let mut other_leader = 0;
+    world.in_neighbour(|other| other_leader = other.leader());
     let leader = world.leader();
-    let node = other_than(&world, &[leader, their_leader]);
+    let node = other_than(&world, &[leader, other_leader]);
     world.swap_addresses(node);
-    let terms = their_terms(&world);
+    let terms = other_cluster_terms(&world);
     world.run_for(seconds(3));
-    assert_eq!(their_terms(&world), terms, "the other cluster's terms must not change");
+    assert_eq!(other_cluster_terms(&world), terms, "the other cluster's terms must not change");
     world.in_neighbour(|other| {
         let leader = other.leader();
         update_address(other, leader, node);
@@ -138,7 +139,8 @@ fn update_address(world: &mut World, leader: usize, node: usize) {
     world.wait_for("the address change commits", |world| change_completed(world, request));
 }
 
-/// Two of three machines get the disks of their namesakes in the other cluster. The disk determines a server's cluster.
+/// Two of three machines get the disks of the other cluster's servers with the same ids. The disk determines a server's
+/// cluster.
 #[test]
 fn m16_cluster_survives_two_foreign_disks() {
     let mut world = two_clusters(3, 3);
@@ -327,6 +329,7 @@ fn m16_initial_voter_with_leader_keeps_acknowledged_entries() {
     world.wait_for("the write is acknowledged", |world| world.acknowledged(value));
     assert_eq!(world.core(follower).commit_index(), LogIndex(0));
     let (term, last) = (world.core(follower).term(), world.core(follower).last());
+    // The request carries a different cluster id (`epoch`).
     let expected_peer = ExpectedPeer { epoch: ClusterId::bootstrapped(7 << 32).0, ..ExpectedPeer::default() };
     let request = Request::Append {
         term: Term(term.0 + 9),

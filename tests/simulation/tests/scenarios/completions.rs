@@ -1,7 +1,8 @@
 //! Write completions that arrive merged, late or repeated. The newest one determines what is durable; none is needed
 //! twice, and none is lost.
 //!
-//! Test prefixes such as `r10_` are ids in `tests/simulation/catalogue.md`.
+//! A leader is ready once it has committed an entry in its term. Test prefixes such as `r10_` are the ids of known
+//! failure modes in `tests/simulation/catalogue.md`.
 
 use bytes::Bytes;
 use raft::core::{
@@ -28,6 +29,7 @@ impl Harness {
     fn new(id: &str) -> Self {
         let mut effects = Vec::new();
         let me = Peer::new(id, format!("{id}:1"));
+        // Enable the deliberate bug that a mutation test has selected, if any.
         Mutant::enable_in_core(Mutant::from_env());
         let config = Config::default();
         let core = RaftCore::restore(me, &config, 1, Time::ZERO, Persisted::default(), &mut effects)
@@ -115,7 +117,7 @@ fn append(term: u64, prev: EntryId, indexes: std::ops::RangeInclusive<u64>, repl
     let (term, entries) = (Term(term), indexes.map(entry).collect());
     let request = Request::Append { term, prev, entries, commit: LogIndex(0) };
     let from = Peer::new(format!("l{}", term.0), "l:1");
-    // Without `regard`, the sender states no expectation about the receiver's disk.
+    // `regard` is the identity that the sender expects the receiver to have; this sender expects none.
     Input::Request { from, request, reply: ReplyToken(reply), regard: None }
 }
 

@@ -2,11 +2,11 @@
 //!
 //! A planted defect (`Mutant`) is a deliberate bug that a test can enable, as in mutation testing.
 //! `tests/simulation/src/mutant.rs` and `tests/simulation/defects/*.toml` describe each by name. The prefixes of
-//! scenario names are ids in `tests/simulation/catalogue.md`.
+//! scenario names are the ids of known failure modes in `tests/simulation/catalogue.md`.
 //!
 //! To run one manually: `PLANT=commits-old-terms cargo sim planted test -p simulation --test scenarios r01`. Add
-//! `SILENT=1` to disable the checkers. Defects in the cores exist only in the copy of the tree that `sim planted`
-//! builds; an ordinary build tests the others.
+//! `SILENT=1` to disable the checkers. Defects in Raft, autopilot and the policies exist only in the copy of the tree
+//! that `sim planted` builds; an ordinary build tests the others.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -313,7 +313,8 @@ fn fails_with(defect: &str, scenario: &str, silent: bool) -> bool {
     stdout.contains(&format!("test {scenario} ... FAILED")) && (failed_after_setup || !silent)
 }
 
-/// The checkers detect some defects even in a baseline scenario. Those must fail one of the scenario's own assertions.
+/// The checkers detect some defects even in a baseline scenario, which has no faults. Those must fail one of the
+/// scenario's own assertions.
 #[test]
 #[ignore = "slow without the sim profile"]
 fn every_defect_fails_its_scenarios() {

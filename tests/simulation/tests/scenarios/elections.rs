@@ -1,6 +1,6 @@
 //! Terms, votes, elections.
 //!
-//! Test prefixes such as `e02_` are ids in `tests/simulation/catalogue.md`.
+//! Test prefixes such as `e02_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -1,6 +1,7 @@
 //! Reads on followers. The `reads` and `linearizable` checkers verify every served read.
 //!
-//! Test prefixes such as `l13_` are ids in `tests/simulation/catalogue.md`.
+//! A leader is ready once it has committed an entry in its term. Test prefixes such as `l13_` are the ids of known
+//! failure modes in `tests/simulation/catalogue.md`.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use simulation::world::World;
 
 use crate::{allow_only_candidate, commit, drop_appends, other_than, seconds};
 
-/// A fault-free cluster whose followers have all learned the leader's features.
+/// A fault-free cluster whose followers have all learned that the leader supports follower reads.
 fn steady_cluster(voters: usize, spares: usize) -> World {
     let mut world = World::fault_free(voters, spares);
     world.run_for(seconds(1));

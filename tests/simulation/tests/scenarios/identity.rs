@@ -1,8 +1,9 @@
 //! Wiped or rolled-back disks, servers that change address, and clusters that were recovered separately.
 //!
-//! An incarnation is a random number that identifies a server's disk. A restore replaces the cluster's state with a
-//! backup (a user snapshot).
-//! Test prefixes such as `d12_` are ids in `tests/simulation/catalogue.md`.
+//! An incarnation is a random number that identifies a server's disk; the initial voters share a fixed bootstrap value.
+//! A server that lost its data is readmitted once the configuration has its new incarnation as a voter.
+//!
+//! Test prefixes such as `d12_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
 
 use raft::core::{EntryKind, ExpectedPeer, Outcome, Refusal, Request, Response, Role, SnapshotMeta};
 use raft::{ConfigurationChange, ConfigurationError, EntryId, Incarnation, LogIndex, Suffrage, Term};
@@ -248,8 +249,8 @@ fn m07_vote_requires_matching_incarnation() {
     {
         let term = Term(world.core(subject).term().0.max(world.core(third).term().0) + 1);
         world.injected_responses.clear();
-        let epoch = world.core(third).configuration().raw_cluster_id();
-        let expected_peer = ExpectedPeer { incarnation, epoch, ..ExpectedPeer::default() };
+        let cluster_id = world.core(third).configuration().raw_cluster_id();
+        let expected_peer = ExpectedPeer { incarnation, epoch: cluster_id, ..ExpectedPeer::default() };
         world.inject_as(third, subject, Request::Vote { term, last, transfer: false }, Some(expected_peer));
         world.run_for(seconds(1) / 100);
         let votes: Vec<bool> = world
@@ -334,6 +335,7 @@ fn m16_requests_from_another_cluster_are_ignored() {
     let (leader, follower, third) = roles(&mut world);
     commit(&mut world, leader, 3);
     world.run_for(seconds(1));
+    // The requests carry a different cluster id (`epoch`).
     let foreign = ExpectedPeer { epoch: 7, ..ExpectedPeer::default() };
     let before = (world.core(follower).term(), world.core(follower).last());
     let term = Term(before.0.0 + 9);
@@ -413,7 +415,7 @@ fn p13_snapshot_conflicting_with_committed_entries_is_refused() {
     world.assert_converges();
 }
 
-/// An isolated leader adopts a backup that reaches no other server, and the others continue without it.
+/// An isolated leader restores a backup that reaches no other server, and the others continue without it.
 #[test]
 fn d15_server_with_abandoned_restore_neither_acknowledges_nor_serves() {
     let mut world = World::fault_free(3, 0);

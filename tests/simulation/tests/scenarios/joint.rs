@@ -1,6 +1,7 @@
 //! Joint consensus, including leader crashes at every step of entering and leaving it.
 //!
-//! Test prefixes such as `m15_` are ids in `tests/simulation/catalogue.md`.
+//! A leader is ready once it has committed an entry in its term. Test prefixes such as `m15_` are the ids of known
+//! failure modes in `tests/simulation/catalogue.md`.
 
 use raft::core::{Outcome, Refusal, Request, RequestId};
 use raft::{Configuration, ConfigurationChange, LogIndex};
@@ -169,7 +170,7 @@ fn m03_joint_change_survives_leader_crash_at_every_step() {
                         !core.configuration().is_joint() && core.configuration_index() <= core.commit_index()
                     })
                 };
-                world.wait_for("V6: the joint configuration is left", left_joint);
+                world.wait_for("the joint configuration is left", left_joint);
             }
             world.assert_converges();
             assert_change_is_atomic(&mut world);
@@ -280,6 +281,7 @@ fn joint_change_is_refused_without_known_peer_support() {
     let leader = world.leader();
     let changes = vec![add(&world, 3), add(&world, 4)];
     let request = world.change_membership_batch(leader, changes);
+    // `NotSpoken`: a server has not advertised support for joint consensus.
     assert!(matches!(world.workload.outcome(request), Some(Outcome::Refused(Refusal::NotSpoken { .. }))));
     world.assert_converges();
 }

@@ -1,7 +1,8 @@
-//! Reads, leases and transfers: which server may serve a read, and until when.
+//! Reads, leases and transfers: which server may serve a read, and until when. A lease rests on the followers' promise
+//! not to elect another leader for a time after each response.
 //!
-//! A restore replaces the cluster's state with a backup (a user snapshot).
-//! Test prefixes such as `l03_` are ids in `tests/simulation/catalogue.md`.
+//! A leader is ready once it has committed an entry in its term. Test prefixes such as `l03_` are the ids of known
+//! failure modes in `tests/simulation/catalogue.md`.
 
 use std::time::Duration;
 
@@ -124,8 +125,8 @@ fn l04_leader_unaware_of_completed_transfer_serves_no_read() {
     world.assert_converges();
 }
 
-/// The old leader's clients may read its state until their lease ends. The successor's snapshot would replace that
-/// state before a quorum has the snapshot.
+/// The old leader's clients may read its state until their lease ends. A backup that the successor restores would
+/// replace that state before a quorum has it.
 #[test]
 fn l04_d15_successor_delays_restore_until_old_lease_expires() {
     let (mut world, old) = cluster_with_lease(3);

@@ -34,8 +34,16 @@ mod votes;
 
 use std::time::Duration;
 
-use raft::core::{Outcome, Request, RequestId};
+use raft::Incarnation;
+use raft::core::{Features, Outcome, Request, RequestId};
 use simulation::world::World;
+
+/// The disk id (incarnation) that all initial voters share.
+const INITIAL_DISK_ID: Incarnation = Incarnation::BOOTSTRAP;
+/// The feature flags of a server that supports every extension to the hashicorp/raft protocol.
+const ALL_PROTOCOL_EXTENSIONS: Features = Features::OURS;
+/// The feature flags of a server that supports none.
+const NO_PROTOCOL_EXTENSIONS: Features = Features(0);
 
 const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
@@ -45,8 +53,8 @@ fn other_than(world: &World, nodes: &[usize]) -> usize {
     (0..world.servers.len()).find(|node| !nodes.contains(node)).expect("another server")
 }
 
-/// Printed when a scenario's setup is complete. With a defect that also fails a baseline scenario, the scenario must
-/// fail after this marker and before the convergence check (`defects.rs`).
+/// Printed when a scenario's setup is complete. The mutation tests in `defects.rs` use it to verify that a deliberate
+/// bug fails the scenario itself, rather than its setup or the final convergence check.
 const SETUP_DONE_MARKER: &str = "setup done";
 
 fn setup_done() {

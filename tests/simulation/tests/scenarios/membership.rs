@@ -1,6 +1,7 @@
 //! Single-server membership changes.
 //!
-//! Test prefixes such as `m11_` are ids in `tests/simulation/catalogue.md`.
+//! A leader is ready once it has committed an entry in its term. Test prefixes such as `m11_` are the ids of known
+//! failure modes in `tests/simulation/catalogue.md`.
 
 use raft::core::{Outcome, Refusal, Request, RequestId};
 use raft::{ConfigurationChange, LogIndex, Suffrage};

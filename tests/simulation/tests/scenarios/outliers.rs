@@ -1,7 +1,5 @@
 //! Autopilot with default settings moves leadership and votes away from outliers (servers that are much slower than
-//! most voters), once.
-//!
-//! A standby is a promotable non-voter, and a swap replaces a voter with one atomically.
+//! most voters), once. It moves a vote with a swap, which atomically replaces a voter with a non-voter.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,8 +16,8 @@ const SLOW: Duration = Duration::from_millis(200);
 const TRANSFERS: &str = "autopilot: transfers";
 const SWAPS: &str = "autopilot: swaps for live voters";
 
-/// Three voters and some standbys, in a steady state.
-fn idle_cluster(standbys: usize) -> World {
+/// Three voters and some non-voters, in a steady state.
+fn idle_cluster(nonvoters: usize) -> World {
     let mut policies = Policies::default();
     policies.target = Some(3);
     let policy = Policy::Builtin(Arc::new(BuiltinPolicies { policies, zones: 1 }));
@@ -28,7 +26,7 @@ fn idle_cluster(standbys: usize) -> World {
         autopilot: Some(settings),
         request_timeout: seconds(4),
         files: false,
-        ..Options::fault_free(3, standbys)
+        ..Options::fault_free(3, nonvoters)
     };
     let mut world = World::new(options);
     world.run_for(seconds(30));

@@ -1,8 +1,6 @@
-//! Operator overrides, the ledger (autopilot's state that survives a failover), and witnesses (servers that are asked
-//! to confirm another's failure). Every override is checked after each iteration of the control loop.
-//!
-//! A cordoned server gains no vote or leadership; a drained one also gives them up. Probation is the stabilization time
-//! before a promotion. A planted defect (`Mutant`) is a deliberate bug that a test can enable, as in mutation testing.
+//! Operator overrides and autopilot's safeguards, which must outlast a failover. A cordoned server gains no vote or
+//! leadership, and a drained one also gives them up. Overrides pass to the next leader in the ledger, the autopilot
+//! state that the application stores.
 
 use std::cell::Cell;
 use std::panic::catch_unwind;
@@ -19,7 +17,7 @@ use simulation::world::World;
 use crate::{commit, other_than, seconds};
 
 thread_local! {
-    /// The defect that is enabled for the scenarios on this thread.
+    /// The defect (a deliberate bug for mutation testing) that is enabled for the scenarios on this thread.
     static PLANTED: Cell<Option<Mutant>> = const { Cell::new(None) };
 }
 
@@ -231,7 +229,7 @@ fn stop_approval_survives_failover() {
 }
 
 #[test]
-fn probation_carries_over_failover_with_ledger() {
+fn stabilization_time_carries_over_failover_with_ledger() {
     for ledgers in [true, false] {
         let (mut world, old) = three_voters_and_new_server(|settings| {
             settings.stores_ledgers = ledgers;
@@ -250,7 +248,7 @@ fn probation_carries_over_failover_with_ledger() {
 }
 
 #[test]
-fn failure_during_election_restarts_probation() {
+fn failure_during_election_restarts_stabilization_time() {
     let (mut world, old) = three_voters_and_new_server(|settings| {
         settings.config.server_stabilization_time = seconds(6);
     });
@@ -266,7 +264,8 @@ fn failure_during_election_restarts_probation() {
     world.assert_converges();
 }
 
-/// A server is partitioned, removed as dead, and returns with the same generation.
+/// A server is partitioned, removed as dead, and returns without having restarted. The record of its removal (a
+/// tombstone) keeps it out.
 #[test]
 fn removed_server_stays_out_until_restarted_or_readmitted() {
     for restarts in [true, false] {
@@ -293,7 +292,8 @@ fn removed_server_stays_out_until_restarted_or_readmitted() {
     }
 }
 
-/// The leader cannot reach a voter, and its application reports the voter as failed, so witnesses are queried.
+/// The leader cannot reach a voter, and its application reports the voter as failed, so it asks other servers
+/// (witnesses) to confirm the failure.
 #[test]
 fn one_lying_or_partitioned_witness_causes_no_removal() {
     // Even if one confirmation suffices, the witnesses that reach the voter outweigh the lying one.
@@ -326,7 +326,7 @@ fn one_lying_or_partitioned_witness_causes_no_removal() {
 }
 
 #[test]
-fn flapping_server_needs_longer_probation() {
+fn flapping_server_needs_longer_stabilization_time() {
     let mut world = cluster(3, 1, |settings| {
         settings.config.health.flap_limit = 3;
         settings.config.health.flap_half_life = seconds(8);
@@ -391,7 +391,7 @@ fn incomplete_application_view_causes_no_removal() {
 fn rarely_triggered_defects_fail_their_scenarios() {
     let scenarios: [(&str, fn()); 5] = [
         ("blind-application-trusted", incomplete_application_view_causes_no_removal),
-        ("flaps-ignored", flapping_server_needs_longer_probation),
+        ("flaps-ignored", flapping_server_needs_longer_stabilization_time),
         ("limits-lost", change_rate_limit_survives_failover),
         ("tombstones-lost", removed_server_stays_out_until_restarted_or_readmitted),
         ("living-witnesses-ignored", one_lying_or_partitioned_witness_causes_no_removal),

@@ -1,7 +1,8 @@
 //! Partial partitions, one-way or two-way. If a server has two-way links with a majority (a hub), a leader is elected
 //! and keeps committing. The exception is a hub with a stale log, which must not be elected.
 //!
-//! Test prefixes such as `e14_` are ids in `tests/simulation/catalogue.md`.
+//! A leader is ready once it has committed an entry in its term. Test prefixes such as `e14_` are the ids of known
+//! failure modes in `tests/simulation/catalogue.md`.
 
 use std::collections::BTreeSet;
 

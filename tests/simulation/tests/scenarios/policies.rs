@@ -1,6 +1,5 @@
-//! Autopilot with the built-in policies that move votes: one voter per zone, and upgrades to newer servers.
-//!
-//! In a takeover, servers of the new version replace the old voters.
+//! Autopilot with the built-in policies that move votes: one voter per zone, and upgrades in which servers of the new
+//! version take over from the old voters.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +45,8 @@ fn in_zone(world: &World, zones: usize, zone: usize) -> Vec<usize> {
     (zone..world.servers.len()).step_by(zones).collect()
 }
 
-/// A zone is down until all its servers but one placeholder are removed, and then returns.
+/// A zone is down until all its servers are removed, except one that autopilot keeps to remember the zone. Then the
+/// zone returns.
 fn lose_and_restore_zone(mut world: World, zones: usize, lost: usize) {
     let down = in_zone(&world, zones, lost);
     down.iter().for_each(|node| world.crash(*node));

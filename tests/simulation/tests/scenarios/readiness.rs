@@ -1,7 +1,7 @@
 //! An application that acts on its leader's view. Autopilot changes nothing on a server that has lost leadership
 //! without knowing it.
 //!
-//! Test prefixes such as `l12_` are ids in `tests/simulation/catalogue.md`.
+//! Test prefixes such as `l12_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use simulation::world::World;
 
 use crate::{other_than, seconds};
 
-/// A new server is about to be promoted when it and the leader are partitioned from the others. Autopilot runs another
-/// round on stale data before the leader steps down, and its step reaches no other voter.
+/// A new server is about to be promoted when it and the leader are partitioned from the others. Autopilot's control
+/// loop runs again on stale data before the leader steps down, and the promotion reaches no other voter.
 #[test]
 fn l12_deposed_leader_decisions_change_no_member() {
     let mut decided = 0;

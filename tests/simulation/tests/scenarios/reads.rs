@@ -1,6 +1,7 @@
 //! Lease reads across a process pause.
 //!
-//! Test prefixes such as `l07_` are ids in `tests/simulation/catalogue.md`.
+//! A leader is ready once it has committed an entry in its term. Test prefixes such as `l07_` are the ids of known
+//! failure modes in `tests/simulation/catalogue.md`.
 
 use simulation::options::Options;
 use simulation::world::World;

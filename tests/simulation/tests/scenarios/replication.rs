@@ -1,6 +1,7 @@
 //! Replication and commit.
 //!
-//! Test prefixes such as `r01_` are ids in `tests/simulation/catalogue.md`.
+//! A leader is ready once it has committed an entry in its term. Test prefixes such as `r01_` are the ids of known
+//! failure modes in `tests/simulation/catalogue.md`.
 
 use raft::core::Request;
 use raft::{Config, LogIndex};

@@ -1,6 +1,6 @@
 //! Clusters that grow and shrink, one server at a time.
 //!
-//! Test prefixes such as `m05_` are ids in `tests/simulation/catalogue.md`.
+//! Test prefixes such as `m05_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
 
 use raft::core::{Outcome, Refusal, RequestId};
 use raft::{ConfigurationChange, LogIndex};

@@ -1,6 +1,6 @@
 //! Restarts, which rebuild the state machine from durable state.
 //!
-//! Test prefixes such as `d13_` are ids in `tests/simulation/catalogue.md`.
+//! Test prefixes such as `d13_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! Restores of a backup (a user snapshot) that reach only some servers, because their leader fails. Such a restore is
-//! undecided until it commits or a later leader makes the server abandon it.
+//! Restores of a backup (a user snapshot) that reach only some servers, because their leader fails. Such a restore
+//! either commits later, or a later leader makes the servers that have it abandon it.
 //!
-//! Test prefixes such as `d15_` are ids in `tests/simulation/catalogue.md`.
+//! Test prefixes such as `d15_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
 
 use raft::LogIndex;
 use raft::core::Request;
@@ -10,8 +10,8 @@ use simulation::world::World;
 
 use crate::{commit, drop_appends, other_than, seconds, setup_done};
 
-/// A cluster in which one reachable server has an undecided restore and the other does not.
-struct Undecided {
+/// A cluster in which one reachable server has an uncommitted restore and the other does not.
+struct PartialRestore {
     world: World,
     /// Lacks the restore, and has an entry of a newer term.
     without_restore: usize,
@@ -25,7 +25,7 @@ const ABANDONED: &str = "restores abandoned for the leader's shorter state";
 
 /// An isolated leader of three restores a backup. Another server is elected but replicates nothing. The first leader is
 /// re-elected, sends the third server the restore but nothing after it, and is then isolated again.
-fn undecided(behind: u64) -> Undecided {
+fn partial_restore(behind: u64) -> PartialRestore {
     let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let others: Vec<usize> = (0..3).filter(|node| *node != leader).collect();
@@ -66,12 +66,12 @@ fn undecided(behind: u64) -> Undecided {
     world.network.heal();
     world.isolate(leader);
     world.filter = None;
-    Undecided { world, without_restore, with_restore, restore_index }
+    PartialRestore { world, without_restore, with_restore, restore_index }
 }
 
 #[test]
-fn d15_undecided_restore_yields_to_leader_without_it() {
-    let Undecided { mut world, without_restore, with_restore, restore_index } = undecided(5);
+fn d15_uncommitted_restore_yields_to_leader_without_it() {
+    let PartialRestore { mut world, without_restore, with_restore, restore_index } = partial_restore(5);
     setup_done();
     world.wait_for("the server without the restore is elected", |world| world.leads(without_restore));
     world.wait_for("the follower abandons the restore", |world| world.count(ABANDONED) > 0);
@@ -84,7 +84,7 @@ fn d15_undecided_restore_yields_to_leader_without_it() {
 
 #[test]
 fn d15_crash_while_abandoning_restore_abandons_it_again() {
-    let Undecided { mut world, without_restore, with_restore, restore_index } = undecided(5);
+    let PartialRestore { mut world, without_restore, with_restore, restore_index } = partial_restore(5);
     world.wait_for("the follower abandons the restore", |world| world.count(ABANDONED) > 0);
     let before = world.core(with_restore).commit_index();
     assert!(world.core(with_restore).is_abandoning_restore() && before < restore_index);

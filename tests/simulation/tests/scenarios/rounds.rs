@@ -1,16 +1,14 @@
-//! Membership automation, tested on single rounds (iterations of autopilot's control loop): no cluster, only the
-//! leader's view, which `Situation` builds.
+//! Membership automation, tested on single rounds (iterations) of autopilot's control loop. There is no cluster, only
+//! the inputs of a round, built with `Situation`. Each round plans at most one step, such as a promotion or a removal.
 //!
-//! `Config::reference()` selects the rules of hashicorp/raft-autopilot. A stale server is a member that the application
-//! does not know. A planted defect (`Mutant`) is a deliberate bug that a test can enable, as in mutation testing.
-//! Test prefixes such as `a02_` are ids in `tests/simulation/catalogue.md`.
+//! Test prefixes such as `a02_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
 
 use autopilot::core::Round;
 use autopilot::testing::Situation;
 use autopilot::{Changes, Promoter, PromoterInput, StablePromoter, Step};
 use simulation::mutant::Mutant;
 
-/// Runs one round with the planted defect, if any.
+/// Runs one round with this promotion policy, and with the deliberate bug that a mutation test has selected, if any.
 fn round(situation: &Situation, promoter: &dyn Promoter) -> Round {
     Mutant::with_enabled(Mutant::from_env(), || situation.round(promoter))
 }
@@ -23,12 +21,14 @@ fn a02_removal_limit_matches_formula_for_small_clusters() {
         for dead in 0..1_u32 << (count - 1) {
             for min_quorum in 0..=count {
                 let name = |number: usize| format!("n{number}");
+                // `reference()` selects the rules of hashicorp/raft-autopilot.
                 let mut situation = Situation::new("n0").config(|config| {
                     *config = autopilot::Config { min_quorum, ..autopilot::Config::reference() };
                 });
                 for number in 1..count {
                     situation = situation.voter(&name(number));
                     if dead >> (number - 1) & 1 == 1 {
+                        // A stale server is a member that the application does not know.
                         let stale = number % 2 == 0;
                         situation = match stale {
                             true => situation.stale(&name(number)),

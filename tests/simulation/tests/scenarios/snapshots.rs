@@ -1,6 +1,7 @@
 //! How snapshots interact with a server's existing log and state.
 //!
-//! Test prefixes such as `p01_` are ids in `tests/simulation/catalogue.md`.
+//! A leader is ready once it has committed an entry in its term. Test prefixes such as `p01_` are the ids of known
+//! failure modes in `tests/simulation/catalogue.md`.
 
 use std::cell::Cell;
 use std::rc::Rc;

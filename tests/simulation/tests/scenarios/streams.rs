@@ -1,7 +1,9 @@
 //! Replication streams between a leader and its followers, with lost, late, duplicated and stalled messages.
 //!
-//! An incarnation is a random number that identifies a server's disk.
-//! Test prefixes such as `r05_` are ids in `tests/simulation/catalogue.md`.
+//! Each of a server's disks has a random id, its incarnation, so that a leader notices when a follower loses its data.
+//!
+//! A leader is ready once it has committed an entry in its term. Test prefixes such as `r05_` are the ids of known
+//! failure modes in `tests/simulation/catalogue.md`.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;

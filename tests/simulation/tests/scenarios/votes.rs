@@ -1,6 +1,7 @@
 //! Votes, terms and pre-votes, step by step.
 //!
-//! Test prefixes such as `e01_` are ids in `tests/simulation/catalogue.md`.
+//! A leader is ready once it has committed an entry in its term. Test prefixes such as `e01_` are the ids of known
+//! failure modes in `tests/simulation/catalogue.md`.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -163,7 +164,7 @@ fn e05_only_current_term_votes_from_voters_count() {
     };
     for _ in 0..5 {
         for (sequence, voter) in &requested {
-            for sender in [&learner.id, &id, &"nobody".into()] {
+            for sender in [&learner.id, &id, &"unknown".into()] {
                 assert!(!wins_with(sender, *sequence, term, true), "{sender} is not a voter");
             }
             assert!(!wins_with(voter, *sequence, term, false), "a refusal must not count");

@@ -86,7 +86,8 @@ fn runs_are_deterministic() {
     });
 }
 
-/// The named defects that this build has. Defects in the cores exist only in the copy that `sim planted` builds.
+/// The named defects that this build has. Those in Raft and autopilot exist only in the copy of the repository that
+/// `sim planted` builds.
 fn available_defects<const N: usize>(names: [&str; N]) -> Vec<Mutant> {
     let by_name = |name| Mutant::from_name(name).unwrap_or_else(|| panic!("there is no defect {name}"));
     let present: Vec<Mutant> =
@@ -122,7 +123,7 @@ fn unrelated_failure_is_not_attributed_to_defect() {
     assert_eq!(caused_by_defect(broken), None);
 }
 
-/// Each defect violates a different kind of rule. All other checkers are disabled.
+/// Each defect violates a different kind of rule of the executable Raft specification. All other checkers are disabled.
 #[test]
 fn specification_alone_finds_planted_defects() {
     for mutant in available_defects([

@@ -53,6 +53,9 @@ fn fixed_seeds_reach_rare_raft_events() {
 fn fixed_seeds_reach_rare_autopilot_events() {
     require_all_seeds();
     let totals = &*FIXED_WITH_AUTOPILOT;
+    // The counters "autopilot refuses: CODE" count refused changes by their reason code. `floor` is the minimum voter
+    // count, and `not-corroborated` means that too few other servers (witnesses) confirmed a failure. A ledger is the
+    // autopilot state that survives a failover.
     let regions = AUTOPILOT.iter().map(|(_, _, counter)| *counter);
     let others = [
         "autopilot: promotions",

@@ -1,4 +1,4 @@
-//! Checks a membership change against the server's actual state at the moment the Raft engine accepts it.
+//! Checks a membership change that autopilot submits against the server's actual state at the moment Raft accepts it.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use raft::{LogIndex, Time};
 
 use crate::check::Verdict;
 
-/// The engine's state just before a change is submitted.
+/// The Raft state of a server just before a change is submitted.
 #[derive(Clone, Copy, Debug)]
 pub struct EngineState {
     role: Role,
@@ -38,9 +38,9 @@ impl EngineState {
         core.configuration_index() > self.configuration
     }
 
-    /// Checks an accepted change. It must have been decided in this leader's term and on this configuration (A5), at
-    /// most `interval` ago (A10). The configuration must be committed (A4) and not joint, and no leadership transfer
-    /// may be in progress (A13).
+    /// Checks an accepted change. It must have been decided in this leader's term and on this configuration (invariant
+    /// A5), at most `interval` ago (A10). The configuration must be committed (A4) and not joint, and no leadership
+    /// transfer may be in progress (A13).
     ///
     /// # Errors
     /// The first condition that does not hold.

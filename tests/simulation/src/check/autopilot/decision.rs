@@ -1,9 +1,10 @@
-//! Checks the step (a membership change or leadership transfer) that one round of autopilot's control loop decides.
-//! Safety is checked against the checker's own observations, convergence and determinism by rerunning the round.
+//! Checks the step (a membership change or leadership transfer) that one round (iteration) of autopilot's control loop
+//! decides. Safety is checked against the checker's own observations, convergence and determinism by rerunning the
+//! round.
 //!
-//! `Mode::Watch` only observes, and `Mode::Prune` is an operator's request to remove dead servers at once. A removal
-//! pass is a series of voter removals during which no other voter dies or recovers, and none is promoted. Ids such as
-//! A5 refer to `tests/simulation/README.md`.
+//! A round in `Mode::Watch` only observes, and one in `Mode::Prune` serves an operator's request to remove dead servers
+//! at once. A task is the control loop of one leader in one term. Each check is reported under its name in
+//! `tests/simulation/README.md`, which starts with the id of its invariant.
 
 use std::time::Duration;
 
@@ -51,7 +52,8 @@ pub fn check_round(checks: &mut TaskChecks, inputs: &Inputs, round: &Round) -> N
     Ok(())
 }
 
-/// Updates the removal pass after the engine has accepted a membership change.
+/// Updates the removal pass after Raft has accepted a membership change. A pass is a series of voter removals during
+/// which no other voter dies or recovers, and none is promoted.
 pub fn record_change(checks: &mut TaskChecks, step: &Step, configuration: &Configuration) {
     match step {
         Step::Remove { id, .. } if configuration.is_voter(id) => {
@@ -64,7 +66,7 @@ pub fn record_change(checks: &mut TaskChecks, step: &Step, configuration: &Confi
 }
 
 /// Whether the step replaces an unhealthy or lost voter, drops an already replaced one, or replaces an unhealthy
-/// leader.
+/// leader. The stable size is the largest number of voters that were all stable at once.
 #[must_use]
 pub fn is_repair(state: &State, step: &Step) -> bool {
     let healthy = |id: &&ServerId| state.server(id).is_some_and(|server| server.health.healthy);
@@ -104,7 +106,8 @@ impl Decision<'_> {
         &self.inputs.view.configuration
     }
 
-    /// The server that the step removes from the configuration.
+    /// The server that the step removes from the configuration. A swap promotes `id` and demotes `out` atomically, or
+    /// removes `out` if it is dead, in which case `class` is set.
     fn removed_id(&self) -> Option<&ServerId> {
         match self.step() {
             Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. } => Some(id),
@@ -166,8 +169,8 @@ impl Decision<'_> {
         Ok(())
     }
 
-    /// Only the policy or a drain demotes a healthy voter, and nothing demotes the leader (A2). Leadership is
-    /// transferred only to a healthy voter.
+    /// Only the policy or an operator's drain request demotes a healthy voter, and nothing demotes the leader (A2).
+    /// Leadership is transferred only to a healthy voter.
     fn check_healthy_voters_stay(&self) -> Verdict {
         let subject = self.removed_id().unwrap_or_else(|| self.id());
         let healthy = self.checks.observations.is_healthy(subject);
@@ -205,8 +208,8 @@ impl Decision<'_> {
             && (behind || !self.checks.observations.is_healthy(id))
     }
 
-    /// Whether the transfer's reason is true: an unhealthy leader's disk is behind or its followers cannot reach it,
-    /// or the leader is marked as a latency outlier.
+    /// Whether the transfer's reason is true: an unhealthy leader's disk is behind or most of the servers that were
+    /// asked (`witnesses`) cannot reach it, or the leader is marked as much slower than most voters (an outlier).
     fn leader_is_degraded(&self) -> bool {
         let view = &self.inputs.view;
         let behind = view.stats.get(&view.id).is_some_and(|stats| stats.last_index < view.last.index);
@@ -219,8 +222,8 @@ impl Decision<'_> {
         }
     }
 
-    /// Whether autopilot removed this server earlier, and promoting it (with other such servers) raises the failure
-    /// tolerance.
+    /// Whether autopilot removed this server earlier (and so has a tombstone for it), and promoting it with other such
+    /// servers raises the failure tolerance.
     fn is_returned_and_needed(&self, id: &ServerId) -> bool {
         let tombstones = &self.inputs.memory.tombstones;
         let removed =

@@ -1,5 +1,7 @@
-//! Checks that once the faults end, the membership converges to what the promotion policy requires (V4), and that the
-//! reported state is then exact (A15).
+//! Checks that once the faults end, the membership converges to what the promotion policy requires (invariant V4), and
+//! that the state that autopilot reports is then exact (A15).
+//!
+//! Operator overrides also apply: a cordoned server must not be promoted, and a drained one must give up its vote.
 
 use std::collections::BTreeSet;
 
@@ -35,6 +37,7 @@ pub fn check_reached(
     let dead: Vec<_> =
         dead.filter(|server| !is_last_in_zone(settings, configuration, servers, server)).collect();
     let up = |id: &ServerId| servers.iter().any(|server| server.id() == id && server.is_up());
+    // Autopilot removes a dead server only if enough other members (witnesses) are up to confirm the failure.
     let witnesses = configuration.servers().iter().filter(|member| up(&member.id)).count() - 1;
     if witnesses >= settings.config.health.witnesses {
         check_dead_removed(&settings.config, configuration, &dead, size)?;
@@ -85,7 +88,7 @@ fn is_last_in_zone(
     keeps_zones && zone(&dead.id).is_some() && same_zone.count() == 1
 }
 
-/// Checks that a drained server neither votes nor leads, unless the last round gave a reason.
+/// Checks that a drained server neither votes nor leads, unless autopilot's latest plan gives a reason.
 fn check_drained(task: &AutopilotTask, configuration: &Configuration, leader: &ServerId) -> Verdict {
     let drain_actions = [Action::Demote, Action::Transfer];
     for id in task.overrides.drained.keys() {
@@ -101,8 +104,8 @@ fn check_drained(task: &AutopilotTask, configuration: &Configuration, leader: &S
     Ok(())
 }
 
-/// Checks that dead voters stay only if removing them would go below the floor: the minimum voter count that dead
-/// server cleanup preserves.
+/// Checks that dead voters stay only if removing them would go below the minimum voter count (the floor). Depending on
+/// the settings, that is `min_quorum` or `size`: the largest number of voters that were all stable at once.
 fn check_dead_removed(
     config: &Config,
     configuration: &Configuration,

@@ -1,9 +1,9 @@
-//! The guarantees that operators rely on across failovers: no step violates an operator override (a cordon, drain,
-//! pause or maintenance window), budgets and rate limits stay spent, a removed server does not rejoin by itself, and a
+//! Checks the guarantees that operators rely on across failovers. No step of autopilot (a membership change or
+//! leadership transfer) violates an operator override, such as a cordon (no promotion), a drain (no vote), a pause or a
+//! maintenance window. Removal budgets and rate limits are not reset, a removed server does not rejoin by itself, and a
 //! server approved to stop can stop safely.
 //!
-//! They pass to the next leader in the ledger, autopilot's replicated state. A tombstone is its record of a removed
-//! server, and applies until that server restarts, which raises its generation.
+//! The guarantees pass to the next leader in the ledger, the autopilot state that survives a failover.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,8 +24,8 @@ pub fn has_history(stored: &StoredLedger, inputs: &Inputs, age: Duration) -> boo
     recent && stored.term < inputs.term && stored.configuration <= inputs.view.configuration_index
 }
 
-/// Checks a step against the guarantees that bind the task. A repair (a step that replaces an unhealthy voter or
-/// leader) is exempt from limits, but not from overrides.
+/// Checks a step against the guarantees that bind the current leader. A repair (a step that replaces an unhealthy voter
+/// or leader) is exempt from limits, but not from overrides.
 ///
 /// # Errors
 /// The first violated guarantee.
@@ -58,6 +58,7 @@ pub fn check_step(
     let config = inputs.config.as_ref().unwrap_or(&default);
     let count = |kind: &GuaranteeKind| binding.iter().filter(|guarantee| guarantee.kind == *kind).count();
     let (removal, changes) = (&config.removal, &config.changes);
+    // A swap replaces the voter `out` with `id`. Its `class` is set if `out` is dead, and therefore removed.
     let (removes, removes_voter) = match step {
         Step::Remove { class, .. } => (true, class.is_voter()),
         Step::Swap { class, .. } => (class.is_some(), class.is_some()),
@@ -120,7 +121,8 @@ fn violates(kind: &GuaranteeKind, inputs: &Inputs, step: &Step) -> bool {
     }
 }
 
-/// Checks the admission of a server, in this process generation, that no operator has readmitted.
+/// Checks the admission of a server that no operator has readmitted. The record of its removal (a tombstone) applies
+/// until the server restarts, which raises its generation.
 ///
 /// # Errors
 /// A tombstone applies to it.

@@ -1,4 +1,5 @@
-//! The limits on automatic changes, checked in every round (one iteration of autopilot's control loop).
+//! The limits on the step (membership change or leadership transfer) that autopilot may decide in a round, which is one
+//! iteration of its control loop.
 //!
 //! * A flapping server is promoted only if its vote is needed.
 //! * Dead voters are removed only down to the floor, which is the stable size: the number of voters that were last all
@@ -27,8 +28,8 @@ pub struct Flaps {
     healthy: bool,
 }
 
-/// Starts a suspension if this round follows a time gap, or if too few voters are in contact. Call it after recording
-/// the round's observations.
+/// Suspends removals and demotions if the previous round was too long ago, or if too few voters are in contact. Call it
+/// after recording the round's observations.
 pub fn update_suspension(checks: &mut TaskChecks, inputs: &Inputs, previous_round_at: Option<Time>) {
     let default = Config::default();
     let config = inputs.config.as_ref().unwrap_or(&default);
@@ -100,7 +101,8 @@ pub fn check_round(checks: &TaskChecks, inputs: &Inputs, round: &Round) -> Named
     named("a_witnesses", check_witnesses(checks, inputs, config, step))
 }
 
-/// Whether a voter is unhealthy or missing, the voter count is even, or one domain has two more voters than another.
+/// Whether a voter is unhealthy or missing, the voter count is even, or one failure domain has two more voters than
+/// another.
 fn needs_voter(state: &State) -> bool {
     let voters = state.voters.len();
     let healthy = state.servers.values().filter(|server| server.is_healthy_voter()).count();
@@ -132,7 +134,8 @@ fn check_flapping(
     Ok(())
 }
 
-/// The server that the step removes, unless an operator requested the prune or the server has left.
+/// The server that the step removes, unless an operator requested the removal of dead servers (`Mode::Prune`) or the
+/// server has left. A swap replaces the voter `out`, and removes it if it is dead (`class` is set).
 fn auto_removed<'a>(inputs: &Inputs, step: &'a Step) -> Option<&'a ServerId> {
     let (Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. }) = step else { return None };
     let known = inputs.known.servers.get(id);

@@ -26,7 +26,7 @@ pub struct Member {
     pub healthy_since: Option<Time>,
     /// Since when it has been unhealthy in every round.
     pub unhealthy_since: Option<Time>,
-    /// When it last responded to the leader, according to the engine.
+    /// When it last responded to the leader, according to Raft.
     pub last_contact: Option<Time>,
 }
 
@@ -139,17 +139,18 @@ fn uses_hashicorp_settings(inputs: &Inputs) -> bool {
     inputs.config.as_ref().is_some_and(|config| config.stall_timeout().is_none())
 }
 
-/// The application's last contact with the engine's log position, or whichever of the two statistics exists.
+/// Combines the last contact that the application measured (`fetched`) with the log position that Raft reports. If only
+/// one of the two has statistics, returns those.
 fn measurement(inputs: &Inputs, id: &ServerId) -> Option<ServerStats> {
-    let engine = inputs.view.stats.get(id).copied();
-    let Some(fetched) = &inputs.fetched else { return engine };
+    let raft_stats = inputs.view.stats.get(id).copied();
+    let Some(fetched) = &inputs.fetched else { return raft_stats };
     let fetched = fetched.get(id).copied();
-    let Some(engine) =
-        engine.filter(|stats| stats.last_contact.is_some() && !uses_hashicorp_settings(inputs))
+    let Some(raft_stats) =
+        raft_stats.filter(|stats| stats.last_contact.is_some() && !uses_hashicorp_settings(inputs))
     else {
         return fetched;
     };
-    Some(ServerStats { last_contact: fetched.unwrap_or(engine).last_contact, ..engine })
+    Some(ServerStats { last_contact: fetched.unwrap_or(raft_stats).last_contact, ..raft_stats })
 }
 
 /// The thresholds for last contact and trailing entries. The defaults grow by the server's measured latency.

@@ -1,6 +1,9 @@
-//! The guarantees of the built-in promotion policies, recomputed from the cluster state that autopilot reports in one
-//! round of its control loop. [`PolicyView::check_step`] checks every step, and [`PolicyView::check_converged`] the
-//! final state.
+//! Checks the guarantees of the built-in promotion policies against the cluster state that autopilot reports.
+//! [`PolicyView::check_step`] checks every step (a membership change or leadership transfer), and
+//! [`PolicyView::check_converged`] the final state.
+//!
+//! The zone policy places one voter in each zone, and the spread policy keeps any failure domain, such as a region or
+//! rack, from holding a majority. In a blue-green upgrade, servers of the new version take over from the old voters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,14 +14,14 @@ use promoter_plugins::{Policies, ReadReplicas, Selector, UpgradeMode};
 
 use crate::check::Verdict;
 
-/// A round's state, and the policies that it was decided with.
+/// The state that one iteration of the control loop produced, and the policies that were in force.
 #[derive(Clone, Copy, Debug)]
 pub struct PolicyView<'a> {
     /// The policies.
     pub policies: &'a Policies,
     /// The state.
     pub state: &'a State,
-    /// The operator overrides in force.
+    /// The operator overrides in force, such as drains, which take a server's vote away.
     pub overrides: &'a Overrides,
     /// The configured minimum number of voters.
     pub min_quorum: usize,
@@ -134,7 +137,7 @@ impl<'a> PolicyView<'a> {
     }
 
     /// Checks a step: no healthy voter is replaced by an equivalent one or demoted without cause, no read replica is
-    /// promoted, and leadership settles before it moves.
+    /// promoted, and a leader is replaced only after its minimum tenure.
     ///
     /// # Errors
     /// The violated guarantee.
@@ -222,15 +225,17 @@ impl<'a> PolicyView<'a> {
         old > size || (voters.len() == size + 1 && shares_domain)
     }
 
-    /// Checks that the new-version voters match the old ones in number and in zones, and that one of them has been
-    /// healthy for the canary period.
+    /// Checks that the new-version voters match the old ones in number and in zones, and that one of them (the canary)
+    /// has been healthy for the configured time.
     fn check_replaced(&self) -> Verdict {
         let (new, old): (Vec<_>, Vec<_>) = self.voters(None).partition(|voter| self.is_new(voter));
         let zones = |voters: &[&ServerState]| self.placement(voters).1.len();
-        let soak = self.policies.upgrade.as_ref().and_then(|upgrade| upgrade.canary).unwrap_or_default();
-        let soaked = new.iter().any(|voter| self.state.at.since(voter.health.stable_since) >= soak);
+        let canary_time =
+            self.policies.upgrade.as_ref().and_then(|upgrade| upgrade.canary).unwrap_or_default();
+        let canary_passed =
+            new.iter().any(|voter| self.state.at.since(voter.health.stable_since) >= canary_time);
         let needed = old.len().min(self.size().unwrap_or(old.len()));
-        if new.len() >= needed && soaked && zones(&new) >= zones(&old).min(needed) {
+        if new.len() >= needed && canary_passed && zones(&new) >= zones(&old).min(needed) {
             return Ok(());
         }
         Err(format!("{} new voters do not replace {} old ones yet", new.len(), old.len()))
@@ -276,7 +281,8 @@ impl<'a> PolicyView<'a> {
             return Ok(());
         };
         let tenure = self.state.at.since(self.state.first_state_at);
-        if tenure < leader.settle { Err(format!("the leader has led for only {tenure:?}")) } else { Ok(()) }
+        let min_tenure = leader.settle;
+        if tenure < min_tenure { Err(format!("the leader has led for only {tenure:?}")) } else { Ok(()) }
     }
 
     /// The failure tolerance after all pending demotions. The voters that stay have been promoted already.
@@ -295,7 +301,7 @@ impl<'a> PolicyView<'a> {
         // A takeover must not lower the number of voters that the cluster had, nor go below the minimum.
         let previous_size = self.state.stable_size.unwrap_or_default().min(voters);
         let needed = if old.len() > 1 { old.len().max(3) } else { 1 }.max(previous_size).max(self.min_quorum);
-        new.len() >= needed && self.is_as_spread(&new, &old)
+        new.len() >= needed && self.covers_as_many_domains(&new, &old)
     }
 
     /// Whether every set of old voters has a set of new ones in as many domains of each kind.
@@ -307,11 +313,13 @@ impl<'a> PolicyView<'a> {
         let Some(size) = self.size() else { return true };
         let (new, old): (Vec<_>, Vec<_>) = self.eligible().partition(|server| self.is_new(server));
         let successors = subsets(&new, size);
-        subsets(&old, size).iter().all(|old| successors.iter().any(|new| self.is_as_spread(new, old)))
+        subsets(&old, size)
+            .iter()
+            .all(|old| successors.iter().any(|new| self.covers_as_many_domains(new, old)))
     }
 
     /// Whether `servers` lie in as many domains of each kind as `others`.
-    fn is_as_spread(&self, servers: &[&ServerState], others: &[&ServerState]) -> bool {
+    fn covers_as_many_domains(&self, servers: &[&ServerState], others: &[&ServerState]) -> bool {
         let coverage = |servers: &[&ServerState]| {
             let (domains, zones) = self.placement(servers);
             let on_level = |level| domains.keys().filter(|path| path.matches('/').count() == level).count();
@@ -366,9 +374,9 @@ impl<'a> PolicyView<'a> {
     fn check_placement(&self, voters: &[&ServerState], eligible: &[&ServerState]) -> Verdict {
         let (domains, zones) = self.placement(voters);
         let count = |zone: &Option<String>| zone.as_ref().and_then(|z| zones.get(z)).copied().unwrap_or(0);
-        let standby_zones =
+        let nonvoter_zones =
             eligible.iter().filter(|server| !server.is_voter()).map(|server| self.zone(server));
-        let emptiest = standby_zones.filter(Option::is_some).min_by_key(count);
+        let emptiest = nonvoter_zones.filter(Option::is_some).min_by_key(count);
         if let Some(zone) = emptiest.filter(|zone| zones.values().any(|other| *other > count(zone) + 1)) {
             return Err(format!("zone {zone:?} has too few voters"));
         }

@@ -1,4 +1,5 @@
-//! Encodes states as bytes. The encoding omits what can no longer have an effect, and is equal for symmetric states.
+//! Encodes the model checker's states as bytes. The encoding omits what can no longer have an effect, and is equal for
+//! states that differ only in the numbering of the servers.
 
 use raft::Term;
 

@@ -1,3 +1,5 @@
+//! Tests of the model checker: it passes with all of Raft's rules, and finds a violation when one is disabled.
+
 use super::*;
 
 fn bounds(servers: usize, changes: u8, terms: u64, log: usize) -> Bounds {
@@ -42,8 +44,8 @@ fn figure_8_is_found() {
     assert_eq!(violation.invariant, "leader completeness");
 }
 
-/// Two leaders each remove a different server of four, and each commits with half of the cluster (catalogue M01). The
-/// first leader is already elected here; `sim explore` finds the same violation from the initial state.
+/// Two leaders each remove a different server of four, and each commits with half of the cluster (known failure mode
+/// M01). The first leader is already elected here; `sim explore` finds the same violation from the initial state.
 #[test]
 #[ignore = "slow"]
 fn change_before_own_term_commit_splits_four_servers() {

@@ -1,4 +1,4 @@
-//! The transitions of the search. Each is a short sequence of the specification's actions.
+//! The transitions of the model checker. Each is a short sequence of the Raft specification's actions.
 
 use raft::Term;
 

@@ -1,5 +1,5 @@
-//! Translates a core's inputs for the specification, in which each incarnation (disk identity) of a server is a
-//! separate node.
+//! Translates the inputs of a Raft core for the executable specification. There, each incarnation of a server (the
+//! lifetime of one disk, identified by a random number) is a separate node.
 
 use raft::Term;
 use raft::core::{Entry as RealEntry, EntryKind, Input, Request, Response};

@@ -1,7 +1,5 @@
 //! Autopilot scenarios that `tests/simulation/catalogue.md` does not list: coinciding failures, pauses, policies and
 //! address changes.
-//!
-//! A standby is a healthy non-voter that may be promoted. Probation is the stabilization time before a promotion.
 
 use raft::core::Request;
 use raft::{ConfigurationChange, Suffrage};
@@ -12,7 +10,7 @@ use super::{followers, removals, voters, voters_are_live_servers};
 use crate::{change_completed, commit, seconds};
 
 #[test]
-fn simultaneous_voter_and_standby_failure_is_repaired() {
+fn simultaneous_voter_and_nonvoter_failure_is_repaired() {
     let mut world = World::with_autopilot(3, 1, |_| {});
     world.wait_for("the new server is a member", |world| world.suffrage(3).is_some());
     let victim = followers(&mut world)[0];
@@ -101,6 +99,7 @@ fn new_server_installing_snapshot_is_not_removed() {
 fn new_server_that_dies_before_snapshot_is_removed() {
     let mut options = simulation::options::Options::fault_free(3, 0);
     let mut settings = simulation::control_plane::AutopilotSettings::fault_free();
+    // How long a new server may go without progress before it can be removed.
     settings.config.health.joining = seconds(3);
     options.autopilot = Some(settings);
     (options.files, options.snapshot_every, options.config.trailing_logs) = (false, 10, 0);
@@ -135,7 +134,7 @@ fn server_removed_by_operator_stays_removed() {
 
 /// A single-voter cluster cannot detect its own pause, except that its clock has advanced a lot.
 #[test]
-fn pause_or_clock_jump_does_not_count_as_probation() {
+fn pause_or_clock_jump_restarts_stabilization_time() {
     for jump in [false, true] {
         let mut world = World::with_autopilot(1, 1, |_| {});
         world.wait_for("the new server is a member", |world| world.suffrage(1).is_some());
@@ -184,6 +183,7 @@ fn server_without_stats_is_not_promoted() {
     assert!(world.is_voter(3));
 }
 
+/// The policy wants three voters and the lowest id as leader, and proposes unsafe changes to get there.
 #[test]
 fn policy_gets_exactly_three_voters_of_ten() {
     let mut world = World::with_autopilot(1, 9, |settings| settings.policy = Policy::Reckless);
