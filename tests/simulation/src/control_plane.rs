@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use autopilot::config::{ChangePolicy, HealthPolicy, RemovalPolicy};
 use autopilot::core::Inputs;
-use autopilot::core::{Conditions, Outcome, Probing, Run, Sequence, Trigger};
+use autopilot::core::{Conditions as StorageAlarms, Outcome, Probing, Run, Sequence, Trigger};
 use autopilot::plan::{Action, Plan};
 use autopilot::{ClusterView, Config, KnownServer, NodeStatus, Overrides, ServerId, State, Step};
 use raft::Time;
@@ -26,7 +26,7 @@ use raft::core::RequestId;
 use rand::RngExt;
 
 use crate::check::autopilot::TaskChecks;
-use crate::random::{Random, between, chance, stream};
+use crate::random::{Random, between, chance_per_mille, stream};
 pub use builtin_policies::BuiltinPolicies;
 pub use operators::Operators;
 use operators::WitnessLie;
@@ -115,7 +115,7 @@ impl AutopilotSettings {
                 1 => Policy::ReadReplicas,
                 _ => Policy::Builtin(Arc::new(builtin)),
             },
-            stores_ledgers: !chance(r, 200),
+            stores_ledgers: !chance_per_mille(r, 200),
             ledger_every: seconds(r.random_range(0..=30)),
             ..Self::fault_free()
         }
@@ -154,7 +154,7 @@ impl AutopilotSettings {
         let gossip = between(r, ms(60), ms(300));
         Self {
             config: Config {
-                cleanup_dead_servers: !chance(r, 100),
+                cleanup_dead_servers: !chance_per_mille(r, 100),
                 last_contact_threshold: heartbeat * 3 + delay * 4,
                 max_trailing_logs: [3, 10, 50, 250][r.random_range(0..4)],
                 min_quorum: [0, 0, 0, 2, 3, 4][r.random_range(0..6)],
@@ -169,10 +169,10 @@ impl AutopilotSettings {
             change_timeout: ms(2000),
             gossip_interval: gossip,
             suspicion_timeout: gossip * r.random_range(3..8),
-            supplies_stats: chance(r, 400),
+            supplies_stats: chance_per_mille(r, 400),
             policy: random_policy(seed, r.random_range(0..4)),
             fleet_every: between(r, ms(500), ms(5000)),
-            stores_ledgers: !chance(&mut stream(seed, "ledgers"), 300),
+            stores_ledgers: !chance_per_mille(&mut stream(seed, "ledgers"), 300),
             ledger_every: between(&mut stream(seed, "ledger every"), ms(300), ms(4000)),
             operator_every: operator_every(seed),
         }
@@ -182,23 +182,23 @@ impl AutopilotSettings {
 fn random_policy(seed: u64, simple: usize) -> Policy {
     let builtin = BuiltinPolicies::from_seed(seed);
     // Upgrades are slow, so only `--policies` runs them.
-    if chance(&mut stream(seed, "policy"), BUILTIN_PER_MILLE) && builtin.upgrades().is_none() {
+    if chance_per_mille(&mut stream(seed, "policy"), BUILTIN_PER_MILLE) && builtin.upgrades().is_none() {
         return Policy::Builtin(Arc::new(builtin));
     }
-    [Policy::Stable, Policy::Stable, Policy::ReadReplicas, Policy::Reckless][simple].clone()
+    [Policy::Stable, Policy::Stable, Policy::ReadReplicas, Policy::Unsafe][simple].clone()
 }
 
 fn operator_every(seed: u64) -> Duration {
     let r = &mut stream(seed, "people every");
     let ms = Duration::from_millis;
-    if chance(r, 400) { Duration::ZERO } else { between(r, ms(300), ms(4000)) }
+    if chance_per_mille(r, 400) { Duration::ZERO } else { between(r, ms(300), ms(4000)) }
 }
 
 fn random_health_policy(seed: u64) -> HealthPolicy {
     let r = &mut stream(seed, "health");
     // The number of other servers that must confirm a failure.
     let witnesses = [0, 0, 0, 1, 2][stream(seed, "witnesses").random_range(0..5)];
-    if chance(r, 500) {
+    if chance_per_mille(r, 500) {
         return HealthPolicy { witnesses, ..HealthPolicy::reference() };
     }
     let ms = Duration::from_millis;
@@ -214,16 +214,16 @@ fn random_health_policy(seed: u64) -> HealthPolicy {
 
 fn random_removal_policy(seed: u64) -> RemovalPolicy {
     let r = &mut stream(seed, "removal");
-    if chance(r, 400) {
+    if chance_per_mille(r, 400) {
         return RemovalPolicy::reference();
     }
     let ms = Duration::from_millis;
-    let after = |r: &mut Random| chance(r, 500).then(|| between(r, ms(600), ms(4000)));
+    let after = |r: &mut Random| chance_per_mille(r, 500).then(|| between(r, ms(600), ms(4000)));
     RemovalPolicy {
         // Whether removals preserve the number of voters that the cluster had when it was last stable.
-        floor_from_size: chance(r, 500),
-        only_when_replaced: chance(r, 200),
-        swap: chance(r, 700),
+        floor_from_size: chance_per_mille(r, 500),
+        only_when_replaced: chance_per_mille(r, 200),
+        swap: chance_per_mille(r, 700),
         voter_after: after(r),
         nonvoter_after: after(r),
         replica_after: after(r),
@@ -281,7 +281,7 @@ pub struct AutopilotTask {
     /// The update in progress.
     pub sequence: Option<Sequence>,
     /// The storage alarms and slow disks that autopilot knows of.
-    pub conditions: Conditions,
+    pub storage_alarms: StorageAlarms,
     /// The number of published rounds.
     pub rounds: u64,
     /// How long the first round waits for responses, in local time.
@@ -342,7 +342,7 @@ pub struct ApplicationFaults {
     /// Incoming gossip is dropped.
     pub no_gossip_until: Time,
     /// Until the first time, it reports the statuses as of the second.
-    pub frozen: (Time, Time),
+    pub frozen_view: (Time, Time),
     /// It supplies no configuration.
     pub no_config_until: Time,
     /// It supplies stats for only some servers, or none.
@@ -370,8 +370,8 @@ pub struct Fleet {
     pub excluded: BTreeSet<usize>,
     /// The software version of each server, known to every application.
     pub versions: BTreeMap<usize, u32>,
-    /// The placement of each server that replaces another, see [`Fleet::slot`].
-    pub slots: BTreeMap<usize, usize>,
+    /// The placement of each server that replaces another, see [`Fleet::placement`].
+    pub placements: BTreeMap<usize, usize>,
     /// The latest released version.
     pub latest_version: u32,
     /// Servers that run the latest version after their next start.
@@ -389,7 +389,7 @@ pub struct Fleet {
     /// Reconciliation is disabled until this time.
     pub disabled_until: Time,
     /// Whether an operator changes the membership between the next decision and its step.
-    pub race_next_step: bool,
+    pub race_with_next_step: bool,
     /// How long the leader is paused between the next decision and its step.
     pub pause_before_next_step: Option<Duration>,
     pub(crate) last_task_id: u64,
@@ -409,7 +409,7 @@ impl Fleet {
             terminated: BTreeSet::new(),
             excluded: BTreeSet::new(),
             versions: BTreeMap::new(),
-            slots: BTreeMap::new(),
+            placements: BTreeMap::new(),
             latest_version: 1,
             upgrading: BTreeSet::new(),
             upgrade_random: stream(seed, "releases"),
@@ -418,7 +418,7 @@ impl Fleet {
             partial_stats_per_mille: 300,
             rejected_server: None,
             disabled_until: Time::ZERO,
-            race_next_step: false,
+            race_with_next_step: false,
             pause_before_next_step: None,
             last_task_id: 0,
         }
@@ -426,8 +426,8 @@ impl Fleet {
 
     /// The number that determines a server's zone and role: its own, or that of the server it replaces.
     #[must_use]
-    pub fn slot(&self, node: usize) -> usize {
-        self.slots.get(&node).copied().unwrap_or(node)
+    pub fn placement(&self, node: usize) -> usize {
+        self.placements.get(&node).copied().unwrap_or(node)
     }
 
     /// Ends all faults of applications, Raft and operators.
@@ -438,7 +438,7 @@ impl Fleet {
         self.operators.queued_overrides.clear();
         self.rejected_server = None;
         self.disabled_until = Time::ZERO;
-        self.race_next_step = false;
+        self.race_with_next_step = false;
         self.pause_before_next_step = None;
     }
 }
@@ -447,7 +447,7 @@ impl Fleet {
 #[derive(Clone, Debug)]
 pub enum ControlEvent {
     /// A server checks whether it is the leader, and starts or stops its autopilot task.
-    Supervise {
+    LeadershipChanged {
         /// The server.
         node: usize,
         /// Its process generation.
@@ -567,7 +567,7 @@ impl ControlEvent {
     #[must_use]
     pub const fn node(&self) -> Option<usize> {
         match self {
-            Self::Supervise { node, .. }
+            Self::LeadershipChanged { node, .. }
             | Self::FirstRound { node, .. }
             | Self::Update { node, .. }
             | Self::Decide { node, .. }

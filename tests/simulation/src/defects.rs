@@ -50,17 +50,17 @@ impl Defect {
 
 /// What is expected to detect a defect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "kebab-case")]
 pub enum Detection {
     /// Random runs.
     #[default]
     #[serde(rename = "always")]
-    Always,
+    ByRandomRuns,
     /// A scenario. Random runs may miss it within the usual number of seeds.
     #[serde(rename = "seldom")]
-    Seldom,
+    RarelyByRandomRuns,
     /// Only scenarios: random runs almost never trigger it.
-    ByScenarios,
+    #[serde(rename = "by-scenarios")]
+    OnlyByScenarios,
 }
 
 /// A text replacement.

@@ -16,14 +16,14 @@ use rand::RngExt;
 
 use self::files::Files;
 use crate::mutant::Mutant;
-use crate::random::{Random, chance};
+use crate::random::{Random, chance_per_mille};
 use crate::state_machine::Snapshot;
 
 /// A log rebuilt from a core's writes. Each server has one for its in-memory log and one for its durable log.
 #[derive(Clone, Debug, Default)]
 pub struct LogImage {
     /// The entry before the first one.
-    pub base: EntryId,
+    pub last_compacted: EntryId,
     /// Consecutive entries.
     pub entries: VecDeque<Entry>,
     /// The highest commit index that a write carried.
@@ -34,14 +34,14 @@ impl LogImage {
     /// The last entry.
     #[must_use]
     pub fn last(&self) -> EntryId {
-        self.entries.back().map_or(self.base, |entry| entry.id)
+        self.entries.back().map_or(self.last_compacted, |entry| entry.id)
     }
 
     /// The term at an index, if the log contains it.
     #[must_use]
     pub fn term_at(&self, index: LogIndex) -> Option<Term> {
-        if index == self.base.index {
-            return Some(self.base.term);
+        if index == self.last_compacted.index {
+            return Some(self.last_compacted.term);
         }
         self.get(index).map(|entry| entry.id.term)
     }
@@ -49,14 +49,14 @@ impl LogImage {
     /// The entry at an index, if the log contains it.
     #[must_use]
     pub fn get(&self, index: LogIndex) -> Option<&Entry> {
-        let offset = index.0.checked_sub(self.base.index.0 + 1)?;
+        let offset = index.0.checked_sub(self.last_compacted.index.0 + 1)?;
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
     /// Whether the log contains this entry or has compacted its index.
     #[must_use]
     pub fn covers(&self, id: EntryId) -> bool {
-        id.index < self.base.index || self.term_at(id.index) == Some(id.term)
+        id.index < self.last_compacted.index || self.term_at(id.index) == Some(id.term)
     }
 
     /// Whether the log contains this entry.
@@ -86,13 +86,16 @@ impl LogImage {
     /// If the write would leave a gap or remove entries that the log does not contain.
     pub fn apply(&mut self, write: &Write) -> Result<(), String> {
         if let Some(base) = write.reset_to {
-            self.base = base;
+            self.last_compacted = base;
             self.entries.clear();
             self.commit = LogIndex::ZERO;
         }
         if let Some(from) = write.truncate_from {
-            if from <= self.base.index {
-                return Err(format!("truncates from {from}, but the log starts after {}", self.base));
+            if from <= self.last_compacted.index {
+                return Err(format!(
+                    "truncates from {from}, but the log starts after {}",
+                    self.last_compacted
+                ));
             }
             while self.last().index >= from && self.entries.pop_back().is_some() {}
         }
@@ -106,8 +109,9 @@ impl LogImage {
             if through.index > self.last().index {
                 return Err(format!("compacts through {through}, but the log ends at {}", self.last()));
             }
-            while self.base.index < through.index {
-                self.base = self.entries.pop_front().expect("the log reaches the compaction index").id;
+            while self.last_compacted.index < through.index {
+                self.last_compacted =
+                    self.entries.pop_front().expect("the log reaches the compaction index").id;
             }
         }
         self.commit = self.commit.max(write.commit.unwrap_or_default());
@@ -284,7 +288,7 @@ impl Disk {
         let complete = random.random_range(0..=self.queue.len());
         let mut torn = false;
         for (position, mut write) in std::mem::take(&mut self.queue).into_iter().enumerate() {
-            if position == complete && !write.entries.is_empty() && chance(random, 500) {
+            if position == complete && !write.entries.is_empty() && chance_per_mille(random, 500) {
                 let kept = random.random_range(0..write.entries.len());
                 write.entries.truncate(kept);
                 (write.compact_through, write.commit) = (None, None);
@@ -319,7 +323,7 @@ impl Disk {
                 self.uncertain_writes = batch;
             }
         }
-        let power_loss = chance(random, 700);
+        let power_loss = chance_per_mille(random, 700);
         files.crash(random, power_loss);
         Ok(torn)
     }
@@ -364,7 +368,7 @@ impl Disk {
         if self.matches(recovered) {
             return Ok(());
         }
-        let expected = format!("{:?}, log {}..{}", self.hard_state, self.log.base, self.log.last());
+        let expected = format!("{:?}, log {}..{}", self.hard_state, self.log.last_compacted, self.log.last());
         uncertain.iter().try_for_each(|write| self.make_durable(write))?;
         if self.matches(recovered) {
             return Ok(());
@@ -380,7 +384,7 @@ impl Disk {
 
     fn matches(&self, recovered: &raft::storage::Recovered) -> bool {
         self.hard_state == recovered.hard_state
-            && self.log.base == recovered.base
+            && self.log.last_compacted == recovered.base
             && self.log.commit == recovered.commit
             && self.log.entries.iter().eq(&recovered.entries)
     }

@@ -17,11 +17,11 @@
 pub mod catalogue;
 pub mod check;
 pub mod clock;
-pub mod conditions;
 pub mod control_plane;
 pub mod coverage;
 pub mod defects;
 pub mod disk;
+pub mod latency_profile;
 pub mod linearizable;
 pub mod mutant;
 pub mod nemesis;

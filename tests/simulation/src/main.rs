@@ -36,13 +36,13 @@ modes (default: Raft with the real stores on simulated disks):
   --model           use a model of the disks instead of the real stores (faster)
   --autopilot       run autopilot while machines join and are terminated (uses the disk model)
   --policies        like --autopilot, with the built-in policies in every seed
-  --routines        run operator routines and single faults under the default limits, checked against ground truth
+  --routines        run operator routines and single faults under the default limits, and check availability
 
 options:
   --only CHECKER    ignore the failures of all other checkers
   --stop E          stop injecting faults after exactly E events
-  --without PARTS   disable some of: neighbour, faults, clients, changes, spares, snapshots, loss, duplicates, late,
-                    delay, disks, reports, apply, drift, leases
+  --without PARTS   disable some of: neighbour (the second cluster), faults, clients, changes, spares, snapshots,
+                    loss, duplicates, late, delay, disks, reports (unordered write completions), apply, drift, leases
   --skip FAULTS     skip individual faults, such as 0-4,7
   --shrink          search for a smaller run that still fails
 
@@ -85,7 +85,7 @@ impl Mode {
             Self::Autopilot => Options::with_autopilot(seed, events),
             Self::Policies => Options::with_policies(seed, events),
             Self::Routines => Options::with_routines(seed),
-            _ => Options { files: self == Self::Files, ..Options::from_seed(seed, events) },
+            _ => Options { real_storage: self == Self::Files, ..Options::from_seed(seed, events) },
         }
     }
 
@@ -347,7 +347,8 @@ fn mutants(arguments: &Arguments) -> Result<bool, String> {
             required => mode == Mode::Files || mode == required,
         })
         .partition(|m| {
-            m.detection() == Detection::ByScenarios || (m.detection() == Detection::Seldom && !table)
+            m.detection() == Detection::OnlyByScenarios
+                || (m.detection() == Detection::RarelyByRandomRuns && !table)
         });
     let results = detect_all(&searched, start..start.saturating_add(seeds), events, threads, only);
     let (mut found, mut rare) = (0, 0);
@@ -367,7 +368,7 @@ fn mutants(arguments: &Arguments) -> Result<bool, String> {
                     replay_command(seed, events, Some(*mutant), Mode::for_mutant(Some(*mutant)))
                 );
             }
-            None if mutant.detection() == Detection::Seldom => {
+            None if mutant.detection() == Detection::RarelyByRandomRuns => {
                 rare += 1;
                 println!("{name}: not found in {seeds} seeds (allowed, because it is marked as rare)");
             }

@@ -14,7 +14,7 @@ use crate::switch::{PLANTED, switch};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mutant {
     /// The disk acknowledges writes before they are durable, so a crash loses them (catalogue R05, D01).
-    DiskLies,
+    CompletesBeforeSync,
     /// A restart forgets the vote (E01).
     VoteForgotten,
     /// A restart forgets term and vote (E03, D12).
@@ -42,31 +42,31 @@ pub enum Mutant {
     /// A snapshot records the latest configuration instead of the one at its last entry (M6).
     SnapshotConfigurationAhead,
     /// A client gets a rejection although its command is in the log.
-    RefusalLies,
+    FalseRejection,
     /// A client gets an acknowledgement when its command is appended but not yet applied.
     EarlyResponse,
     /// A lease read does not recheck the clock after reading (L07).
     LeaseEndIgnored,
     /// Clocks drift by more than the configured bound (L06).
-    ClocksRunAway,
+    ExcessiveClockDrift,
     /// A restart recovers joint configurations without their outgoing voters, as a codec that ignores them would (M03).
     OutgoingForgotten,
     /// A confirmed read is served from a snapshot that was installed after the confirmation (D15).
     ReadsOutliveRestore,
     /// A backup that was stored too late to be restored is not deleted (D15).
-    RestoreLeftLying,
+    UnusedBackupKept,
     /// Leadership is transferred repeatedly (V5).
-    Restless,
+    RepeatedTransfers,
     /// A server that believes it is the leader serves reads without confirming its leadership (L10).
     UnconfirmedReads,
     /// A confirmed read is served before its index is applied (L08, L13).
     EarlyReads,
     /// One server still receives nothing after the faults have ended (V3).
-    DeafForever,
+    PermanentPartition,
     /// A server's timers stop after a restart (V1).
     TimersStop,
     /// A server whose state differs from the leader's is rebuilt, even if the majority agrees with that server.
-    TrustsLeader,
+    RepairTrustsLeader,
     /// The named defect in the Raft core.
     Core(&'static str),
     /// The named defect in autopilot.
@@ -78,7 +78,7 @@ pub enum Mutant {
 impl Mutant {
     /// The defects in the core's environment.
     pub const ENVIRONMENT: [Self; 27] = [
-        Self::DiskLies,
+        Self::CompletesBeforeSync,
         Self::VoteForgotten,
         Self::TermForgotten,
         Self::TailForgotten,
@@ -92,19 +92,19 @@ impl Mutant {
         Self::ApplyRepeats,
         Self::SnapshotStale,
         Self::SnapshotConfigurationAhead,
-        Self::RefusalLies,
+        Self::FalseRejection,
         Self::EarlyResponse,
         Self::LeaseEndIgnored,
-        Self::ClocksRunAway,
+        Self::ExcessiveClockDrift,
         Self::OutgoingForgotten,
         Self::ReadsOutliveRestore,
-        Self::RestoreLeftLying,
-        Self::Restless,
+        Self::UnusedBackupKept,
+        Self::RepeatedTransfers,
         Self::UnconfirmedReads,
         Self::EarlyReads,
-        Self::DeafForever,
+        Self::PermanentPartition,
         Self::TimersStop,
-        Self::TrustsLeader,
+        Self::RepairTrustsLeader,
     ];
 
     /// All defects.
@@ -126,12 +126,12 @@ impl Mutant {
     #[must_use]
     pub fn detection(self) -> Detection {
         match self {
-            Self::RestoreLeftLying => Detection::Seldom,
+            Self::UnusedBackupKept => Detection::RarelyByRandomRuns,
             Self::Core(name) | Self::Autopilot(name) | Self::Policy(name) => {
                 let has_name = |(candidate, _): &(&str, &Defect)| *candidate == name;
-                defects::all().find(has_name).map_or(Detection::Always, |(_, defect)| defect.detection)
+                defects::all().find(has_name).map_or(Detection::ByRandomRuns, |(_, defect)| defect.detection)
             }
-            _ => Detection::Always,
+            _ => Detection::ByRandomRuns,
         }
     }
 
@@ -190,7 +190,7 @@ impl Mutant {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Core(name) | Self::Autopilot(name) | Self::Policy(name) => name,
-            Self::DiskLies => "disk-lies",
+            Self::CompletesBeforeSync => "disk-lies",
             Self::VoteForgotten => "vote-forgotten",
             Self::TermForgotten => "term-forgotten",
             Self::TailForgotten => "tail-forgotten",
@@ -204,19 +204,19 @@ impl Mutant {
             Self::ApplyRepeats => "apply-repeats",
             Self::SnapshotStale => "snapshot-stale",
             Self::SnapshotConfigurationAhead => "snapshot-configuration-ahead",
-            Self::RefusalLies => "refusal-lies",
+            Self::FalseRejection => "refusal-lies",
             Self::EarlyResponse => "early-response",
             Self::LeaseEndIgnored => "lease-end-ignored",
-            Self::ClocksRunAway => "clocks-run-away",
+            Self::ExcessiveClockDrift => "clocks-run-away",
             Self::OutgoingForgotten => "outgoing-forgotten",
-            Self::RestoreLeftLying => "restore-left-lying",
+            Self::UnusedBackupKept => "restore-left-lying",
             Self::ReadsOutliveRestore => "reads-outlive-restore",
-            Self::Restless => "restless",
+            Self::RepeatedTransfers => "restless",
             Self::UnconfirmedReads => "unconfirmed-reads",
             Self::EarlyReads => "early-reads",
-            Self::DeafForever => "deaf-forever",
+            Self::PermanentPartition => "deaf-forever",
             Self::TimersStop => "timers-stop",
-            Self::TrustsLeader => "trusts-leader",
+            Self::RepairTrustsLeader => "trusts-leader",
         }
     }
 

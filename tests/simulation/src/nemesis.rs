@@ -11,7 +11,7 @@ use raft::core::Input;
 use rand::RngExt;
 
 use crate::options::Options;
-use crate::random::{Random, between, chance, stream};
+use crate::random::{Random, between, chance_per_mille, stream};
 use crate::world::{Event, World};
 
 pub use compound_faults::FaultStep;
@@ -54,7 +54,7 @@ impl World {
         let random = &mut self.nemesis.random;
         let mut node = random.random_range(0..self.servers.len());
         // Faults on the leader are the most disruptive.
-        if chance(random, 400)
+        if chance_per_mille(random, 400)
             && let Some(leader) = self.servers.iter().position(crate::server::SimServer::leads)
         {
             node = leader;
@@ -67,7 +67,7 @@ impl World {
             _ => {}
         }
         let random = &mut self.nemesis.random;
-        let target_lease = self.options.config.lease_reads && chance(random, 300);
+        let target_lease = self.options.config.lease_reads && chance_per_mille(random, 300);
         let roll = random.random_range(0..100);
         let duration = between(random, Duration::from_millis(5), Duration::from_millis(2500));
         if target_lease && self.challenge_lease(duration) {
@@ -106,11 +106,12 @@ impl World {
     /// Instead of a plain crash, sometimes restarts the server from an older copy of its disk (D12). That requires a
     /// copy, and that the other servers hold what it lacks. Returns whether it did.
     fn maybe_roll_back_disk(&mut self, node: usize, duration: Duration) -> bool {
-        let Some(copy) = self.servers[node].disk_copy.take_if(|_| chance(&mut self.nemesis.random, 300))
+        let Some(copy) =
+            self.servers[node].disk_copy.take_if(|_| chance_per_mille(&mut self.nemesis.random, 300))
         else {
             return false;
         };
-        let rolls_back = !self.servers[node].lost && self.can_roll_back(node, &copy);
+        let rolls_back = !self.servers[node].permanently_down && self.can_roll_back(node, &copy);
         if rolls_back {
             self.roll_back_disk(node, copy);
             self.schedule_late_restart(node, duration);
@@ -126,10 +127,10 @@ impl World {
 
     /// Restarts a server with the same id and an empty disk (D12).
     fn wipe_for(&mut self, node: usize, duration: Duration) {
-        if self.servers[node].lost || !self.can_wipe(node) {
+        if self.servers[node].permanently_down || !self.can_wipe(node) {
             return;
         }
-        self.wipe(node);
+        self.wipe_disk(node);
         self.schedule_late_restart(node, duration);
     }
 
@@ -148,7 +149,8 @@ impl World {
         }
         let generation = self.servers[node].generation;
         // Often restart almost at once, so that messages in flight reach the next process.
-        let duration = if chance(&mut self.nemesis.random, 300) { duration / 100 } else { duration };
+        let duration =
+            if chance_per_mille(&mut self.nemesis.random, 300) { duration / 100 } else { duration };
         self.schedule(duration, Event::Restart { node, generation });
     }
 
@@ -175,7 +177,7 @@ impl World {
         self.record_coverage("one-way cuts");
         for from in 0..self.servers.len() {
             for to in 0..self.servers.len() {
-                if from != to && chance(&mut self.nemesis.random, 250) {
+                if from != to && chance_per_mille(&mut self.nemesis.random, 250) {
                     self.network.cuts.insert((from, to));
                 }
             }
@@ -187,7 +189,7 @@ impl World {
     fn transfer_and_isolate_for(&mut self, duration: Duration) {
         let Some(leader) = self.servers.iter().position(crate::server::SimServer::leads) else { return };
         self.record_coverage("leaders isolated during a transfer");
-        let inbound_only = chance(&mut self.nemesis.random, 500);
+        let inbound_only = chance_per_mille(&mut self.nemesis.random, 500);
         self.transfer_leadership(leader, None);
         let after = between(&mut self.nemesis.random, Duration::ZERO, self.options.delay.1 * 2);
         self.schedule(after, Event::FaultStep(FaultStep::Isolate { node: leader, inbound_only }));
@@ -219,13 +221,13 @@ impl World {
         }
         let term = raft::Term(core.term().0 - terms_behind);
         self.record_coverage("stray TimeoutNow");
-        self.inject(from, to, raft::core::Request::TimeoutNow { term: Some(term) });
+        self.inject_request(from, to, raft::core::Request::TimeoutNow { term: Some(term) });
         self.injected_responses.clear();
     }
 
     fn pause(&mut self, node: usize, duration: Duration) {
         self.record_coverage("pauses");
-        self.regions.on_pause(&self.servers[node], self.options.config.lease_reads);
+        self.fault_coverage.on_pause(&self.servers[node], self.options.config.lease_reads);
         self.servers[node].paused_until = self.now + duration;
     }
 
@@ -249,7 +251,7 @@ impl World {
         }
         let Some(files) = &mut server.disk.files else { return self.fail_disk_for(node, duration) };
         let random = &mut self.nemesis.random;
-        let counter = if chance(random, 500) {
+        let counter = if chance_per_mille(random, 500) {
             files.fail_syncs(random);
             "disks that fail to sync"
         } else {
@@ -263,7 +265,7 @@ impl World {
 
     /// Corrupts a server's stored data, if the cluster can tolerate losing that server permanently.
     pub(crate) fn corrupt_disk(&mut self, node: usize, duration: Duration) {
-        if self.servers[node].lost
+        if self.servers[node].permanently_down
             || self.servers[node].disk.files.is_none()
             || !self.can_lose(&BTreeSet::from([node]))
         {
@@ -292,11 +294,11 @@ impl World {
         let has_leases = self.options.config.lease_reads;
         let has_restores = !self.options.restore_every.is_zero();
         let may_jump = !has_leases || (self.servers[node].leads() && !has_restores);
-        if drift > 0 && (!may_jump || chance(random, 500)) {
+        if drift > 0 && (!may_jump || chance_per_mille(random, 500)) {
             let drift = crate::random::drift(random, drift);
             self.servers[node].clock.set_drift(now, drift);
             self.record_coverage("clock rate changes");
-        } else if !has_leases && self.options.autopilot.is_none() && chance(random, 300) {
+        } else if !has_leases && self.options.autopilot.is_none() && chance_per_mille(random, 300) {
             self.servers[node].clock.suspend(now, by);
             self.servers[node].paused_until = now + by;
             self.record_coverage("clock suspensions");

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::conditions::Conditions;
+use crate::latency_profile::LatencyProfile;
 use crate::options::Options;
-use crate::random::{Random, between, chance, stream};
+use crate::random::{Random, between, chance_per_mille, stream};
 
 /// Decides when, and how many times, a message is delivered.
 #[derive(Debug)]
@@ -16,7 +16,7 @@ pub struct Network {
     /// Like `cuts`, but not healed when fault injection ends.
     pub permanent_cuts: BTreeSet<(usize, usize)>,
     /// Directed links (from, to) with a fixed delay.
-    pub slow: BTreeMap<(usize, usize), Duration>,
+    pub link_delays: BTreeMap<(usize, usize), Duration>,
     /// A server that receives no requests, but does receive responses to its own.
     pub undialable: Option<usize>,
     /// The message loss rate, per mille.
@@ -24,7 +24,7 @@ pub struct Network {
     duplicates: u32,
     late: u32,
     delay: (Duration, Duration),
-    conditions: Conditions,
+    latency_profile: LatencyProfile,
 }
 
 impl Network {
@@ -35,31 +35,31 @@ impl Network {
             random: stream(options.seed, "network"),
             cuts: BTreeSet::new(),
             permanent_cuts: BTreeSet::new(),
-            slow: BTreeMap::new(),
+            link_delays: BTreeMap::new(),
             undialable: None,
             loss: options.loss,
             duplicates: options.duplicates,
             late: options.late,
             delay: options.delay,
-            conditions: options.conditions,
+            latency_profile: options.latency_profile,
         }
     }
 
     /// Returns the delay of each copy of a message; empty if it is lost.
     pub fn route(&mut self, from: usize, to: usize) -> Vec<Duration> {
-        let lost = chance(&mut self.random, self.loss);
-        let copies = if chance(&mut self.random, self.duplicates) { 2 } else { 1 };
+        let lost = chance_per_mille(&mut self.random, self.loss);
+        let copies = if chance_per_mille(&mut self.random, self.duplicates) { 2 } else { 1 };
         if lost || self.cuts.contains(&(from, to)) || self.permanent_cuts.contains(&(from, to)) {
             return Vec::new();
         }
-        let slow = self.slow.get(&(from, to)).copied();
-        let distance = self.conditions.round_trip_between(from, to) / 2;
+        let slow = self.link_delays.get(&(from, to)).copied();
+        let distance = self.latency_profile.round_trip_between(from, to) / 2;
         (0..copies).map(|_| slow.unwrap_or_else(|| distance + self.delay())).collect()
     }
 
     fn delay(&mut self) -> Duration {
         let (low, high) = self.delay;
-        let high = if chance(&mut self.random, self.late) { Duration::from_secs(1) } else { high };
+        let high = if chance_per_mille(&mut self.random, self.late) { Duration::from_secs(1) } else { high };
         between(&mut self.random, low, high)
     }
 
@@ -72,7 +72,7 @@ impl Network {
     /// Ends all faults.
     pub fn heal(&mut self) {
         self.cuts.clear();
-        self.slow.clear();
+        self.link_delays.clear();
         self.undialable = None;
         self.loss = 0;
         self.duplicates = 0;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use crate::conditions::Conditions;
 use crate::control_plane::{AutopilotSettings, BuiltinPolicies, Policy};
+use crate::latency_profile::LatencyProfile;
 use crate::mutant::Mutant;
-use crate::random::{between, chance, stream};
+use crate::random::{between, chance_per_mille, stream};
 
 /// The parameters of one run.
 #[derive(Clone, Debug)]
@@ -43,7 +43,7 @@ pub struct Options {
     /// The minimum and maximum duration of a write.
     pub write_time: (Duration, Duration),
     /// The permanent sync times and round trips.
-    pub conditions: Conditions,
+    pub latency_profile: LatencyProfile,
     /// The rate of write completions that are reported late, twice, or only with a later one, per mille.
     pub unordered_completions: u32,
     /// The maximum time to apply a batch.
@@ -63,7 +63,7 @@ pub struct Options {
     /// Whether to check that the cluster stays stable after it has converged.
     pub check_stability: bool,
     /// Whether to run the real stores on a simulated file system instead of a disk model.
-    pub files: bool,
+    pub real_storage: bool,
     /// Whether servers repair damage and divergence themselves. Otherwise the operator replaces a damaged server.
     pub repairs: bool,
     /// How servers compact their logs.
@@ -71,7 +71,7 @@ pub struct Options {
     /// The size of the log's segments.
     pub segment_bytes: u64,
     /// A second cluster with the same server ids on the same network.
-    pub neighbour: Option<Box<Self>>,
+    pub other_cluster: Option<Box<Self>>,
     /// The index of this cluster: 0 for the first or only one, 1 for the second.
     pub cluster: u64,
     /// Whether the cluster was bootstrapped by an older version, without a cluster id.
@@ -112,7 +112,7 @@ impl Options {
         let base = Self::single_cluster(seed, events);
         match r.random_range(0..100) {
             0..=11 => Self {
-                neighbour: Some(Box::new(Self::neighbour_cluster(seed, events, chance(r, 400)))),
+                other_cluster: Some(Box::new(Self::other_cluster(seed, events, chance_per_mille(r, 400)))),
                 ..base
             },
             12..=21 => Self { legacy_bootstrap: true, ..base },
@@ -124,7 +124,7 @@ impl Options {
     }
 
     /// The second cluster. With `single_server`, it is a test server that was bootstrapped on its own.
-    fn neighbour_cluster(seed: u64, events: u64, single_server: bool) -> Self {
+    fn other_cluster(seed: u64, events: u64, single_server: bool) -> Self {
         let other = Self::single_cluster(seed.wrapping_add(1 << 40), events);
         if single_server { Self { voters: 1, spares: 0, membership_changes: false, ..other } } else { other }
     }
@@ -135,28 +135,28 @@ impl Options {
         let r = &mut random;
         let ms = Duration::from_millis;
         let mut config = Self::fault_free(1, 0).config;
-        config.pre_vote = !chance(r, 250);
+        config.pre_vote = !chance_per_mille(r, 250);
         config.heartbeat_interval = [ms(50), ms(50), ms(130)][stream(seed, "heartbeats").random_range(0..3)];
         config.append_entries_max = [1, 2, 8, 64][r.random_range(0..4)];
         config.append_bytes_max = [100, 1_000, 1 << 20][r.random_range(0..3)];
         config.inflight_max = [1, 2, 4, 16][r.random_range(0..4)];
         config.trailing_logs = [0, 1, 5, 50][r.random_range(0..4)];
         config.uncommitted_bytes_max = [2_000, 20_000, 1 << 20][r.random_range(0..3)];
-        config.lease_reads = chance(&mut stream(seed, "leases"), 500);
+        config.lease_reads = chance_per_mille(&mut stream(seed, "leases"), 500);
         config.disk_stall_limit = [ms(500), ms(5000)][stream(seed, "disk stalls").random_range(0..2)];
-        let slow = chance(r, 300);
+        let slow = chance_per_mille(r, 300);
         Self {
             seed,
             events,
             voters: [1, 2, 3, 3, 3, 4, 5, 5][r.random_range(0..8)],
             spares: r.random_range(0..=3),
-            bootstrap_all: chance(r, 500),
+            bootstrap_all: chance_per_mille(r, 500),
             distinct_cluster_ids: true,
             config,
             mixed_pre_vote: {
                 let r = &mut stream(seed, "mixed pre-vote");
-                let mixed = chance(r, 200);
-                (0..8).filter(|_| mixed && chance(r, 400)).collect()
+                let mixed = chance_per_mille(r, 200);
+                (0..8).filter(|_| mixed && chance_per_mille(r, 400)).collect()
             },
             loss: [0, 5, 30, 100][r.random_range(0..4)],
             duplicates: [0, 10, 100][r.random_range(0..3)],
@@ -164,7 +164,7 @@ impl Options {
             delay: (Duration::from_micros(100), between(r, ms(1), if slow { ms(60) } else { ms(10) })),
             request_timeout: between(r, ms(100), ms(1000)),
             write_time: (Duration::from_micros(20), between(r, ms(1), if slow { ms(80) } else { ms(8) })),
-            conditions: Conditions::default(),
+            latency_profile: LatencyProfile::default(),
             unordered_completions: [0, 100, 600][stream(seed, "loose reports").random_range(0..3)],
             apply_time: between(r, ms(0), ms(10)),
             snapshot_every: [5, 20, 60, 200][r.random_range(0..4)],
@@ -172,16 +172,16 @@ impl Options {
             fault_every: between(r, ms(50), ms(1500)),
             restore_every: {
                 let r = &mut stream(seed, "restores");
-                if chance(r, 250) { between(r, ms(200), ms(4000)) } else { Duration::ZERO }
+                if chance_per_mille(r, 250) { between(r, ms(200), ms(4000)) } else { Duration::ZERO }
             },
-            membership_changes: chance(r, 700),
+            membership_changes: chance_per_mille(r, 700),
             drift: [0, 0, 2_000, 20_000][r.random_range(0..4)],
-            check_stability: chance(&mut stream(seed, "aftermath"), 200),
-            files: true,
+            check_stability: chance_per_mille(&mut stream(seed, "aftermath"), 200),
+            real_storage: true,
             repairs: false,
             compaction: Compaction::Snapshots,
             segment_bytes: [200, 2_000, 20_000, 1 << 20][r.random_range(0..4)],
-            neighbour: None,
+            other_cluster: None,
             cluster: 0,
             legacy_bootstrap: false,
             autopilot: None,
@@ -228,15 +228,15 @@ impl Options {
             membership_changes: false,
             restore_every: Duration::ZERO,
             // Corrupt files would need an operator to replace the server, which these runs do not test.
-            files: false,
+            real_storage: false,
             autopilot: Some(AutopilotSettings::from_seed(seed, base.config.heartbeat_interval, base.delay.1)),
-            neighbour: None,
+            other_cluster: None,
             legacy_bootstrap: false,
             repairs: false,
             compaction: Compaction::Snapshots,
             ..base
         }
-        .with_standbys()
+        .with_spare_servers()
     }
 
     /// Like [`Options::with_autopilot`], with the built-in policies in every seed.
@@ -246,7 +246,7 @@ impl Options {
         if let Some(settings) = &mut options.autopilot {
             settings.policy = Policy::Builtin(Arc::new(BuiltinPolicies::from_seed(seed)));
         }
-        options.with_standbys()
+        options.with_spare_servers()
     }
 
     /// Operator routines under the default limits and intervals: for ten minutes, and in one seed of 32 for two hours.
@@ -263,9 +263,9 @@ impl Options {
             delay: (Duration::from_micros(100), between(r, ms(1), ms(10))),
             write_time: (Duration::from_micros(100), between(r, ms(1), ms(8))),
             request_timeout: ms(4000),
-            conditions: Conditions::from_seed(seed),
+            latency_profile: LatencyProfile::from_seed(seed),
             snapshot_every: 100,
-            files: false,
+            real_storage: false,
             autopilot: Some(settings),
             routines: Some(Duration::from_secs(if seed.is_multiple_of(32) { 7200 } else { 600 })),
             ..Self::fault_free(3, spares)
@@ -273,7 +273,7 @@ impl Options {
     }
 
     /// Adds spare servers for the built-in policies to select from. Upgrades double the cluster, so they get fewer.
-    fn with_standbys(mut self) -> Self {
+    fn with_spare_servers(mut self) -> Self {
         let Some(builtin) = self.autopilot.as_ref().and_then(|settings| settings.policy.builtin()) else {
             return self;
         };
@@ -289,7 +289,7 @@ impl Options {
         match mutant {
             Mutant::Autopilot(_) => Self::with_autopilot(seed, events),
             Mutant::Policy(_) => Self::with_policies(seed, events),
-            Mutant::Core(_) => Self { files: false, repairs: false, ..Self::from_seed(seed, events) },
+            Mutant::Core(_) => Self { real_storage: false, repairs: false, ..Self::from_seed(seed, events) },
             _ => Self::from_seed(seed, events),
         }
     }
@@ -318,7 +318,7 @@ impl Options {
             delay: (ms, ms),
             request_timeout: Duration::from_millis(200),
             write_time: (write, write),
-            conditions: Conditions::default(),
+            latency_profile: LatencyProfile::default(),
             unordered_completions: 0,
             apply_time: Duration::ZERO,
             snapshot_every: u64::MAX,
@@ -328,11 +328,11 @@ impl Options {
             restore_every: Duration::ZERO,
             drift: 0,
             check_stability: false,
-            files: !mutant.is_some_and(Mutant::alters_disk),
+            real_storage: !mutant.is_some_and(Mutant::alters_disk),
             repairs: false,
             compaction: Compaction::Snapshots,
             segment_bytes: 4096,
-            neighbour: None,
+            other_cluster: None,
             cluster: 0,
             legacy_bootstrap: false,
             autopilot: None,

@@ -15,8 +15,8 @@ use std::time::Duration;
 use raft::Time;
 use rand::RngExt;
 
-use crate::check::truth::RECOVERY;
-use crate::random::{Random, chance, stream};
+use crate::check::availability::RECOVERY_TIME;
+use crate::random::{Random, chance_per_mille, stream};
 use crate::world::{Report, World};
 
 struct Operator {
@@ -33,7 +33,7 @@ struct Operator {
 #[must_use]
 pub fn run(mut world: World, length: Duration) -> Report {
     // The check against the Raft specification keeps every entry and supports only a few servers.
-    world.specification.stop();
+    world.spec_checker.disable();
     world.fleet.versions = (0..world.servers.len()).map(|node| (node, 1)).collect();
     let mut operator = Operator {
         random: stream(world.options.seed, "routines"),
@@ -43,8 +43,8 @@ pub fn run(mut world: World, length: Duration) -> Report {
 
         version: 1,
     };
-    operator.wait(RECOVERY);
-    operator.recover();
+    operator.wait(RECOVERY_TIME);
+    operator.wait_for_recovery();
     while operator.world.now < Time::ZERO + length && operator.world.failure.is_none() {
         operator.next_routine();
     }
@@ -67,7 +67,7 @@ impl Operator {
             _ => ("routines: faults of a member", Self::break_member),
         };
         self.trace_and_count(name);
-        let idle = chance(&mut self.random, 300);
+        let idle = chance_per_mille(&mut self.random, 300);
         if idle {
             self.trace_and_count("routines: idle periods");
         }
@@ -91,7 +91,7 @@ impl Operator {
     fn eligible(&self) -> Vec<usize> {
         let settings = self.world.options.autopilot.as_ref();
         let replica =
-            |node: usize| settings.is_some_and(|f| f.policy.is_replica(self.world.fleet.slot(node)));
+            |node: usize| settings.is_some_and(|f| f.policy.is_replica(self.world.fleet.placement(node)));
         self.machines().into_iter().filter(|node| !replica(*node)).collect()
     }
 }

@@ -142,7 +142,7 @@ pub struct SimServer {
     /// The writes whose completion the core has not seen yet, with the local time at which it issued them.
     pub unconfirmed_writes: VecDeque<(WriteId, Time)>,
     /// The state machine.
-    pub machine: StateMachine,
+    pub state_machine: StateMachine,
     /// The state machine's hash and injected divergence (zero for none) after each recently applied entry.
     pub states: BTreeMap<EntryId, (u64, u64)>,
     /// Committed entries that are not applied yet.
@@ -172,7 +172,7 @@ pub struct SimServer {
     /// Its clock.
     pub clock: Clock,
     /// Whether it is permanently down, because its disk was corrupted or its machine terminated.
-    pub lost: bool,
+    pub permanently_down: bool,
     /// Whether it has a new address that the others may not know yet.
     pub moved: bool,
     /// Whether it was lost and has been replaced.
@@ -203,7 +203,7 @@ impl SimServer {
             disk: Disk::default(),
             log: LogImage::default(),
             unconfirmed_writes: VecDeque::new(),
-            machine: StateMachine::default(),
+            state_machine: StateMachine::default(),
             states: BTreeMap::new(),
             to_apply: VecDeque::new(),
             applying: false,
@@ -218,7 +218,7 @@ impl SimServer {
             next_wake: None,
             paused_until: Time::ZERO,
             clock: Clock::default(),
-            lost: false,
+            permanently_down: false,
             moved: false,
             replaced: false,
             lost_data: false,
@@ -252,7 +252,7 @@ impl SimServer {
     pub fn reset_volatile_state(&mut self) {
         self.core = None;
         self.generation += 1;
-        self.machine = StateMachine::default();
+        self.state_machine = StateMachine::default();
         self.states.clear();
         self.log = LogImage::default();
         self.unconfirmed_writes.clear();

@@ -15,7 +15,7 @@ use crate::world::Report;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
     /// The other cluster.
-    Neighbour,
+    OtherCluster,
     /// All faults.
     Faults,
     /// Clients.
@@ -33,7 +33,7 @@ pub enum Part {
     /// Slow disks.
     Disks,
     /// Write completions that are reported out of order.
-    Reports,
+    WriteCompletions,
     /// A slow state machine.
     Apply,
     /// Snapshots.
@@ -49,7 +49,7 @@ pub enum Part {
 impl Part {
     /// All parts, in order of decreasing impact.
     pub const ALL: [Self; 15] = [
-        Self::Neighbour,
+        Self::OtherCluster,
         Self::Faults,
         Self::Clients,
         Self::Changes,
@@ -60,7 +60,7 @@ impl Part {
         Self::Late,
         Self::Delay,
         Self::Disks,
-        Self::Reports,
+        Self::WriteCompletions,
         Self::Apply,
         Self::Drift,
         Self::Leases,
@@ -70,7 +70,7 @@ impl Part {
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Neighbour => "neighbour",
+            Self::OtherCluster => "neighbour",
             Self::Faults => "faults",
             Self::Clients => "clients",
             Self::Changes => "changes",
@@ -79,7 +79,7 @@ impl Part {
             Self::Late => "late",
             Self::Delay => "delay",
             Self::Disks => "disks",
-            Self::Reports => "reports",
+            Self::WriteCompletions => "reports",
             Self::Apply => "apply",
             Self::Snapshots => "snapshots",
             Self::Drift => "drift",
@@ -97,7 +97,7 @@ impl Part {
     fn disable(self, options: &mut Options) {
         let shorten = |range: (Duration, Duration)| (range.0, range.1.min(Duration::from_millis(1)));
         match self {
-            Self::Neighbour => options.neighbour = None,
+            Self::OtherCluster => options.other_cluster = None,
             Self::Faults => options.fault_every = Duration::ZERO,
             Self::Clients => options.client_every = Duration::ZERO,
             Self::Changes => options.membership_changes = false,
@@ -106,7 +106,7 @@ impl Part {
             Self::Late => options.late = 0,
             Self::Delay => options.delay = shorten(options.delay),
             Self::Disks => options.write_time = shorten(options.write_time),
-            Self::Reports => options.unordered_completions = 0,
+            Self::WriteCompletions => options.unordered_completions = 0,
             Self::Apply => options.apply_time = Duration::ZERO,
             Self::Snapshots => options.snapshot_every = u64::MAX,
             Self::Drift => options.drift = 0,

@@ -7,14 +7,14 @@ use raft::core::{Entry, EntryKind, SnapshotMeta};
 use raft::{Configuration, EntryId, LogIndex};
 
 use crate::linearizable::Output;
-use crate::random::{fold, fold_number};
+use crate::random::{hash_bytes, hash_number};
 use crate::register::{Registers, decode};
 
 /// One server's state machine.
 #[derive(Clone, Debug, Default)]
 pub struct StateMachine {
     /// The last entry applied.
-    pub last: EntryId,
+    pub last_applied: EntryId,
     /// A hash of all applied entries, in order.
     pub hash: u64,
     /// The values of all commands, in order; each is unique.
@@ -24,7 +24,7 @@ pub struct StateMachine {
     /// The latest applied configuration and its index.
     pub configuration: (LogIndex, Configuration),
     /// The entry id at which a backup was last restored. Zero if none was.
-    pub restored: EntryId,
+    pub last_restore: EntryId,
     /// An injected corruption of the state, or zero. Snapshots preserve it, and only comparing digests between servers
     /// reveals it.
     pub divergence: u64,
@@ -42,8 +42,8 @@ pub struct Snapshot {
 impl StateMachine {
     /// Applies the next entry. For a command, returns the client's response.
     pub fn apply(&mut self, entry: &Entry) -> Option<Output> {
-        self.last = entry.id;
-        self.hash = fold_number(self.hash, fingerprint(entry));
+        self.last_applied = entry.id;
+        self.hash = hash_number(self.hash, fingerprint(entry));
         match &entry.kind {
             EntryKind::Command => {
                 self.values.push(value(entry));
@@ -60,7 +60,7 @@ impl StateMachine {
     /// Encodes the state for a snapshot file. The configuration is stored in the snapshot's metadata instead.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let (last, restored) = (self.last, self.restored);
+        let (last, restored) = (self.last_applied, self.last_restore);
         let header = [last.term.0, last.index.0, restored.term.0, restored.index.0, self.hash];
         let header = header.into_iter().chain([self.values.len() as u64]);
         let registers = self.registers.iter().flat_map(|(key, value)| [u64::from(key), value]);
@@ -91,23 +91,31 @@ impl StateMachine {
         let is_valid = rest.is_empty() && values.len() == count;
 
         let configuration = (meta.configuration_index, meta.configuration.clone());
-        is_valid.then_some(Self { last, hash, values, registers, configuration, restored, divergence })
+        is_valid.then_some(Self {
+            last_applied: last,
+            hash,
+            values,
+            registers,
+            configuration,
+            last_restore: restored,
+            divergence,
+        })
     }
 
     /// Returns this state as a backup that is restored under `meta`.
     #[must_use]
     pub fn restored_as(&self, meta: &SnapshotMeta) -> Self {
         let (last, restored) = (meta.last, meta.last);
-        let hash = fold_number(fold_number(self.hash, last.term.0), last.index.0 ^ 0xbac_0000);
+        let hash = hash_number(hash_number(self.hash, last.term.0), last.index.0 ^ 0xbac_0000);
         let configuration = (meta.configuration_index, meta.configuration.clone());
-        Self { last, hash, configuration, restored, ..self.clone() }
+        Self { last_applied: last, hash, configuration, last_restore: restored, ..self.clone() }
     }
 
     /// Takes a snapshot of the current state.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         let meta = SnapshotMeta {
-            last: self.last,
+            last: self.last_applied,
             configuration: self.configuration.1.clone(),
             configuration_index: self.configuration.0,
             size: 8
@@ -128,19 +136,21 @@ pub fn value(entry: &Entry) -> u64 {
 /// A hash of the whole entry.
 #[must_use]
 pub fn fingerprint(entry: &Entry) -> u64 {
-    let hash = fold_number(entry.id.term.0, entry.id.index.0);
-    let hash = fold(hash, &entry.data);
+    let hash = hash_number(entry.id.term.0, entry.id.index.0);
+    let hash = hash_bytes(hash, &entry.data);
     match &entry.kind {
-        EntryKind::Command => fold_number(hash, 1),
-        EntryKind::Noop => fold_number(hash, 2),
-        EntryKind::Barrier => fold_number(hash, 3),
+        EntryKind::Command => hash_number(hash, 1),
+        EntryKind::Noop => hash_number(hash, 2),
+        EntryKind::Barrier => hash_number(hash, 3),
         EntryKind::Configuration(configuration) => {
             let servers = configuration.servers().iter().chain(configuration.outgoing());
-            let hash = fold_number(hash, configuration.servers().len() as u64);
+            let hash = hash_number(hash, configuration.servers().len() as u64);
             servers.fold(hash, |hash, server| {
-                let hash =
-                    fold(fold(hash, server.id.as_str().as_bytes()), server.address.as_str().as_bytes());
-                fold_number(hash, server.suffrage as u64 + 4)
+                let hash = hash_bytes(
+                    hash_bytes(hash, server.id.as_str().as_bytes()),
+                    server.address.as_str().as_bytes(),
+                );
+                hash_number(hash, server.suffrage as u64 + 4)
             })
         }
     }

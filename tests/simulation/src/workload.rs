@@ -17,7 +17,7 @@ use crate::check::proposals;
 use crate::check::reads::Reads;
 use crate::linearizable::{Action, Key, Output, Value};
 use crate::mutant::Mutant;
-use crate::random::{Random, chance, stream};
+use crate::random::{Random, chance_per_mille, stream};
 use crate::register;
 use crate::server::{CoreState, PendingProposal, PendingRead, SimServer};
 use crate::world::{Event, World};
@@ -167,7 +167,7 @@ impl World {
         let mut node = up[random.random_range(0..up.len())];
         // Most clients pick a server that believes it is the leader, even if it is deposed.
         let leaders: Vec<usize> = up.iter().copied().filter(|node| self.servers[*node].leads()).collect();
-        if !leaders.is_empty() && chance(random, 850) {
+        if !leaders.is_empty() && chance_per_mille(random, 850) {
             node = leaders[random.random_range(0..leaders.len())];
         }
         if self.now < self.workload.read_only_until {
@@ -175,7 +175,7 @@ impl World {
             return;
         }
         // Stale reads are most likely at a leader that does not know that it is deposed.
-        if leaders.len() > 1 && chance(random, 600) {
+        if leaders.len() > 1 && chance_per_mille(random, 600) {
             let term = |node: &usize| self.servers[*node].core.as_ref().map(raft::core::RaftCore::term);
             let oldest = leaders.into_iter().min_by_key(term).unwrap_or(node);
             self.record_coverage("reads at a deposed leader");
@@ -186,24 +186,25 @@ impl World {
         // L07).
         let now = self.now;
         let paused = leaders.iter().copied().find(|node| self.servers[*node].paused_until > now);
-        if let Some(paused) = paused.filter(|_| chance(random, 500)) {
+        if let Some(paused) = paused.filter(|_| chance_per_mille(random, 500)) {
             self.read(paused);
             return;
         }
         // A server must not expose a restored backup that no quorum has.
         let with_uncommitted_restore = up.iter().copied().find(|node| {
             let server = &self.servers[*node];
-            !server.leads() && !self.checks.commit.is_decided(server.machine.restored)
+            !server.leads()
+                && !self.checks.committed_log.is_restore_committed(server.state_machine.last_restore)
         });
         if let Some(with_uncommitted_restore) =
-            with_uncommitted_restore.filter(|_| chance(&mut self.workload.register_random, 300))
+            with_uncommitted_restore.filter(|_| chance_per_mille(&mut self.workload.register_random, 300))
         {
             self.record_coverage("reads at a server with an uncommitted restore");
             self.read(with_uncommitted_restore);
             return;
         }
         // Leases only matter for reads, so runs with leases read more often.
-        if self.options.config.lease_reads && chance(&mut self.workload.register_random, 400) {
+        if self.options.config.lease_reads && chance_per_mille(&mut self.workload.register_random, 400) {
             self.read(node);
             return;
         }
@@ -212,12 +213,12 @@ impl World {
         let change = roll >= 90 && self.options.membership_changes;
         match roll {
             _ if change && roll >= 97 => self.random_transfer(node),
-            _ if change && chance(random, 400) => self.random_change_batch(node),
+            _ if change && chance_per_mille(random, 400) => self.random_change_batch(node),
             _ if change => self.random_change(node),
             0..=6 if self.options.config.lease_reads => self.random_lease_read(node),
             0..=9 => {
                 // Followers serve reads too.
-                let anywhere = chance(&mut self.workload.register_random, 500);
+                let anywhere = chance_per_mille(&mut self.workload.register_random, 500);
                 let reader =
                     if anywhere { up[self.workload.register_random.random_range(0..up.len())] } else { node };
                 self.read(reader);
@@ -287,7 +288,7 @@ impl World {
             self.serve_read(node, key, began);
             return self.workload.next_request();
         }
-        if self.options.config.lease_reads && chance(&mut self.workload.register_random, 500) {
+        if self.options.config.lease_reads && chance_per_mille(&mut self.workload.register_random, 500) {
             return self.lease_read(node);
         }
         self.submit(node, ClientRequest::Read { min_index, key, began }, |request| Input::Read { request })
@@ -320,7 +321,7 @@ impl World {
     fn random_change(&mut self, node: usize) {
         let target = self.workload.random.random_range(0..self.servers.len());
         // Do not remove members while a lost server is being replaced.
-        if self.servers[target].lost || self.is_replacing() {
+        if self.servers[target].permanently_down || self.is_replacing_server() {
             return;
         }
         let (id, address) = address_of(&self.servers, target);
@@ -402,7 +403,7 @@ impl World {
                     self.store_backup(node, meta.clone(), backup);
                 }
             }
-            Outcome::Restored { last } => self.checks.commit.record_restore_completed(*last),
+            Outcome::Restored { last } => self.checks.committed_log.record_restore_completed(*last),
             Outcome::Bootstrapped | Outcome::Transferred => {}
         }
         self.notify_autopilot(node, request, &outcome);
@@ -427,17 +428,21 @@ impl World {
         if let Some(pending) = pending {
             self.workload.pending.insert(request, pending);
         }
-        if self.options.mutant == Some(Mutant::RefusalLies) && chance(&mut self.workload.random, 50) {
+        if self.options.mutant == Some(Mutant::FalseRejection)
+            && chance_per_mille(&mut self.workload.random, 50)
+        {
             values.iter().for_each(|value| self.record_status(*value, CommandStatus::Refused));
             self.workload.pending.remove(&request);
             return;
         }
-        if self.options.mutant == Some(Mutant::EarlyResponse) && chance(&mut self.workload.random, 50) {
+        if self.options.mutant == Some(Mutant::EarlyResponse)
+            && chance_per_mille(&mut self.workload.random, 50)
+        {
             values.iter().for_each(|value| self.record_status(*value, CommandStatus::Acknowledged));
             self.workload.pending.remove(&request);
             return;
         }
-        let restored = self.servers[node].machine.restored;
+        let restored = self.servers[node].state_machine.last_restore;
         values.iter().for_each(|value| self.checks.linearizable.record_append(*value, restored));
         for offset in 0..count {
             let value = values.get(usize::try_from(offset).unwrap_or(usize::MAX)).copied();
@@ -450,7 +455,7 @@ impl World {
 
     fn check_read_confirmation(&mut self, node: usize, before: CoreState, request: RequestId) {
         let Some(core) = &self.servers[node].core else { return };
-        let verdict = self.checks.contact.check_read((node, before), core, &self.servers, request);
+        let verdict = self.checks.quorum_contact.check_read((node, before), core, &self.servers, request);
         self.check("reads", verdict);
     }
 
@@ -472,7 +477,7 @@ impl World {
 
     /// Serves the confirmed reads whose index the server has applied.
     pub(crate) fn serve_reads(&mut self, node: usize) {
-        let applied = self.servers[node].machine.last.index;
+        let applied = self.servers[node].state_machine.last_applied.index;
         let pending = std::mem::take(&mut self.servers[node].pending_reads);
         let (due, later): (Vec<PendingRead>, _) = pending.into_iter().partition(|r| r.index <= applied);
         self.servers[node].pending_reads = later;
@@ -491,11 +496,11 @@ impl World {
 
     fn serve_read(&mut self, node: usize, key: Key, began: Time) {
         let server = &self.servers[node];
-        self.workload.last_read.insert(key, server.machine.registers.get(key));
-        self.checks.linearizable.record_read(node, key, began, &server.machine, self.now);
-        let (id, restored) = (server.peer.id.as_str(), server.machine.restored);
-        let verdict = Reads::check_history(id, restored, began, &self.checks.commit);
-        let same_cluster = self.checks.clusters.check_state(id, &server.machine);
+        self.workload.last_read.insert(key, server.state_machine.registers.get(key));
+        self.checks.linearizable.record_read(node, key, began, &server.state_machine, self.now);
+        let (id, restored) = (server.peer.id.as_str(), server.state_machine.last_restore);
+        let verdict = Reads::check_history(id, restored, began, &self.checks.committed_log);
+        let same_cluster = self.checks.clusters.check_state(id, &server.state_machine);
         self.check("reads", verdict);
         self.check("clusters", same_cluster);
         self.record_coverage("reads served");

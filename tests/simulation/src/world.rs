@@ -5,20 +5,20 @@
 //! process are dropped. A mutant is a deliberately planted bug that the checkers should detect.
 
 mod autopilot_driver;
+mod cluster_id;
+mod cluster_view;
 mod compaction;
 mod convergence;
 mod delivery;
 mod departures;
 mod effects;
-mod engine;
 mod event;
 mod fleet;
 mod identity;
-mod neighbour;
+mod other_cluster;
 mod overrides;
 mod probing;
 mod processes;
-mod refusals;
 mod repairs;
 mod replacement;
 mod report;
@@ -46,15 +46,15 @@ use crate::mutant::Mutant;
 use crate::nemesis::Nemesis;
 use crate::network::Network;
 use crate::options::Options;
-use crate::random::{Random, between, drift, fold_number, stream};
+use crate::random::{Random, between, drift, hash_number, stream};
 use crate::server::SimServer;
-use crate::spec::trace::Trace;
+use crate::spec::trace::RefinementChecker;
 use crate::state_machine::StateMachine;
 use crate::workload::Workload;
 
 pub use event::Event;
 use event::{Scheduled, node_of};
-pub use neighbour::ForeignMessage;
+pub use other_cluster::ForeignMessage;
 pub use repairs::Repair;
 pub use report::{Failure, Report};
 
@@ -74,9 +74,9 @@ pub struct World {
     /// The checkers.
     pub checks: Checks,
     /// The coverage regions entered: situations in which a known failure mode can occur.
-    pub regions: Regions,
+    pub fault_coverage: Regions,
     /// Checks the run against the executable Raft specification.
-    pub specification: Trace,
+    pub spec_checker: RefinementChecker,
     /// The clients.
     pub workload: Workload,
     /// The first failure, if any.
@@ -84,22 +84,22 @@ pub struct World {
     /// The coverage counters.
     pub coverage: BTreeMap<&'static str, u64>,
     /// Drops the requests for which it returns false.
-    pub filter: Option<Filter>,
-    /// Holds back the requests for which it returns true, until [`World::release`].
-    pub hold: Option<Filter>,
-    /// Holds back the responses on this link (from, to), until [`World::release`].
+    pub request_filter: Option<Filter>,
+    /// Holds back the requests for which it returns true, until [`World::deliver_held_messages`].
+    pub hold_requests: Option<Filter>,
+    /// Holds back the responses on this link (from, to), until [`World::deliver_held_messages`].
     pub hold_responses: Option<(usize, usize)>,
     /// The responses to injected requests, with their senders.
     pub injected_responses: Vec<(usize, Response)>,
     held: Vec<Event>,
     /// Another cluster on the same network.
-    pub neighbour: Option<Box<Self>>,
+    pub other_cluster: Option<Box<Self>>,
     /// Messages for the other cluster, with their arrival times.
     foreign_outbox: Vec<(Time, ForeignMessage)>,
     /// Whether the input being handled comes from the other cluster.
     input_is_foreign: bool,
     /// The random stream for the operator's mix-ups of the two clusters, and for the messages between them.
-    neighbour_random: Random,
+    other_cluster_random: Random,
     /// Machines, applications and autopilot tasks, in runs with autopilot.
     pub fleet: Fleet,
     pub(crate) nemesis: Nemesis,
@@ -138,7 +138,7 @@ impl World {
     /// Creates and bootstraps a cluster.
     #[must_use]
     pub fn new(mut options: Options) -> Self {
-        if options.mutant == Some(Mutant::ClocksRunAway) {
+        if options.mutant == Some(Mutant::ExcessiveClockDrift) {
             options.drift = 400_000;
         }
         let mut clocks = stream(options.seed, "clocks");
@@ -147,22 +147,22 @@ impl World {
             now: Time::from_millis(1),
             network: Network::new(&options),
             checks: Checks { clusters, ..Checks::default() },
-            specification: Trace::default(),
-            regions: Regions::default(),
+            spec_checker: RefinementChecker::default(),
+            fault_coverage: Regions::default(),
             workload: Workload::new(options.seed, clusters.value_offset()),
             nemesis: Nemesis::new(options.seed),
             fleet: Fleet::new(options.seed),
             failure: None,
             coverage: BTreeMap::new(),
-            filter: None,
-            hold: None,
+            request_filter: None,
+            hold_requests: None,
             hold_responses: None,
             injected_responses: Vec::new(),
             held: Vec::new(),
-            neighbour: None,
+            other_cluster: None,
             foreign_outbox: Vec::new(),
             input_is_foreign: false,
-            neighbour_random: stream(options.seed, "two clusters"),
+            other_cluster_random: stream(options.seed, "two clusters"),
             disk_random: stream(options.seed, "disk"),
             completion_random: stream(options.seed, "reports"),
             operator_random: stream(options.seed, "operator"),
@@ -201,7 +201,7 @@ impl World {
         world.start_backups();
         world.start_repairs();
         world.start_fleet();
-        world.start_neighbour();
+        world.start_other_cluster();
         world
     }
 
@@ -251,16 +251,16 @@ impl World {
         if self.failure.is_none() {
             self.choose_ending();
             self.heal();
-            self.in_neighbour(|other| {
+            self.in_other_cluster(|other| {
                 other.choose_ending();
                 other.heal();
             });
             self.check_convergence();
-            self.in_neighbour(Self::check_convergence);
+            self.in_other_cluster(Self::check_convergence);
         }
         if self.failure.is_none() {
             self.check_history();
-            self.in_neighbour(Self::check_history);
+            self.in_other_cluster(Self::check_history);
         }
         if self.options.full_hash {
             for files in self.servers.iter().filter_map(|server| server.disk.files.as_ref()) {
@@ -275,16 +275,16 @@ impl World {
         let clients = &self.checks.clients;
         for (name, count) in [
             ("elections won", self.checks.election_safety.elections()),
-            ("entries committed", self.checks.commit.len()),
+            ("entries committed", self.checks.committed_log.len()),
             ("commands acknowledged", clients.count(CommandStatus::Acknowledged)),
             ("commands refused", clients.count(CommandStatus::Refused)),
             ("commands with unknown outcome", clients.count(CommandStatus::Unknown)),
         ] {
             self.coverage.insert(name, count);
         }
-        if let Some(other) = &mut self.neighbour {
+        if let Some(other) = &mut self.other_cluster {
             let report = other.report();
-            self.hash = fold_number(self.hash, report.hash);
+            self.hash = hash_number(self.hash, report.hash);
             for (name, count) in report.coverage {
                 let total = self.coverage.entry(name).or_default();
                 *total = if name.ends_with("at most") { (*total).max(count) } else { *total + count };
@@ -296,7 +296,7 @@ impl World {
             time: self.now.since(Time::ZERO),
             hash: self.hash,
             coverage: self.coverage.clone(),
-            regions: self.regions.entered().clone(),
+            regions: self.fault_coverage.entered().clone(),
             faults: self.nemesis.faults_started,
             failure: self.failure.clone(),
         }
@@ -304,7 +304,7 @@ impl World {
 
     /// Increments a coverage counter.
     pub fn record_coverage(&mut self, counter: &'static str) {
-        self.regions.on_counter(counter);
+        self.fault_coverage.on_counter(counter);
         *self.coverage.entry(counter).or_default() += 1;
     }
 
@@ -340,7 +340,7 @@ impl World {
 
     /// Handles the next event. Returns false if the queue is empty.
     pub fn advance(&mut self) -> bool {
-        if self.advance_neighbour() {
+        if self.advance_other_cluster() {
             return true;
         }
         let Some(Reverse(Scheduled { at, event, .. })) = self.queue.pop() else { return false };
@@ -396,7 +396,7 @@ impl World {
                 }
             }
             Event::ReplaceDisk { node, generation } => {
-                if self.is_current(node, generation) && self.servers[node].disk.is_failing() {
+                if self.is_same_process(node, generation) && self.servers[node].disk.is_failing() {
                     self.crash(node);
                     self.start(node);
                 }
@@ -405,7 +405,7 @@ impl World {
             Event::Repair(step) => self.repair(step),
             Event::UpdateAddress { node } => self.update_address(node),
             event @ (Event::Foreign(_) | Event::MixUpClusters | Event::RemoveForeignMembers) => {
-                self.handle_neighbour_event(event);
+                self.handle_other_cluster_event(event);
             }
             event @ (Event::Backup
             | Event::BackupStored { .. }
@@ -429,7 +429,7 @@ impl World {
             Event::ReadAtDeposedLeader { node, until } => self.read_at_deposed_leader(node, until),
             Event::HealNetwork => {
                 self.network.cuts.clear();
-                self.network.slow.clear();
+                self.network.link_delays.clear();
                 self.network.loss = if self.faults_enabled { self.options.loss } else { 0 };
                 self.trace(|| "network healed".to_owned());
             }
@@ -441,12 +441,12 @@ impl World {
         self.faults_enabled
     }
 
-    pub(crate) fn is_current(&self, node: usize, generation: u64) -> bool {
+    pub(crate) fn is_same_process(&self, node: usize, generation: u64) -> bool {
         self.servers[node].is_up() && self.servers[node].generation == generation
     }
 
     fn wake(&mut self, node: usize, generation: u64) {
-        if !self.is_current(node, generation) {
+        if !self.is_same_process(node, generation) {
             return;
         }
         // A superseded wake-up would schedule another one, and in the hours that operator routines take they would fill

@@ -7,11 +7,11 @@
 //! * [`guarantees`] checks operator overrides, budgets, removal records and stop approvals across failovers.
 //! * [`policies`] checks the built-in policies.
 //! * [`accepted`] checks every change that Raft accepts.
-//! * [`goal`] checks the final state.
+//! * [`final_state`] checks the final state.
 
 pub mod accepted;
 pub mod decision;
-pub mod goal;
+pub mod final_state;
 pub mod guarantees;
 pub mod limits;
 pub mod observations;

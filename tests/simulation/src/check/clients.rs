@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use raft::{EntryId, LogIndex};
 
 use super::Verdict;
-use super::commit::Commit;
+use super::commit::CommittedLog;
 use crate::state_machine::StateMachine;
 
 /// A command's status, as its client knows it.
@@ -92,10 +92,10 @@ impl Clients {
     ///
     /// # Errors
     /// The first missing command.
-    pub fn check_none_lost(&self, id: &str, machine: &StateMachine, commit: &Commit) -> Verdict {
-        if machine.restored != commit.history() {
+    pub fn check_none_lost(&self, id: &str, machine: &StateMachine, commit: &CommittedLog) -> Verdict {
+        if machine.last_restore != commit.history() {
             let other = commit.history();
-            return Err(format!("{id} is in history {}, expected {other}", machine.restored));
+            return Err(format!("{id} is in history {}, expected {other}", machine.last_restore));
         }
         let present: std::collections::BTreeSet<u64> = machine.values.iter().copied().collect();
         let acknowledged = self.statuses.iter().filter(|(_, status)| **status == CommandStatus::Acknowledged);

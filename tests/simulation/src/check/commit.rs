@@ -16,7 +16,7 @@ use super::{Step, Verdict};
 /// zero id. A restore counts as committed once an entry after its snapshot is committed. From then on, nothing more is
 /// committed in the previous history.
 #[derive(Debug)]
-pub struct Commit {
+pub struct CommittedLog {
     /// The entries in commit order.
     entries: Vec<Committed>,
     /// For each entry, the term of the leader that committed it. Never decreases.
@@ -28,7 +28,7 @@ pub struct Commit {
     /// The restores that were reported as complete.
     acknowledged_restores: BTreeSet<EntryId>,
     /// The committed histories in order, with the time at which each began.
-    histories: Vec<(EntryId, Time)>,
+    known_logs: Vec<(EntryId, Time)>,
 }
 
 /// A committed entry and its history.
@@ -40,7 +40,7 @@ pub struct Committed {
     pub history: EntryId,
 }
 
-impl Default for Commit {
+impl Default for CommittedLog {
     fn default() -> Self {
         Self {
             entries: Vec::new(),
@@ -48,12 +48,12 @@ impl Default for Commit {
             positions: BTreeMap::new(),
             restores: BTreeMap::new(),
             acknowledged_restores: BTreeSet::new(),
-            histories: vec![(EntryId::default(), Time::ZERO)],
+            known_logs: vec![(EntryId::default(), Time::ZERO)],
         }
     }
 }
 
-impl Commit {
+impl CommittedLog {
     /// The newest committed entry.
     #[must_use]
     pub fn last(&self) -> Option<EntryId> {
@@ -92,26 +92,26 @@ impl Commit {
     /// The current history.
     #[must_use]
     pub fn history(&self) -> EntryId {
-        self.histories.last().map_or_else(EntryId::default, |(history, _)| *history)
+        self.known_logs.last().map_or_else(EntryId::default, |(history, _)| *history)
     }
 
     /// Whether this is the current history or an earlier one.
     #[must_use]
-    pub fn is_decided(&self, history: EntryId) -> bool {
-        self.histories.iter().any(|(known, _)| *known == history)
+    pub fn is_restore_committed(&self, history: EntryId) -> bool {
+        self.known_logs.iter().any(|(known, _)| *known == history)
     }
 
     /// Whether a restore was started that has not committed, and may never.
     #[must_use]
-    pub fn has_undecided(&self) -> bool {
-        self.restores.keys().any(|history| !self.is_decided(*history))
+    pub fn has_uncommitted_restore(&self) -> bool {
+        self.restores.keys().any(|history| !self.is_restore_committed(*history))
     }
 
     /// When a history was replaced; `None` for the current one.
     #[must_use]
     pub fn replaced_at(&self, history: EntryId) -> Option<Time> {
-        let at = self.histories.iter().position(|(known, _)| *known == history)?;
-        self.histories.get(at + 1).map(|(_, since)| *since)
+        let at = self.known_logs.iter().position(|(known, _)| *known == history)?;
+        self.known_logs.get(at + 1).map(|(_, since)| *since)
     }
 
     /// Whether `history` descends from a restore that replaced the entry `other`.
@@ -135,8 +135,8 @@ impl Commit {
         let core = step.core();
         let committed_before = self.len();
         let log = &step.server().log;
-        let history = step.server().machine.restored;
-        for index in step.before.commit.0.max(log.base.index.0) + 1..=core.commit_index().0 {
+        let history = step.server().state_machine.last_restore;
+        for index in step.before.commit.0.max(log.last_compacted.index.0) + 1..=core.commit_index().0 {
             let Some(term) = log.term_at(LogIndex(index)) else {
                 return Err(format!("{} commits {index}, which is not in its log", core.me().id));
             };
@@ -159,7 +159,7 @@ impl Commit {
             }
         }
         if let Some(uncommitted) =
-            self.acknowledged_restores.iter().find(|history| !self.is_decided(**history))
+            self.acknowledged_restores.iter().find(|history| !self.is_restore_committed(**history))
         {
             return Err(format!(
                 "{} reports restore {uncommitted} as complete before a quorum has it",
@@ -182,13 +182,13 @@ impl Commit {
         let last = self.entries.last().map_or(LogIndex::ZERO, |last| last.id.index);
         if next.history != current {
             let follows = self.restores.get(&next.history) == Some(&current);
-            if !follows || self.is_decided(next.history) {
+            if !follows || self.is_restore_committed(next.history) {
                 return Err(format!("history {} cannot follow the current history {current}", next.history));
             }
             if next.history.index <= last {
                 return Err(format!("restore {} is not above the committed index {last}", next.history));
             }
-            self.histories.push((next.history, now));
+            self.known_logs.push((next.history, now));
         }
         let base = if next.history == current { last } else { next.history.index };
         if next.id.index != base.next() {
@@ -227,9 +227,9 @@ impl Commit {
             let incarnation = configuration.voter_or_member(id).map(|server| server.incarnation);
             step.servers.iter().any(|server| {
                 let disk = &server.disk;
-                let in_snapshot = disk
-                    .newest_snapshot()
-                    .is_some_and(|snapshot| snapshot.meta.last >= last && snapshot.state.restored == history);
+                let in_snapshot = disk.newest_snapshot().is_some_and(|snapshot| {
+                    snapshot.meta.last >= last && snapshot.state.last_restore == history
+                });
                 let on_current_disk = Some(disk.hard_state.incarnation) == incarnation
                     && (in_snapshot || disk.log.contains(last));
                 // A server may have acknowledged the entry before it lost its disk.

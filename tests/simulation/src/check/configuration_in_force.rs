@@ -38,13 +38,14 @@ pub fn check_disk(server: &SimServer) -> Verdict {
     }
     let id = &core.me().id;
     let durable_ids = || disk.log.entries.iter().map(|entry| entry.id);
-    if disk.log.base != server.log.base || !durable_ids().eq(server.log.entries.iter().map(|entry| entry.id))
+    if disk.log.last_compacted != server.log.last_compacted
+        || !durable_ids().eq(server.log.entries.iter().map(|entry| entry.id))
     {
         return Err(format!(
             "{id} has the log {}..{}, but its disk has {}..{}",
-            server.log.base,
+            server.log.last_compacted,
             core.last(),
-            disk.log.base,
+            disk.log.last_compacted,
             disk.log.last()
         ));
     }

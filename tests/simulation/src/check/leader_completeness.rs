@@ -2,14 +2,14 @@
 
 use raft::core::Role;
 
-use super::commit::Commit;
+use super::commit::CommittedLog;
 use super::{Step, Verdict};
 
 /// Checks a server that has just become leader, and all leaders whenever a commit index advances.
 ///
 /// # Errors
 /// A leader lacks a committed entry.
-pub fn check_step(step: &Step<'_>, commit: &Commit) -> Verdict {
+pub fn check_step(step: &Step<'_>, commit: &CommittedLog) -> Verdict {
     let commit_advanced = step.core().commit_index() > step.before.commit;
     for (node, server) in step.servers.iter().enumerate() {
         let Some(core) = &server.core else { continue };
@@ -20,7 +20,7 @@ pub fn check_step(step: &Step<'_>, commit: &Commit) -> Verdict {
         // A deposed candidate may still win an old term; it need not hold entries committed in newer terms.
         let Some(last) = commit.before(core.term()) else { continue };
         // Restoring a backup starts a new history, which supersedes the entries of the previous one.
-        let history = server.machine.restored;
+        let history = server.state_machine.last_restore;
         let is_complete = if history == last.history {
             server.log.covers(last.id)
         } else {

@@ -4,13 +4,13 @@
 use raft::Time;
 use raft::core::{RaftCore, Role};
 
-use super::commit::Commit;
+use super::commit::CommittedLog;
 use super::{Step, Verdict};
 use crate::server::SimServer;
 
 /// Whether a server holds a valid lease now, by its own clock.
 #[must_use]
-pub fn holds(server: &SimServer, now: Time) -> bool {
+pub fn holds_valid_lease(server: &SimServer, now: Time) -> bool {
     let until = server.core.as_ref().and_then(RaftCore::lease);
     until.is_some_and(|until| server.clock.local(now) < until)
 }
@@ -19,16 +19,16 @@ pub fn holds(server: &SimServer, now: Time) -> bool {
 ///
 /// # Errors
 /// While one server holds a lease, another holds one too, leads a newer term, or commits.
-pub fn check_step(step: &Step<'_>, committed_before: u64, commit: &Commit) -> Verdict {
+pub fn check_step(step: &Step<'_>, committed_before: u64, commit: &CommittedLog) -> Verdict {
     let (core, server) = (step.core(), step.server());
-    let (has_lease, leads) = (holds(server, step.now), core.role() == Role::Leader);
+    let (has_lease, leads) = (holds_valid_lease(server, step.now), core.role() == Role::Leader);
     let commits = commit.len() > committed_before;
     if !(has_lease || leads || commits) {
         return Ok(());
     }
     for other in step.servers.iter().filter(|other| other.peer != server.peer) {
         let Some(other_core) = &other.core else { continue };
-        let other_has_lease = holds(other, step.now);
+        let other_has_lease = holds_valid_lease(other, step.now);
         // A candidate may still win an older term, but it can neither commit nor get a lease.
         let (holder, action, offender) = match () {
             () if has_lease && other_has_lease => (other, "holds a lease", core),

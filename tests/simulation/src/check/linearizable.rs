@@ -60,7 +60,14 @@ impl Linearizable {
     /// Records a completed read.
     pub fn record_read(&mut self, node: usize, key: Key, invoked: Time, machine: &StateMachine, now: Time) {
         let found = Output::Found(machine.registers.get(key));
-        self.push(machine.restored, node, key, Action::Get, invoked, End::Returned(now.as_nanos(), found));
+        self.push(
+            machine.last_restore,
+            node,
+            key,
+            Action::Get,
+            invoked,
+            End::Returned(now.as_nanos(), found),
+        );
     }
 
     /// Checks the history, restore by restore. Returns false if a search exceeded its step limit.

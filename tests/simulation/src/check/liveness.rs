@@ -7,7 +7,7 @@ use std::time::Duration;
 use raft::core::Role;
 
 use super::Verdict;
-use super::truth::ELECTION_STEPS;
+use super::availability::ELECTION_LATENCY_FACTOR;
 use crate::options::Options;
 use crate::server::SimServer;
 
@@ -34,7 +34,7 @@ pub fn phase_timeout(options: &Options, servers: &[SimServer]) -> Duration {
     let timeouts = if slow { ELECTION_TIMEOUTS_IF_SLOW } else { ELECTION_TIMEOUTS };
     options.config.election_timeout * 2 * timeouts
         + backlog
-        + options.conditions.slowest_step() * ELECTION_STEPS
+        + options.latency_profile.replication_latency_max() * ELECTION_LATENCY_FACTOR
 }
 
 /// How far the term may grow in a hundred election timeouts after convergence.
@@ -60,7 +60,7 @@ pub fn check_stable(term_growth: u64, leaders: u64, snapshots: u64) -> Verdict {
 
 /// The leader with the highest term among those that have committed an entry of their term (`is_ready`), if any.
 #[must_use]
-pub fn ready_leader(servers: &[SimServer]) -> Option<usize> {
+pub fn established_leader(servers: &[SimServer]) -> Option<usize> {
     let cores = servers.iter().enumerate().filter_map(|(node, server)| Some((node, server.core.as_ref()?)));
     let leaders = cores.filter(|(_, core)| core.role() == Role::Leader && core.is_ready());
     leaders.max_by_key(|(_, core)| core.term()).map(|(node, _)| node)
@@ -90,24 +90,25 @@ pub fn check_converged(servers: &[SimServer], leader: usize, broken: &BTreeSet<u
             .position(|server| server.peer.id == member.id)
             .ok_or("a member is not a simulated server")?;
         // A terminated and replaced server may stay a member, because autopilot may not be allowed to remove it.
-        if broken.contains(&node) || (servers[node].lost && servers[node].replaced) {
+        if broken.contains(&node) || (servers[node].permanently_down && servers[node].replaced) {
             continue;
         }
         let server = &servers[node];
-        let behind =
-            server.core.is_none() || server.log.last() != core.last() || server.machine.last != core.last();
+        let behind = server.core.is_none()
+            || server.log.last() != core.last()
+            || server.state_machine.last_applied != core.last();
         if behind {
             return Err(format!(
                 "{} ends at {} and has applied {}, but the leader {} ends at {}",
                 member.id,
                 server.log.last(),
-                server.machine.last,
+                server.state_machine.last_applied,
                 leader_server.peer.id,
                 core.last()
             ));
         }
-        if server.machine.hash != leader_server.machine.hash
-            || server.machine.values != leader_server.machine.values
+        if server.state_machine.hash != leader_server.state_machine.hash
+            || server.state_machine.values != leader_server.state_machine.values
         {
             return Err(format!(
                 "{} and {} are in different states at {}",

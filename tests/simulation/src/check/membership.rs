@@ -12,14 +12,14 @@ use std::collections::BTreeSet;
 use raft::core::{EntryKind, Role, Write};
 use raft::{Configuration, LogIndex, Server, ServerId, Suffrage};
 
-use super::commit::Commit;
+use super::commit::CommittedLog;
 use super::{Step, Verdict};
 
 /// Checks one step.
 ///
 /// # Errors
 /// A leader has two changes in flight, or should have stepped down.
-pub fn check_step(step: &Step<'_>, commit: &Commit) -> Verdict {
+pub fn check_step(step: &Step<'_>, commit: &CommittedLog) -> Verdict {
     let core = step.core();
     if core.role() != Role::Leader {
         return Ok(());

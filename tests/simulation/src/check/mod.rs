@@ -7,35 +7,35 @@
 
 pub mod acks_durable;
 pub mod autopilot;
+pub mod availability;
 pub mod changes;
 pub mod clients;
 pub mod clusters;
 pub mod commit;
 pub mod configuration_in_force;
-pub mod contact;
 pub mod election_safety;
+pub mod failed_disk;
 pub mod incarnation;
 pub mod leader_completeness;
-pub mod lease_void;
+pub mod lease_invalidation;
 pub mod leases;
 pub mod linearizable;
 pub mod liveness;
 pub mod log_matching;
-pub mod match_grows;
+pub mod match_index;
 pub mod membership;
 pub mod memory;
 pub mod monotonic;
-pub mod names;
 pub mod one_vote;
-pub mod poisoned;
 pub mod progress;
 pub mod proposals;
+pub mod quorum_contact;
 pub mod reads;
 pub mod stability;
-pub mod stalled;
+pub mod stalled_disk;
 pub mod state_machine_safety;
 pub mod transfer;
-pub mod truth;
+pub mod unique_members;
 
 use raft::core::{Effect, Event, RaftCore, Write};
 use raft::{LogIndex, Time};
@@ -122,13 +122,13 @@ pub struct Checks {
     /// All state machines and snapshots go through the same states.
     pub state_machine_safety: state_machine_safety::StateMachineSafety,
     /// The committed log only grows, and is durable on a quorum.
-    pub commit: commit::Commit,
+    pub committed_log: commit::CommittedLog,
     /// A follower's match index never decreases.
-    pub match_grows: match_grows::MatchGrows,
+    pub match_index: match_index::MatchIndexes,
     /// A leader has no lease while one would be unsafe, such as during a leadership transfer.
-    pub lease_void: lease_void::LeaseVoid,
+    pub lease_invalidation: lease_invalidation::LeaseInvalidation,
     /// Leadership, reads and leases rest on recent responses from a quorum.
-    pub contact: contact::Contact,
+    pub quorum_contact: quorum_contact::QuorumContact,
     /// A leadership transfer gets a response in time.
     pub transfers: transfer::Transfers,
     /// A membership change is refused if it is stale, and otherwise completes only once committed.
@@ -149,16 +149,16 @@ impl Checks {
     /// # Errors
     /// The first violated invariant.
     pub fn check_step(&mut self, step: &Step<'_>) -> NamedVerdict {
-        let commit_before = self.commit.len();
+        let commit_before = self.committed_log.len();
         named("monotonic", monotonic::check_step(step))?;
         named("election_safety", self.election_safety.check_step(step, &self.one_vote))?;
-        named("commit", self.commit.check_step(step))?;
-        named("leader_completeness", leader_completeness::check_step(step, &self.commit))?;
-        named("membership", membership::check_step(step, &self.commit))?;
-        named("leases", leases::check_step(step, commit_before, &self.commit))?;
+        named("commit", self.committed_log.check_step(step))?;
+        named("leader_completeness", leader_completeness::check_step(step, &self.committed_log))?;
+        named("membership", membership::check_step(step, &self.committed_log))?;
+        named("leases", leases::check_step(step, commit_before, &self.committed_log))?;
         named("configuration_in_force", configuration_in_force::check_step(step))?;
         named("progress", progress::check_step(step))?;
-        named("match_grows", self.match_grows.check_step(step, &self.commit))
+        named("match_index", self.match_index.check_step(step, &self.committed_log))
     }
 
     /// Checks a write that a core has just issued, before it is applied to the server's log.
@@ -167,7 +167,7 @@ impl Checks {
     /// The first violated invariant.
     pub fn check_write(&mut self, step: &Step<'_>, write: &Write) -> NamedVerdict {
         named("monotonic", monotonic::check_write(step, write))?;
-        named("names", names::check_write(step.core().me().id.as_str(), write))?;
+        named("unique_members", unique_members::check_write(step.core().me().id.as_str(), write))?;
         named("log_matching", self.log_matching.check_write(step, write))?;
         named("membership", membership::check_write(step, write))?;
         named("clusters", self.clusters.check_write(step.core().me().id.as_str(), write))

@@ -22,7 +22,7 @@ pub fn check_step(step: &Step<'_>) -> Verdict {
     // A server that abandons a restored backup that never committed is left with only the leader's snapshot. Whether it
     // may do so is checked when its state machine restores that snapshot.
     let snapshot_last = core.snapshot().map(|meta| meta.last);
-    let reset_to_snapshot = snapshot_last == Some(core.last()) && server.log.base == core.last();
+    let reset_to_snapshot = snapshot_last == Some(core.last()) && server.log.last_compacted == core.last();
     let decreased = core.commit_index() < before.commit || core.applied_index() < before.applied;
     if decreased && !reset_to_snapshot {
         return Err(format!(
@@ -41,7 +41,7 @@ pub fn check_step(step: &Step<'_>) -> Verdict {
             core.last()
         ));
     }
-    let (applied, snapshot) = (server.machine.last, core.snapshot().map(|meta| meta.last));
+    let (applied, snapshot) = (server.state_machine.last_applied, core.snapshot().map(|meta| meta.last));
     if core.applied_index() > applied.index || snapshot.is_some_and(|snapshot| snapshot.index > applied.index)
     {
         return Err(format!(
@@ -56,7 +56,7 @@ pub fn check_step(step: &Step<'_>) -> Verdict {
             server.log.last()
         ));
     }
-    let base = server.log.base;
+    let base = server.log.last_compacted;
     // A server whose restored backup never committed may hold snapshots from a newer term that end at a lower index.
     let covers_base =
         |snapshot: &Snapshot| snapshot.meta.last.index >= base.index || snapshot.meta.last.term > base.term;

@@ -3,7 +3,7 @@
 use raft::{EntryId, LogIndex, Time};
 
 use super::Verdict;
-use super::commit::Commit;
+use super::commit::CommittedLog;
 
 /// The highest index that a client has seen applied, through an acknowledgement or a read.
 #[derive(Debug, Default)]
@@ -28,8 +28,8 @@ impl Reads {
     ///
     /// # Errors
     /// No quorum has that state, or a restore replaced it before the read began.
-    pub fn check_history(id: &str, history: EntryId, began: Time, commit: &Commit) -> Verdict {
-        if !commit.is_decided(history) {
+    pub fn check_history(id: &str, history: EntryId, began: Time, commit: &CommittedLog) -> Verdict {
+        if !commit.is_restore_committed(history) {
             return Err(format!("{id} serves a read from the restore {history}, which no quorum has"));
         }
         match commit.replaced_at(history) {

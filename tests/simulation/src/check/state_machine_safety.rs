@@ -15,14 +15,14 @@ pub struct StateMachineSafety {
 }
 
 fn state_of(machine: &StateMachine) -> (Term, u64, LogIndex) {
-    (machine.last.term, machine.hash, machine.configuration.0)
+    (machine.last_applied.term, machine.hash, machine.configuration.0)
 }
 
 impl StateMachineSafety {
     /// Records the state of a restore that is about to be stored, and may start a history. An abandoned restore's id
     /// can be reused by the next one.
     pub fn record_restore(&mut self, machine: &StateMachine) {
-        self.states.insert(machine.restored, vec![state_of(machine)]);
+        self.states.insert(machine.last_restore, vec![state_of(machine)]);
     }
 
     /// Checks a state machine that has applied an entry or restored a snapshot.
@@ -31,20 +31,22 @@ impl StateMachineSafety {
     /// Another server was in a different state at that index.
     pub fn check_state(&mut self, id: &str, machine: &StateMachine) -> Verdict {
         let state = state_of(machine);
-        let first_index = machine.restored.index.0.max(1);
-        let Some(position) = machine.last.index.0.checked_sub(first_index) else { return Ok(()) };
+        let first_index = machine.last_restore.index.0.max(1);
+        let Some(position) = machine.last_applied.index.0.checked_sub(first_index) else { return Ok(()) };
         let position = usize::try_from(position).expect("a run has few entries");
-        let states = self.states.entry(machine.restored).or_default();
+        let states = self.states.entry(machine.last_restore).or_default();
         if position == states.len() {
             states.push(state);
         }
         match states.get(position) {
-            None => {
-                Err(format!("{id} is at {}, which no server has reached by applying entries", machine.last))
-            }
-            Some(expected) if *expected != state => {
-                Err(format!("{id} is in a different state at {} than another server was", machine.last))
-            }
+            None => Err(format!(
+                "{id} is at {}, which no server has reached by applying entries",
+                machine.last_applied
+            )),
+            Some(expected) if *expected != state => Err(format!(
+                "{id} is in a different state at {} than another server was",
+                machine.last_applied
+            )),
             Some(_) => Ok(()),
         }
     }
@@ -55,10 +57,10 @@ impl StateMachineSafety {
     /// Its metadata does not match its state.
     pub fn check_snapshot(&mut self, id: &str, snapshot: &Snapshot) -> Verdict {
         let (meta, state) = (&snapshot.meta, &snapshot.state);
-        if meta.last != state.last {
+        if meta.last != state.last_applied {
             return Err(format!(
                 "{id} stores a snapshot of {} that holds the state at {}",
-                meta.last, state.last
+                meta.last, state.last_applied
             ));
         }
         if (meta.configuration_index, &meta.configuration) != (state.configuration.0, &state.configuration.1)

@@ -8,7 +8,7 @@ use promoter_plugins::{
 };
 use rand::RngExt;
 
-use crate::random::{Random, between, chance, stream};
+use crate::random::{Random, between, chance_per_mille, stream};
 
 /// The metadata key for the version, if the upgrade policy reads it from a tag.
 const VERSION_TAG: &str = "release";
@@ -28,7 +28,7 @@ impl BuiltinPolicies {
     pub fn from_seed(seed: u64) -> Self {
         let r = &mut stream(seed, "ready-made policies");
         let single = r.random_range(0..12);
-        let mut has = |policy| if single < 6 { single == policy } else { chance(r, 500) };
+        let mut has = |policy| if single < 6 { single == policy } else { chance_per_mille(r, 500) };
         let [replicas, upgraded, has_target, zoned, spread, prefers_leader] = std::array::from_fn(&mut has);
         let mut policies = Policies::default();
         policies.read_replicas = replicas;
@@ -73,8 +73,9 @@ fn random_upgrade(r: &mut Random) -> Upgrade {
     let mut upgrade = Upgrade::default();
     upgrade.mode =
         [UpgradeMode::BlueGreen, UpgradeMode::BlueGreen, UpgradeMode::Rolling][r.random_range(0..3)];
-    upgrade.tag = chance(r, 300).then(|| VERSION_TAG.to_owned());
-    upgrade.canary = chance(r, 300).then(|| between(r, Duration::from_secs(3), Duration::from_secs(9)));
+    upgrade.tag = chance_per_mille(r, 300).then(|| VERSION_TAG.to_owned());
+    upgrade.canary =
+        chance_per_mille(r, 300).then(|| between(r, Duration::from_secs(3), Duration::from_secs(9)));
     upgrade.tolerance = r.random_range(0..2);
     upgrade
 }
@@ -83,10 +84,10 @@ fn random_leader_preference(r: &mut Random) -> LeaderPreference {
     let region = |node: usize| Selector::Tagged { key: "region".to_owned(), value: node.to_string() };
     let mut leader = LeaderPreference::default();
     let first = r.random_range(0..3);
-    if chance(r, 700) {
+    if chance_per_mille(r, 700) {
         leader.preferred.push(region(first));
     }
-    if chance(r, 700) {
+    if chance_per_mille(r, 700) {
         leader.avoided.push(region((first + 1) % 3));
     }
     // The minimum time for which a leader leads before a preferred server replaces it.

@@ -16,8 +16,8 @@ pub enum Policy {
     Stable,
     /// Every stable server votes, except read replicas. Every fourth server is a read replica.
     ReadReplicas,
-    /// Proposes unsafe changes; see [`Reckless`].
-    Reckless,
+    /// Proposes unsafe changes; see [`UnsafePromoter`].
+    Unsafe,
     /// The built-in policies of `promoter_plugins`.
     Builtin(Arc<BuiltinPolicies>),
 }
@@ -29,7 +29,7 @@ impl Policy {
         match self {
             Self::Stable => Box::new(StablePromoter),
             Self::ReadReplicas => Box::new(ReadReplicas::default()),
-            Self::Reckless => Box::new(Reckless),
+            Self::Unsafe => Box::new(UnsafePromoter),
             Self::Builtin(builtin) => Box::new(builtin.policies.clone()),
         }
     }
@@ -47,18 +47,18 @@ impl Policy {
                 server.meta = Arc::new([(ReadReplicas::META_KEY.to_owned(), "true".to_owned())].into());
             }
             Self::Builtin(builtin) => builtin.add_metadata(node, server),
-            Self::Stable | Self::ReadReplicas | Self::Reckless => {}
+            Self::Stable | Self::ReadReplicas | Self::Unsafe => {}
         }
     }
 
     /// The target number of voters for servers with these placements (the numbers that determine their zones); `None`
     /// if all should vote.
     #[must_use]
-    pub fn target_voters(&self, slots: impl Iterator<Item = usize>) -> Option<usize> {
+    pub fn target_voters(&self, placements: impl Iterator<Item = usize>) -> Option<usize> {
         let Some(builtin) = self.builtin() else {
-            return (*self == Self::Reckless).then_some(Reckless::VOTERS);
+            return (*self == Self::Unsafe).then_some(UnsafePromoter::VOTERS);
         };
-        let zones: BTreeSet<usize> = slots.map(|slot| slot % builtin.zones).collect();
+        let zones: BTreeSet<usize> = placements.map(|placement| placement % builtin.zones).collect();
         let zoned = builtin.policies.zones.as_ref().map(|_| zones.len().max(3));
         let spread = builtin.policies.spread.as_ref().map(|_| 5);
         builtin.policies.target.or(zoned).or(spread).map(|voters| voters | 1)
@@ -66,8 +66,8 @@ impl Policy {
 
     /// Whether it may leave a healthy server other than a read replica as a non-voter.
     #[must_use]
-    pub const fn is_selective(&self) -> bool {
-        matches!(self, Self::Reckless | Self::Builtin(_))
+    pub const fn may_limit_voters(&self) -> bool {
+        matches!(self, Self::Unsafe | Self::Builtin(_))
     }
 
     /// Whether this server is a read replica.
@@ -76,7 +76,7 @@ impl Policy {
         match self {
             Self::ReadReplicas => node % 4 == 1,
             Self::Builtin(builtin) => builtin.is_replica(node),
-            Self::Stable | Self::Reckless => false,
+            Self::Stable | Self::Unsafe => false,
         }
     }
 }
@@ -84,16 +84,16 @@ impl Policy {
 /// A policy that proposes unsafe changes, which autopilot must block. It wants three voters, and the lowest id as
 /// leader regardless of health. To reduce the voters it demotes the leader first.
 #[derive(Clone, Copy, Debug)]
-pub struct Reckless;
+pub struct UnsafePromoter;
 
-impl Reckless {
+impl UnsafePromoter {
     /// The target number of voters.
     pub const VOTERS: usize = 3;
 }
 
-impl Promoter for Reckless {
+impl Promoter for UnsafePromoter {
     fn name(&self) -> &str {
-        "reckless"
+        "unsafe"
     }
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {

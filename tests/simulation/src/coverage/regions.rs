@@ -145,7 +145,7 @@ pub const AUTOPILOT: &[(&str, &str, &str)] = &[
     ("A10", "a server announces that it is leaving", "machines: leaving"),
     ("A11", "a dead server stays because cleanup is disabled", "autopilot refuses: cleanup-disabled"),
     ("A12", "a decision is stale by the time its step is due", "autopilot: stale decisions"),
-    ("A13", "the engine refuses a step", "autopilot: steps refused by the engine"),
+    ("A13", "Raft refuses a step", "autopilot: steps refused by Raft"),
     (
         "A14",
         "the membership changes between a round and its step",
@@ -258,9 +258,9 @@ impl Regions {
             "R02",
             !entries.is_empty() && already_stored && log_unchanged && end < before.last.index.0,
         );
-        self.enter_if("R03", prev < server.log.base.index);
-        self.enter_if("P14", prev == LogIndex::ZERO && server.log.base.index > LogIndex::ZERO);
-        self.enter_if("P08", prev > LogIndex::ZERO && prev == server.log.base.index);
+        self.enter_if("R03", prev < server.log.last_compacted.index);
+        self.enter_if("P14", prev == LogIndex::ZERO && server.log.last_compacted.index > LogIndex::ZERO);
+        self.enter_if("P08", prev > LogIndex::ZERO && prev == server.log.last_compacted.index);
         let stall_limit = step.options.config.election_timeout;
         self.enter_if("R12", server.disk.busy_until > step.now + stall_limit);
         self.enter_if("R15", entries.is_empty() && step.core.commit_index() > before.commit);
@@ -285,7 +285,7 @@ impl Regions {
         let replaced = before.configuration > before.commit && before.configuration <= last;
         self.enter_if("P04", restores && (replaced || (resets && before.configuration > before.commit)));
         self.enter_if("P12", last < before.commit);
-        self.enter_if("P13", step.server().machine.last.index == last);
+        self.enter_if("P13", step.server().state_machine.last_applied.index == last);
         self.enter_if("P16", before.role == Role::Candidate);
     }
 

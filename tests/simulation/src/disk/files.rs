@@ -20,7 +20,7 @@ use raft::testing::{Always, CrashChoice, Kept, LostPages, MemoryFileSystem, Torn
 use raft::{EntryId, ServerId};
 use rand::RngExt;
 
-use crate::random::{Random, chance};
+use crate::random::{Random, chance_per_mille};
 use crate::state_machine::{Snapshot, StateMachine};
 
 /// How many snapshots are retained.
@@ -82,11 +82,11 @@ impl CrashChoice for RandomCrash<'_> {
         // The torn sector ends the file, or is filled with zeros or garbage.
         let torn = [Torn::Cut, Torn::Zeros, Torn::Garbage][self.0.random_range(0..3)];
         // `units` is the number of surviving bytes. With `hole`, the first of their sectors is lost nevertheless.
-        Kept { units: kept, torn, hole: chance(self.0, 200) }
+        Kept { units: kept, torn, hole: chance_per_mille(self.0, 200) }
     }
 
     fn name(&mut self, _path: &Path) -> bool {
-        chance(self.0, 500)
+        chance_per_mille(self.0, 500)
     }
 }
 
@@ -123,9 +123,9 @@ impl Files {
 
     /// Makes the next sync, or one soon after, fail once or permanently. The data of a failed sync may be lost.
     pub fn fail_syncs(&mut self, random: &mut Random) {
-        let pages = if chance(random, 500) { LostPages::Lost } else { LostPages::Kept };
-        let skip = if chance(random, 500) { 0 } else { random.random_range(1..8) };
-        self.fs.fail_syncs_after(skip, if chance(random, 500) { 1 } else { u64::MAX }, pages);
+        let pages = if chance_per_mille(random, 500) { LostPages::Lost } else { LostPages::Kept };
+        let skip = if chance_per_mille(random, 500) { 0 } else { random.random_range(1..8) };
+        self.fs.fail_syncs_after(skip, if chance_per_mille(random, 500) { 1 } else { u64::MAX }, pages);
         self.fault_injected = true;
     }
 
@@ -142,10 +142,10 @@ impl Files {
     }
 
     fn hash_tree(&self, hash: u64, path: &Path) -> u64 {
-        let hash = crate::random::fold(hash, path.as_os_str().as_encoded_bytes());
+        let hash = crate::random::hash_bytes(hash, path.as_os_str().as_encoded_bytes());
         match self.fs.list(path) {
             Ok(names) => names.iter().fold(hash, |hash, name| self.hash_tree(hash, &path.join(name))),
-            Err(_) => crate::random::fold(hash, &self.fs.content(path).unwrap_or_default()),
+            Err(_) => crate::random::hash_bytes(hash, &self.fs.content(path).unwrap_or_default()),
         }
     }
 
@@ -229,10 +229,10 @@ impl Files {
     /// # Errors
     /// If recovery fails, in which case a real server would refuse to start.
     pub fn start(&mut self, random: &mut Random, id: &ServerId) -> Result<RecoveredState, StorageError> {
-        if chance(random, 100) {
+        if chance_per_mille(random, 100) {
             self.fs.stop_after(Some(random.random_range(0..12)));
             let interrupted = self.recover(id).is_err();
-            let power_loss = chance(random, 700);
+            let power_loss = chance_per_mille(random, 700);
             self.crash(random, power_loss);
             if interrupted {
                 // Interrupt again, to cover recovery from an interrupted recovery.
@@ -277,7 +277,7 @@ impl Files {
 
     /// Corrupts data that is known to be durable: a record's length field, a flipped bit, or a misdirected write.
     pub fn corrupt(&mut self, random: &mut Random) -> Option<Damage> {
-        if chance(random, 400)
+        if chance_per_mille(random, 400)
             && let Some((path, offset)) = self.random_length_field(random)
         {
             let wrong_length: u32 = [0, 1 << 31, u32::MAX][random.random_range(0..3)];
@@ -285,10 +285,10 @@ impl Files {
                 return Some(self.record_damage(&path, offset, true));
             }
         }
-        let (path, range) = if chance(random, 300) { self.snapshot_state_range() } else { None }
+        let (path, range) = if chance_per_mille(random, 300) { self.snapshot_state_range() } else { None }
             .or_else(|| self.random_sealed_range(random))?;
         let offset = random.random_range(0..range);
-        if chance(random, 500) {
+        if chance_per_mille(random, 500) {
             self.fs.flip(&path, offset, 1 << random.random_range(0..8));
         } else {
             let content = self.fs.content(&path).ok()?;

@@ -8,7 +8,7 @@ use raft::core::Role;
 use rand::RngExt;
 
 use crate::check::{leases, liveness};
-use crate::random::{between, chance};
+use crate::random::{between, chance_per_mille};
 use crate::server::SimServer;
 use crate::world::{Event, World};
 
@@ -100,7 +100,7 @@ impl World {
 
     /// In half of the cases, suspends client writes so that all logs catch up. Returns how long to wait for that.
     fn maybe_suspend_writes(&mut self, duration: Duration) -> Duration {
-        if chance(&mut self.nemesis.random, 500) {
+        if chance_per_mille(&mut self.nemesis.random, 500) {
             return Duration::ZERO;
         }
         self.workload.read_only_until = self.now + duration;
@@ -166,13 +166,13 @@ impl World {
         let random = &mut self.nemesis.random;
         let delay = between(random, timeout / 20, timeout / 2);
         let successor = voters[random.random_range(0..voters.len())];
-        if chance(random, 500) {
+        if chance_per_mille(random, 500) {
             for nonvoter in nonvoters {
                 voters.iter().for_each(|voter| self.network.cut(*voter, nonvoter));
             }
         }
         for voter in voters {
-            self.network.slow.insert((voter, leader), delay);
+            self.network.link_delays.insert((voter, leader), delay);
         }
         // A read confirmation is in flight when leadership moves.
         self.read(leader);
@@ -188,7 +188,7 @@ impl World {
             return;
         }
         if let Some(new_leader) =
-            liveness::ready_leader(&self.servers).filter(|new_leader| *new_leader != node)
+            liveness::established_leader(&self.servers).filter(|new_leader| *new_leader != node)
         {
             self.record_coverage("reads at a leader while another one writes");
             self.propose(new_leader);
@@ -207,7 +207,7 @@ impl World {
         let votes_in_old =
             |id: &raft::ServerId| old.iter().any(|s| s.id == *id && s.suffrage == raft::Suffrage::Voter);
         let random = &mut self.nemesis.random;
-        let (transfers, cut_new_side) = (chance(random, 300), chance(random, 500));
+        let (transfers, cut_new_side) = (chance_per_mille(random, 300), chance_per_mille(random, 500));
         let side: Vec<usize> = (0..self.servers.len())
             .filter(|node| *node != leader)
             .filter(|node| {
@@ -233,7 +233,8 @@ impl World {
     /// back the lease so that they forget it. Returns false if no server holds a lease.
     pub(super) fn challenge_lease(&mut self, duration: Duration) -> bool {
         let servers = 0..self.servers.len();
-        let holds_lease = |world: &Self, node: usize| leases::holds(&world.servers[node], world.now);
+        let holds_lease =
+            |world: &Self, node: usize| leases::holds_valid_lease(&world.servers[node], world.now);
         let Some(holder) = servers.clone().find(|node| holds_lease(self, *node)) else { return false };
         let others: Vec<usize> = servers.filter(|node| *node != holder).collect();
         let is_candidate = |node: &usize| {
@@ -250,7 +251,7 @@ impl World {
             return true;
         }
         self.record_coverage("leases challenged");
-        let single_link = chance(&mut self.nemesis.random, 500);
+        let single_link = chance_per_mille(&mut self.nemesis.random, 500);
         let victim =
             if single_link { self.nemesis.random.random_range(0..others.len().max(1)) } else { others.len() };
         for (position, other) in others.iter().enumerate() {

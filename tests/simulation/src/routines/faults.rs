@@ -5,9 +5,9 @@ use std::time::Duration;
 use rand::seq::IndexedRandom;
 
 use super::Operator;
-use crate::check::liveness::ready_leader;
-use crate::check::truth::{DETECTION, RECOVERY};
-use crate::random::{between, chance};
+use crate::check::availability::{DETECTION_TIME, RECOVERY_TIME};
+use crate::check::liveness::established_leader;
+use crate::random::{between, chance_per_mille};
 
 /// How long a slow disk takes for a sync.
 const SLOW_SYNC: Duration = Duration::from_millis(1500);
@@ -37,23 +37,25 @@ const FAULTS: [(Fault, &str); 6] = [
 
 impl Operator {
     pub(super) fn break_member(&mut self) {
-        let leader = ready_leader(&self.world.servers);
-        if let Some(node) = leader.filter(|_| chance(&mut self.random, 300)).or_else(|| self.pick_working()) {
+        let leader = established_leader(&self.world.servers);
+        if let Some(node) =
+            leader.filter(|_| chance_per_mille(&mut self.random, 300)).or_else(|| self.pick_working())
+        {
             self.run_fault(node);
         }
-        self.recover();
+        self.wait_for_recovery();
     }
 
     /// A new server breaks during its stabilization time. Once it works again, it replaces the oldest server.
     pub(super) fn break_new_server(&mut self) {
         let old = self.machines()[0];
-        let new = self.launch(self.world.fleet.slot(old));
+        let new = self.launch(self.world.fleet.placement(old));
         let delay = between(&mut self.random, Duration::from_secs(2), Duration::from_secs(20));
         self.wait(delay);
         self.run_fault(new);
-        self.recover();
+        self.wait_for_recovery();
         self.decommission(old);
-        self.recover();
+        self.wait_for_recovery();
     }
 
     /// A server restarts until it counts as flapping. Then another voter is lost, and replaced only afterwards.
@@ -62,16 +64,16 @@ impl Operator {
         let Some(node) = nonvoter.or_else(|| self.followers().pop()) else { return };
         for _ in 0..4 {
             self.world.crash(node);
-            self.wait(DETECTION);
+            self.wait(DETECTION_TIME);
             self.world.start(node);
-            self.wait(DETECTION);
+            self.wait(DETECTION_TIME);
         }
-        self.recover();
+        self.wait_for_recovery();
         let Some(lost) = self.followers().into_iter().find(|other| *other != node) else { return };
         self.terminate(lost);
-        self.recover();
-        self.launch(self.world.fleet.slot(lost));
-        self.recover();
+        self.wait_for_recovery();
+        self.launch(self.world.fleet.placement(lost));
+        self.wait_for_recovery();
     }
 
     /// Picks a random server without a fault.
@@ -88,13 +90,15 @@ impl Operator {
         self.trace_and_count(name);
         self.inject(node, fault, duration);
         // A leader that accepts no connections still commits, so autopilot's test write does not reveal it.
-        let earliest = if fault == Fault::Undialable { DETECTION } else { Duration::ZERO };
-        let latest = if chance(&mut self.random, 400) { earliest } else { DETECTION * 2 };
+        let earliest = if fault == Fault::Undialable { DETECTION_TIME } else { Duration::ZERO };
+        let latest = if chance_per_mille(&mut self.random, 400) { earliest } else { DETECTION_TIME * 2 };
         let delay = between(&mut self.random, earliest, latest);
         self.wait(delay);
-        match self.pick_working().filter(|_| chance(&mut self.random, 700)) {
+        match self.pick_working().filter(|_| chance_per_mille(&mut self.random, 700)) {
             Some(other) if self.query_safe_to_stop(other) => self.restart_approved(other),
-            _ if fault == Fault::HungDisk && ends_at.since(self.world.now) > RECOVERY => self.recover(),
+            _ if fault == Fault::HungDisk && ends_at.since(self.world.now) > RECOVERY_TIME => {
+                self.wait_for_recovery()
+            }
             _ => {}
         }
         self.wait(ends_at.since(self.world.now));
@@ -112,7 +116,7 @@ impl Operator {
         self.fault = Some((node, fault));
         let others = self.machines().into_iter().filter(|other| *other != node);
         match fault {
-            Fault::HungDisk => self.world.stall(node, duration),
+            Fault::HungDisk => self.world.stall_disk(node, duration),
             Fault::SlowDisk => self.world.servers[node].disk.sync_delay = SLOW_SYNC,
             Fault::InboundCut => self.world.network.cuts.extend(others.map(|other| (other, node))),
             Fault::OutboundCut => self.world.network.cuts.extend(others.map(|other| (node, other))),

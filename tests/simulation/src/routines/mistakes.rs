@@ -6,7 +6,7 @@ use autopilot::NodeStatus;
 use rand::seq::SliceRandom;
 
 use super::Operator;
-use crate::check::truth::DETECTION;
+use crate::check::availability::DETECTION_TIME;
 use crate::random::between;
 
 impl Operator {
@@ -14,26 +14,29 @@ impl Operator {
     pub(super) fn remove_wrong_voter(&mut self) {
         let &[down, target, ..] = &self.followers()[..] else { return };
         self.world.crash(down);
-        let delay = between(&mut self.random, Duration::ZERO, DETECTION);
+        let delay = between(&mut self.random, Duration::ZERO, DETECTION_TIME);
         self.wait(delay);
-        self.wait_until(DETECTION, |this| this.world.request_removal(target));
-        self.wait(DETECTION * 2);
+        self.wait_until(DETECTION_TIME, |this| this.world.request_removal(target));
+        self.wait(DETECTION_TIME * 2);
         self.world.start(down);
         self.world.fleet.operators.to_readmit.extend([down, target]);
-        self.recover();
+        self.wait_for_recovery();
     }
 
     /// The application reports that a running voter has left.
     pub(super) fn report_false_departure(&mut self) {
         let Some(&node) = self.followers().first() else { return };
-        let duration = between(&mut self.random, DETECTION, DETECTION * 5);
+        let duration = between(&mut self.random, DETECTION_TIME, DETECTION_TIME * 5);
         self.world.misreport_status(None, node, Some(NodeStatus::Left), duration);
         let has_leader =
             |this: &Self| this.machines().into_iter().any(|machine| this.world.suffrage(machine).is_some());
         if self.wait_until(duration, |this| has_leader(this) && this.world.suffrage(node).is_none()) {
-            self.check("truth_members", Err(format!("s{node} was removed although it is still replicating")));
+            self.check(
+                "live_member_removed",
+                Err(format!("s{node} was removed although it is still replicating")),
+            );
         }
-        self.recover();
+        self.wait_for_recovery();
     }
 
     /// The voters other than the leader, in random order.

@@ -7,8 +7,8 @@ use raft::{ServerId, Time};
 
 use super::Operator;
 use super::faults::Fault;
-use crate::check::liveness::ready_leader;
-use crate::check::truth::{self, DETECTION, RECOVERY, Streak};
+use crate::check::availability::{self, DETECTION_TIME, RECOVERY_TIME, Streak};
+use crate::check::liveness::established_leader;
 
 /// How often the client writes and the invariants are checked.
 const TICK: Duration = Duration::from_millis(500);
@@ -27,7 +27,7 @@ pub(super) struct Observer {
 
 impl Operator {
     fn election_time(&self) -> Duration {
-        truth::election_bound(&self.world.options.conditions)
+        availability::election_bound(&self.world.options.latency_profile)
     }
 
     pub(super) fn set_writing(&mut self, writing: bool) {
@@ -60,7 +60,7 @@ impl Operator {
     /// Sends a write through a follower, waits for a tick, and checks the length of the outage.
     fn write(&mut self) {
         self.observer.outage.record(self.world.now, true);
-        if let Some(leader) = ready_leader(&self.world.servers) {
+        if let Some(leader) = established_leader(&self.world.servers) {
             if matches!(self.fault, Some((node, Fault::HungDisk | Fault::Undialable)) if node == leader) {
                 self.observer.detecting_until = self.world.now + self.election_time();
             }
@@ -82,20 +82,25 @@ impl Operator {
         };
         self.world.record_max(name, outage);
         self.check(
-            "truth_writes",
-            truth::check_write_outage(outage, detecting, &self.world.options.conditions),
+            "write_outage",
+            availability::check_write_outage(outage, detecting, &self.world.options.latency_profile),
         );
     }
 
     fn check_report(&mut self) {
-        let task = ready_leader(&self.world.servers).and_then(|leader| self.world.autopilot_task(leader));
+        let task =
+            established_leader(&self.world.servers).and_then(|leader| self.world.autopilot_task(leader));
         let Some(reported) = task.map(|task| task.state.failure_tolerance) else { return };
         let actual = self.tolerance().unwrap_or(0);
         let overstated = self.observer.overstated.record(self.world.now, reported > actual);
         self.world.record_max("routines: ms of overstated tolerance, at most", overstated);
-        let verdict =
-            truth::check_reported_tolerance(overstated, reported, actual, &self.world.options.conditions);
-        self.check("truth_tolerance", verdict);
+        let verdict = availability::check_reported_tolerance(
+            overstated,
+            reported,
+            actual,
+            &self.world.options.latency_profile,
+        );
+        self.check("reported_tolerance", verdict);
     }
 
     /// The true failure tolerance; `None` without a leader or a working quorum.
@@ -104,7 +109,10 @@ impl Operator {
         let servers = self.world.servers.iter().enumerate();
         let working = servers.filter(|(node, server)| server.is_up() && Some(*node) != broken);
         let working: BTreeSet<ServerId> = working.map(|(_, server)| server.id().clone()).collect();
-        truth::tolerance(self.world.core(ready_leader(&self.world.servers)?).configuration(), &working)
+        availability::tolerance(
+            self.world.core(established_leader(&self.world.servers)?).configuration(),
+            &working,
+        )
     }
 
     /// Stops a server that autopilot approved as safe to stop, and checks that the cluster still commits.
@@ -115,7 +123,7 @@ impl Operator {
         self.observer =
             Observer { writing: true, overstated: self.observer.overstated, ..Observer::default() };
         if !self.wait_until(self.election_time(), |operator| operator.observer.acknowledged > 0) {
-            self.check("truth_safe_to_stop", Err(format!("s{node} was safe to stop, but no write commits")));
+            self.check("commit_after_stop", Err(format!("s{node} was safe to stop, but no write commits")));
         }
         self.set_writing(writing);
     }
@@ -123,9 +131,13 @@ impl Operator {
     /// The best tolerance that the policy allows with the running servers.
     fn best_tolerance(&self) -> usize {
         let eligible = self.eligible();
-        let slots = eligible.iter().map(|node| self.world.fleet.slot(*node));
-        let target =
-            self.world.options.autopilot.as_ref().and_then(|settings| settings.policy.target_voters(slots));
+        let placements = eligible.iter().map(|node| self.world.fleet.placement(*node));
+        let target = self
+            .world
+            .options
+            .autopilot
+            .as_ref()
+            .and_then(|settings| settings.policy.target_voters(placements));
         let working =
             eligible.iter().filter(|node| self.fault.is_none_or(|(broken, _)| broken != **node)).count();
         target.unwrap_or(usize::MAX).min(working).saturating_sub(1) / 2
@@ -140,19 +152,19 @@ impl Operator {
     }
 
     /// Waits for the recovery time, and checks that the cluster has its best tolerance by then.
-    pub(super) fn recover(&mut self) {
+    pub(super) fn wait_for_recovery(&mut self) {
         let (began, best) = (self.world.now, self.best_tolerance());
         let recovered =
             |this: &mut Self| this.tolerance() >= Some(best) || this.unreplaced_dead_voter().is_some();
-        self.wait_until(RECOVERY, recovered);
+        self.wait_until(RECOVERY_TIME, recovered);
         let elapsed = self.world.now.since(began);
         self.world.record_max("routines: ms until the best tolerance, at most", elapsed);
-        self.wait(RECOVERY.saturating_sub(elapsed));
+        self.wait(RECOVERY_TIME.saturating_sub(elapsed));
         // The policy may be transferring leadership just now.
-        self.wait_until(self.election_time(), |this| ready_leader(&this.world.servers).is_some());
+        self.wait_until(self.election_time(), |this| established_leader(&this.world.servers).is_some());
         if !recovered(self) {
             let actual = self.tolerance();
-            self.check("truth_recovery", Err(format!("tolerance is {actual:?}, but {best} is possible")));
+            self.check("recovery_time", Err(format!("tolerance is {actual:?}, but {best} is possible")));
         }
     }
 
@@ -160,15 +172,16 @@ impl Operator {
     pub(super) fn remove_terminated(&mut self) {
         if let Some(node) = self.unreplaced_dead_voter() {
             self.trace_and_count("routines: dead voters removed by the operator");
-            self.wait_until(DETECTION, |this| this.world.request_leave(node));
-            self.recover();
+            self.wait_until(DETECTION_TIME, |this| this.world.request_leave(node));
+            self.wait_for_recovery();
         }
     }
 
     /// Records a verdict. A failure also lists the voters and autopilot's last decisions.
     pub(super) fn check(&mut self, name: &'static str, verdict: crate::check::Verdict) {
         let Err(message) = verdict else { return };
-        let task = ready_leader(&self.world.servers).and_then(|leader| self.world.autopilot_task(leader));
+        let task =
+            established_leader(&self.world.servers).and_then(|leader| self.world.autopilot_task(leader));
         let context = task.map_or_else(String::new, |task| {
             let decisions: Vec<String> = task.plan.decisions.iter().map(ToString::to_string).collect();
             format!(", leader {:?}, voters {:?}, {decisions:?}", task.state.leader, task.state.voters)

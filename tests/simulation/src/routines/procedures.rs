@@ -8,9 +8,9 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::Operator;
-use crate::check::truth::RECOVERY;
+use crate::check::availability::RECOVERY_TIME;
 use crate::control_plane::{AutopilotSettings, Policy};
-use crate::random::{between, chance};
+use crate::random::{between, chance_per_mille};
 
 /// The time until a new server can replace a voter: it joins, stabilizes, and the next reconciliation sees it.
 const WARM_UP: Duration = Duration::from_secs(30);
@@ -19,10 +19,10 @@ impl Operator {
     /// Replaces every server, the oldest first. The old server is terminated without notice once the new one runs.
     pub(super) fn replace_all_servers(&mut self) {
         for old in self.machines() {
-            self.launch(self.world.fleet.slot(old));
+            self.launch(self.world.fleet.placement(old));
             self.wait(WARM_UP);
             self.terminate(old);
-            self.recover();
+            self.wait_for_recovery();
         }
     }
 
@@ -35,14 +35,14 @@ impl Operator {
             self.terminate(lost);
             let delay = between(&mut self.random, Duration::ZERO, WARM_UP);
             self.wait(delay);
-            self.launch(self.world.fleet.slot(lost));
-            self.recover();
+            self.launch(self.world.fleet.placement(lost));
+            self.wait_for_recovery();
         }
     }
 
     pub(super) fn upgrade(&mut self) {
         self.version += 1;
-        let in_place = chance(&mut self.random, 500);
+        let in_place = chance_per_mille(&mut self.random, 500);
         self.deploy(&self.machines(), in_place);
     }
 
@@ -50,12 +50,12 @@ impl Operator {
     pub(super) fn roll_back(&mut self) {
         let machines = self.machines();
         let count = self.random.random_range(1..=machines.len());
-        let in_place = chance(&mut self.random, 500);
+        let in_place = chance_per_mille(&mut self.random, 500);
         self.version += 1;
         let upgraded = self.deploy(&machines[..count], in_place);
         self.version -= 1;
         // The cluster has to stay available even if the operator forgets to name the version.
-        let target = chance(&mut self.random, 700).then(|| format!("1.{}.0", self.version));
+        let target = chance_per_mille(&mut self.random, 700).then(|| format!("1.{}.0", self.version));
         self.set_target_version(target);
         self.deploy(&upgraded, in_place);
         self.set_target_version(None);
@@ -75,30 +75,33 @@ impl Operator {
         self.version += 1;
         let old = self.machines();
         for node in &old {
-            self.launch(self.world.fleet.slot(*node));
+            self.launch(self.world.fleet.placement(*node));
         }
-        self.wait(RECOVERY * 2);
+        self.wait(RECOVERY_TIME * 2);
         for node in old {
             self.decommission(node);
             self.wait(WARM_UP / 3);
         }
-        self.recover();
+        self.wait_for_recovery();
     }
 
     /// Scales in to three eligible servers or, from there, out by two servers.
     pub(super) fn resize(&mut self) {
         if self.eligible().len() <= 3 {
             for _ in 0..2 {
-                let taken: Vec<usize> = self.machines().iter().map(|n| self.world.fleet.slot(*n)).collect();
-                self.launch((0..taken.len()).find(|slot| !taken.contains(slot)).unwrap_or(taken.len()));
+                let taken: Vec<usize> =
+                    self.machines().iter().map(|n| self.world.fleet.placement(*n)).collect();
+                self.launch(
+                    (0..taken.len()).find(|placement| !taken.contains(placement)).unwrap_or(taken.len()),
+                );
             }
-            return self.recover();
+            return self.wait_for_recovery();
         }
         self.trace_and_count("routines: scale-ins");
         for _ in 3..self.eligible().len() {
             let Some(&node) = self.eligible().choose(&mut self.random) else { return };
             self.decommission(node);
-            self.recover();
+            self.wait_for_recovery();
         }
     }
 
@@ -110,18 +113,18 @@ impl Operator {
                 self.restart(node);
                 deployed.push(node);
             } else {
-                deployed.push(self.launch(self.world.fleet.slot(node)));
+                deployed.push(self.launch(self.world.fleet.placement(node)));
                 self.wait(WARM_UP);
                 self.decommission(node);
             }
-            self.recover();
+            self.wait_for_recovery();
         }
         deployed
     }
 
     /// Restarts a server of a healthy cluster on the current version, as soon as that is safe.
     fn restart(&mut self, node: usize) {
-        let approved = self.wait_until(RECOVERY, |this| {
+        let approved = self.wait_until(RECOVERY_TIME, |this| {
             if this.world.leads(node) {
                 this.world.transfer_leadership(node, None);
             }
@@ -129,8 +132,8 @@ impl Operator {
         });
         if approved {
             self.restart_approved(node);
-        } else if !self.world.options.conditions.has_slow_minority() {
-            self.check("truth_recovery", Err(format!("s{node} never becomes safe to stop")));
+        } else if !self.world.options.latency_profile.has_slow_minority() {
+            self.check("recovery_time", Err(format!("s{node} never becomes safe to stop")));
         }
     }
 
@@ -147,19 +150,21 @@ impl Operator {
     }
 
     /// Starts a server on the current version, with the zone and role of this placement.
-    pub(super) fn launch(&mut self, slot: usize) -> usize {
+    pub(super) fn launch(&mut self, placement: usize) -> usize {
         let node = self.world.servers.len();
-        self.world.trace(|| format!("routines: s{node} starts in slot {slot} on version {}", self.version));
-        self.world.fleet.slots.insert(node, slot);
+        self.world.trace(|| {
+            format!("routines: s{node} starts in placement {placement} on version {}", self.version)
+        });
+        self.world.fleet.placements.insert(node, placement);
         self.world.fleet.versions.insert(node, self.version);
-        self.world.spawn()
+        self.world.spawn_server()
     }
 
     /// Lets a server leave, then terminates it.
     pub(super) fn decommission(&mut self, node: usize) {
         self.world.fleet.excluded.insert(node);
-        if !self.wait_until(RECOVERY, |this| this.world.request_leave(node)) {
-            self.check("truth_recovery", Err(format!("s{node} is never allowed to leave")));
+        if !self.wait_until(RECOVERY_TIME, |this| this.world.request_leave(node)) {
+            self.check("recovery_time", Err(format!("s{node} is never allowed to leave")));
         }
         self.terminate(node);
     }

@@ -10,7 +10,9 @@ use super::preconditions::{
     CHANGE_IN_PROGRESS, DURABLE_TERM, NO_OWN_COMMIT, RESTORE_ON_DISK, has_committed_in_term,
     is_change_complete, may_append, may_campaign, may_change, may_commit, may_vote, require,
 };
-use super::{Content, Entry, Histories, Members, Node, Prefix, Role, Rules, SentLog, Server, State, last};
+use super::{
+    Content, Entry, KnownLogs, Members, Node, Role, Rules, SentLog, Server, SnapshotPrefix, State, last,
+};
 
 pub use super::preconditions::Refusal;
 
@@ -326,7 +328,7 @@ impl Action {
                 require(changes <= pending, "more changes are synced than are pending")
             }
             Self::StoreSnapshot { end, .. } => {
-                let is_valid = state.histories().ending_in(end).is_some();
+                let is_valid = state.known_logs().prefix_ending_in(end).is_some();
                 require(is_valid, "a snapshot must hold only committed entries, or be a restore")
             }
             Self::BeginRestore { through, .. } => {
@@ -351,7 +353,7 @@ impl Action {
             Self::AbortRestore { .. } => require(server.restoring.is_some(), "no restore is in progress"),
             Self::DropSnapshot { end, .. } => {
                 let installed =
-                    server.disk.as_ref().is_some_and(|disk| state.histories().end(disk.snapshot) == end);
+                    server.disk.as_ref().is_some_and(|disk| state.known_logs().end(disk.snapshot) == end);
                 require(!installed, "the installed snapshot must not be deleted")
             }
             Self::InstallSnapshot { term, through, .. } => {
@@ -371,7 +373,7 @@ impl Action {
                 let stored = server
                     .disk
                     .as_ref()
-                    .is_none_or(|disk| disk.has_snapshot(state.histories(), last(&sent.log[..through])));
+                    .is_none_or(|disk| disk.has_snapshot(state.known_logs(), last(&sent.log[..through])));
                 require(stored, "a snapshot must be durable before it replaces the log")
             }
             Self::Restart { kept, .. } => {
@@ -398,7 +400,7 @@ impl Action {
         if let Self::BeginRestore { through, .. } = self {
             restores.insert((server.term, through), server.log_with_restore(through));
         }
-        let histories = Histories { committed, restores };
+        let known_logs = KnownLogs { committed, restores };
         match self {
             Self::Bootstrap { members, .. } => {
                 server.vote(Term(1), None);
@@ -432,7 +434,7 @@ impl Action {
             Self::BecomeLeader { .. } => server.role = Role::Leader,
             Self::StepDown { .. } => server.role = Role::Follower,
             Self::ClientRequest { content, .. } => {
-                server.append(Entry { term: server.term, content: Content::Plain(content) });
+                server.append(Entry { term: server.term, content: Content::Data(content) });
             }
             Self::ChangeConfiguration { members, .. } => {
                 server.append(Entry { term: server.term, content: Content::Members(members) });
@@ -477,28 +479,30 @@ impl Action {
             }
             Self::Sync { changes, .. } => {
                 if let Some(disk) = &mut server.disk {
-                    (0..changes).for_each(|_| _ = disk.sync_one(histories));
+                    (0..changes).for_each(|_| _ = disk.sync_one(known_logs));
                 }
             }
             Self::StoreSnapshot { end, .. } => {
-                let Some((prefix, disk)) = histories.ending_in(end).zip(server.disk.as_mut()) else { return };
-                disk.store(histories, prefix, server.commit);
+                let Some((prefix, disk)) = known_logs.prefix_ending_in(end).zip(server.disk.as_mut()) else {
+                    return;
+                };
+                disk.store(known_logs, prefix, server.commit);
             }
             Self::InstallSnapshot { term, through, .. } => {
                 server.role = Role::Follower;
                 let Some(sent) = messages.appends.get(&term) else { return };
-                if let Some(prefix) = histories.ending_in(last(&sent.log[..through])) {
-                    server.install(prefix, histories);
+                if let Some(prefix) = known_logs.prefix_ending_in(last(&sent.log[..through])) {
+                    server.install(prefix, known_logs);
                 }
             }
             Self::BeginRestore { through, .. } => server.restoring = Some(through),
             Self::CompleteRestore { .. } => {
                 let Some(through) = server.restoring.take() else { return };
-                let prefix = Prefix { through, restore: Some((server.term, through)) };
+                let prefix = SnapshotPrefix { through, restore: Some((server.term, through)) };
                 if let Some(disk) = &mut server.disk {
-                    disk.install(histories, histories.end(prefix));
+                    disk.install(known_logs, known_logs.end(prefix));
                 }
-                server.replace(prefix, histories);
+                server.replace(prefix, known_logs);
                 server.commit = through;
             }
             Self::AbortRestore { .. } => {
@@ -510,11 +514,11 @@ impl Action {
             }
             Self::DropSnapshot { end, .. } => {
                 if let Some(disk) = &mut server.disk {
-                    disk.pending_snapshots.retain(|other| histories.end(*other) != end);
+                    disk.pending_snapshots.retain(|other| known_logs.end(*other) != end);
                 }
             }
             Self::Restart { kept, commit, .. } => {
-                *commit_conflict |= !server.restart(histories, kept, commit);
+                *commit_conflict |= !server.restart(known_logs, kept, commit);
             }
         }
     }

@@ -33,7 +33,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::{Action, Content, Entry, Members, Nodes, Rules, Server, State, invariants};
-use crate::random::fold;
+use crate::random::hash_bytes;
 use encoding::{Encoder, Encoding};
 
 /// The bounds of a search.
@@ -113,7 +113,7 @@ impl Hasher for IdentityHasher {
     }
 
     fn write(&mut self, bytes: &[u8]) {
-        self.0 = fold(self.0, bytes);
+        self.0 = hash_bytes(self.0, bytes);
     }
 
     fn write_u64(&mut self, number: u64) {
@@ -147,7 +147,7 @@ impl Visited {
 
 /// Mixes all bits well, because both the shard and the table position are derived from the hash.
 fn hash_of(encoded: &[u8]) -> u64 {
-    let mut hash = fold(0x5bd1_e995, encoded);
+    let mut hash = hash_bytes(0x5bd1_e995, encoded);
     for _ in 0..2 {
         hash = (hash ^ (hash >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93);
     }

@@ -83,7 +83,7 @@ fn state_machine_safety(state: &State) -> Option<String> {
 fn configurations(log: &[Entry]) -> impl Iterator<Item = (usize, Members)> {
     log.iter().enumerate().filter_map(|(at, entry)| match entry.content {
         Content::Members(members) => Some((at + 1, members)),
-        Content::Plain(_) => None,
+        Content::Data(_) => None,
     })
 }
 

@@ -143,7 +143,7 @@ impl Members {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Content {
     /// Anything but a configuration, identified by a fingerprint.
-    Plain(u64),
+    Data(u64),
     /// A configuration, in force as soon as it is in the log.
     Members(Members),
 }
@@ -179,17 +179,17 @@ pub enum Change {
     /// Appends an entry.
     Append(Entry),
     /// Replaces the log with a snapshot's entries.
-    Replace(Prefix),
+    Replace(SnapshotPrefix),
 }
 
 /// The content of the indexes that a restore skips.
-pub const GAP: Content = Content::Plain(0x006e_6f74);
+pub const GAP: Content = Content::Data(0x006e_6f74);
 /// The content of a restore's entry.
-pub const RESTORE: Content = Content::Plain(0x6f75_7473);
+pub const RESTORE: Content = Content::Data(0x6f75_7473);
 
 /// The log prefix that a snapshot represents.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Prefix {
+pub struct SnapshotPrefix {
     /// The number of entries.
     pub through: usize,
     /// The term and index of the restore that ends the prefix, unless the prefix is globally committed.
@@ -198,17 +198,17 @@ pub struct Prefix {
 
 /// All logs of which a snapshot can be a prefix.
 #[derive(Clone, Copy, Debug)]
-pub struct Histories<'a> {
+pub struct KnownLogs<'a> {
     /// The committed entries.
     pub committed: &'a [Entry],
     /// The log up to and including each restore.
     pub restores: &'a BTreeMap<(Term, usize), Vec<Entry>>,
 }
 
-impl<'a> Histories<'a> {
+impl<'a> KnownLogs<'a> {
     /// The entries that a snapshot represents.
     #[must_use]
-    pub fn entries(self, prefix: Prefix) -> &'a [Entry] {
+    pub fn entries(self, prefix: SnapshotPrefix) -> &'a [Entry] {
         let log =
             prefix.restore.and_then(|key| self.restores.get(&key)).map_or(self.committed, Vec::as_slice);
         &log[..prefix.through]
@@ -216,17 +216,17 @@ impl<'a> Histories<'a> {
 
     /// The term and index of a snapshot's last entry. Snapshots are ordered by term first, whatever their index.
     #[must_use]
-    pub fn end(self, prefix: Prefix) -> (Term, usize) {
+    pub fn end(self, prefix: SnapshotPrefix) -> (Term, usize) {
         last(self.entries(prefix))
     }
 
     /// The prefix that ends in this entry; `None` if no server can have taken such a snapshot.
     #[must_use]
-    pub fn ending_in(self, end: (Term, usize)) -> Option<Prefix> {
+    pub fn prefix_ending_in(self, end: (Term, usize)) -> Option<SnapshotPrefix> {
         let committed = self.committed.get(..end.1).filter(|committed| last(committed) == end);
         let restore = self.restores.get(&end).map(|_| end);
         (committed.is_some() || restore.is_some())
-            .then_some(Prefix { through: end.1, restore: restore.filter(|_| committed.is_none()) })
+            .then_some(SnapshotPrefix { through: end.1, restore: restore.filter(|_| committed.is_none()) })
     }
 }
 
@@ -240,10 +240,10 @@ pub struct Disk {
     /// The durable log.
     pub log: Vec<Entry>,
     /// The newest installed snapshot that is durable.
-    pub snapshot: Prefix,
+    pub snapshot: SnapshotPrefix,
     /// Durable snapshots that are not installed: being restored, just received, or refused and not deleted yet. A
     /// restart would install the newest, unless the log supersedes it.
-    pub pending_snapshots: Vec<Prefix>,
+    pub pending_snapshots: Vec<SnapshotPrefix>,
     /// Changes that are not durable yet. A crash keeps any prefix of them.
     pub unsynced: VecDeque<Change>,
 }
@@ -252,19 +252,19 @@ impl Disk {
     /// The log that a restart recovers: the durable one, unless it conflicts with the newest snapshot (Raft paper,
     /// figure 13).
     #[must_use]
-    pub fn recovered<'a>(&'a self, histories: Histories<'a>) -> &'a [Entry] {
-        let stored = histories.entries(self.newest(histories));
+    pub fn recovered<'a>(&'a self, known_logs: KnownLogs<'a>) -> &'a [Entry] {
+        let stored = known_logs.entries(self.newest(known_logs));
         let matches_snapshot = stored.is_empty() || self.log.get(stored.len() - 1) == stored.last();
         if matches_snapshot { &self.log } else { stored }
     }
 
     /// The newest snapshot that a restart would use.
     #[must_use]
-    pub fn newest(&self, histories: Histories<'_>) -> Prefix {
+    pub fn newest(&self, known_logs: KnownLogs<'_>) -> SnapshotPrefix {
         let others =
-            self.pending_snapshots.iter().copied().filter(|other| !self.supersedes(histories.end(*other)));
-        let newest = others.max_by_key(|other| histories.end(*other));
-        newest.filter(|other| histories.end(*other) > histories.end(self.snapshot)).unwrap_or(self.snapshot)
+            self.pending_snapshots.iter().copied().filter(|other| !self.supersedes(known_logs.end(*other)));
+        let newest = others.max_by_key(|other| known_logs.end(*other));
+        newest.filter(|other| known_logs.end(*other) > known_logs.end(self.snapshot)).unwrap_or(self.snapshot)
     }
 
     /// Whether the log has an entry of a newer term at or before a snapshot's end, so that its sender was deposed.
@@ -274,14 +274,14 @@ impl Disk {
 
     /// Whether a snapshot with this end, or a newer one, is stored.
     #[must_use]
-    pub fn has_snapshot(&self, histories: Histories<'_>, end: (Term, usize)) -> bool {
-        self.pending_snapshots.iter().chain([&self.snapshot]).any(|stored| histories.end(*stored) >= end)
+    pub fn has_snapshot(&self, known_logs: KnownLogs<'_>, end: (Term, usize)) -> bool {
+        self.pending_snapshots.iter().chain([&self.snapshot]).any(|stored| known_logs.end(*stored) >= end)
     }
 
     /// Stores a snapshot. One within the server's commit index counts as installed at once.
-    pub fn store(&mut self, histories: Histories<'_>, prefix: Prefix, commit: usize) {
+    pub fn store(&mut self, known_logs: KnownLogs<'_>, prefix: SnapshotPrefix, commit: usize) {
         let is_committed = prefix.restore.is_none() && prefix.through <= commit;
-        if is_committed && histories.end(prefix) > histories.end(self.snapshot) {
+        if is_committed && known_logs.end(prefix) > known_logs.end(self.snapshot) {
             self.snapshot = prefix;
         } else if !is_committed && !self.pending_snapshots.contains(&prefix) {
             self.pending_snapshots.push(prefix);
@@ -289,29 +289,29 @@ impl Disk {
     }
 
     /// Installs a pending snapshot.
-    pub fn install(&mut self, histories: Histories<'_>, end: (Term, usize)) {
-        let Some(at) = self.pending_snapshots.iter().position(|other| histories.end(*other) == end) else {
+    pub fn install(&mut self, known_logs: KnownLogs<'_>, end: (Term, usize)) {
+        let Some(at) = self.pending_snapshots.iter().position(|other| known_logs.end(*other) == end) else {
             return;
         };
         let snapshot = self.pending_snapshots.swap_remove(at);
-        if end > histories.end(self.snapshot) {
+        if end > known_logs.end(self.snapshot) {
             self.snapshot = snapshot;
         }
     }
 
     /// The term that a restart recovers, which is at least that of the log and of the newest snapshot.
     #[must_use]
-    pub fn recovered_term(&self, histories: Histories<'_>) -> Term {
-        self.term.max(last(&self.log).0).max(histories.end(self.newest(histories)).0)
+    pub fn recovered_term(&self, known_logs: KnownLogs<'_>) -> Term {
+        self.term.max(last(&self.log).0).max(known_logs.end(self.newest(known_logs)).0)
     }
 
     /// Makes the oldest unsynced change durable. Returns false if there is none.
-    pub fn sync_one(&mut self, histories: Histories<'_>) -> bool {
+    pub fn sync_one(&mut self, known_logs: KnownLogs<'_>) -> bool {
         match self.unsynced.pop_front() {
             Some(Change::Vote(term, vote)) => (self.term, self.voted_for) = (term, vote),
             Some(Change::Truncate(keep)) => self.log.truncate(keep),
             Some(Change::Append(entry)) => self.log.push(entry),
-            Some(Change::Replace(prefix)) => self.log = histories.entries(prefix).to_vec(),
+            Some(Change::Replace(prefix)) => self.log = known_logs.entries(prefix).to_vec(),
             None => return false,
         }
         true
@@ -353,7 +353,7 @@ pub fn last(log: &[Entry]) -> (Term, usize) {
 pub fn newest_members(log: &[Entry]) -> (usize, Members) {
     let found = log.iter().enumerate().rev().find_map(|(at, entry)| match entry.content {
         Content::Members(members) => Some((at + 1, members)),
-        Content::Plain(_) => None,
+        Content::Data(_) => None,
     });
     found.unwrap_or_default()
 }
@@ -361,27 +361,27 @@ pub fn newest_members(log: &[Entry]) -> (usize, Members) {
 impl Server {
     /// Restarts the server, with `kept` unsynced changes surviving and `commit` as the commit index on its disk.
     /// Returns whether the entries up to that index are in fact committed.
-    fn restart(&mut self, histories: Histories<'_>, kept: usize, commit: usize) -> bool {
+    fn restart(&mut self, known_logs: KnownLogs<'_>, kept: usize, commit: usize) -> bool {
         (self.role, self.restoring, self.commit) = (Role::Follower, None, 0);
         self.abandoned_restore = <(Term, usize)>::default();
         let Some(disk) = &mut self.disk else { return true };
-        (0..kept).for_each(|_| _ = disk.sync_one(histories));
+        (0..kept).for_each(|_| _ = disk.sync_one(known_logs));
         disk.unsynced.clear();
-        (disk.snapshot, disk.pending_snapshots) = (disk.newest(histories), Vec::new());
-        self.term = disk.recovered_term(histories);
+        (disk.snapshot, disk.pending_snapshots) = (disk.newest(known_logs), Vec::new());
+        self.term = disk.recovered_term(known_logs);
         self.voted_for = disk.voted_for.filter(|_| self.term == disk.term);
-        let (snapshot, recovered) = (disk.snapshot, disk.recovered(histories).to_vec());
+        let (snapshot, recovered) = (disk.snapshot, disk.recovered(known_logs).to_vec());
         self.commit = snapshot.through;
         if recovered == disk.log {
             self.log = recovered;
         } else {
             // Discard the log that conflicts with the snapshot.
-            self.replace(snapshot, histories);
+            self.replace(snapshot, known_logs);
         }
         let stored = snapshot.through;
         self.commit = stored.max(commit.min(self.log.len()));
         self.commit == stored
-            || histories.committed.get(stored..self.commit) == Some(&self.log[stored..self.commit])
+            || known_logs.committed.get(stored..self.commit) == Some(&self.log[stored..self.commit])
     }
 
     /// The log up to and including a restore at this index.
@@ -442,14 +442,14 @@ impl Server {
 
     /// Replaces a prefix of the log with a leader's snapshot, or the whole log if that abandons a restore. An abandoned
     /// restore stays on the disk, where a restart finds it unless the log supersedes it.
-    fn install(&mut self, snapshot: Prefix, histories: Histories<'_>) {
-        let (through, end) = (snapshot.through, histories.end(snapshot));
+    fn install(&mut self, snapshot: SnapshotPrefix, known_logs: KnownLogs<'_>) {
+        let (through, end) = (snapshot.through, known_logs.end(snapshot));
         let abandons_restore = through <= self.commit;
         if abandons_restore {
             self.abandoned_restore = last(&self.log[..self.commit]).max(self.abandoned_restore);
         }
-        if abandons_restore || self.log.get(through - 1) != histories.entries(snapshot).last() {
-            self.replace(snapshot, histories);
+        if abandons_restore || self.log.get(through - 1) != known_logs.entries(snapshot).last() {
+            self.replace(snapshot, known_logs);
         }
         self.commit = through;
         self.update_abandoned_restore();
@@ -459,12 +459,12 @@ impl Server {
             disk.pending_snapshots.retain(|other| *other != snapshot);
             disk.pending_snapshots.push(abandoned);
         } else {
-            disk.install(histories, end);
+            disk.install(known_logs, end);
         }
     }
 
-    pub(crate) fn replace(&mut self, prefix: Prefix, histories: Histories<'_>) {
-        self.log = histories.entries(prefix).to_vec();
+    pub(crate) fn replace(&mut self, prefix: SnapshotPrefix, known_logs: KnownLogs<'_>) {
+        self.log = known_logs.entries(prefix).to_vec();
         self.record_change(Change::Replace(prefix));
     }
 }
@@ -575,15 +575,15 @@ pub struct State {
 impl State {
     /// All logs of which a snapshot can be a prefix.
     #[must_use]
-    pub fn histories(&self) -> Histories<'_> {
-        Histories { committed: &self.committed, restores: &self.restores }
+    pub fn known_logs(&self) -> KnownLogs<'_> {
+        KnownLogs { committed: &self.committed, restores: &self.restores }
     }
 
     /// The log that a server is sure to recover after a crash.
     #[must_use]
     pub fn durable_log(&self, node: Node) -> &[Entry] {
         let server = &self.servers[node];
-        server.disk.as_ref().map_or(&server.log, |disk| disk.recovered(self.histories()))
+        server.disk.as_ref().map_or(&server.log, |disk| disk.recovered(self.known_logs()))
     }
 
     /// The term and vote that a server is sure to recover after a crash.
@@ -591,7 +591,7 @@ impl State {
     pub fn durable_vote(&self, node: Node) -> (Term, Option<Node>) {
         let server = &self.servers[node];
         let Some(disk) = &server.disk else { return (server.term, server.voted_for) };
-        let term = disk.recovered_term(self.histories());
+        let term = disk.recovered_term(self.known_logs());
         (term, disk.voted_for.filter(|_| term == disk.term))
     }
 }

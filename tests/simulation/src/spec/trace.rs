@@ -32,7 +32,7 @@ use crate::server::ReceivedRequest;
 
 /// The refinement checker.
 #[derive(Debug, Default)]
-pub struct Trace {
+pub struct RefinementChecker {
     state: State,
     /// The mapping between servers and the specification's nodes.
     incarnations: Incarnations,
@@ -73,9 +73,9 @@ impl CoreStep<'_> {
     }
 }
 
-impl Trace {
+impl RefinementChecker {
     /// Stops checking, for runs that the specification does not model, such as scenarios with forged messages.
-    pub const fn stop(&mut self) {
+    pub const fn disable(&mut self) {
         self.disabled = true;
     }
 
@@ -255,8 +255,8 @@ impl Trace {
         let end = term_and_index(meta.last);
         self.act(Action::StoreSnapshot { node, end })?;
         let members = self.incarnations.members(&meta.configuration);
-        let histories = self.state.histories();
-        let committed = histories.ending_in(end).map_or(&[][..], |prefix| histories.entries(prefix));
+        let known_logs = self.state.known_logs();
+        let committed = known_logs.prefix_ending_in(end).map_or(&[][..], |prefix| known_logs.entries(prefix));
         let actual = (usize::try_from(meta.configuration_index.0).unwrap_or(0), members);
         if actual != newest_members(committed) {
             return Err(format!(
@@ -314,7 +314,7 @@ impl Trace {
         let mut image = disk.clone();
         let mut kept = 0;
         while !matches_persisted(&image, persisted, &entries, &self.incarnations) {
-            if !image.sync_one(self.state.histories()) {
+            if !image.sync_one(self.state.known_logs()) {
                 let end = entries
                     .last()
                     .map_or(persisted.base.index.0, |_| persisted.base.index.0 + entries.len() as u64);
@@ -325,7 +325,7 @@ impl Trace {
             }
             kept += 1;
         }
-        let durable = self.state.histories().end(image.newest(self.state.histories()));
+        let durable = self.state.known_logs().end(image.newest(self.state.known_logs()));
         if durable > snapshot_end {
             return Err(format!(
                 "s{node} recovers the snapshot at {snapshot_end:?}, but {durable:?} was durable"
@@ -353,7 +353,7 @@ fn matches_persisted(
 
 /// Maps one step of a core to actions.
 struct StepMapper<'t, 'm> {
-    trace: &'t mut Trace,
+    trace: &'t mut RefinementChecker,
     step: &'m CoreStep<'m>,
     /// The server's current node.
     node: Node,
@@ -393,7 +393,7 @@ impl StepMapper<'_, '_> {
             SpecInput::Vote { voter, term } => {
                 // A wiped server reports the bootstrap incarnation, so any node of that server may have sent the vote.
                 // Which node the vote counts for is checked when the candidate becomes leader.
-                let Trace { state, incarnations, .. } = &*self.trace;
+                let RefinementChecker { state, incarnations, .. } = &*self.trace;
                 let server = incarnations.owner(*voter);
                 let mut votes = state.messages.votes.range((*term, 0, 0)..=(*term, NODES_MAX, NODES_MAX));
                 if votes
@@ -419,7 +419,7 @@ impl StepMapper<'_, '_> {
 
     fn map_vote_request(&mut self, server: usize, term: Term, last: (Term, usize)) -> Verdict {
         let node = self.node;
-        let Trace { state, incarnations, .. } = &*self.trace;
+        let RefinementChecker { state, incarnations, .. } = &*self.trace;
         let mut requests = state.messages.vote_requests.range((term, 0)..=(term, NODES_MAX));
         let Some(((_, candidate), _)) =
             requests.find(|((_, candidate), end)| incarnations.owner(*candidate) == server && **end == last)
@@ -542,7 +542,7 @@ impl StepMapper<'_, '_> {
             }
             let (_, current) = self.spec().members();
             self.act(match entry.content {
-                Content::Plain(content) => Action::ClientRequest { node, content },
+                Content::Data(content) => Action::ClientRequest { node, content },
                 Content::Members(members) if current.is_joint() && !members.is_joint() => {
                     if members.voters != current.voters {
                         return Err(format!("s{node} leaves the joint {current:?} for {members:?}"));

@@ -6,7 +6,7 @@ use rand::RngExt;
 use rand::seq::SliceRandom;
 
 use super::{ClientRequest, address_of};
-use crate::random::chance;
+use crate::random::chance_per_mille;
 use crate::world::World;
 
 impl World {
@@ -23,12 +23,13 @@ impl World {
     /// already members.
     pub(super) fn random_change_batch(&mut self, node: usize) {
         // Do not remove members while a lost server is being replaced.
-        if self.is_replacing() {
+        if self.is_replacing_server() {
             return;
         }
         let Some(core) = &self.servers[node].core else { return };
         let random = &mut self.workload.random;
-        let mut order: Vec<usize> = (0..self.servers.len()).filter(|n| !self.servers[*n].lost).collect();
+        let mut order: Vec<usize> =
+            (0..self.servers.len()).filter(|n| !self.servers[*n].permanently_down).collect();
         order.shuffle(random);
         let count = random.random_range(2..=3);
         let mut changes = Vec::new();
@@ -53,7 +54,7 @@ impl World {
         let input = |request| Input::ChangeMembership { request, changes, expected };
         self.submit(node, ClientRequest::Change, input);
         let is_joint = self.servers[node].core.as_ref().is_some_and(|core| core.configuration().is_joint());
-        if is_joint && self.has_faults() && chance(&mut self.workload.random, 500) {
+        if is_joint && self.has_faults() && chance_per_mille(&mut self.workload.random, 500) {
             self.disrupt_joint_configuration(node);
         }
     }

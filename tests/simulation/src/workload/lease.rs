@@ -7,7 +7,7 @@ use raft::Time;
 use raft::core::{Input, RequestId};
 
 use super::ClientRequest;
-use crate::random::{between, chance};
+use crate::random::{between, chance_per_mille};
 use crate::server::{CoreState, PendingRead};
 use crate::world::{Event, World};
 
@@ -30,7 +30,7 @@ impl World {
     /// it works with a stale time.
     pub(super) fn random_lease_read(&mut self, node: usize) {
         let random = &mut self.workload.random;
-        if !chance(random, 150) || self.servers[node].paused_until > self.now {
+        if !chance_per_mille(random, 150) || self.servers[node].paused_until > self.now {
             self.lease_read(node);
             return;
         }
@@ -42,7 +42,7 @@ impl World {
     }
 
     pub(crate) fn on_stale_clock_read(&mut self, node: usize, generation: u64, clock: Time) {
-        if self.is_current(node, generation) {
+        if self.is_same_process(node, generation) {
             self.lease_read_at(node, clock);
         }
     }
@@ -60,18 +60,19 @@ impl World {
         let Some(core) = &self.servers[node].core else { return };
         let drift = self.options.config.clock_drift_permille;
         let duration = self.options.config.election_timeout * (1000 - drift) / (1000 + drift);
-        let verdict = self.checks.contact.check_lease((node, before), core, &self.servers, until, duration);
+        let verdict =
+            self.checks.quorum_contact.check_lease((node, before), core, &self.servers, until, duration);
         self.check("leases", verdict);
     }
 
     /// Handles a confirmed lease read, which the client may act on only after a delay.
     pub(super) fn on_lease_confirmed(&mut self, node: usize, read: PendingRead) {
-        if !self.has_faults() || chance(&mut self.workload.random, 500) {
+        if !self.has_faults() || chance_per_mille(&mut self.workload.random, 500) {
             return self.on_read_confirmed(node, read);
         }
         let random = &mut self.workload.random;
         let pause = between(random, Duration::ZERO, self.options.config.election_timeout);
-        if chance(random, 300) {
+        if chance_per_mille(random, 300) {
             // Pause the whole server meanwhile.
             let until = self.now + pause;
             self.servers[node].paused_until = self.servers[node].paused_until.max(until);
@@ -81,7 +82,7 @@ impl World {
     }
 
     pub(crate) fn on_lease_read_due(&mut self, node: usize, generation: u64, read: PendingRead) {
-        if self.is_current(node, generation) {
+        if self.is_same_process(node, generation) {
             self.on_read_confirmed(node, read);
         }
     }

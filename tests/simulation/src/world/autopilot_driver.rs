@@ -11,8 +11,8 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use autopilot::core::{
-    self as library, AddPlan, Conditions, Gathered, Mode, Operation, Published, Run, Sequence, Trigger,
-    expected, plan_add,
+    self as library, AddPlan, Conditions as StorageAlarms, Gathered, Mode, Operation, Published, Run,
+    Sequence, Trigger, expected, plan_add,
 };
 use autopilot::core::{Inputs, Performed, Round};
 use autopilot::health::ServerStats;
@@ -22,14 +22,14 @@ use autopilot::{Capabilities, ClusterError, Overrides, Reason, ServerId, State, 
 use raft::core::{Outcome, RaftCore, Refusal, RequestId, Role};
 use raft::{ConfigurationChange, LogIndex, Time};
 
-use super::engine::cluster_error;
+use super::cluster_view::cluster_error;
 use super::{Event, World};
-use crate::check::autopilot::accepted::EngineState;
+use crate::check::autopilot::accepted::RaftState;
 use crate::check::autopilot::policies::PolicyView;
 use crate::check::autopilot::{TaskChecks, decision, limits};
 use crate::control_plane::{AutopilotTask, ControlEvent, QueryResults, Stage};
 use crate::mutant::Mutant;
-use crate::random::{between, chance, fold_number};
+use crate::random::{between, chance_per_mille, hash_number};
 use crate::workload::ClientRequest;
 
 /// How long an update is postponed while a request is being handled.
@@ -43,7 +43,7 @@ const TASK_SWITCH_DELAY: Duration = Duration::from_millis(3);
 impl World {
     pub(super) fn handle_control_event(&mut self, event: ControlEvent) {
         match event {
-            ControlEvent::Supervise { node, generation } => self.start_or_stop_task(node, generation),
+            ControlEvent::LeadershipChanged { node, generation } => self.start_or_stop_task(node, generation),
             ControlEvent::FirstRound { node, task_id } => self.gather(node, task_id, Mode::Watch),
             ControlEvent::Update { node, task_id, timer, trigger } => {
                 self.begin_update(node, task_id, timer, trigger);
@@ -70,7 +70,7 @@ impl World {
             ControlEvent::PollUpgrade => self.poll_upgrade(),
             ControlEvent::Spawn => {
                 if self.faults_enabled {
-                    self.spawn();
+                    self.spawn_server();
                 }
             }
         }
@@ -111,7 +111,7 @@ impl World {
             .map(|task| task.run.term());
         if leader_term != task_term {
             let lag = between(&mut self.fleet.random, Duration::ZERO, TASK_SWITCH_DELAY);
-            self.schedule_control(lag, ControlEvent::Supervise { node, generation });
+            self.schedule_control(lag, ControlEvent::LeadershipChanged { node, generation });
         }
     }
 
@@ -149,7 +149,7 @@ impl World {
             probing: None,
             request: None,
             sequence: None,
-            conditions: Conditions::default(),
+            storage_alarms: StorageAlarms::default(),
             rounds: 0,
             next_tick: self.now + settings.update_interval,
             timer: 0,
@@ -169,7 +169,10 @@ impl World {
     /// barrier.
     fn has_caught_up(&self, node: usize) -> bool {
         let server = &self.servers[node];
-        server.core.as_ref().is_some_and(|c| c.is_ready() && server.machine.last.term == c.term())
+        server
+            .core
+            .as_ref()
+            .is_some_and(|c| c.is_ready() && server.state_machine.last_applied.term == c.term())
     }
 
     fn begin_update(&mut self, node: usize, task_id: u64, timer: u64, trigger: Trigger) {
@@ -186,7 +189,7 @@ impl World {
         if trigger == Trigger::Interval {
             task.next_tick = self.now + settings.update_interval;
         }
-        let latest = Published::new(local, &task.state, &task.plan, &task.overrides, &task.conditions);
+        let latest = Published::new(local, &task.state, &task.plan, &task.overrides, &task.storage_alarms);
         task.sequence = Some(Mutant::with_enabled(self.options.mutant, || {
             Sequence::update(&mut task.run, trigger, latest)
         }));
@@ -198,7 +201,7 @@ impl World {
         let (local, exists) = (self.servers[node].clock.local(self.now), self.has_task(node, task_id));
         let Some(task) = self.fleet.tasks.get_mut(&node).filter(|_| exists) else { return };
         task.stage = Stage::Updating;
-        let latest = Published::new(local, &task.state, &task.plan, &task.overrides, &task.conditions);
+        let latest = Published::new(local, &task.state, &task.plan, &task.overrides, &task.storage_alarms);
         let next = |sequence: &mut Sequence| sequence.next(&mut task.run, latest, outcome);
         let Some(operation) =
             Mutant::with_enabled(self.options.mutant, || task.sequence.as_mut().and_then(next))
@@ -273,7 +276,7 @@ impl World {
         let task = self.fleet.tasks.get_mut(&node)?;
         task.checks.application_responded = known.is_ok();
         task.overrides.expire(at);
-        task.conditions.observe(at, &view, Vec::new());
+        task.storage_alarms.observe(at, &view, Vec::new());
         let (overrides, loads_ledger) = (task.overrides.clone(), !task.ledger_loaded);
         let mut inputs = Mutant::with_enabled(mutant, || {
             task.run.record_responses(at, Some(config), known);
@@ -328,7 +331,7 @@ impl World {
         }
         let Some(settings) = self.options.autopilot.clone() else { return };
         let Some((_, round)) = self.run_round(node, results) else { return };
-        self.hash = fold_number(self.hash, round.state.failure_tolerance as u64);
+        self.hash = hash_number(self.hash, round.state.failure_tolerance as u64);
         let Some(planned) = round.plan.step else {
             return self.continue_update(node, task_id, &library::Outcome::Done);
         };
@@ -336,7 +339,7 @@ impl World {
         let Some(task) = self.fleet.tasks.get_mut(&node) else { return };
         task.stage = Stage::Updating;
         let latency = between(&mut self.fleet.random, Duration::ZERO, settings.query_time);
-        if std::mem::take(&mut self.fleet.race_next_step) {
+        if std::mem::take(&mut self.fleet.race_with_next_step) {
             self.race_with_step(node, &planned.step);
         }
         if let Some(duration) = self.fleet.pause_before_next_step.take() {
@@ -413,10 +416,8 @@ impl World {
             return self.finish_change(node, Some(&step), &refused);
         }
         let mut changes = step.changes();
-        let before = self.servers[node]
-            .core
-            .as_ref()
-            .map(|core| (EngineState::of(core), core.configuration().clone()));
+        let before =
+            self.servers[node].core.as_ref().map(|core| (RaftState::of(core), core.configuration().clone()));
         let Some((raft_state, configuration)) = before else { return };
         let transferring = self.checks.transfers.is_transferring(node);
         let request = match (changes.len(), changes.pop()) {
@@ -564,7 +565,7 @@ impl World {
             (Some(ClusterError::ConfigurationMoved { .. }), _) => {
                 "autopilot: steps decided on another configuration"
             }
-            (Some(_), _) => "autopilot: steps refused by the engine",
+            (Some(_), _) => "autopilot: steps refused by Raft",
         });
     }
 
@@ -632,7 +633,7 @@ impl World {
         let faults = self.fleet.application_faults.get(&node).copied().unwrap_or_default();
         if faults.partial_stats_until > self.now {
             let (random, per_mille) = (&mut self.fleet.random, self.fleet.partial_stats_per_mille);
-            stats.retain(|_, _| chance(random, per_mille));
+            stats.retain(|_, _| chance_per_mille(random, per_mille));
         }
         Some(stats)
     }

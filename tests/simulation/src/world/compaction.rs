@@ -9,7 +9,7 @@ use rand::RngExt;
 
 use super::World;
 use crate::options::Compaction;
-use crate::random::chance;
+use crate::random::chance_per_mille;
 
 impl World {
     pub(super) fn maybe_evict(&mut self, node: usize) {
@@ -19,7 +19,9 @@ impl World {
         let Some(core) = server.core.as_mut().filter(|core| is_idle && !core.is_abandoning_restore()) else {
             return;
         };
-        if self.options.compaction != Compaction::Snapshots && chance(&mut self.compaction_random, 200) {
+        if self.options.compaction != Compaction::Snapshots
+            && chance_per_mille(&mut self.compaction_random, 200)
+        {
             core.evict_applied();
             self.step(node, Input::Tick);
             if self.servers[node].core.as_ref().is_some_and(raft::core::RaftCore::has_evicted) {
@@ -57,7 +59,7 @@ impl World {
     /// returned `Prefix` describes what was not loaded: that checkpoint and those entries.
     pub(super) fn load_partially(&mut self, node: usize, mut persisted: Persisted) -> (Prefix, Persisted) {
         let (server, mut prefix) = (&mut self.servers[node], Prefix::default());
-        let applied = server.machine.last;
+        let applied = server.state_machine.last_applied;
         if self.options.compaction == Compaction::Snapshots
             || server.log.term_at(applied.index) != Some(applied.term)
         {

@@ -22,7 +22,7 @@ impl World {
         }
         match self.options.seed % 4 {
             1 | 3 => {
-                let leader = liveness::ready_leader(&self.servers);
+                let leader = liveness::established_leader(&self.servers);
                 let order = leader.into_iter().chain(0..self.servers.len());
                 let victim = order.into_iter().find(|node| self.can_lose(&BTreeSet::from([*node])));
                 let Some(node) = victim else { return };
@@ -88,7 +88,7 @@ impl World {
             }
         }
         // This deliberately planted bug leaves one server partitioned, which the liveness check must detect.
-        if self.options.mutant == Some(Mutant::DeafForever) {
+        if self.options.mutant == Some(Mutant::PermanentPartition) {
             for from in 1..self.servers.len() {
                 self.network.cuts.insert((from, 0));
             }
@@ -99,7 +99,7 @@ impl World {
     pub fn check_convergence(&mut self) {
         let limit = liveness::phase_timeout(&self.options, &self.servers);
         let began = self.now;
-        if !self.run_until(limit, |world| liveness::ready_leader(&world.servers).is_some()) {
+        if !self.run_until(limit, |world| liveness::established_leader(&world.servers).is_some()) {
             return self.check("liveness", Err(format!("no leader within {limit:?} after the faults ended")));
         }
         self.record_max_since("ms until a leader after healing, at most", began);
@@ -113,7 +113,7 @@ impl World {
         }
         let deadline = self.now + limit;
         let value = loop {
-            let leader = liveness::ready_leader(&self.servers).unwrap_or(0);
+            let leader = liveness::established_leader(&self.servers).unwrap_or(0);
             let value = self.propose(leader);
             let acknowledged = |world: &Self| world.checks.clients.is_acknowledged(value);
             if self.run_until(limit / 10, acknowledged) || self.now > deadline || self.failure.is_some() {
@@ -125,7 +125,7 @@ impl World {
         }
         let mut last_verdict = Ok(());
         let converged = self.run_until(limit, |world| {
-            let Some(leader) = liveness::ready_leader(&world.servers) else { return false };
+            let Some(leader) = liveness::established_leader(&world.servers) else { return false };
             last_verdict = liveness::check_converged(&world.servers, leader, &world.broken);
             last_verdict.is_ok() && world.workload.is_idle()
         });
@@ -141,12 +141,12 @@ impl World {
         if self.failure.is_some() {
             return;
         }
-        let leader = liveness::ready_leader(&self.servers).unwrap_or(0);
+        let leader = liveness::established_leader(&self.servers).unwrap_or(0);
         let server = &self.servers[leader];
         let verdict = self.checks.clients.check_none_lost(
             server.peer.id.as_str(),
-            &server.machine,
-            &self.checks.commit,
+            &server.state_machine,
+            &self.checks.committed_log,
         );
         self.check("clients", verdict);
         if self.options.check_stability {
@@ -156,15 +156,16 @@ impl World {
 
     /// Checks that a follower that restarts in an idle cluster learns the commit index (known failure mode R15).
     fn check_idle_restart(&mut self, limit: Duration) {
-        let leader = liveness::ready_leader(&self.servers);
-        let follower = (0..self.servers.len())
-            .find(|node| Some(*node) != leader && !self.servers[*node].lost && !self.broken.contains(node));
-        let Some(follower) = follower.filter(|_| !self.is_replacing()) else { return };
+        let leader = liveness::established_leader(&self.servers);
+        let follower = (0..self.servers.len()).find(|node| {
+            Some(*node) != leader && !self.servers[*node].permanently_down && !self.broken.contains(node)
+        });
+        let Some(follower) = follower.filter(|_| !self.is_replacing_server()) else { return };
         self.crash(follower);
         self.start(follower);
         let mut last_verdict = Ok(());
         let converged = self.run_until(limit, |world| {
-            let Some(leader) = liveness::ready_leader(&world.servers) else { return false };
+            let Some(leader) = liveness::established_leader(&world.servers) else { return false };
             last_verdict = liveness::check_converged(&world.servers, leader, &world.broken);
             last_verdict.is_ok()
         });
@@ -179,7 +180,7 @@ impl World {
         match self.checks.linearizable.check_history() {
             Ok(true) => {
                 self.record_coverage("histories checked");
-                let any = |names: &[&str]| names.iter().any(|name| self.count(name) > 0);
+                let any = |names: &[&str]| names.iter().any(|name| self.counter(name) > 0);
                 let all_fault_kinds = any(&["isolations", "partitions", "one-way cuts"])
                     && any(&["crashes"])
                     && any(&["pauses"])

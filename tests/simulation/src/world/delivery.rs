@@ -43,7 +43,7 @@ impl World {
         let from = self.servers[received.from].peer.clone();
         let (request, expected_peer) = (received.request.clone(), received.expected_peer);
         if request == Request::ReadIndex {
-            self.checks.contact.record_read_index_request(reply, self.now);
+            self.checks.quorum_contact.record_read_index_request(reply, self.now);
         }
         self.report_cluster_id(node, &received);
         self.servers[node].received.insert(reply, received);
@@ -59,7 +59,7 @@ impl World {
         self.check_snapshot(node, &snapshot);
         match self.servers[node].disk.store_snapshot(snapshot) {
             Ok(Some(meta)) => {
-                let verdict = self.specification.check_snapshot(node, &meta);
+                let verdict = self.spec_checker.check_snapshot(node, &meta);
                 self.check("specification", verdict);
             }
             Ok(None) => {
@@ -87,10 +87,10 @@ impl World {
         sequence: Sequence,
         response: Response,
     ) {
-        if !self.is_current(node, generation) {
+        if !self.is_same_process(node, generation) {
             return self.record_coverage("responses to an earlier process generation");
         }
-        self.checks.contact.record_response(
+        self.checks.quorum_contact.record_response(
             node,
             generation,
             sequence,
@@ -111,11 +111,11 @@ impl World {
     }
 
     pub(super) fn fail_request(&mut self, node: usize, generation: u64, sequence: Sequence) {
-        if !self.is_current(node, generation) {
+        if !self.is_same_process(node, generation) {
             return;
         }
         if let Some(to) = self.servers[node].sent.remove(&sequence) {
-            self.checks.contact.forget_request(node, generation, sequence);
+            self.checks.quorum_contact.forget_request(node, generation, sequence);
             let to = self.servers[to].peer.id.clone();
             self.step(node, Input::SendFailed { to, sequence });
         }
@@ -123,8 +123,9 @@ impl World {
 
     pub(super) fn deliver_client_input(&mut self, node: usize, generation: u64, input: Input) {
         // Cancel a membership change if a server was lost while it waited in the socket: it could add that server.
-        let too_late = self.servers.iter().any(|server| server.lost) && self.workload.cancel_change(&input);
-        if self.is_current(node, generation) && !too_late {
+        let too_late =
+            self.servers.iter().any(|server| server.permanently_down) && self.workload.cancel_change(&input);
+        if self.is_same_process(node, generation) && !too_late {
             self.step(node, input);
         }
     }

@@ -12,10 +12,10 @@ use raft::core::{
 };
 
 use super::{Event, World};
-use crate::check::contact::SendTime;
-use crate::check::{Step, acks_durable, poisoned, transfer};
+use crate::check::quorum_contact::SendTime;
+use crate::check::{Step, acks_durable, failed_disk, transfer};
 use crate::mutant::Mutant;
-use crate::random::{between, chance};
+use crate::random::{between, chance_per_mille};
 use crate::server::{CoreState, ReceivedRequest};
 use crate::state_machine::{Snapshot, value};
 
@@ -72,7 +72,7 @@ impl World {
         // Writes complete in order, and queued writes share a sync. `report_durable` decides in which order the core is
         // notified.
         let mut done_at = server.disk.busy_until.max(now + latency + server.disk.sync_delay);
-        let sync = self.options.conditions.sync(node);
+        let sync = self.options.latency_profile.sync(node);
         if !sync.is_zero() {
             // A write cannot join a sync that has begun.
             if server.disk.sync_begins <= now {
@@ -108,7 +108,7 @@ impl World {
         expected_peer: ExpectedPeer,
     ) {
         let Some(target) = self.servers.iter().position(|server| server.peer == *to) else {
-            if !self.send_to_neighbour(node, to, sequence, &request, expected_peer) {
+            if !self.send_to_other_cluster(node, to, sequence, &request, expected_peer) {
                 self.send_to_stale_address(node, to, sequence);
             }
             return;
@@ -121,7 +121,7 @@ impl World {
         self.check_outgoing_request(node, to, &request);
         let generation = self.servers[node].generation;
         let sent = SendTime { at: self.now, local: self.servers[node].clock.local(self.now) };
-        self.checks.contact.record_request(node, generation, sequence, target, sent);
+        self.checks.quorum_contact.record_request(node, generation, sequence, target, sent);
         let snapshot = self.snapshot_for(node, &request);
         let target_works = self.servers[target].is_up() && !self.broken.contains(&target);
         if snapshot.is_some() && target_works {
@@ -137,15 +137,15 @@ impl World {
         if self.network.undialable == Some(target) {
             return;
         }
-        if let Some(filter) = &mut self.filter
+        if let Some(filter) = &mut self.request_filter
             && !filter(node, target, &request)
         {
             return;
         }
-        if self.options.mutant == Some(Mutant::EntryAltered) && chance(&mut self.disk_random, 5) {
+        if self.options.mutant == Some(Mutant::EntryAltered) && chance_per_mille(&mut self.disk_random, 5) {
             alter(&mut request);
         }
-        if self.hold.as_mut().is_some_and(|hold| hold(node, target, &request)) {
+        if self.hold_requests.as_mut().is_some_and(|hold| hold(node, target, &request)) {
             let received = Box::new(ReceivedRequest {
                 from: node,
                 generation,
@@ -180,10 +180,10 @@ impl World {
         }
         if let (Request::TimeoutNow { .. }, Some(core)) = (request, &self.servers[node].core) {
             let verdict = transfer::check_timeout_now(core, to);
-            self.checks.lease_void.record_timeout_now(node, core.term());
+            self.checks.lease_invalidation.record_timeout_now(node, core.term());
             self.check("transfer", verdict);
         }
-        self.check("poisoned", poisoned::check_request(&self.servers[node], request));
+        self.check("failed_disk", failed_disk::check_request(&self.servers[node], request));
     }
 
     /// Handles a request to an address where its receiver no longer is. Another server there refuses it; otherwise it
@@ -232,7 +232,7 @@ impl World {
     fn respond(&mut self, node: usize, before: CoreState, reply: ReplyToken, response: Response) {
         let Some(received) = self.servers[node].received.remove(&reply) else {
             return self.check(
-                "answers",
+                "responses",
                 Err(format!("{} responds to {reply:?} twice", self.servers[node].peer.id)),
             );
         };
@@ -240,11 +240,11 @@ impl World {
             self.record_announced_term(node, term);
         }
         let server = &self.servers[node];
-        let failed_disk_verdict = poisoned::check_response(server, &response);
+        let failed_disk_verdict = failed_disk::check_response(server, &response);
         let verdict = acks_durable::check_response(server, before.term, &received, &response);
-        self.check("poisoned", failed_disk_verdict);
+        self.check("failed_disk", failed_disk_verdict);
         self.check("acks_durable", verdict);
-        if self.respond_to_neighbour(node, &received, &response) {
+        if self.respond_to_other_cluster(node, &received, &response) {
             return;
         }
         if let (Request::Vote { .. }, Response::Vote { term, granted: true, .. }) =
@@ -260,7 +260,8 @@ impl World {
         if let (Response::ReadIndex { index: Some(_), .. }, Some(core)) =
             (&response, &self.servers[node].core)
         {
-            let verdict = self.checks.contact.check_read_index((node, before), core, &self.servers, reply);
+            let verdict =
+                self.checks.quorum_contact.check_read_index((node, before), core, &self.servers, reply);
             self.check("reads", verdict);
         }
         let response = self.forge(response);
@@ -293,7 +294,8 @@ impl World {
 
     fn commit(&mut self, node: usize, through: LogIndex) {
         let server = &mut self.servers[node];
-        let queued_through = server.to_apply.back().map_or(server.machine.last.index, |entry| entry.id.index);
+        let queued_through =
+            server.to_apply.back().map_or(server.state_machine.last_applied.index, |entry| entry.id.index);
         let Some(core) = &server.core else { return };
         let entries = core.entries(queued_through.next(), through, usize::MAX);
         let complete = entries.last().is_some_and(|entry| entry.id.index == through);
@@ -320,7 +322,7 @@ impl World {
     }
 
     pub(super) fn apply_done(&mut self, node: usize, generation: u64) {
-        if !self.is_current(node, generation) {
+        if !self.is_same_process(node, generation) {
             return;
         }
         self.servers[node].applying = false;
@@ -346,19 +348,23 @@ impl World {
     fn apply(&mut self, node: usize, entry: &Entry) {
         let times = self.times_applied(entry);
         let server = &mut self.servers[node];
-        if entry.id.index != server.machine.last.index.next() {
-            let message = format!("{} applies {} after {}", server.peer.id, entry.id, server.machine.last);
+        if entry.id.index != server.state_machine.last_applied.index.next() {
+            let message = format!(
+                "{} applies {} after {}",
+                server.peer.id, entry.id, server.state_machine.last_applied
+            );
             return self.check("state_machine_safety", Err(message));
         }
         let mut response = None;
         for _ in 0..times {
-            response = response.or(server.machine.apply(entry));
+            response = response.or(server.state_machine.apply(entry));
         }
-        server.machine.last = entry.id;
-        let verdict = self.checks.state_machine_safety.check_state(server.peer.id.as_str(), &server.machine);
+        server.state_machine.last_applied = entry.id;
+        let verdict =
+            self.checks.state_machine_safety.check_state(server.peer.id.as_str(), &server.state_machine);
         self.check("state_machine_safety", verdict);
         if entry.kind == EntryKind::Command {
-            let position = (self.servers[node].machine.restored, entry.id.index);
+            let position = (self.servers[node].state_machine.last_restore, entry.id.index);
             let verdict = self.checks.clients.check_applied(value(entry), position);
             self.check("clients", verdict);
         }
@@ -367,7 +373,7 @@ impl World {
     }
 
     fn times_applied(&mut self, entry: &Entry) -> u32 {
-        let affected = entry.kind == EntryKind::Command && chance(&mut self.disk_random, 20);
+        let affected = entry.kind == EntryKind::Command && chance_per_mille(&mut self.disk_random, 20);
         match self.options.mutant {
             Some(Mutant::ApplySkips) if affected => 0,
             Some(Mutant::ApplyRepeats) if affected => 2,
@@ -389,16 +395,16 @@ impl World {
         let stored =
             server.disk.newest_snapshot().map_or(LogIndex::ZERO, |snapshot| snapshot.meta.last.index);
         let on_demand = server.core.as_ref().is_some_and(raft::core::RaftCore::wants_snapshot);
-        let is_checkpoint = server.disk.checkpoint == Some(server.machine.last);
+        let is_checkpoint = server.disk.checkpoint == Some(server.state_machine.last_applied);
         let threshold = if on_demand { u64::from(!is_checkpoint) } else { self.options.snapshot_every };
-        let due = server.machine.last.index.ahead_of(stored) >= threshold;
+        let due = server.state_machine.last_applied.index.ahead_of(stored) >= threshold;
         // The server is rolling back a restored backup that never committed.
         let abandoning = server.core.as_ref().is_some_and(raft::core::RaftCore::is_abandoning_restore);
         if !due || abandoning || server.snapshotting || server.disk.failed {
             return;
         }
         server.snapshotting = true;
-        let mut snapshot = server.machine.snapshot();
+        let mut snapshot = server.state_machine.snapshot();
         if self.options.mutant == Some(Mutant::SnapshotConfigurationAhead)
             && let Some(core) = &server.core
         {
@@ -412,7 +418,7 @@ impl World {
     }
 
     pub(super) fn snapshot_done(&mut self, node: usize, generation: u64, snapshot: Snapshot) {
-        if !self.is_current(node, generation) || self.servers[node].disk.failed {
+        if !self.is_same_process(node, generation) || self.servers[node].disk.failed {
             return;
         }
         self.servers[node].snapshotting = false;
@@ -421,7 +427,7 @@ impl World {
         self.servers[node].disk.snapshot_in_progress = None;
         match self.servers[node].disk.store_snapshot(snapshot) {
             Ok(Some(meta)) => {
-                let verdict = self.specification.check_snapshot(node, &meta);
+                let verdict = self.spec_checker.check_snapshot(node, &meta);
                 self.check("specification", verdict);
                 self.report_stored(node, meta);
             }
@@ -439,8 +445,8 @@ impl World {
             return self.check("snapshots", Err(message));
         };
         let index = meta.last.index;
-        let before = std::mem::replace(&mut server.machine, (*snapshot.state).clone());
-        let (before, applied) = (before.restored, before.last.index);
+        let before = std::mem::replace(&mut server.state_machine, (*snapshot.state).clone());
+        let (before, applied) = (before.last_restore, before.last_applied.index);
         server.to_apply.retain(|entry| entry.id.index > index);
         server.states.clear();
         let generation = server.generation;
@@ -457,7 +463,7 @@ impl World {
         self.abandon_through(node, index);
         self.servers[node].restoring += 1;
         let mut latency = between(&mut self.disk_random, Duration::ZERO, self.options.apply_time);
-        if self.has_faults() && chance(&mut self.disk_random, 100) {
+        if self.has_faults() && chance_per_mille(&mut self.disk_random, 100) {
             latency += self.options.request_timeout * 3;
             self.record_coverage("restores that are slower than a request's timeout");
         }
@@ -466,7 +472,7 @@ impl World {
 
     /// Finishes a snapshot restore, and resumes applying entries.
     pub(super) fn restored(&mut self, node: usize, generation: u64, index: LogIndex) {
-        if !self.is_current(node, generation) {
+        if !self.is_same_process(node, generation) {
             return;
         }
         self.servers[node].restoring -= 1;

@@ -12,12 +12,12 @@ use raft::{Configuration, ConfigurationChange, Suffrage, Time};
 use rand::RngExt;
 
 use super::{Event, World};
-use crate::check::autopilot::goal;
+use crate::check::autopilot::final_state;
 use crate::check::liveness;
 use crate::control_plane::operators::GuaranteeKind;
 use crate::control_plane::{ApplicationFaults, ControlEvent, FalseStatus, Policy, Stage};
 use crate::disk::Disk;
-use crate::random::{between, chance};
+use crate::random::{between, chance_per_mille};
 use crate::workload::ClientRequest;
 
 /// The maximum number of servers that one run starts.
@@ -118,7 +118,7 @@ impl World {
         let Some(gossip) = self.fleet.gossip.get(&node).filter(|_| faults.empty_until <= self.now) else {
             return Ok(Vec::new());
         };
-        let (frozen_until, frozen_at) = faults.frozen;
+        let (frozen_until, frozen_at) = faults.frozen_view;
         let at = if frozen_until > self.now { frozen_at } else { self.now };
         let false_status = |about: usize| {
             let false_status = self.fleet.false_statuses.get(&(node, about));
@@ -148,7 +148,7 @@ impl World {
             if let Some(version) = self.fleet.versions.get(&about) {
                 known.version = format!("1.{version}.0").into();
             }
-            settings.policy.add_metadata(self.fleet.slot(about), &mut known);
+            settings.policy.add_metadata(self.fleet.placement(about), &mut known);
             Some(known)
         });
         Ok(known.collect())
@@ -180,7 +180,7 @@ impl World {
     }
 
     /// Starts a new machine with an empty disk, for autopilot to add.
-    pub fn spawn(&mut self) -> usize {
+    pub fn spawn_server(&mut self) -> usize {
         let node = self.servers.len();
         let server = self.new_server(node);
         self.servers.push(server);
@@ -195,7 +195,7 @@ impl World {
         self.trace(|| format!("{} is terminated", self.servers[node].id()));
         self.crash(node);
         let server = &mut self.servers[node];
-        (server.lost, server.replaced) = (true, true);
+        (server.permanently_down, server.replaced) = (true, true);
         self.fleet.leaving.remove(&node);
         self.fleet.terminated.insert(node);
     }
@@ -212,7 +212,7 @@ impl World {
         if !self.fleet.leaving.contains(&node) {
             return;
         }
-        let removed = liveness::ready_leader(&self.servers).is_some_and(|leader| {
+        let removed = liveness::established_leader(&self.servers).is_some_and(|leader| {
             let core = self.servers[leader].core.as_ref();
             core.is_some_and(|core| core.configuration().server(self.servers[node].id()).is_none())
         });
@@ -249,7 +249,7 @@ impl World {
     fn survives_without(&self, lost: &BTreeSet<usize>) -> bool {
         let lost: BTreeSet<usize> =
             lost.iter().chain(&self.fleet.terminated).chain(&self.fleet.leaving).copied().collect();
-        if self.is_replacing() || !self.has_quorum_without(&lost) {
+        if self.is_replacing_server() || !self.has_quorum_without(&lost) {
             return false;
         }
         let lost: BTreeSet<&ServerId> = lost.iter().map(|node| self.servers[*node].id()).collect();
@@ -278,7 +278,7 @@ impl World {
         };
         // The configurations on a crashed server may be stale, but they still count.
         let is_safe = |node: usize| all_have_quorum(&self.servers[node].disk);
-        !self.checks.commit.is_empty()
+        !self.checks.committed_log.is_empty()
             && (0..self.servers.len()).filter(|n| !self.fleet.terminated.contains(n)).all(is_safe)
     }
 
@@ -295,7 +295,7 @@ impl World {
         let is_drain = |request: &OverrideRequest| matches!(request, OverrideRequest::Drain { server, .. } if server == id);
         let operators = &self.fleet.operators;
         settings.policy.is_replica(node)
-            || settings.policy == Policy::Reckless
+            || settings.policy == Policy::Unsafe
             || operators.queued_overrides.iter().any(is_drain)
             || operators.guarantees.iter().any(|guarantee| guarantee.kind == drained && !guarantee.lifted)
     }
@@ -308,7 +308,7 @@ impl World {
         let acting = self.fleet.tasks.iter().any(|(node, task)| {
             task.generation == self.servers[*node].generation && task.stage != Stage::Idle
         });
-        let Some(leader) = liveness::ready_leader(&self.servers) else { return false };
+        let Some(leader) = liveness::established_leader(&self.servers) else { return false };
         let Some(core) = &self.servers[leader].core else { return false };
         let in_contact = |node: usize| {
             let server = &self.servers[node];
@@ -343,8 +343,8 @@ impl World {
         }
         let random = &mut self.fleet.random;
         let mut node = up[random.random_range(0..up.len())];
-        let leader = liveness::ready_leader(&self.servers);
-        if let Some(leader) = leader.filter(|_| chance(random, 300)) {
+        let leader = liveness::established_leader(&self.servers);
+        if let Some(leader) = leader.filter(|_| chance_per_mille(random, 300)) {
             node = leader;
         }
         let stabilization = settings.config.server_stabilization_time;
@@ -357,7 +357,7 @@ impl World {
             44..=51 => self.flap(node, stabilization),
             52..=57 => self.crash_temporarily(node, duration),
             58..=67 => self.change_manually(node),
-            68..=69 => self.fleet.race_next_step = true,
+            68..=69 => self.fleet.race_with_next_step = true,
             70..=89 => self.inject_application_fault(leader.unwrap_or(node), duration),
             90..=91 => self.suspend_all(duration),
             92..=93 => {
@@ -366,7 +366,7 @@ impl World {
             }
             94..=95 => self.fleet.disabled_until = self.now + duration * 2,
             _ => {
-                self.record_coverage("engine: changes refused");
+                self.record_coverage("raft: changes refused");
                 let id = self.servers[node].id().clone();
                 self.fleet.rejected_server = Some((id, self.now + duration * 3));
             }
@@ -376,7 +376,7 @@ impl World {
     fn terminate_and_replace(&mut self, node: usize) {
         if self.can_terminate(node) {
             self.terminate(node);
-            if chance(&mut self.fleet.random, 200) {
+            if chance_per_mille(&mut self.fleet.random, 200) {
                 // No application knows its status.
                 self.misreport_status(None, node, Some(NodeStatus::Unknown), Duration::from_secs(10));
             }
@@ -396,7 +396,7 @@ impl World {
     fn grow(&mut self) {
         let running = self.servers.len() - self.fleet.terminated.len();
         if self.servers.len() < SERVERS_MAX && running < 7 {
-            self.spawn();
+            self.spawn_server();
         }
     }
 
@@ -437,7 +437,7 @@ impl World {
 
     /// An operator demotes, removes or promotes a member, or transfers leadership, bypassing autopilot.
     fn change_manually(&mut self, node: usize) {
-        let Some(leader) = liveness::ready_leader(&self.servers) else { return };
+        let Some(leader) = liveness::established_leader(&self.servers) else { return };
         let roll = self.fleet.random.random_range(0..100);
         if roll < 30 {
             self.transfer_leadership(leader, Some(node).filter(|node| *node != leader));
@@ -516,7 +516,7 @@ impl World {
                 "application: gossip dropped"
             }
             30..=39 => {
-                faults.frozen = (until, now);
+                faults.frozen_view = (until, now);
                 "application: late gossip"
             }
             40..=47 => {
@@ -587,7 +587,7 @@ impl World {
         let mut verdict = Ok(());
         let mut checked_round = None;
         let converged = self.run_until(limit, |world| {
-            let Some(leader) = liveness::ready_leader(&world.servers) else {
+            let Some(leader) = liveness::established_leader(&world.servers) else {
                 verdict = Err("there is no leader".to_owned());
                 return false;
             };
@@ -603,7 +603,7 @@ impl World {
             if settings.policy.builtin().is_some() && std::mem::replace(&mut checked_round, round) == round {
                 return false;
             }
-            verdict = goal::check_reached(&settings, &world.fleet, &world.servers, leader, task);
+            verdict = final_state::check_membership(&settings, &world.fleet, &world.servers, leader, task);
             if verdict.is_ok()
                 && let Some(view) = world.policy_view(task)
             {
@@ -622,20 +622,20 @@ impl World {
         }
         if !converged {
             let message = verdict.err().unwrap_or_default();
-            return self.check("v4_goal", Err(format!("not within {limit:?}: {message}")));
+            return self.check("v4_final_membership", Err(format!("not within {limit:?}: {message}")));
         }
-        self.record_max_since("autopilot: ms until the goal after healing, at most", began);
+        self.record_max_since("autopilot: ms until the final membership after healing, at most", began);
         let accurate = self.run_until(election + change_delay, |world| {
-            let Some(leader) = liveness::ready_leader(&world.servers) else { return false };
+            let Some(leader) = liveness::established_leader(&world.servers) else { return false };
             let (Some(task), Some(core)) = (world.autopilot_task(leader), &world.servers[leader].core) else {
                 return false;
             };
-            verdict = goal::check_reported_state(&task.state, core.configuration(), &world.servers);
+            verdict = final_state::check_reported_state(&task.state, core.configuration(), &world.servers);
             verdict.is_ok()
         });
         if !accurate && self.failure.is_none() {
             let message = verdict.err().unwrap_or_else(|| "autopilot is not running".to_owned());
-            self.check("a15_truth", Err(message));
+            self.check("a15_exact_report", Err(message));
         }
     }
 }

@@ -13,7 +13,7 @@ use super::{Event, World};
 use crate::check::liveness;
 use crate::check::membership::is_quorum;
 use crate::disk::Disk;
-use crate::random::chance;
+use crate::random::chance_per_mille;
 use crate::server::{LostDisk, SimServer};
 
 /// The only entry of a freshly bootstrapped cluster.
@@ -26,7 +26,7 @@ const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_millis(300);
 
 impl World {
     /// Crashes a server and erases its disk. It stays down until it is started.
-    pub fn wipe(&mut self, node: usize) {
+    pub fn wipe_disk(&mut self, node: usize) {
         self.crash(node);
         self.trace(|| format!("{} loses its disk", self.servers[node].peer.id));
         self.record_coverage("disks wiped");
@@ -36,7 +36,7 @@ impl World {
             && old_disk.log.last() == EntryId::default()
             && old_disk.newest_snapshot().is_none();
         self.servers[node].wiped |= !was_empty;
-        self.specification.record_wipe(node);
+        self.spec_checker.record_wipe(node);
         self.swap_disk(node, empty);
     }
 
@@ -46,7 +46,7 @@ impl World {
         if self.servers[node].is_up() && self.servers[node].disk.files.is_some() {
             return None;
         }
-        self.specification.record_disk_copy(node);
+        self.spec_checker.record_disk_copy(node);
         Some(self.servers[node].disk.copy())
     }
 
@@ -55,7 +55,7 @@ impl World {
         self.crash(node);
         self.trace(|| format!("the disk of {} is rolled back", self.servers[node].peer.id));
         self.record_coverage("disks rolled back");
-        self.specification.record_disk_rollback(node);
+        self.spec_checker.record_disk_rollback(node);
         self.swap_disk(node, copy);
     }
 
@@ -82,7 +82,7 @@ impl World {
     /// its absence until the address is updated.
     pub(crate) fn should_move(&mut self, node: usize) -> bool {
         self.options.autopilot.is_none()
-            && chance(&mut self.operator_random, MOVE_PER_MILLE)
+            && chance_per_mille(&mut self.operator_random, MOVE_PER_MILLE)
             && self.can_lose(&BTreeSet::from([node]))
     }
 
@@ -99,11 +99,11 @@ impl World {
     /// The operator updates a moved server's address in the configuration. This repeats, because a change from before
     /// the move may still take effect.
     pub(super) fn update_address(&mut self, node: usize) {
-        if self.servers[node].lost {
+        if self.servers[node].permanently_down {
             return;
         }
         self.schedule(ADDRESS_CHECK_INTERVAL, Event::UpdateAddress { node });
-        let Some(leader) = liveness::ready_leader(&self.servers) else { return };
+        let Some(leader) = liveness::established_leader(&self.servers) else { return };
         let Some(core) = &self.servers[leader].core else { return };
         let Peer { id, address } = self.servers[node].peer.clone();
         let member = core.configuration().server(&id).filter(|member| member.address != address);
@@ -154,7 +154,9 @@ impl World {
         };
         let is_behind = |id: &ServerId| {
             let server = self.servers.iter().enumerate().find(|(_, server)| server.peer.id == *id);
-            server.is_none_or(|(other, server)| other == node || server.lost || !is_caught_up(&server.disk))
+            server.is_none_or(|(other, server)| {
+                other == node || server.permanently_down || !is_caught_up(&server.disk)
+            })
         };
         let safe = |configuration: &Configuration| {
             configuration.voters_count() == 0 || !is_quorum(configuration, is_behind)
@@ -166,7 +168,7 @@ impl World {
                 EntryKind::Command | EntryKind::Noop | EntryKind::Barrier => true,
             }) && disk.newest_snapshot().is_none_or(|snapshot| safe(&snapshot.meta.configuration))
         };
-        let disks = self.servers.iter().filter(|server| !server.lost).map(|server| &server.disk);
+        let disks = self.servers.iter().filter(|server| !server.permanently_down).map(|server| &server.disk);
         !self.servers.iter().any(|server| server.lost_data)
             && self.can_wipe(node)
             && copy.hard_state.incarnation == self.servers[node].disk.hard_state.incarnation
@@ -176,7 +178,7 @@ impl World {
 
     /// Clears `lost_data` for servers that were readmitted, or that caught up after an undetected rollback.
     pub(crate) fn update_readmissions(&mut self) {
-        let Some(leader) = liveness::ready_leader(&self.servers) else { return };
+        let Some(leader) = liveness::established_leader(&self.servers) else { return };
         let Some(core) = &self.servers[leader].core else { return };
         if core.role() != Role::Leader || core.configuration_index() > core.commit_index() {
             return;
@@ -221,7 +223,7 @@ impl World {
     /// Whether the configuration is committed, and the effective voters other than `nodes` form a quorum. An initial
     /// voter that never stored anything, or started after the first election, does not vote until it is readmitted.
     pub(crate) fn has_quorum_without(&self, nodes: &BTreeSet<usize>) -> bool {
-        let Some(leader) = liveness::ready_leader(&self.servers) else { return false };
+        let Some(leader) = liveness::established_leader(&self.servers) else { return false };
         let Some(core) = &self.servers[leader].core else { return false };
         let members = core.configuration();
         let committed = core.configuration_index() <= core.commit_index();

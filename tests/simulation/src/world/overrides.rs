@@ -26,7 +26,7 @@ use crate::control_plane::operators::{
 };
 use crate::control_plane::{ControlEvent, Stage};
 use crate::mutant::Mutant;
-use crate::random::{between, chance};
+use crate::random::{between, chance_per_mille};
 
 /// How long an operator waits before retrying when the leader is busy or missing.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -48,7 +48,7 @@ impl World {
         let node = random.random_range(0..self.servers.len());
         let server = self.servers[node].id().clone();
         let (duration, starts_in) = (between(random, ms(200), ms(4000)), between(random, ms(0), ms(800)));
-        let cluster_wide = chance(random, 300);
+        let cluster_wide = chance_per_mille(random, 300);
         let subject = (!cluster_wide).then(|| server.clone());
         let why = "operator".to_owned();
         let roll = random.random_range(0..100);
@@ -86,7 +86,7 @@ impl World {
     /// Makes a witness (a server that is asked to confirm another's failure) give the same report about every server
     /// for `duration`.
     fn make_witness_lie(&mut self, node: usize, duration: Duration) {
-        let dead = chance(&mut self.fleet.operators.random, 700);
+        let dead = chance_per_mille(&mut self.fleet.operators.random, 700);
         self.fleet.lying_witnesses.insert(node, WitnessLie { until: self.now + duration, dead });
         self.record_coverage("witnesses: lies");
     }
@@ -112,7 +112,7 @@ impl World {
         let lift_all =
             self.options.autopilot.as_ref().is_some_and(|settings| settings.policy.builtin().is_some());
         for lift in lifts {
-            if chance(&mut self.fleet.operators.random, 500) || lift_all {
+            if chance_per_mille(&mut self.fleet.operators.random, 500) || lift_all {
                 self.fleet.operators.queued_overrides.push(lift);
             }
         }
@@ -121,7 +121,7 @@ impl World {
 
     /// The leader, if its autopilot task is idle and can accept a request.
     pub(super) fn idle_leader(&self) -> Option<usize> {
-        let leader = liveness::ready_leader(&self.servers)?;
+        let leader = liveness::established_leader(&self.servers)?;
         let task = self.autopilot_task(leader).filter(|task| task.stage == Stage::Idle && task.rounds > 0)?;
         let is_idle = self.servers[leader].paused_until <= self.now && task.ledger_loaded;
         is_idle.then_some(leader)
@@ -212,7 +212,7 @@ impl World {
         validity: (Duration, Duration),
     ) {
         let local = self.servers[node].clock.local(self.now);
-        let clock_jumps = self.count(CLOCK_JUMPS);
+        let clock_jumps = self.counter(CLOCK_JUMPS);
         let Some(task) = self.fleet.tasks.get(&node) else { return };
         let (task_id, term, given_at) = (task.id, task.run.term(), (self.now, local));
         let guarantee = Guarantee {
@@ -231,7 +231,7 @@ impl World {
     /// The guarantees that bind this server's task at the given local time.
     pub(super) fn binding_guarantees(&self, node: usize, local: Time) -> Vec<Guarantee> {
         let Some(task) = self.fleet.tasks.get(&node) else { return Vec::new() };
-        let (task_id, term, clock_jumps) = (task.id, task.run.term(), self.count(CLOCK_JUMPS));
+        let (task_id, term, clock_jumps) = (task.id, task.run.term(), self.counter(CLOCK_JUMPS));
         let binds = |guarantee: &&Guarantee| guarantee.binds(task_id, term, (self.now, local), clock_jumps);
         self.fleet.operators.guarantees.iter().filter(binds).cloned().collect()
     }
@@ -284,7 +284,7 @@ impl World {
     /// The latest ledger in this server's state machine, with the age that its application reports.
     pub(super) fn stored_ledger(&mut self, node: usize) -> Option<(StoredLedger, Duration)> {
         let ledgers = &self.fleet.operators.ledgers;
-        let values = self.servers[node].machine.values.iter().rev();
+        let values = self.servers[node].state_machine.values.iter().rev();
         let stored = values.filter_map(|value| ledgers.get(value)).next()?.clone();
         let age = self.now.since(stored.at) + between(&mut self.fleet.operators.random, Duration::ZERO, SKEW);
         Some((stored, age))
@@ -369,11 +369,11 @@ impl World {
             if !(restarted && self.fleet.tasks[&leader].checks.observations.is_healthy(&id)) {
                 self.check(
                     "a_safe_to_stop",
-                    Err(format!("the hold of {id} ends before it is back and healthy")),
+                    Err(format!("the stop approval of {id} ends before it is back and healthy")),
                 );
             }
             self.fleet.operators.lift(|kind| *kind == GuaranteeKind::StopApproved(id.clone()));
-            self.record_coverage("autopilot: holds ended by a restart");
+            self.record_coverage("autopilot: stop approvals ended by a restart");
         }
     }
 
@@ -441,12 +441,12 @@ impl World {
         // The leader may not have detected a recent termination yet.
         let lost = self.fleet.terminated.iter().map(|index| self.servers[*index].id());
         let steady = self.is_steady() && lost.into_iter().all(|id| !self.is_voter_id(id));
-        if chance(&mut self.fleet.operators.random, 500) {
+        if chance_per_mille(&mut self.fleet.operators.random, 500) {
             self.record_coverage("operators: servers stopped after approval");
             let duration = between(&mut self.fleet.operators.random, RETRY_INTERVAL, Duration::from_secs(2));
             self.crash_temporarily(node, duration);
         }
-        let Some(leader) = liveness::ready_leader(&self.servers).filter(|_| steady) else { return };
+        let Some(leader) = liveness::established_leader(&self.servers).filter(|_| steady) else { return };
         let Some(core) = &self.servers[leader].core else { return };
         let configuration = core.configuration();
         let keeps_running = |id: &ServerId| {
@@ -470,7 +470,7 @@ impl World {
 
     /// Whether this server is a voter in the current leader's configuration.
     fn is_voter_id(&self, id: &ServerId) -> bool {
-        let leader = liveness::ready_leader(&self.servers);
+        let leader = liveness::established_leader(&self.servers);
         let core = leader.and_then(|leader| self.servers[leader].core.as_ref());
         core.is_some_and(|core| core.configuration().is_voter(id))
     }

@@ -13,7 +13,7 @@ use super::{Event, World};
 use crate::check::configuration_in_force;
 use crate::disk::StartOutcome;
 use crate::mutant::Mutant;
-use crate::random::{between, chance};
+use crate::random::{between, chance_per_mille};
 use crate::server::CoreState;
 
 /// A power failure is simulated on a copy of the disk after one in this many syncs.
@@ -22,7 +22,7 @@ const POWER_FAILURE_CHECK_EVERY: u64 = 50;
 impl World {
     /// Starts a server from its disk, unless it is permanently down.
     pub fn start(&mut self, node: usize) {
-        if self.servers[node].lost {
+        if self.servers[node].permanently_down {
             return;
         }
         if let Some(mutant) = self.options.mutant
@@ -45,16 +45,16 @@ impl World {
         server.generation += 1;
         server.log = server.disk.log.clone();
         if let Some(snapshot) = server.disk.newest_snapshot() {
-            server.machine = (*snapshot.state).clone();
+            server.state_machine = (*snapshot.state).clone();
         }
         let persisted = Persisted {
             hard_state: server.disk.hard_state.clone(),
             snapshot: server.disk.newest_snapshot().map(|snapshot| snapshot.meta.clone()),
-            base: server.log.base,
+            base: server.log.last_compacted,
             entries: server.log.entries.iter().cloned().collect(),
             commit: server.log.commit,
         };
-        let spec_verdict = self.specification.check_restart(node, &persisted);
+        let spec_verdict = self.spec_checker.check_restart(node, &persisted);
         let mut effects = Vec::new();
         Mutant::enable_in_core(self.options.mutant);
         let persisted = self.load_partially(node, persisted);
@@ -71,11 +71,11 @@ impl World {
                         "{} {id} starts: {:?}, log {}..{}",
                         self.now,
                         server.disk.hard_state,
-                        server.log.base,
+                        server.log.last_compacted,
                         server.log.last()
                     );
                 }
-                self.regions.on_start(node, &core);
+                self.fault_coverage.on_start(node, &core);
                 server.core = Some(core);
                 let resets = |effect: &Effect| matches!(effect, Effect::Persist(w) if w.reset_to.is_some());
                 if effects.iter().any(resets) {
@@ -96,7 +96,7 @@ impl World {
             return;
         }
         self.trace(|| format!("{} crashes", self.servers[node].peer.id));
-        self.regions.on_crash(node, &self.servers);
+        self.fault_coverage.on_crash(node, &self.servers);
         self.abandon_clients_of(node);
         for received in std::mem::take(&mut self.servers[node].received).into_values() {
             if Self::is_from_other_cluster(&received) {
@@ -123,10 +123,10 @@ impl World {
     }
 
     pub(super) fn disk_done(&mut self, node: usize, generation: u64, through: WriteId, notify: bool) {
-        if !self.is_current(node, generation) || self.servers[node].disk.failed {
+        if !self.is_same_process(node, generation) || self.servers[node].disk.failed {
             return;
         }
-        if notify && self.options.mutant == Some(Mutant::DiskLies) {
+        if notify && self.options.mutant == Some(Mutant::CompletesBeforeSync) {
             let late = Event::DiskDone { node, generation, through, notify: false };
             self.schedule(Duration::from_millis(300), late);
         } else {
@@ -138,7 +138,7 @@ impl World {
                 }
                 Err(message) => return self.check("disk", Err(message)),
             }
-            let verdict = self.specification.check_sync(node, through, &self.servers[node].disk);
+            let verdict = self.spec_checker.check_sync(node, through, &self.servers[node].disk);
             self.check("specification", verdict);
             self.check_durable_state(node);
         }
@@ -153,7 +153,7 @@ impl World {
     fn report_durable(&mut self, node: usize, through: WriteId) {
         let generation = self.servers[node].generation;
         let random = &mut self.completion_random;
-        if !chance(random, self.options.unordered_completions) {
+        if !chance_per_mille(random, self.options.unordered_completions) {
             return self.persisted(node, generation, through);
         }
         let after = between(random, Duration::ZERO, self.options.write_time.1 * 2);
@@ -171,7 +171,7 @@ impl World {
     }
 
     pub(super) fn persisted(&mut self, node: usize, generation: u64, through: WriteId) {
-        if !self.is_current(node, generation) {
+        if !self.is_same_process(node, generation) {
             return;
         }
         let unconfirmed = &self.servers[node].unconfirmed_writes;

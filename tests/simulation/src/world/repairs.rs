@@ -16,7 +16,7 @@ use super::{Event, World};
 use crate::check::liveness;
 use crate::disk::files::Files;
 use crate::mutant::Mutant;
-use crate::random::{chance, fold_number};
+use crate::random::{chance_per_mille, hash_number};
 
 const INTERVAL: Duration = Duration::from_millis(150);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -59,7 +59,10 @@ impl World {
     pub(super) fn record_state(&mut self, node: usize) {
         let server = &mut self.servers[node];
         if self.options.repairs {
-            server.states.insert(server.machine.last, (server.machine.hash, server.machine.divergence));
+            server.states.insert(
+                server.state_machine.last_applied,
+                (server.state_machine.hash, server.state_machine.divergence),
+            );
             if server.states.len() > STATES_KEPT {
                 server.states.pop_first();
             }
@@ -93,13 +96,14 @@ impl World {
         if !self.servers[node].is_up() || self.servers[node].disk.is_failing() {
             return;
         }
-        let diverged_count = self.servers.iter().filter(|server| server.machine.divergence != 0).count();
+        let diverged_count =
+            self.servers.iter().filter(|server| server.state_machine.divergence != 0).count();
         match roll {
             0 => self.corrupt_disk(node, INTERVAL),
             1 | 2 => self.damage_running_log(node),
             // Servers with the same divergence can form a majority.
             3..=6 if diverged_count == 0 || roll == 3 => {
-                self.servers[node].machine.divergence = self.repairs_random.random_range(1..3);
+                self.servers[node].state_machine.divergence = self.repairs_random.random_range(1..3);
                 self.record_coverage("states diverged");
             }
             _ => {}
@@ -109,7 +113,7 @@ impl World {
     fn damage_running_log(&mut self, node: usize) {
         let disk = &mut self.servers[node].disk;
         let (base, entries, commit) =
-            (disk.log.base, disk.log.entries.iter().cloned().collect(), disk.log.commit);
+            (disk.log.last_compacted, disk.log.entries.iter().cloned().collect(), disk.log.commit);
         let state = Recovered { hard_state: disk.hard_state.clone(), base, entries, commit };
         if let Some(files) = &mut disk.files {
             let verdict = files.damage_and_rewrite(&mut self.repairs_random, &state);
@@ -127,24 +131,27 @@ impl World {
         // This models the linearizable read that precedes the snapshot.
         let is_current = |leader: &usize| {
             let server = &self.servers[*leader];
-            server.core.as_ref().is_some_and(|core| core.commit_index() == server.machine.last.index)
+            server
+                .core
+                .as_ref()
+                .is_some_and(|core| core.commit_index() == server.state_machine.last_applied.index)
                 && self
                     .servers
                     .iter()
                     .filter_map(|other| other.core.as_ref())
-                    .all(|core| core.commit_index() <= server.machine.last.index)
+                    .all(|core| core.commit_index() <= server.state_machine.last_applied.index)
         };
-        let Some(leader) = liveness::ready_leader(&self.servers).filter(is_current) else {
+        let Some(leader) = liveness::established_leader(&self.servers).filter(is_current) else {
             return self.await_rejoin(node);
         };
         let (snapshot, suffix) = (
-            self.servers[leader].machine.snapshot(),
+            self.servers[leader].state_machine.snapshot(),
             format!("damaged-{}", self.servers[node].lost_disks.len()),
         );
         let Some(mut files) = self.servers[node].disk.files.take() else { return };
         let replaced = files.replace_damaged(&snapshot, &suffix);
         self.check("repair", replaced.map_err(|error| error.to_string()));
-        self.wipe(node);
+        self.wipe_disk(node);
         (self.servers[node].disk.files, self.servers[node].disk.snapshots) = (Some(files), vec![snapshot]);
         self.record_coverage("damaged servers rejoined");
         self.start(node);
@@ -152,7 +159,7 @@ impl World {
 
     /// Compares the states at the latest entry that the most members have applied. Some responses are lost.
     fn verify(&mut self) {
-        let Some(leader) = liveness::ready_leader(&self.servers) else { return };
+        let Some(leader) = liveness::established_leader(&self.servers) else { return };
         let Some(members) = self.servers[leader].core.as_ref().map(|core| core.configuration().clone())
         else {
             return;
@@ -168,14 +175,14 @@ impl World {
             .collect();
         let mut digests: BTreeMap<_, _> = states
             .iter()
-            .map(|(id, (hash, divergence))| (id.clone(), Digest::new(0, fold_number(*hash, *divergence))))
+            .map(|(id, (hash, divergence))| (id.clone(), Digest::new(0, hash_number(*hash, *divergence))))
             .collect();
-        digests.retain(|_, _| !chance(&mut self.repairs_random, 30));
+        digests.retain(|_, _| !chance_per_mille(&mut self.repairs_random, 30));
         let diverged = match digest::compare(&members, &digests) {
             Verdict::Agree | Verdict::Incomplete => return,
             Verdict::Diverged(diverged) => diverged,
             // This deliberately planted bug treats the leader's state as correct when there is no majority.
-            _ if self.options.mutant == Some(Mutant::TrustsLeader) => {
+            _ if self.options.mutant == Some(Mutant::RepairTrustsLeader) => {
                 let own = digests.get(self.servers[leader].id());
                 digests.iter().filter(|(_, digest)| Some(*digest) != own).map(|(id, _)| id.clone()).collect()
             }
@@ -204,14 +211,14 @@ impl World {
     /// Replaces a server's state with a snapshot from `source`, as the driver does. Returns whether the snapshot was
     /// usable.
     fn rebuild(&mut self, node: usize, source: usize) -> bool {
-        let (server, snapshot) = (&self.servers[node], self.servers[source].machine.snapshot());
+        let (server, snapshot) = (&self.servers[node], self.servers[source].state_machine.snapshot());
         let (Some(core), last) = (&server.core, snapshot.meta.last) else { return false };
         // A server that is abandoning a restore is rolling back a backup that never committed.
         let is_busy = server.snapshotting
             || server.restoring > 0
             || server.pending_restore.is_some()
             || core.is_abandoning_restore();
-        let is_newer = last.index >= server.machine.last.index
+        let is_newer = last.index >= server.state_machine.last_applied.index
             && core.snapshot().is_none_or(|own| own.last.index < last.index);
         let is_committed = last.index <= core.commit_index() && core.term_at(last.index) == Some(last.term);
         if is_busy
@@ -225,7 +232,7 @@ impl World {
         }
         match self.servers[node].disk.store_snapshot(snapshot) {
             Ok(Some(meta)) => {
-                let verdict = self.specification.check_snapshot(node, &meta);
+                let verdict = self.spec_checker.check_snapshot(node, &meta);
                 self.check("specification", verdict);
                 self.restore(node, &meta);
                 self.step(node, Input::SnapshotTaken { meta });

@@ -23,22 +23,23 @@ impl World {
     pub(super) fn mark_lost(&mut self, node: usize, error: &StorageError) {
         self.trace(|| format!("{} refuses to start: {error}", self.servers[node].peer.id));
         self.record_coverage("servers lost to corruption");
-        self.servers[node].lost = true;
+        self.servers[node].permanently_down = true;
         self.schedule(POLL_INTERVAL, Event::ReplaceServer { lost: node, replacement: None });
     }
 
     /// Whether a server that is lost, or will be at its next start, may still be a member. No other server may be
     /// removed meanwhile.
-    pub(crate) fn is_replacing(&self) -> bool {
+    pub(crate) fn is_replacing_server(&self) -> bool {
         self.is_repairing() || self.servers.iter().any(|server| server.lost_data)
     }
 
     fn is_repairing(&self) -> bool {
         let is_corrupted = |disk: &Disk| disk.files.as_ref().is_some_and(Files::is_corrupted);
         self.is_restoring()
-            || self.servers.iter().any(|server| server.moved && !server.lost)
+            || self.servers.iter().any(|server| server.moved && !server.permanently_down)
             || self.servers.iter().any(|server| {
-                (server.lost && !server.replaced) || (!server.lost && is_corrupted(&server.disk))
+                (server.permanently_down && !server.replaced)
+                    || (!server.permanently_down && is_corrupted(&server.disk))
             })
     }
 
@@ -47,7 +48,7 @@ impl World {
     /// bootstrapped, and while a change is in flight, which could need a lost server. Terminated and leaving servers do
     /// not count.
     pub(crate) fn can_lose(&self, nodes: &BTreeSet<usize>) -> bool {
-        !self.is_replacing() && self.can_spare(nodes)
+        !self.is_replacing_server() && self.can_spare(nodes)
     }
 
     /// Like [`World::can_lose`], but allows servers that lost their data and are not voters again yet, provided that
@@ -66,7 +67,7 @@ impl World {
                 EntryKind::Command | EntryKind::Noop | EntryKind::Barrier => true,
             }) && disk.newest_snapshot().is_none_or(|snapshot| has_quorum(&snapshot.meta.configuration))
         };
-        let has_committed = !self.checks.commit.is_empty();
+        let has_committed = !self.checks.committed_log.is_empty();
         let changing =
             self.workload.pending().values().any(|(_, operation)| *operation == ClientRequest::Change);
         has_committed
@@ -74,12 +75,12 @@ impl World {
             && self.fleet.leaving.is_empty()
             && self.has_quorum_without(&nodes)
             && !self.is_repairing()
-            && self.servers.iter().filter(|server| !server.lost).all(|s| all_have_quorum(&s.disk))
+            && self.servers.iter().filter(|server| !server.permanently_down).all(|s| all_have_quorum(&s.disk))
     }
 
     /// Takes the next step of a replacement: removes the lost server, then adds a new one.
     pub(super) fn replace_server(&mut self, lost: usize, mut replacement: Option<usize>) {
-        let Some(leader) = liveness::ready_leader(&self.servers) else {
+        let Some(leader) = liveness::established_leader(&self.servers) else {
             return self.schedule(POLL_INTERVAL, Event::ReplaceServer { lost, replacement });
         };
         let Some(core) = &self.servers[leader].core else { return };
@@ -118,7 +119,7 @@ impl World {
         let mut server = SimServer::new(node);
         server.peer.address = self.address(&server.peer.id, 0);
         let needs_model = self.options.mutant.is_some_and(crate::mutant::Mutant::alters_disk);
-        if self.options.files && !needs_model {
+        if self.options.real_storage && !needs_model {
             server.disk.files = Some(Files::new(self.options.segment_bytes));
         }
         server

@@ -12,7 +12,7 @@ use rand::RngExt;
 use super::{Event, World};
 use crate::mutant::Mutant;
 use crate::nemesis::FaultStep;
-use crate::random::{between, chance};
+use crate::random::{between, chance_per_mille};
 use crate::server::{PendingRestore, SimServer};
 use crate::state_machine::{Snapshot, StateMachine};
 use crate::workload::ClientRequest;
@@ -57,9 +57,11 @@ impl World {
             return;
         }
         let node = up[self.operator_random.random_range(0..up.len())];
-        if chance(&mut self.operator_random, 400) {
-            let machine = &self.servers[node].machine;
-            if self.backups.len() <= BACKUPS_MAX && self.checks.commit.is_decided(machine.restored) {
+        if chance_per_mille(&mut self.operator_random, 400) {
+            let machine = &self.servers[node].state_machine;
+            if self.backups.len() <= BACKUPS_MAX
+                && self.checks.committed_log.is_restore_committed(machine.last_restore)
+            {
                 self.backups.push(Arc::new(machine.clone()));
             }
             return;
@@ -67,10 +69,10 @@ impl World {
         // Restores are rarely sent to a non-leader.
         let leaders: Vec<usize> = up.into_iter().filter(|node| self.servers[*node].leads()).collect();
         let leader = leaders.get(self.operator_random.random_range(0..leaders.len().max(1))).copied();
-        let node = leader.filter(|_| chance(&mut self.operator_random, 950)).unwrap_or(node);
-        if !self.checks.commit.is_empty() {
+        let node = leader.filter(|_| chance_per_mille(&mut self.operator_random, 950)).unwrap_or(node);
+        if !self.checks.committed_log.is_empty() {
             let backup_number = self.operator_random.random_range(0..self.backups.len());
-            let backup_index = self.backups[backup_number].last.index;
+            let backup_index = self.backups[backup_number].last_applied.index;
             let last = self.servers[node].log.last().index;
             let beyond_log = LogIndex(last.0 + self.operator_random.random_range(1..40));
             let above = [LogIndex::ZERO, backup_index, beyond_log][self.operator_random.random_range(0..3)];
@@ -84,7 +86,10 @@ impl World {
     fn maybe_stall_follower(&mut self, leader: usize) {
         let others: Vec<usize> =
             (0..self.servers.len()).filter(|node| *node != leader && self.servers[*node].is_up()).collect();
-        if others.is_empty() || !self.servers[leader].leads() || !chance(&mut self.operator_random, 300) {
+        if others.is_empty()
+            || !self.servers[leader].leads()
+            || !chance_per_mille(&mut self.operator_random, 300)
+        {
             return;
         }
         self.record_coverage("restores with a stalled follower");
@@ -109,22 +114,22 @@ impl World {
 
     /// Decides whether the operator copies the disk of a server that has just crashed.
     pub(crate) fn should_copy_disk(&mut self) -> bool {
-        chance(&mut self.operator_random, 200)
+        chance_per_mille(&mut self.operator_random, 200)
     }
 
     /// Backs up a server's current state, and returns the backup's number.
     pub fn back_up(&mut self, node: usize) -> usize {
-        self.backups.push(Arc::new(self.servers[node].machine.clone()));
+        self.backups.push(Arc::new(self.servers[node].state_machine.clone()));
         self.backups.len() - 1
     }
 
     /// Whether a restore is in progress, or has left a server with a state that the cluster has not adopted.
     pub(crate) fn is_restoring(&self) -> bool {
-        let is_uncommitted = |history: EntryId| !self.checks.commit.is_decided(history);
+        let is_uncommitted = |history: EntryId| !self.checks.committed_log.is_restore_committed(history);
         let is_affected = |server: &SimServer| {
-            let stored = server.disk.newest_snapshot().map(|snapshot| snapshot.state.restored);
+            let stored = server.disk.newest_snapshot().map(|snapshot| snapshot.state.last_restore);
             server.pending_restore.is_some()
-                || is_uncommitted(server.machine.restored)
+                || is_uncommitted(server.state_machine.last_restore)
                 || stored.is_some_and(is_uncommitted)
         };
         let requested = self
@@ -132,7 +137,7 @@ impl World {
             .pending()
             .values()
             .any(|(_, operation)| matches!(operation, ClientRequest::BeginRestore(_)));
-        requested || self.servers.iter().any(|server| !server.lost && is_affected(server))
+        requested || self.servers.iter().any(|server| !server.permanently_down && is_affected(server))
     }
 
     /// Starts writing a backup to the leader's disk, under the metadata that the leader assigned.
@@ -144,7 +149,7 @@ impl World {
         let last = meta.last;
         let state = backup.restored_as(&meta);
         self.checks.state_machine_safety.record_restore(&state);
-        self.checks.commit.record_restore(last, self.servers[node].machine.restored);
+        self.checks.committed_log.record_restore(last, self.servers[node].state_machine.last_restore);
         self.checks.linearizable.record_restore(last, &state.registers);
         let snapshot = Snapshot { meta, state: Arc::new(state) };
         let request = self.workload.register_pending(node, ClientRequest::FinishRestore);
@@ -162,14 +167,14 @@ impl World {
     /// Sometimes crashes the restoring leader, or partitions it alone or with one other server, so that the rest
     /// continue without it.
     fn maybe_disrupt_restore(&mut self, node: usize) {
-        if !self.faults_enabled || !chance(&mut self.operator_random, 400) {
+        if !self.faults_enabled || !chance_per_mille(&mut self.operator_random, 400) {
             return;
         }
         self.record_coverage("leaders disrupted during a restore");
         let timeout = self.options.config.election_timeout;
         let after = between(&mut self.operator_random, Duration::ZERO, self.options.delay.1);
         let duration = between(&mut self.operator_random, timeout, timeout * 5);
-        if chance(&mut self.operator_random, 300) {
+        if chance_per_mille(&mut self.operator_random, 300) {
             return self.schedule(after, Event::FaultStep(FaultStep::Crash { node, duration }));
         }
         let companion = self.operator_random.random_range(0..self.servers.len() * 2);
@@ -187,14 +192,14 @@ impl World {
         server.disk.snapshot_in_progress.take_if(|writing| writing.meta.last == last);
         let leads = server.core.as_ref().is_some_and(|c| c.role() == Role::Leader && c.term() == last.term);
         // The write races with its cancellation.
-        let cancelled = chance(&mut self.operator_random, if leads { 50 } else { 500 });
+        let cancelled = chance_per_mille(&mut self.operator_random, if leads { 50 } else { 500 });
         if cancelled {
             self.record_coverage("restores cancelled");
             return self.report_backup_stored(node, last, None);
         }
         match self.servers[node].disk.store_snapshot(snapshot) {
             Ok(Some(meta)) => {
-                let verdict = self.specification.check_snapshot(node, &meta);
+                let verdict = self.spec_checker.check_snapshot(node, &meta);
                 self.check("specification", verdict);
                 let after = self.long_disk_delay();
                 let size = Some(meta.size);
@@ -207,7 +212,7 @@ impl World {
 
     fn is_storing(&self, node: usize, generation: u64, last: EntryId) -> bool {
         let server = &self.servers[node];
-        self.is_current(node, generation)
+        self.is_same_process(node, generation)
             && !server.disk.failed
             && server.pending_restore.as_ref().is_some_and(|restore| restore.last == last)
     }
@@ -234,7 +239,7 @@ impl World {
         let request = restore.request;
         if size.is_none() {
             self.servers[node].pending_restore = None;
-            let verdict = self.specification.check_restore_aborted(node);
+            let verdict = self.spec_checker.check_restore_aborted(node);
             self.check("specification", verdict);
         }
         self.step(node, Input::RestoreStored { request, last, size });
@@ -258,7 +263,7 @@ impl World {
         }
         self.record_coverage("snapshots stored and refused");
         let generation = self.servers[node].generation;
-        if chance(&mut self.disk_random, 500) {
+        if chance_per_mille(&mut self.disk_random, 500) {
             return self.delete_rejected_snapshot(node, generation, last);
         }
         let after = self.long_disk_delay();
@@ -280,11 +285,11 @@ impl World {
     }
 
     fn delete_rejected_snapshot(&mut self, node: usize, generation: u64, last: EntryId) {
-        if !self.is_current(node, generation) || self.must_keep_snapshot(node, last) {
+        if !self.is_same_process(node, generation) || self.must_keep_snapshot(node, last) {
             return;
         }
         let removed = self.servers[node].disk.remove_snapshot(last);
-        let verdict = self.specification.check_snapshot_deleted(node, last);
+        let verdict = self.spec_checker.check_snapshot_deleted(node, last);
         self.check("specification", verdict);
         if !removed {
             self.fail_disk(node);
@@ -303,7 +308,7 @@ impl World {
             return;
         }
         self.record_coverage("restores abandoned for the leader's shorter state");
-        if self.checks.commit.is_decided(history) {
+        if self.checks.committed_log.is_restore_committed(history) {
             let id = &self.servers[node].peer.id;
             let message = format!(
                 "{id} moves back from {applied} to {to}, although the restore at {history} is committed"
@@ -319,7 +324,7 @@ impl World {
         }
         self.record_coverage("restores that came too late");
         // This deliberately planted bug leaves the backup on the disk.
-        if self.options.mutant == Some(Mutant::RestoreLeftLying) {
+        if self.options.mutant == Some(Mutant::UnusedBackupKept) {
             return self.report_backup_stored(node, last, None);
         }
         match self.servers[node].disk.remove_snapshot(last) {
@@ -330,7 +335,9 @@ impl World {
 
     /// Counts the cases in which a snapshot replaces the state of an uncommitted restore.
     pub(super) fn count_restore_recovery(&mut self, from: EntryId, to: &StateMachine) {
-        if !self.checks.commit.is_decided(from) && self.checks.commit.is_decided(to.restored) {
+        if !self.checks.committed_log.is_restore_committed(from)
+            && self.checks.committed_log.is_restore_committed(to.last_restore)
+        {
             self.record_coverage("uncommitted restores replaced by a snapshot");
         }
     }

@@ -38,7 +38,7 @@ impl World {
         let mut settings = AutopilotSettings::fault_free();
         configure(&mut settings);
         let options =
-            Options { autopilot: Some(settings), files: false, ..Options::fault_free(voters, spares) };
+            Options { autopilot: Some(settings), real_storage: false, ..Options::fault_free(voters, spares) };
         let mut world = Self::new(options);
         world.leader();
         world
@@ -53,14 +53,14 @@ impl World {
     /// This server's suffrage in the leader's configuration, if it is a member.
     #[must_use]
     pub fn suffrage(&self, node: usize) -> Option<Suffrage> {
-        let leader = liveness::ready_leader(&self.servers)?;
+        let leader = liveness::established_leader(&self.servers)?;
         let core = self.servers[leader].core.as_ref()?;
         core.configuration().server(self.servers[node].id()).map(|server| server.suffrage)
     }
 
     /// The value of a coverage counter.
     #[must_use]
-    pub fn count(&self, counter: &str) -> u64 {
+    pub fn counter(&self, counter: &str) -> u64 {
         self.coverage.get(counter).copied().unwrap_or_default()
     }
 
@@ -71,9 +71,9 @@ impl World {
     #[track_caller]
     pub fn leader(&mut self) -> usize {
         let limit = liveness::phase_timeout(&self.options, &self.servers);
-        let found = self.run_until(limit, |world| liveness::ready_leader(&world.servers).is_some());
+        let found = self.run_until(limit, |world| liveness::established_leader(&world.servers).is_some());
         assert!(found, "no leader: {:?}", self.failure);
-        liveness::ready_leader(&self.servers).expect("just found")
+        liveness::established_leader(&self.servers).expect("just found")
     }
 
     /// Runs the simulation for `time`.
@@ -130,12 +130,12 @@ impl World {
     }
 
     /// Delivers a forged request that appears to come from `from`.
-    pub fn inject(&mut self, from: usize, to: usize, request: Request) {
-        self.inject_as(from, to, request, None);
+    pub fn inject_request(&mut self, from: usize, to: usize, request: Request) {
+        self.inject_request_expecting(from, to, request, None);
     }
 
-    /// Like [`World::inject`], with the identity that the sender expects the receiver to have.
-    pub fn inject_as(
+    /// Like [`World::inject_request`], with the identity that the sender expects the receiver to have.
+    pub fn inject_request_expecting(
         &mut self,
         from: usize,
         to: usize,
@@ -144,7 +144,7 @@ impl World {
     ) {
         if !matches!(request, Request::TimeoutNow { .. }) {
             // The Raft specification only models messages that servers really sent.
-            self.specification.stop();
+            self.spec_checker.disable();
         }
         self.next_token += 1;
         let reply = ReplyToken(self.next_token);
@@ -162,15 +162,15 @@ impl World {
     }
 
     /// Delivers all messages that were held back, however old they are.
-    pub fn release(&mut self) {
-        (self.hold, self.hold_responses) = (None, None);
+    pub fn deliver_held_messages(&mut self) {
+        (self.hold_requests, self.hold_responses) = (None, None);
         for event in std::mem::take(&mut self.held) {
             self.schedule(Duration::ZERO, event);
         }
     }
 
     /// Stalls a server's disk for `time`.
-    pub fn stall(&mut self, node: usize, time: Duration) {
+    pub fn stall_disk(&mut self, node: usize, time: Duration) {
         let disk = &mut self.servers[node].disk;
         disk.busy_until = disk.busy_until.max(self.now + time);
     }
@@ -191,7 +191,7 @@ impl World {
     ///
     /// # Panics
     /// If the server is down.
-    pub fn reload(&mut self, node: usize, config: &raft::Config) {
+    pub fn reload_config(&mut self, node: usize, config: &raft::Config) {
         self.servers[node].core.as_mut().expect("the server is up").reload(config);
     }
 
@@ -205,12 +205,12 @@ impl World {
     #[track_caller]
     pub fn assert_converges(&mut self) {
         println!("{}", Self::CONVERGENCE_MARKER);
-        self.filter = None;
-        self.release();
+        self.request_filter = None;
+        self.deliver_held_messages();
         self.heal();
-        self.in_neighbour(Self::heal);
+        self.in_other_cluster(Self::heal);
         self.check_convergence();
-        self.in_neighbour(Self::check_convergence);
+        self.in_other_cluster(Self::check_convergence);
         self.assert_no_failure();
     }
 }

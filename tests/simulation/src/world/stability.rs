@@ -20,10 +20,10 @@ impl World {
         let (term, elections) = (self.highest_member_term(), self.checks.election_safety.elections());
         self.snapshots_sent.clear();
         for _ in 0..PERIODS {
-            if let Some(leader) = liveness::ready_leader(&self.servers) {
+            if let Some(leader) = liveness::established_leader(&self.servers) {
                 self.propose(leader);
                 // This deliberately planted bug causes a livelock, which the check must detect.
-                if self.options.mutant == Some(Mutant::Restless) {
+                if self.options.mutant == Some(Mutant::RepeatedTransfers) {
                     self.transfer_leadership(leader, None);
                 }
             }
@@ -45,7 +45,8 @@ impl World {
     fn highest_member_term(&self) -> Term {
         let working = self.servers.iter().enumerate().filter(|(node, _)| !self.broken.contains(node));
         let cores = working.filter_map(|(_, server)| server.core.as_ref());
-        let leader = liveness::ready_leader(&self.servers).and_then(|node| self.servers[node].core.as_ref());
+        let leader =
+            liveness::established_leader(&self.servers).and_then(|node| self.servers[node].core.as_ref());
         let Some(newest) = leader.or_else(|| cores.clone().max_by_key(|core| core.last())) else {
             return Term(0);
         };

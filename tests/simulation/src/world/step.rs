@@ -6,9 +6,9 @@ use raft::Time;
 use raft::core::{Effect, Input, Role};
 
 use super::World;
-use crate::check::{Step, Verdict, memory, stability, stalled};
+use crate::check::{Step, Verdict, memory, stability, stalled_disk};
 use crate::coverage::{ObservedStep, StateBefore};
-use crate::random::{fold_debug, fold_number};
+use crate::random::{hash_debug, hash_number};
 use crate::server::{CoreState, SimServer};
 use crate::spec::trace::CoreStep;
 
@@ -39,7 +39,7 @@ impl World {
         if let Input::Read { request } | Input::LeaseRead { request } = &input
             && core.role() == Role::Leader
         {
-            self.checks.contact.record_read(*request, self.now);
+            self.checks.quorum_contact.record_read(*request, self.now);
         }
         let (before, coverage_before, input_copy) =
             (CoreState::of(core), StateBefore::of(core), input.clone());
@@ -70,7 +70,7 @@ impl World {
     /// Checks the deadlines that a server must have met when it handles a tick.
     fn check_timers(&mut self, node: usize, local: Time) {
         let (Some(core), config) = (&self.servers[node].core, &self.options.config) else { return };
-        let slowest_response = self.checks.contact.slowest_response(node);
+        let slowest_response = self.checks.quorum_contact.slowest_response(node);
         let verdict = self.checks.transfers.check_deadline(
             node,
             core,
@@ -87,13 +87,16 @@ impl World {
         // A leader checks its quorum contact once per heartbeat interval.
         let bound = config.election_timeout + config.heartbeat_interval;
         let verdicts = [
-            ("stalled", stalled::check_step(&step, local, config)),
+            ("stalled_disk", stalled_disk::check_step(&step, local, config)),
             ("memory", memory::check_step(&step, config)),
-            ("lease_void", {
+            ("lease_invalidation", {
                 let transferring = self.checks.transfers.is_transferring(node);
-                self.checks.lease_void.check_step(&step, local, transferring, config)
+                self.checks.lease_invalidation.check_step(&step, local, transferring, config)
             }),
-            ("contact", self.checks.contact.check_step(&step, local, bound, config.election_timeout)),
+            (
+                "quorum_contact",
+                self.checks.quorum_contact.check_step(&step, local, bound, config.election_timeout),
+            ),
         ];
         verdicts.into_iter().for_each(|(checker, verdict)| self.check(checker, verdict));
     }
@@ -106,7 +109,7 @@ impl World {
             }
             self.trace(|| format!("{}    -> {effect:?}", self.servers[node].peer.id));
             if self.options.full_hash {
-                self.hash = fold_debug(self.hash, &effect);
+                self.hash = hash_debug(self.hash, &effect);
             }
             self.perform(node, before, effect);
         }
@@ -125,7 +128,7 @@ impl World {
             after.commit.0,
             after.applied.0,
         ] {
-            self.hash = fold_number(self.hash, number);
+            self.hash = hash_number(self.hash, number);
         }
         self.servers[node].highest_term = self.servers[node].highest_term.max(after.term);
         self.schedule_wake(node);
@@ -157,6 +160,6 @@ impl World {
         effects: &[Effect],
     ) -> Verdict {
         let SimServer { core: Some(core), received, .. } = &self.servers[node] else { return Ok(()) };
-        self.specification.check_step(input, &CoreStep { node, core, effects, received })
+        self.spec_checker.check_step(input, &CoreStep { node, core, effects, received })
     }
 }

@@ -12,7 +12,7 @@ use crate::check::autopilot::policies::PolicyView;
 use crate::check::liveness;
 use crate::control_plane::{AutopilotTask, ControlEvent};
 use crate::mutant::Mutant;
-use crate::random::{between, chance};
+use crate::random::{between, chance_per_mille};
 
 /// The version that a cluster is bootstrapped with.
 const INITIAL_VERSION: u32 = 1;
@@ -44,7 +44,7 @@ impl World {
         }
         let previous = self.fleet.versions.get(&node).copied();
         let keeps_version =
-            !self.fleet.upgrading.remove(&node) && !chance(&mut self.fleet.upgrade_random, 50);
+            !self.fleet.upgrading.remove(&node) && !chance_per_mille(&mut self.fleet.upgrade_random, 50);
         let version = previous.filter(|_| keeps_version).unwrap_or(self.fleet.latest_version);
         self.fleet.versions.insert(node, version);
     }
@@ -60,7 +60,7 @@ impl World {
             }
             return;
         }
-        let Some(leader) = liveness::ready_leader(&self.servers) else { return };
+        let Some(leader) = liveness::established_leader(&self.servers) else { return };
         let Some(task) = self.autopilot_task(leader).filter(|task| task.rounds > 0) else { return };
         let Some(info) = self.upgrade_info(task) else { return };
         self.trace(|| {
@@ -176,7 +176,7 @@ impl World {
         let enough = enough_servers && (!active.iter().all(is_healthy) || can_replace_old());
         let below_limit = !self.has_faults() || self.servers.len() < SERVERS_MAX;
         if !old.is_empty() && !enough && below_limit {
-            self.spawn();
+            self.spawn_server();
         }
     }
 

@@ -11,17 +11,17 @@ use std::time::Duration;
 use autopilot::Severity;
 use raft::core::Input;
 use raft::{ConfigurationChange, LogIndex, Suffrage};
-use simulation::check::autopilot::goal;
+use simulation::check::autopilot::final_state;
 use simulation::control_plane::ControlEvent;
 use simulation::world::{Event, World};
 
-use crate::{commit, drop_appends, seconds, setup_done};
+use crate::{commit, drop_appends, mark_end_of_setup, seconds};
 
 /// The counters of removed servers. A stale server is a member that the application does not know.
 const REMOVALS: [&str; 2] = ["autopilot: removals of failed servers", "autopilot: removals of stale servers"];
 
 fn removals(world: &World) -> u64 {
-    REMOVALS.iter().map(|counter| world.count(counter)).sum()
+    REMOVALS.iter().map(|counter| world.counter(counter)).sum()
 }
 
 fn voters(world: &World) -> usize {
@@ -47,7 +47,7 @@ fn servers_join_as_nonvoters_and_are_promoted_when_stable() {
     let mut world = World::with_autopilot(1, 2, |_| {});
     world.wait_for("both are members", |world| world.suffrage(1).is_some() && world.suffrage(2).is_some());
     assert_eq!((world.is_voter(1), world.is_voter(2)), (false, false), "new servers must join as non-voters");
-    world.wait_for("both are promoted", |world| world.count("autopilot: promotions") == 2);
+    world.wait_for("both are promoted", |world| world.counter("autopilot: promotions") == 2);
     assert!(world.is_voter(1) && world.is_voter(2));
     world.assert_converges();
 }
@@ -76,7 +76,7 @@ fn dead_voter_removals_respect_cool_down() {
         world.terminate(victim);
     }
     world.wait_for("the first is removed", |world| removals(world) == 1);
-    setup_done();
+    mark_end_of_setup();
     world.run_for(seconds(4));
     assert_eq!(removals(&world), 1);
     world.wait_for("the second is removed", |world| removals(world) == 2);
@@ -119,7 +119,7 @@ fn a03_slow_rolling_reboot_restores_all_voters() {
 fn a04_new_leader_waits_full_stabilization_time() {
     let mut world = World::with_autopilot(3, 1, |_| {});
     world.wait_for("the new server is a member", |world| world.suffrage(3).is_some());
-    setup_done();
+    mark_end_of_setup();
     for time in 1..5 {
         schedule_crash(&mut world, 3, seconds(1) * time, Duration::from_millis(600));
     }
@@ -152,7 +152,7 @@ fn a05_missing_application_data_changes_nothing() {
             0 => faults.unresponsive_until = until,
             1 => faults.empty_until = until,
             2 => faults.no_config_until = until,
-            3 => faults.frozen = (until, now),
+            3 => faults.frozen_view = (until, now),
             4 => {
                 world.misreport_status(None, dead, Some(autopilot::NodeStatus::Unknown), seconds(60));
                 world.misreport_status(None, 5, Some(autopilot::NodeStatus::Unknown), seconds(60));
@@ -184,7 +184,7 @@ fn a06_replacements_faster_than_removals_converge() {
             });
             for victim in followers(&mut world).into_iter().take(2) {
                 world.terminate(victim);
-                world.spawn();
+                world.spawn_server();
                 world.run_for(Duration::from_millis(pause));
             }
         }
@@ -224,7 +224,7 @@ fn a09_unaware_removed_server_rejoins_without_disruption() {
         let leader = world.leader();
         let removed = followers(&mut world)[0];
         let config = world.options.config.clone();
-        world.reload(removed, &raft::Config { pre_vote, ..config });
+        world.reload_config(removed, &raft::Config { pre_vote, ..config });
         let elections = world.checks.election_safety.elections();
         world.isolate(removed);
         let id = world.servers[removed].id().clone();
@@ -288,12 +288,12 @@ fn a11_dead_voters_are_reported_when_cleanup_is_off() {
         let state = &world.autopilot_task(leader).expect("autopilot is running").state;
         let expected = if dead_voters == 1 { Severity::Degraded } else { Severity::QuorumAtRisk };
         assert_eq!(state.severity, expected, "{dead_voters} dead voters");
-        world.spawn();
+        world.spawn_server();
         world.wait_for("the replacement is promoted", |world| voters(world) == 5 + dead_voters);
         world.run_for(seconds(1));
         let state = &world.autopilot_task(leader).expect("autopilot is running").state;
         let configuration = world.core(leader).configuration();
-        assert_eq!(goal::check_reported_state(state, configuration, &world.servers), Ok(()));
+        assert_eq!(final_state::check_reported_state(state, configuration, &world.servers), Ok(()));
         assert_eq!(state.failure_tolerance, 5 - configuration.quorum());
     }
     assert_eq!(removals(&world), 0);
@@ -309,8 +309,8 @@ fn a12_decision_does_not_outlive_its_leader() {
     world.wait_for("the leader pauses before the step", |world| world.servers[old].paused_until > world.now);
     world.wait_for("a new leader is elected", |world| (0..3).any(|node| node != old && world.leads(node)));
     world.run_for(seconds(3));
-    assert!(world.count("autopilot: stale decisions") + world.count("autopilot: tasks started") >= 2);
-    assert_eq!(world.count("autopilot: promotions"), u64::from(world.is_voter(3)));
+    assert!(world.counter("autopilot: stale decisions") + world.counter("autopilot: tasks started") >= 2);
+    assert_eq!(world.counter("autopilot: promotions"), u64::from(world.is_voter(3)));
     world.wait_for("the new server is promoted", |world| world.is_voter(3));
     world.assert_converges();
 }
@@ -320,10 +320,10 @@ fn a12_decision_does_not_outlive_its_leader() {
 fn a12_decision_on_stale_configuration_is_refused() {
     let mut world = World::with_autopilot(3, 2, |settings| settings.query_time = Duration::from_millis(100));
     world.fleet.excluded.insert(4);
-    world.fleet.race_next_step = true;
-    world.wait_for("the new server is promoted", |world| world.count("autopilot: promotions") == 1);
-    assert_eq!(world.count("operators: changes just before a step"), 1);
-    assert_eq!(world.count("autopilot: steps decided on another configuration"), 1);
+    world.fleet.race_with_next_step = true;
+    world.wait_for("the new server is promoted", |world| world.counter("autopilot: promotions") == 1);
+    assert_eq!(world.counter("operators: changes just before a step"), 1);
+    assert_eq!(world.counter("autopilot: steps decided on another configuration"), 1);
     assert!(world.is_voter(3));
     world.assert_converges();
 }
@@ -335,13 +335,13 @@ fn a13_failing_step_backs_off_and_blocks_no_other() {
     world.fleet.rejected_server = Some((id, world.now + seconds(30)));
     world.wait_for("the other new server is promoted", |world| world.is_voter(4));
     world.run_for(seconds(20));
-    let attempts = world.count("autopilot: steps refused by the engine");
+    let attempts = world.counter("autopilot: steps refused by Raft");
     assert!(
         (2..=16).contains(&attempts),
         "{attempts} attempts in thirty seconds, expected at most one every two seconds"
     );
     assert!(!world.is_voter(3));
-    world.wait_for("the server is promoted once the engine accepts it", |world| world.is_voter(3));
+    world.wait_for("the server is promoted once Raft accepts it", |world| world.is_voter(3));
     world.assert_converges();
 }
 
@@ -363,11 +363,8 @@ fn a13_no_removal_during_backup_restore() {
         assert!(world.advance());
         assert_eq!(*world.core(leader).configuration(), members);
     }
-    assert!(
-        world.count("autopilot: steps refused by the engine") > 0,
-        "the removal must have been attempted"
-    );
-    assert_eq!(world.count("restores adopted by a leader"), 1);
+    assert!(world.counter("autopilot: steps refused by Raft") > 0, "the removal must have been attempted");
+    assert_eq!(world.counter("restores adopted by a leader"), 1);
     world.wait_for("the server is removed", |world| removals(world) == 1);
     assert_eq!((world.suffrage(dead), voters(&world)), (None, 4));
     world.assert_converges();
@@ -380,9 +377,9 @@ fn a14_only_leader_configuration_defines_membership() {
     let leader = world.leader();
     // The application's view is frozen while another server joins.
     let now = world.now;
-    world.fleet.application_faults.entry(leader).or_default().frozen = (now + seconds(20), now);
+    world.fleet.application_faults.entry(leader).or_default().frozen_view = (now + seconds(20), now);
     world.fleet.excluded.insert(5);
-    let new_server = world.spawn();
+    let new_server = world.spawn_server();
     world.run_for(Duration::from_millis(100));
     let peer = world.servers[new_server].peer.clone();
     world.change_membership(leader, ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address });
@@ -474,7 +471,7 @@ fn a16_no_step_is_planned_during_joint_change() {
         ConfigurationChange::AddVoter { id: peer.id, address: peer.address },
         ConfigurationChange::DemoteVoter { id: world.servers[demoted].id().clone() },
     ];
-    setup_done();
+    mark_end_of_setup();
     drop_appends(&mut world);
     let request = world.workload.next_request();
     world.step(leader, Input::ChangeMembership { request, changes, expected: None });
@@ -484,7 +481,7 @@ fn a16_no_step_is_planned_during_joint_change() {
         assert!(world.core(leader).configuration().is_joint());
         assert_eq!(world.autopilot_task(leader).expect("autopilot is running").plan.step, None);
     }
-    assert_eq!(world.count("autopilot: promotions"), 0);
+    assert_eq!(world.counter("autopilot: promotions"), 0);
     world.assert_converges();
     assert_eq!(voters(&world), 5, "all servers must be voters afterwards");
 }

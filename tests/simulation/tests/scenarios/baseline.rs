@@ -34,7 +34,7 @@ const BASELINES: [Baseline; 8] = [
     }),
     ("autopilot", || Options {
         autopilot: Some(AutopilotSettings::fault_free()),
-        files: false,
+        real_storage: false,
         ..Options::fault_free(3, 1)
     }),
 ];
@@ -45,8 +45,8 @@ fn passes(options: Options) -> bool {
     let mut world = World::new(options);
     for _ in 0..writes {
         let limit = liveness::phase_timeout(&world.options, &world.servers);
-        world.run_until(limit, |world| liveness::ready_leader(&world.servers).is_some());
-        let Some(leader) = liveness::ready_leader(&world.servers) else { return false };
+        world.run_until(limit, |world| liveness::established_leader(&world.servers).is_some());
+        let Some(leader) = liveness::established_leader(&world.servers) else { return false };
         let value = world.propose(leader);
         if !world.run_until(limit, |world| world.acknowledged(value)) {
             return false;
@@ -60,8 +60,8 @@ fn passes(options: Options) -> bool {
 pub(crate) fn first_failing(defect: Mutant, with_autopilot: bool) -> Option<&'static str> {
     let fails = |setup: fn() -> Options| {
         let options = setup();
-        let files = options.files && !defect.alters_disk();
-        let options = Options { mutant: Some(defect), files, ..options };
+        let real_storage = options.real_storage && !defect.alters_disk();
+        let options = Options { mutant: Some(defect), real_storage, ..options };
         // Raft and autopilot panic when they detect an impossible state.
         options.autopilot.is_some() == with_autopilot && !catch_unwind(|| passes(options)).unwrap_or(false)
     };

@@ -15,7 +15,7 @@ fn r20_uncommitted_bytes_are_bounded_across_terms() {
     let mut world = World::new(options);
     let leader = world.leader();
     let other = other_than(&world, &[leader]);
-    world.filter = Some(Box::new(move |from, _, request| match request {
+    world.request_filter = Some(Box::new(move |from, _, request| match request {
         Request::Append { .. } => false,
         request => from == leader || !is_vote(request),
     }));
@@ -35,7 +35,7 @@ fn r20_uncommitted_bytes_are_bounded_across_terms() {
     let bytes = world.core(leader).log_bytes();
     assert!(bytes < 4_000, "{bytes} bytes");
     assert!(world.core(other).last() < world.core(leader).last());
-    world.filter = None;
+    world.request_filter = None;
     world.run_for(seconds(2));
     let value = world.propose(leader);
     world.wait_for("writes are accepted again", |world| world.acknowledged(value));

@@ -14,7 +14,7 @@ use crate::{change_completed, commit, other_than, seconds};
 fn two_clusters(voters: usize, other_voters: usize) -> World {
     let other = Options { seed: 2, ..Options::fault_free(other_voters, 0) };
     let mut world =
-        World::new(Options { neighbour: Some(Box::new(other)), ..Options::fault_free(voters, 0) });
+        World::new(Options { other_cluster: Some(Box::new(other)), ..Options::fault_free(voters, 0) });
     raise_term(&mut world, 8);
     commit_in_both(&mut world);
     world.run_for(seconds(1));
@@ -38,19 +38,19 @@ fn commit_in_both(world: &mut World) {
         commit(world, leader, 3);
     };
     commit_entries(world);
-    world.in_neighbour(commit_entries);
+    world.in_other_cluster(commit_entries);
     world.assert_no_failure();
 }
 
 /// The terms of the other cluster's servers.
 fn other_cluster_terms(world: &World) -> Vec<Term> {
-    let other = world.neighbour.as_ref().expect("another cluster");
+    let other = world.other_cluster.as_ref().expect("another cluster");
     (0..other.servers.len()).map(|node| other.core(node).term()).collect()
 }
 
 fn foreign_requests(world: &World) -> u64 {
-    let other = world.neighbour.as_ref().expect("another cluster");
-    other.count("clusters: foreign requests") + world.count("clusters: foreign requests")
+    let other = world.other_cluster.as_ref().expect("another cluster");
+    other.counter("clusters: foreign requests") + world.counter("clusters: foreign requests")
 }
 
 /// Ends all faults and asserts that each cluster has exactly the writes that it acknowledged.
@@ -89,14 +89,14 @@ fn m16_single_server_with_higher_term_captures_no_member() {
 fn m16_servers_with_swapped_addresses_keep_their_clusters() {
     let mut world = two_clusters(3, 3);
     let mut other_leader = 0;
-    world.in_neighbour(|other| other_leader = other.leader());
+    world.in_other_cluster(|other| other_leader = other.leader());
     let leader = world.leader();
     let node = other_than(&world, &[leader, other_leader]);
     world.swap_addresses(node);
     let terms = other_cluster_terms(&world);
     world.run_for(seconds(3));
     assert_eq!(other_cluster_terms(&world), terms, "the other cluster's terms must not change");
-    world.in_neighbour(|other| {
+    world.in_other_cluster(|other| {
         let leader = other.leader();
         update_address(other, leader, node);
     });
@@ -107,16 +107,16 @@ fn m16_servers_with_swapped_addresses_keep_their_clusters() {
 #[test]
 fn m16_initial_voter_restarted_before_commit_keeps_its_cluster() {
     let other = Options { seed: 2, ..Options::fault_free(3, 0) };
-    let mut world = World::new(Options { neighbour: Some(Box::new(other)), ..Options::fault_free(3, 0) });
+    let mut world = World::new(Options { other_cluster: Some(Box::new(other)), ..Options::fault_free(3, 0) });
     // Server 2 neither leads nor learns a commit index.
-    world.filter = Some(Box::new(|from, to, request| {
+    world.request_filter = Some(Box::new(|from, to, request| {
         from != 2
             && !(to == 2 && matches!(request, Request::Append { commit, .. } if *commit > LogIndex::ZERO))
     }));
-    world.in_neighbour(|other| {
-        other.filter = Some(Box::new(|from, _, _| from != 2));
+    world.in_other_cluster(|other| {
+        other.request_filter = Some(Box::new(|from, _, _| from != 2));
         raise_term(other, 4);
-        other.filter = None;
+        other.request_filter = None;
     });
     world.wait_for("server 2 stores the first leader's entry", |w| {
         w.servers[2].disk.log.last().index > LogIndex(1)
@@ -127,7 +127,7 @@ fn m16_initial_voter_restarted_before_commit_keeps_its_cluster() {
     world.run_for(seconds(3));
     assert_eq!((id(&world, 2), world.core(2).term()), before);
     world.swap_addresses(2);
-    world.filter = None;
+    world.request_filter = None;
     assert_both_converge(world);
 }
 
@@ -210,7 +210,7 @@ fn m16_server_that_missed_id_learns_it_from_member() {
     let leader = world.leader();
     let absent = other_than(&world, &[leader]);
     let third = other_than(&world, &[leader, absent]);
-    world.filter = Some(Box::new(move |_, to, request| to != absent || !assigns_cluster_id(request)));
+    world.request_filter = Some(Box::new(move |_, to, request| to != absent || !assigns_cluster_id(request)));
     world.wait_for("two of three know the id", |world| {
         id(world, third).is_some()
             && world.core(third).commit_index() >= world.core(third).configuration_index()
@@ -218,7 +218,7 @@ fn m16_server_that_missed_id_learns_it_from_member() {
     commit(&mut world, leader, 3);
     world.crash(absent);
     world.run_for(seconds(1));
-    world.filter = None;
+    world.request_filter = None;
     // A quorum now needs the server that missed the id.
     world.crash(leader);
     world.start(absent);
@@ -233,11 +233,11 @@ fn m16_voter_that_missed_id_follows_later_member() {
     let mut world = legacy_cluster(3, 1);
     let leader = world.leader();
     let absent = other_than(&world, &[leader, 3]);
-    world.filter = Some(Box::new(move |_, to, request| to != absent || !assigns_cluster_id(request)));
+    world.request_filter = Some(Box::new(move |_, to, request| to != absent || !assigns_cluster_id(request)));
     world.wait_for("the leader generates an id", |world| id(world, leader).is_some());
     assert_eq!(id(&world, absent), None);
     world.crash(absent);
-    world.filter = None;
+    world.request_filter = None;
     commit(&mut world, leader, 3);
     let request = world.add_voter(leader, 3);
     world.wait_for("the new server is promoted", |world| change_completed(world, request));
@@ -255,14 +255,14 @@ fn m16_voter_that_missed_id_follows_later_member() {
 #[test]
 fn m16_membership_changes_during_id_assignment() {
     let mut world = legacy_cluster(3, 1);
-    world.hold = Some(Box::new(|_, _, request| assigns_cluster_id(request)));
+    world.hold_requests = Some(Box::new(|_, _, request| assigns_cluster_id(request)));
     world.wait_for("a leader generates an id", |world| (0..3).any(|node| id(world, node).is_some()));
     let leader = (0..3).find(|node| id(&world, *node).is_some()).expect("ensured by the preceding wait");
     assert!(world.core(leader).commit_index() < world.core(leader).configuration_index());
     let peer = world.servers[3].peer.clone();
     let request = world
         .change_membership(leader, ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address });
-    world.release();
+    world.deliver_held_messages();
     world.wait_for("the change commits", |world| change_completed(world, request));
     let assigned = wait_for_cluster_id(&mut world);
     world.wait_for("the new server has the id", |world| id(world, 3) == Some(assigned));
@@ -273,13 +273,13 @@ fn m16_membership_changes_during_id_assignment() {
 #[test]
 fn m16_leader_crashing_during_id_assignment_adopts_successor_id() {
     let mut world = legacy_cluster(3, 0);
-    world.filter = Some(Box::new(|_, _, request| !assigns_cluster_id(request)));
+    world.request_filter = Some(Box::new(|_, _, request| !assigns_cluster_id(request)));
     world.wait_for("a leader generates an id", |world| (0..3).any(|node| id(world, node).is_some()));
     let first = (0..3).find(|node| id(&world, *node).is_some()).expect("ensured by the preceding wait");
     let generated = id(&world, first);
     world.run_for(seconds(1) / 10);
     world.crash(first);
-    world.filter = None;
+    world.request_filter = None;
     let leader = world.leader();
     commit(&mut world, leader, 3);
     world.run_for(seconds(3));
@@ -315,14 +315,14 @@ fn m16_new_server_replays_legacy_log_from_later_member() {
 #[test]
 fn m16_initial_voter_with_leader_keeps_acknowledged_entries() {
     let mut world = World::new(Options::fault_free(3, 0));
-    world.filter = Some(Box::new(|_, _, request| !matches!(request, Request::Append { .. })));
+    world.request_filter = Some(Box::new(|_, _, request| !matches!(request, Request::Append { .. })));
     world.wait_for("a leader is elected", |world| (0..3).any(|node| world.leads(node)));
     let leader = (0..3).find(|node| world.leads(*node)).expect("ensured by the preceding wait");
     let follower = other_than(&world, &[leader]);
     let third = other_than(&world, &[leader, follower]);
     let value = world.propose(leader);
     // The follower stores the entry but does not learn that it is committed.
-    world.filter = Some(Box::new(move |_, to, request| match request {
+    world.request_filter = Some(Box::new(move |_, to, request| match request {
         Request::Append { commit, .. } => to == follower && *commit == LogIndex(0),
         _ => true,
     }));
@@ -337,7 +337,7 @@ fn m16_initial_voter_with_leader_keeps_acknowledged_entries() {
         entries: Vec::new(),
         commit: LogIndex(0),
     };
-    world.inject_as(third, follower, request, Some(expected_peer));
+    world.inject_request_expecting(third, follower, request, Some(expected_peer));
     world.run_for(seconds(1) / 100);
     assert_eq!((world.core(follower).term(), world.core(follower).last()), (term, last));
     world.assert_converges();

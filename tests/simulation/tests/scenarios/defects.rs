@@ -16,7 +16,7 @@ use simulation::mutant::Mutant;
 use simulation::switch::PLANTED;
 use simulation::world::World;
 
-use crate::{SETUP_DONE_MARKER, baseline};
+use crate::{END_OF_SETUP_MARKER, baseline};
 
 /// Each scenario and the defects that it detects.
 pub(crate) const SCENARIO_DEFECTS: &[(&str, &[&str])] = &[
@@ -308,7 +308,7 @@ fn fails_with(defect: &str, scenario: &str, silent: bool) -> bool {
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(stdout.contains("running 1 test\n"), "there is no scenario {scenario}");
     let failed_after_setup = stdout
-        .rfind(SETUP_DONE_MARKER)
+        .rfind(END_OF_SETUP_MARKER)
         .is_some_and(|setup_end| Some(setup_end) > stdout.rfind(World::CONVERGENCE_MARKER));
     stdout.contains(&format!("test {scenario} ... FAILED")) && (failed_after_setup || !silent)
 }
@@ -367,7 +367,7 @@ fn every_scenario_only_defect_is_listed() {
     let is_listed = |name: &str| {
         POLICY_DEFECTS.contains(&name) || SCENARIO_DEFECTS.iter().any(|(_, defects)| defects.contains(&name))
     };
-    let scenario_only = |defect: &Mutant| defect.detection() == Detection::ByScenarios;
+    let scenario_only = |defect: &Mutant| defect.detection() == Detection::OnlyByScenarios;
     let unlisted: Vec<&str> =
         Mutant::all().filter(scenario_only).map(Mutant::name).filter(|name| !is_listed(name)).collect();
     assert!(unlisted.is_empty(), "no scenario is listed for {unlisted:?}");

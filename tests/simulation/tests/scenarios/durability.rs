@@ -1,10 +1,10 @@
 //! Hung disks under autopilot's default limits and intervals.
 
-use simulation::check::truth::{DETECTION, RECOVERY};
+use simulation::check::availability::{DETECTION_TIME, RECOVERY_TIME};
 use simulation::control_plane::{AutopilotSettings, Policy};
 use simulation::world::World;
 
-use crate::{commit, other_than, seconds, setup_done};
+use crate::{commit, mark_end_of_setup, other_than, seconds};
 
 /// Three healthy voters without clients, and the leader.
 fn idle_cluster() -> (World, usize) {
@@ -19,7 +19,7 @@ fn idle_cluster() -> (World, usize) {
     world.run_for(seconds(13));
     let leader = world.leader();
     assert_eq!(tolerance(&world, leader), Some(1));
-    setup_done();
+    mark_end_of_setup();
     (world, leader)
 }
 
@@ -30,9 +30,9 @@ fn tolerance(world: &World, leader: usize) -> Option<usize> {
 #[test]
 fn voter_with_hung_disk_reduces_failure_tolerance() {
     let (mut world, leader) = idle_cluster();
-    world.stall(other_than(&world, &[leader]), RECOVERY);
+    world.stall_disk(other_than(&world, &[leader]), RECOVERY_TIME);
     commit(&mut world, leader, 1);
-    world.run_for(DETECTION);
+    world.run_for(DETECTION_TIME);
     assert_eq!(tolerance(&world, leader), Some(0));
 }
 
@@ -40,18 +40,18 @@ fn voter_with_hung_disk_reduces_failure_tolerance() {
 fn safe_to_stop_detects_hung_disk_when_idle() {
     let (mut world, leader) = idle_cluster();
     let hung = other_than(&world, &[leader]);
-    world.stall(hung, RECOVERY);
+    world.stall_disk(hung, RECOVERY_TIME);
     assert_eq!(world.query_safe_to_stop(other_than(&world, &[leader, hung])), Some(false));
 }
 
 #[test]
 fn disk_hang_just_before_promotion_prevents_it() {
     let (mut world, leader) = idle_cluster();
-    let new = world.spawn();
+    let new = world.spawn_server();
     world.wait_for("the promotion is planned", |world| {
         world.autopilot_task(leader).is_some_and(|p| p.plan.step.is_some())
     });
-    world.stall(new, RECOVERY);
-    world.run_for(DETECTION);
+    world.stall_disk(new, RECOVERY_TIME);
+    world.run_for(DETECTION_TIME);
     assert!(world.leads(leader) && !world.is_voter(new));
 }

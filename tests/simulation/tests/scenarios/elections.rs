@@ -10,7 +10,7 @@ use raft::{Config, ConfigurationChange, EntryId, LogIndex, Term};
 use simulation::options::Options;
 use simulation::world::World;
 
-use crate::{allow_only_candidate, change_completed, commit, other_than, seconds, setup_done};
+use crate::{allow_only_candidate, change_completed, commit, mark_end_of_setup, other_than, seconds};
 
 /// Newer than every log.
 const AHEAD: EntryId = EntryId { term: Term(99), index: LogIndex(999) };
@@ -27,7 +27,7 @@ fn three_servers(seed: u64) -> (World, [usize; 3]) {
 /// Whether `voter` grants its vote in `term` to `candidate` now.
 fn grants_vote(world: &mut World, voter: usize, candidate: usize, term: Term) -> bool {
     world.injected_responses.clear();
-    world.inject(candidate, voter, Request::Vote { term, last: AHEAD, transfer: true });
+    world.inject_request(candidate, voter, Request::Vote { term, last: AHEAD, transfer: true });
     world.run_for(seconds(1) / 10);
     match world.injected_responses[..] {
         [(_, Response::Vote { granted, .. })] => granted,
@@ -47,19 +47,19 @@ fn e02_candidate_persists_own_vote_before_requesting_votes() {
     for (seed, sends_requests) in (1..=8).flat_map(|seed| [(seed, false), (seed, true)]) {
         let (mut world, [leader, candidate, rival]) = three_servers(seed);
         let config = world.options.config.clone();
-        world.reload(candidate, &Config { pre_vote: false, ..config });
+        world.reload_config(candidate, &Config { pre_vote: false, ..config });
         let requested = Rc::new(Cell::new(false));
         let requested_in_filter = Rc::clone(&requested);
-        world.filter = Some(Box::new(move |from, _, request| {
+        world.request_filter = Some(Box::new(move |from, _, request| {
             requested_in_filter.set(
                 requested_in_filter.get() | (from == candidate && matches!(request, Request::Vote { .. })),
             );
             from != candidate
         }));
-        setup_done();
+        mark_end_of_setup();
         world.isolate(candidate);
         if !sends_requests {
-            world.stall(candidate, seconds(10));
+            world.stall_disk(candidate, seconds(10));
         }
         let term = world.core(candidate).term().next();
         if sends_requests {
@@ -105,11 +105,11 @@ fn e03_d16_voter_votes_once_per_term_across_crashes() {
         world.run_for(seconds(1));
         world.isolate(voter);
         let term = world.core(voter).term().next();
-        setup_done();
+        mark_end_of_setup();
         if point != CrashPoint::Responded {
-            world.stall(voter, seconds(10));
+            world.stall_disk(voter, seconds(10));
         }
-        world.inject(first, voter, Request::Vote { term, last: AHEAD, transfer: true });
+        world.inject_request(first, voter, Request::Vote { term, last: AHEAD, transfer: true });
         let written = world.servers[voter].disk.queue.back().map(|write| write.id);
         match point {
             CrashPoint::Written => {}
@@ -144,7 +144,7 @@ fn e03_vote_is_sent_only_once_durable() {
     let voter = other_than(&world, &[leader]);
     let first = other_than(&world, &[leader, voter]);
     let term = world.core(leader).term().next();
-    world.inject(first, voter, Request::Vote { term, last: AHEAD, transfer: true });
+    world.inject_request(first, voter, Request::Vote { term, last: AHEAD, transfer: true });
     assert!(!has_voted(&world, voter, term, first), "the vote must not be sent before it is durable");
     world.run_for(seconds(1) / 100);
     assert!(has_voted(&world, voter, term, first), "the vote must be sent once it is durable");
@@ -154,7 +154,7 @@ fn e03_vote_is_sent_only_once_durable() {
 /// Enables or disables pre-vote on one server.
 fn set_pre_vote(world: &mut World, node: usize, pre_vote: bool) {
     let config = world.options.config.clone();
-    world.reload(node, &Config { pre_vote, ..config });
+    world.reload_config(node, &Config { pre_vote, ..config });
 }
 
 /// The server does not know that it was removed. With pre-vote its term is constant; without, it keeps growing.
@@ -170,7 +170,7 @@ fn e13_removed_server_does_not_disrupt_leader() {
         let request = world.change_membership(leader, ConfigurationChange::RemoveServer { id });
         world.wait_for("the removal commits", |world| change_completed(world, request));
         let term = world.core(leader).term();
-        setup_done();
+        mark_end_of_setup();
         // Fifty maximum election timeouts.
         world.run_for(seconds(40));
         assert_eq!(
@@ -197,7 +197,7 @@ fn e19_rejoining_server_does_not_depose_healthy_leader() {
         let term = world.core(leader).term();
         let elections = world.checks.election_safety.elections();
         set_pre_vote(&mut world, isolated, pre_vote);
-        setup_done();
+        mark_end_of_setup();
         world.isolate(isolated);
         for _ in 0..80 {
             commit(&mut world, leader, 1);
@@ -231,7 +231,7 @@ fn e18_timeout_now_five_terms_late_is_ignored() {
     let mut world = World::fault_free(3, 0);
     let old = world.leader();
     let target = other_than(&world, &[old]);
-    world.hold = Some(Box::new(|_, _, request| matches!(request, Request::TimeoutNow { .. })));
+    world.hold_requests = Some(Box::new(|_, _, request| matches!(request, Request::TimeoutNow { .. })));
     let term = world.core(old).term();
     let transfer = world.transfer_leadership(old, Some(target));
     world.wait_for("the transfer ends", |world| world.workload.outcome(transfer).is_some());
@@ -245,19 +245,19 @@ fn e18_timeout_now_five_terms_late_is_ignored() {
         world.network.heal();
         world.run_for(seconds(1));
     }
-    world.filter = None;
+    world.request_filter = None;
     // Make the original sender the leader again.
     while world.leader() != old {
         let current = world.leader();
         let transfer_back = world.transfer_leadership(current, Some(old));
-        world.hold = None;
+        world.hold_requests = None;
         world.wait_for("the transfer ends", |world| world.workload.outcome(transfer_back).is_some());
     }
     world.run_for(seconds(1));
     let current_term = world.core(old).term();
-    setup_done();
-    world.release();
-    world.inject(old, target, Request::TimeoutNow { term: Some(term) });
+    mark_end_of_setup();
+    world.deliver_held_messages();
+    world.inject_request(old, target, Request::TimeoutNow { term: Some(term) });
     world.run_for(seconds(2));
     assert!(
         world.leads(old) && world.core(old).term() == current_term,
@@ -284,22 +284,22 @@ fn e18_timeout_now_elects_no_ineligible_server() {
     world.wait_for("the learner follows", |world| world.core(4).leader().is_some());
     let term = world.core(leader).term();
     let timeout_now = Request::TimeoutNow { term: Some(term) };
-    setup_done();
-    world.inject(leader, 4, timeout_now.clone());
+    mark_end_of_setup();
+    world.inject_request(leader, 4, timeout_now.clone());
     assert_eq!(
         (world.core(4).role(), world.core(4).term()),
         (Role::Follower, term),
         "a non-voter must not campaign"
     );
     // The removed server does not know of its removal. It campaigns, and the others ignore it.
-    world.inject(leader, removed, timeout_now.clone());
+    world.inject_request(leader, removed, timeout_now.clone());
     world.run_for(seconds(2));
     assert!(world.leads(leader) && world.core(leader).term() == term);
     // A voter that lacks committed entries may campaign, but gets no votes.
-    world.filter =
+    world.request_filter =
         Some(Box::new(move |_, to, request| to != behind || !matches!(request, Request::Append { .. })));
     commit(&mut world, leader, 1);
-    world.inject(leader, behind, timeout_now);
+    world.inject_request(leader, behind, timeout_now);
     world.run_for(seconds(2));
     assert!(!world.leads(behind));
     world.leader();
@@ -313,9 +313,9 @@ fn e18_timeout_now_with_wrong_term_or_sender_is_ignored() {
     let target = other_than(&world, &[leader]);
     let non_leader = other_than(&world, &[leader, target]);
     let term = world.core(leader).term();
-    world.inject(leader, target, Request::TimeoutNow { term: Some(Term(term.0 - 1)) });
-    world.inject(non_leader, target, Request::TimeoutNow { term: Some(term) });
-    world.inject(non_leader, target, Request::TimeoutNow { term: None });
+    world.inject_request(leader, target, Request::TimeoutNow { term: Some(Term(term.0 - 1)) });
+    world.inject_request(non_leader, target, Request::TimeoutNow { term: Some(term) });
+    world.inject_request(non_leader, target, Request::TimeoutNow { term: None });
     world.run_for(seconds(2));
     assert!(world.leads(leader));
     assert_eq!(world.core(leader).term(), term);

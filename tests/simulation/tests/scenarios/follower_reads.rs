@@ -59,7 +59,7 @@ fn l13_reads_across_servers_are_monotonic() {
     let leader = world.leader();
     let behind = other_than(&world, &[leader]);
     // One follower receives no entries for a while and falls behind.
-    world.filter =
+    world.request_filter =
         Some(Box::new(move |_, to, request| to != behind || !matches!(request, Request::Append { .. })));
     commit(&mut world, leader, 5);
     let ahead = other_than(&world, &[leader, behind]);
@@ -71,7 +71,7 @@ fn l13_reads_across_servers_are_monotonic() {
         !completed(&world, second),
         "the lagging follower must wait for the entries that were read elsewhere"
     );
-    world.filter = None;
+    world.request_filter = None;
     world.wait_for("the read is served", |world| completed(world, second));
     assert!(served(&world, second));
     world.assert_converges();
@@ -121,7 +121,7 @@ fn l13_delayed_response_of_old_leader_confirms_no_later_read() {
     });
     commit(&mut world, successor, 3);
     let late = world.read(minority_follower);
-    world.release();
+    world.deliver_held_messages();
     world.run_for(seconds(2));
     assert!(completed(&world, early) && completed(&world, late));
     assert!(!served(&world, late), "no leader confirmed the later read");
@@ -140,7 +140,7 @@ fn l09_l13_response_to_earlier_request_confirms_no_later_read() {
     // The second request is lost; then the response to the first one arrives.
     world.network.cuts.insert((follower, leader));
     let late = world.read(follower);
-    world.release();
+    world.deliver_held_messages();
     world.run_for(seconds(1) / 20);
     assert!(!completed(&world, late), "the second read must wait for its own response");
     world.wait_for("the second read times out", |world| completed(world, late));
@@ -160,7 +160,7 @@ fn l09_l13_read_does_not_join_request_in_flight() {
     commit(&mut world, leader, 3);
     let newest = world.core(leader).commit_index();
     let late = world.read(follower);
-    world.release();
+    world.deliver_held_messages();
     world.wait_for("both are served", |world| completed(world, early) && completed(world, late));
     assert_eq!(world.workload.outcome(late), Some(&Outcome::Read { index: newest }));
     assert!(matches!(world.workload.outcome(early), Some(Outcome::Read { index }) if *index < newest));
@@ -186,7 +186,7 @@ fn l08_l13_new_leader_confirms_no_read_before_first_commit() {
     let read = world.read(follower);
     world.run_for(seconds(1) / 20);
     assert_eq!(world.workload.outcome(read), None);
-    world.filter = None;
+    world.request_filter = None;
     world.wait_for("the read is served", |world| served(world, read));
     world.assert_converges();
 }
@@ -196,7 +196,7 @@ fn l13_read_times_out_if_entries_never_arrive() {
     let mut world = steady_cluster(3, 0);
     let leader = world.leader();
     let follower = other_than(&world, &[leader]);
-    world.filter =
+    world.request_filter =
         Some(Box::new(move |_, to, request| to != follower || !matches!(request, Request::Append { .. })));
     commit(&mut world, leader, 3);
     let read = world.read(follower);

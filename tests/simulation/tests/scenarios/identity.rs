@@ -10,11 +10,11 @@ use raft::{ConfigurationChange, ConfigurationError, EntryId, Incarnation, LogInd
 use simulation::options::Options;
 use simulation::world::World;
 
-use crate::{commit, is_vote, other_than, seconds};
+use crate::{ALL_PROTOCOL_EXTENSIONS, commit, is_vote, other_than, seconds};
 
 /// Three servers on the in-memory disk model, which can be copied.
 fn with_model_disks() -> World {
-    World::new(Options { files: false, ..Options::fault_free(3, 0) })
+    World::new(Options { real_storage: false, ..Options::fault_free(3, 0) })
 }
 
 /// The leader, the follower under test, and the third server.
@@ -58,7 +58,7 @@ fn assert_data_loss_elects_no_stale_leader(mut world: World, lose_data: impl FnO
 #[test]
 fn d12_wiped_voter_does_not_elect_lagging_server() {
     let world = World::fault_free(3, 0);
-    assert_data_loss_elects_no_stale_leader(world, World::wipe);
+    assert_data_loss_elects_no_stale_leader(world, World::wipe_disk);
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn d12_wiped_voter_does_not_count_until_readmitted() {
     world.network.cut(leader, third);
     world.run_for(seconds(1));
     commit(&mut world, leader, 20);
-    world.wipe(subject);
+    world.wipe_disk(subject);
     world.start(subject);
     world.run_for(seconds(1) / 5);
     let (value, read) = (world.propose(leader), world.read(leader));
@@ -151,7 +151,7 @@ fn d12_each_incarnation_is_readmitted_once() {
     let mut incarnations = vec![world.core(subject).incarnation()];
     for _ in 0..3 {
         commit(&mut world, leader, 3);
-        world.wipe(subject);
+        world.wipe_disk(subject);
         world.start(subject);
         world.wait_for("the server is readmitted", |world| {
             !incarnations.contains(&world.core(subject).incarnation())
@@ -202,9 +202,9 @@ fn m07_replaying_server_ignores_former_incarnation_suffrage() {
                 matches!(world.workload.outcome(request), Some(Outcome::Changed { .. }))
             });
         }
-        world.wipe(former);
+        world.wipe_disk(former);
         world.start(former);
-        world.filter = Some(Box::new(move |from, to, request| match request {
+        world.request_filter = Some(Box::new(move |from, to, request| match request {
             Request::Append { prev, .. } => to != former || prev.index != LogIndex(1),
             Request::Heartbeat { .. } => to != former,
             _ => from == former || to != former,
@@ -235,12 +235,12 @@ fn m07_vote_requires_matching_incarnation() {
     let mut world = World::fault_free(3, 0);
     let (leader, subject, third) = roles(&mut world);
     commit(&mut world, leader, 3);
-    world.wipe(subject);
+    world.wipe_disk(subject);
     world.start(subject);
     world.wait_for("the server is readmitted", |world| is_readmitted(world, leader, subject));
     world.isolate(leader);
     // Prevent other elections, because a server with a live leader grants no votes.
-    world.filter = Some(Box::new(|_, _, request| !is_vote(request)));
+    world.request_filter = Some(Box::new(|_, _, request| !is_vote(request)));
     world.run_for(seconds(1));
     let current = world.core(subject).incarnation();
     let last = world.core(subject).last();
@@ -251,7 +251,12 @@ fn m07_vote_requires_matching_incarnation() {
         world.injected_responses.clear();
         let cluster_id = world.core(third).configuration().raw_cluster_id();
         let expected_peer = ExpectedPeer { incarnation, epoch: cluster_id, ..ExpectedPeer::default() };
-        world.inject_as(third, subject, Request::Vote { term, last, transfer: false }, Some(expected_peer));
+        world.inject_request_expecting(
+            third,
+            subject,
+            Request::Vote { term, last, transfer: false },
+            Some(expected_peer),
+        );
         world.run_for(seconds(1) / 100);
         let votes: Vec<bool> = world
             .injected_responses
@@ -346,29 +351,29 @@ fn m16_requests_from_another_cluster_are_ignored() {
         size: 0,
     };
     for request in [
-        Request::Heartbeat { term, features: raft::core::Features::OURS },
+        Request::Heartbeat { term, features: ALL_PROTOCOL_EXTENSIONS },
         Request::Append { term, prev: before.1, entries: Vec::new(), commit: LogIndex(0) },
         Request::InstallSnapshot { term, meta },
         Request::PreVote { term, last: EntryId::new(term.0, 99) },
         Request::Vote { term, last: EntryId::new(term.0, 99), transfer: true },
     ] {
-        world.inject_as(third, follower, request, Some(foreign));
+        world.inject_request_expecting(third, follower, request, Some(foreign));
         world.run_for(seconds(1) / 100);
         assert_eq!((world.core(follower).term(), world.core(follower).last()), before);
     }
     assert!(world.injected_responses.is_empty(), "{:?}", world.injected_responses);
     // A server that belongs to no cluster yet may join any.
-    world.inject_as(
+    world.inject_request_expecting(
         third,
         3,
-        Request::Heartbeat { term, features: raft::core::Features::OURS },
+        Request::Heartbeat { term, features: ALL_PROTOCOL_EXTENSIONS },
         Some(foreign),
     );
     world.run_for(seconds(1) / 100);
     assert_eq!(world.core(3).term(), term);
     assert_eq!(world.core(3).configuration().servers().len(), 0);
     world.servers[3].disk.hard_state.term = Term(0);
-    world.wipe(3);
+    world.wipe_disk(3);
     world.assert_converges();
 }
 
@@ -390,7 +395,7 @@ fn p13_snapshot_conflicting_with_committed_entries_is_refused() {
         ..own.clone()
     };
     for index in [commit_index, commit_index.previous(), own.last.index] {
-        world.inject(leader, follower, Request::InstallSnapshot { term, meta: conflicting(index) });
+        world.inject_request(leader, follower, Request::InstallSnapshot { term, meta: conflicting(index) });
         world.run_for(seconds(1) / 100);
         assert!(
             world.injected_responses.is_empty(),
@@ -399,18 +404,18 @@ fn p13_snapshot_conflicting_with_committed_entries_is_refused() {
         );
     }
     // Likewise for an append request that conflicts with a compacted entry.
-    let base = world.servers[follower].log.base;
+    let base = world.servers[follower].log.last_compacted;
     let entries: Vec<raft::core::Entry> = (base.index.0 - 1..=base.index.0)
         .map(|index| {
             raft::core::Entry::new(EntryId::new(term.0 - 1, index), EntryKind::Noop, Default::default())
         })
         .collect();
     let prev = EntryId::new(1, base.index.0 - 2);
-    world.inject(leader, follower, Request::Append { term, prev, entries, commit: LogIndex(0) });
+    world.inject_request(leader, follower, Request::Append { term, prev, entries, commit: LogIndex(0) });
     world.run_for(seconds(1) / 100);
     assert!(world.injected_responses.is_empty(), "{:?}", world.injected_responses);
     assert_eq!((world.core(follower).commit_index(), world.core(follower).last()), (commit_index, last));
-    world.inject(leader, follower, Request::InstallSnapshot { term, meta: own });
+    world.inject_request(leader, follower, Request::InstallSnapshot { term, meta: own });
     assert!(matches!(world.injected_responses[..], [(_, Response::InstallSnapshot { success: true, .. })]));
     world.assert_converges();
 }
@@ -426,7 +431,7 @@ fn d15_server_with_abandoned_restore_neither_acknowledges_nor_serves() {
     world.isolate(leader);
     let restore_index = LogIndex(world.core(leader).last().index.0 + 20);
     world.restore_backup(leader, backup, restore_index);
-    world.wait_for("the leader adopts the backup", |world| world.count("restores adopted by a leader") > 0);
+    world.wait_for("the leader adopts the backup", |world| world.counter("restores adopted by a leader") > 0);
     world.run_for(seconds(5));
     let next = other_than(&world, &[leader]);
     let next = if world.leads(next) { next } else { other_than(&world, &[leader, next]) };
@@ -435,7 +440,7 @@ fn d15_server_with_abandoned_restore_neither_acknowledges_nor_serves() {
         commit(&mut world, next, 1);
     }
     assert_eq!(world.core(next).commit_index(), restore_index.next());
-    world.filter =
+    world.request_filter =
         Some(Box::new(move |_, to, request| to != leader || !matches!(request, Request::Append { .. })));
     world.network.heal();
     world.run_for(seconds(1));
@@ -445,7 +450,7 @@ fn d15_server_with_abandoned_restore_neither_acknowledges_nor_serves() {
     let id = world.servers[leader].peer.id.clone();
     let matched = |world: &World| world.core(next).follower(&id).map(|follower| follower.matched.index);
     assert_eq!(matched(&world), Some(LogIndex(0)), "the old leader must acknowledge nothing");
-    world.filter = None;
+    world.request_filter = None;
     commit(&mut world, next, 3);
     let last = world.core(next).last().index;
     world.wait_for("the old leader catches up", |world| matched(world) == Some(last));

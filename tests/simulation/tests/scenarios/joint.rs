@@ -7,7 +7,7 @@ use raft::core::{Outcome, Refusal, Request, RequestId};
 use raft::{Configuration, ConfigurationChange, LogIndex};
 use simulation::world::World;
 
-use crate::{change_completed, other_than, seconds, setup_done};
+use crate::{change_completed, mark_end_of_setup, other_than, seconds};
 
 fn id(world: &World, node: usize) -> raft::ServerId {
     world.servers[node].peer.id.clone()
@@ -34,7 +34,7 @@ fn three_voters_two_nonvoters() -> (World, usize) {
     }
     let last = world.core(leader).last();
     world.wait_for("the non-voters catch up", |world| {
-        (3..5).all(|node| world.servers[node].machine.last == last)
+        (3..5).all(|node| world.servers[node].state_machine.last_applied == last)
     });
     (world, leader)
 }
@@ -84,11 +84,11 @@ fn quorum_of_one_side_commits_nothing() {
         let [a, b] = old.map(|node| remove(&world, node));
         let changes = vec![add(&world, 3), add(&world, 4), a, b];
         world.change_membership_batch(leader, changes);
-        let committed = world.checks.commit.len();
+        let committed = world.checks.committed_log.len();
         let (value, read) = (world.propose(leader), world.read(leader));
         world.run_for(seconds(5));
         assert!(!matches!(world.workload.outcome(read), Some(Outcome::Read { .. })), "without {down:?}");
-        assert_eq!(world.checks.commit.len(), committed, "without {down:?}");
+        assert_eq!(world.checks.committed_log.len(), committed, "without {down:?}");
         assert!(!world.acknowledged(value));
         assert!((0..5).all(|node| !world.leads(node)), "no server has both quorums");
         world.assert_converges();
@@ -113,7 +113,7 @@ fn m15_shrinking_to_lagging_voter_loses_nothing() {
     let changes = vec![remove(&world, leader), remove(&world, removed)];
     let lagging = world.core(leader).lagging_voter(&changes);
     assert_eq!(lagging, Some((id(&world, remaining), BEHIND)), "the lagging voter must be reported");
-    setup_done();
+    mark_end_of_setup();
     let request = world.change_membership_batch(leader, changes);
     assert!(active_configuration(&world, leader).is_joint());
     let value = world.propose(leader);
@@ -187,7 +187,7 @@ fn m04_inherited_joint_configuration_commits_before_it_is_left() {
     let (mut world, leader) = three_voters_two_nonvoters();
     let successor = (leader + 1) % 3;
     // Only the successor receives the entry.
-    world.filter = Some(Box::new(move |_, to, request| match request {
+    world.request_filter = Some(Box::new(move |_, to, request| match request {
         Request::Append { entries, .. } => to == successor || entries.is_empty(),
         _ => true,
     }));
@@ -201,7 +201,7 @@ fn m04_inherited_joint_configuration_commits_before_it_is_left() {
     assert!(world.core(leader).commit_index() < joint, "the joint configuration must still be uncommitted");
     world.crash(leader);
     // The next leader needs both quorums to win, and its entries are dropped.
-    world.filter = Some(Box::new(|_, _, request| match request {
+    world.request_filter = Some(Box::new(|_, _, request| match request {
         Request::Append { entries, .. } => entries.is_empty(),
         _ => true,
     }));
@@ -212,7 +212,7 @@ fn m04_inherited_joint_configuration_commits_before_it_is_left() {
         "the joint configuration is not committed yet"
     );
     assert_eq!(world.core(successor).configuration_index(), joint);
-    world.filter = None;
+    world.request_filter = None;
     world.wait_for("the joint configuration is left", |world| {
         (0..5).any(|node| {
             world.servers[node].core.as_ref().is_some_and(|core| {
@@ -235,7 +235,7 @@ fn m04_earlier_commit_does_not_leave_joint_configuration() {
     let (mut world, leader) = three_voters_two_nonvoters();
     let before = world.core(leader).last().index;
     // The followers receive only entries before the joint configuration.
-    world.filter = Some(Box::new(move |_, _, request| match request {
+    world.request_filter = Some(Box::new(move |_, _, request| match request {
         Request::Append { entries, .. } => entries.iter().all(|entry| entry.id.index.0 <= before.0 + 1),
         _ => true,
     }));
@@ -257,7 +257,7 @@ fn m04_earlier_commit_does_not_leave_joint_configuration() {
 #[test]
 fn m03_other_changes_are_refused_while_joint() {
     let (mut world, leader) = three_voters_two_nonvoters();
-    world.filter = Some(Box::new(|_, _, request| match request {
+    world.request_filter = Some(Box::new(|_, _, request| match request {
         Request::Append { entries, .. } => entries.is_empty(),
         _ => true,
     }));

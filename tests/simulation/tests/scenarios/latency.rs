@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft::core::Outcome;
-use simulation::conditions::Conditions;
+use simulation::latency_profile::LatencyProfile;
 use simulation::options::Options;
 use simulation::world::World;
 
@@ -16,8 +16,14 @@ const fn ms(count: u64) -> Duration {
 /// The sync times and round trips, in milliseconds.
 const UNIFORM: [(u64, u64); 6] = [(150, 0), (600, 0), (1500, 0), (0, 300), (150, 80), (600, 250)];
 
-fn options(voters: usize, seed: u64, conditions: Conditions) -> Options {
-    Options { seed, conditions, request_timeout: seconds(10), files: false, ..Options::fault_free(voters, 1) }
+fn options(voters: usize, seed: u64, latency_profile: LatencyProfile) -> Options {
+    Options {
+        seed,
+        latency_profile,
+        request_timeout: seconds(10),
+        real_storage: false,
+        ..Options::fault_free(voters, 1)
+    }
 }
 
 /// Writes through the current leader, and returns the time until a write commits.
@@ -45,7 +51,8 @@ fn write_for(world: &mut World, leader: usize, time: Duration) {
 fn failover_takes_a_few_syncs_and_round_trips() {
     for (sync, round_trip) in UNIFORM {
         for (voters, seed) in [3, 5].into_iter().flat_map(|voters| (0..8).map(move |seed| (voters, seed))) {
-            let mut world = World::new(options(voters, seed, Conditions::uniform(ms(sync), ms(round_trip))));
+            let mut world =
+                World::new(options(voters, seed, LatencyProfile::uniform(ms(sync), ms(round_trip))));
             let leader = world.leader();
             commit(&mut world, leader, 2);
             world.crash(leader);
@@ -64,12 +71,12 @@ fn one_slow_voter_does_not_prevent_an_election() {
     for (pre_vote, seed) in
         [true, false].into_iter().flat_map(|pre_vote| (0..8).map(move |seed| (pre_vote, seed)))
     {
-        let mut options = options(3, seed, Conditions::default());
+        let mut options = options(3, seed, LatencyProfile::default());
         options.config.pre_vote = pre_vote;
         let mut world = World::new(options);
         let leader = world.leader();
         let slow = other_than(&world, &[leader]);
-        world.options.conditions.syncs[slow] = ms(900);
+        world.options.latency_profile.syncs[slow] = ms(900);
         commit(&mut world, leader, 2);
         world.crash(leader);
         let elapsed = time_to_first_commit(&mut world);
@@ -80,7 +87,7 @@ fn one_slow_voter_does_not_prevent_an_election() {
 #[test]
 fn transfer_under_load_succeeds_in_one_term() {
     for (sync, round_trip) in UNIFORM {
-        let mut world = World::new(options(3, 1, Conditions::uniform(ms(sync), ms(round_trip))));
+        let mut world = World::new(options(3, 1, LatencyProfile::uniform(ms(sync), ms(round_trip))));
         let leader = world.leader();
         write_for(&mut world, leader, seconds(8));
         let (target, term) = (other_than(&world, &[leader]), world.core(leader).term());
@@ -98,11 +105,11 @@ fn transfer_under_load_succeeds_in_one_term() {
 #[test]
 fn former_leader_lets_successor_wait_for_slow_vote() {
     for seed in 0..4 {
-        let mut world = World::new(options(4, seed, Conditions::default()));
+        let mut world = World::new(options(4, seed, LatencyProfile::default()));
         let leader = world.leader();
         let target = other_than(&world, &[leader]);
         let slow = other_than(&world, &[leader, target]);
-        world.options.conditions.syncs[slow] = ms(1200);
+        world.options.latency_profile.syncs[slow] = ms(1200);
         write_for(&mut world, leader, seconds(8));
         world.run_for(seconds(4));
         // The target cannot request the leader's vote.
@@ -116,7 +123,7 @@ fn former_leader_lets_successor_wait_for_slow_vote() {
 #[test]
 fn server_that_keeps_up_is_promoted_under_load() {
     for (sync, round_trip) in UNIFORM {
-        let mut world = World::new(options(3, 1, Conditions::uniform(ms(sync), ms(round_trip))));
+        let mut world = World::new(options(3, 1, LatencyProfile::uniform(ms(sync), ms(round_trip))));
         let leader = world.leader();
         let promotion = world.add_voter(leader, 3);
         write_for(&mut world, leader, seconds(25));
@@ -130,7 +137,7 @@ fn server_that_keeps_up_is_promoted_under_load() {
 
 #[test]
 fn leader_with_distant_followers_keeps_its_term() {
-    let mut options = options(3, 1, Conditions::uniform(Duration::ZERO, ms(300)));
+    let mut options = options(3, 1, LatencyProfile::uniform(Duration::ZERO, ms(300)));
     options.delay.1 = ms(60);
     let mut world = World::new(options);
     world.run_for(seconds(10));

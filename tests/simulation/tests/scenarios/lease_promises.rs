@@ -44,13 +44,13 @@ fn l06_higher_term_without_leader_keeps_lease_promise() {
     let third = other_than(&world, &[leader, voter]);
     let phase = Rc::new(Cell::new(Phase::VoterCampaigns));
     let current_phase = Rc::clone(&phase);
-    world.filter = Some(Box::new(move |from, to, request| match current_phase.get() {
+    world.request_filter = Some(Box::new(move |from, to, request| match current_phase.get() {
         Phase::VoterCampaigns => (from, to) == (voter, third) && is_vote(request),
         Phase::LeaderReelected => from == leader,
         Phase::ThirdCampaigns => (from, to) == (leader, voter) || (from, to) == (third, voter),
         Phase::LeaderIsolated => (from, to) == (third, voter),
     }));
-    world.hold =
+    world.hold_requests =
         Some(Box::new(move |from, _, request| from == voter && matches!(request, Request::Vote { .. })));
     let before = world.core(voter).term();
     world.wait_for("the voter campaigns", |world| world.core(voter).term() > before);
@@ -67,18 +67,18 @@ fn l06_higher_term_without_leader_keeps_lease_promise() {
     world.wait_for("the third server campaigns", |world| world.core(third).term() > term);
     world.run_for(Duration::from_millis(5));
     assert_eq!(world.core(voter).term(), term, "a voter with a live leader must ignore candidates");
-    assert!(leases::holds(&world.servers[leader], world.now));
+    assert!(leases::holds_valid_lease(&world.servers[leader], world.now));
     phase.set(Phase::LeaderIsolated);
     world.network.cut(leader, voter);
-    world.release();
+    world.deliver_held_messages();
     world.wait_for("the voter learns the higher term", |world| world.core(voter).term() > term);
-    assert!(leases::holds(&world.servers[leader], world.now));
+    assert!(leases::holds_valid_lease(&world.servers[leader], world.now));
     // After every event, a checker verifies that no server leads while another holds a lease.
     world.step(third, Input::Campaign);
     world.run_for(Duration::from_millis(20));
     world.step(voter, Input::Campaign);
     assert_eq!(world.core(voter).role(), Role::Follower);
     world.wait_for("the third server is elected", |world| world.leads(third));
-    assert!(!leases::holds(&world.servers[leader], world.now));
+    assert!(!leases::holds_valid_lease(&world.servers[leader], world.now));
     world.assert_converges();
 }

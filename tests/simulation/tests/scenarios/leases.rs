@@ -6,14 +6,17 @@
 
 use std::time::Duration;
 
-use raft::core::{Features, Input, Outcome, Refusal, Request, RequestId, Response, Role, Sequence};
+use raft::core::{Input, Outcome, Refusal, Request, RequestId, Response, Role, Sequence};
 use raft::{Config, ConfigurationChange, EntryId, LogIndex};
 use simulation::check::leases;
 use simulation::clock::Clock;
 use simulation::options::Options;
 use simulation::world::World;
 
-use crate::{allow_only_candidate, commit, drop_appends, other_than, seconds, setup_done};
+use crate::{
+    ALL_PROTOCOL_EXTENSIONS, INITIAL_DISK_ID, allow_only_candidate, commit, drop_appends, mark_end_of_setup,
+    other_than, seconds,
+};
 
 const DRIFT_PERMILLE: u32 = 200;
 
@@ -24,7 +27,7 @@ fn options(voters: usize) -> Options {
 }
 
 fn holds_lease(world: &World, node: usize) -> bool {
-    leases::holds(&world.servers[node], world.now)
+    leases::holds_valid_lease(&world.servers[node], world.now)
 }
 
 fn served_by_lease(world: &World, request: RequestId) -> bool {
@@ -91,7 +94,7 @@ fn l04_lease_ends_before_timeout_now_is_sent() {
     for arrives in [true, false] {
         let (mut world, leader) = cluster_with_lease(3);
         let successor = other_than(&world, &[leader]);
-        world.filter =
+        world.request_filter =
             Some(Box::new(move |_, _, request| arrives || !matches!(request, Request::TimeoutNow { .. })));
         world.transfer_leadership(leader, Some(successor));
         assert!(!holds_lease(&world, leader), "the lease must end as soon as the transfer starts");
@@ -102,7 +105,7 @@ fn l04_lease_ends_before_timeout_now_is_sent() {
             world.run_for(timeout() * 5);
             assert!(
                 world.leads(leader) && !holds_lease(&world, leader),
-                "the lease must be void for the rest of the term"
+                "the lease must be invalid for the rest of the term"
             );
         }
         world.assert_converges();
@@ -142,9 +145,9 @@ fn l04_d15_successor_delays_restore_until_old_lease_expires() {
         world.leads(successor) && world.core(successor).is_ready()
     });
     world.restore_backup(successor, backup, LogIndex(0));
-    setup_done();
+    mark_end_of_setup();
     world.wait_for("the old leader installs the snapshot", |world| {
-        world.servers[old].machine.restored != EntryId::default()
+        world.servers[old].state_machine.last_restore != EntryId::default()
     });
     assert!(
         world.servers[old].clock.local(world.now) >= until,
@@ -160,7 +163,7 @@ fn l05_late_response_does_not_extend_lease() {
     // The leader's requests arrive immediately, but the responses are slow.
     let late = timeout() - Duration::from_millis(20);
     for node in [successor, voter] {
-        world.network.slow.insert((node, leader), late);
+        world.network.link_delays.insert((node, leader), late);
     }
     world.run_for(timeout() / 2);
     world.network.cuts.extend([(leader, successor), (leader, voter)]);
@@ -265,7 +268,7 @@ fn e15_l06_restarted_voter_waits_out_possible_lease() {
         world.start(voter);
         let last = world.core(successor).last();
         let elected_early = {
-            world.inject(successor, voter, Request::Vote { term: next_term, last, transfer: false });
+            world.inject_request(successor, voter, Request::Vote { term: next_term, last, transfer: false });
             world.run_for(Duration::from_millis(10));
             world.core(voter).hard_state().voted_for.is_some() && world.core(voter).term() == next_term
         };
@@ -307,7 +310,7 @@ fn l08_read_on_new_leader_waits_for_first_commit() {
     let read = world.read(new);
     world.run_for(seconds(1) / 5);
     assert_eq!(world.workload.outcome(read), None);
-    world.filter = None;
+    world.request_filter = None;
     world.wait_for(
         "the read is served",
         |world| matches!(world.workload.outcome(read), Some(Outcome::Read { index }) if *index >= first_own_index),
@@ -321,7 +324,7 @@ fn l08_new_leader_has_no_lease_before_first_commit() {
     let mut world = World::new(options(3));
     let old = world.leader();
     commit(&mut world, old, 3);
-    setup_done();
+    mark_end_of_setup();
     world.crash(old);
     drop_appends(&mut world);
     world.wait_for("a new leader is elected", |world| (0..3).any(|node| world.leads(node)));
@@ -329,7 +332,7 @@ fn l08_new_leader_has_no_lease_before_first_commit() {
     world.run_for(timeout() / 2);
     assert!(world.leads(new) && !world.core(new).is_ready());
     assert!(!holds_lease(&world, new) && !lease_read(&mut world, new));
-    world.filter = None;
+    world.request_filter = None;
     world.wait_for("the new leader holds a lease", |world| holds_lease(world, new));
     world.assert_converges();
 }
@@ -348,7 +351,7 @@ fn l09_responses_to_earlier_round_confirm_no_later_read() {
     // The response to the first round arrives. It was sent before the second read began.
     world.network.cuts.insert((old, follower));
     let late = world.read(old);
-    world.release();
+    world.deliver_held_messages();
     world.run_for(seconds(1) / 100);
     assert!(matches!(world.workload.outcome(early), Some(Outcome::Read { .. })));
     assert_eq!(world.workload.outcome(late), None);
@@ -369,7 +372,7 @@ fn l01_nothing_is_appended_during_transfer() {
     }
     assert_eq!(world.core(leader).last(), last, "proposals must be refused while the target catches up");
     assert!(world.coverage["refused: transfer in progress"] >= 100);
-    world.filter = None;
+    world.request_filter = None;
     world.wait_for("the transfer ends", |world| world.workload.outcome(transfer).is_some());
     world.assert_converges();
 }
@@ -384,7 +387,7 @@ fn l02_transfer_to_nonvoter_is_refused() {
     world.wait_for("the server is added", |world| world.workload.outcome(added).is_some());
     let transfer = world.transfer_leadership(leader, Some(3));
     assert_eq!(world.workload.outcome(transfer), Some(&Outcome::Refused(Refusal::InvalidTarget)));
-    world.inject(leader, 3, Request::TimeoutNow { term: Some(world.core(leader).term()) });
+    world.inject_request(leader, 3, Request::TimeoutNow { term: Some(world.core(leader).term()) });
     world.run_for(seconds(1));
     assert!(world.leads(leader));
     world.assert_converges();
@@ -424,7 +427,7 @@ fn l11_lease_from_earlier_term_is_void() {
         let (other, late) = ((leader + 1) % 3, (leader + 2) % 3);
         // From now on, this follower's responses arrive after the term has ended.
         let delay = timeout() / 4;
-        world.network.slow.insert((late, leader), delay);
+        world.network.link_delays.insert((late, leader), delay);
         world.run_for(Config::default().heartbeat_interval * 2);
         assert!(lease_read(&mut world, leader));
         let old = world.core(leader).lease().expect("the lease that served the read");
@@ -463,7 +466,7 @@ fn l11_lease_from_earlier_term_is_void() {
         } else {
             assert!(!elected, "no other server may be elected during the old lease");
         }
-        world.filter = None;
+        world.request_filter = None;
         world.wait_for("a leader is elected", |world| (0..3).any(|node| world.leads(node)));
         world.assert_converges();
     }
@@ -471,14 +474,14 @@ fn l11_lease_from_earlier_term_is_void() {
 
 /// Injects a response with a higher term, as from a follower that campaigned while it was partitioned.
 fn inject_higher_term(world: &mut World, leader: usize, from: usize) {
-    world.specification.stop();
+    world.spec_checker.disable();
     let from = world.servers[from].id().clone();
     let response = Response::Append {
         term: world.core(leader).term().next(),
         success: false,
         last_log: LogIndex(0),
-        features: Features::OURS,
-        incarnation: raft::Incarnation::BOOTSTRAP,
+        features: ALL_PROTOCOL_EXTENSIONS,
+        incarnation: INITIAL_DISK_ID,
     };
     world.step(leader, Input::Response { from, sequence: Sequence(u64::MAX / 2), response });
 }

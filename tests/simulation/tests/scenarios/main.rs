@@ -55,10 +55,10 @@ fn other_than(world: &World, nodes: &[usize]) -> usize {
 
 /// Printed when a scenario's setup is complete. The mutation tests in `defects.rs` use it to verify that a deliberate
 /// bug fails the scenario itself, rather than its setup or the final convergence check.
-const SETUP_DONE_MARKER: &str = "setup done";
+const END_OF_SETUP_MARKER: &str = "setup done";
 
-fn setup_done() {
-    println!("{SETUP_DONE_MARKER}");
+fn mark_end_of_setup() {
+    println!("{END_OF_SETUP_MARKER}");
 }
 
 /// Whether a membership change has completed.
@@ -72,7 +72,7 @@ const fn is_vote(request: &Request) -> bool {
 
 /// Drops the vote and pre-vote requests of all servers but `node`.
 fn allow_only_candidate(world: &mut World, node: usize) {
-    world.filter = Some(Box::new(move |from, _, request| from == node || !is_vote(request)));
+    world.request_filter = Some(Box::new(move |from, _, request| from == node || !is_vote(request)));
 }
 
 /// Commits `count` commands, one at a time.
@@ -85,5 +85,5 @@ fn commit(world: &mut World, leader: usize, count: u64) {
 
 /// Drops all append requests.
 fn drop_appends(world: &mut World) {
-    world.filter = Some(Box::new(|_, _, request| !matches!(request, Request::Append { .. })));
+    world.request_filter = Some(Box::new(|_, _, request| !matches!(request, Request::Append { .. })));
 }

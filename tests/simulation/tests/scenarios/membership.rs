@@ -8,7 +8,9 @@ use raft::{ConfigurationChange, LogIndex, Suffrage};
 use simulation::options::Options;
 use simulation::world::World;
 
-use crate::{allow_only_candidate, change_completed, commit, is_vote, other_than, seconds, setup_done};
+use crate::{
+    allow_only_candidate, change_completed, commit, is_vote, mark_end_of_setup, other_than, seconds,
+};
 
 fn add_nonvoter(world: &mut World, leader: usize, node: usize) -> RequestId {
     let peer = world.servers[node].peer.clone();
@@ -28,13 +30,13 @@ fn m11_nonvoters_never_count_towards_quorum() {
     for node in (0..3).filter(|node| *node != leader) {
         world.crash(node);
     }
-    let committed = world.checks.commit.len();
+    let committed = world.checks.committed_log.len();
     let value = world.propose(leader);
     let read = world.read(leader);
     world.run_for(seconds(10));
     assert!(!world.acknowledged(value), "five of seven servers store it, but only one of three voters");
     assert!(!matches!(world.workload.outcome(read), Some(Outcome::Read { .. })));
-    assert_eq!(world.checks.commit.len(), committed);
+    assert_eq!(world.checks.committed_log.len(), committed);
     assert!(!(0..7).any(|node| world.leads(node)), "no server may be leader");
     world.crash(5);
     world.assert_converges();
@@ -49,7 +51,7 @@ fn m01_change_is_refused_before_first_commit_of_term() {
     let mut world = World::fault_free(4, 1);
     let old = world.leader();
     world.crash(old);
-    world.filter = Some(Box::new(|_, _, request| !matches!(request, Request::Append { .. })));
+    world.request_filter = Some(Box::new(|_, _, request| !matches!(request, Request::Append { .. })));
     world.wait_for("a new leader is elected", |world| (0..4).any(|node| world.leads(node)));
     let new = (0..4).find(|node| world.leads(*node)).expect("ensured by the preceding wait");
     let peer = world.servers[4].peer.clone();
@@ -70,11 +72,11 @@ fn m01_two_leaders_cannot_form_disjoint_majorities() {
     add_nonvoter(&mut world, s1, s5);
     let last = world.core(s1).last();
     world.wait_for("all servers apply the change", |world| {
-        (0..5).all(|node| world.servers[node].machine.last == last)
+        (0..5).all(|node| world.servers[node].state_machine.last_applied == last)
     });
 
     // s1 promotes s5, and replicates that only to s5.
-    world.filter = Some(Box::new(move |_, to, request| to == s5 || !carries_entries(request)));
+    world.request_filter = Some(Box::new(move |_, to, request| to == s5 || !carries_entries(request)));
     let peer = world.servers[s5].peer.clone();
     world.change_membership(s1, ConfigurationChange::AddVoter { id: peer.id, address: peer.address });
     let promotion_entry = world.core(s1).last();
@@ -86,7 +88,7 @@ fn m01_two_leaders_cannot_form_disjoint_majorities() {
     }
 
     // s2 leads the next term, and removes s1 before committing an entry of that term. Only s3 receives its entries.
-    world.filter = Some(Box::new(move |from, to, request| {
+    world.request_filter = Some(Box::new(move |from, to, request| {
         if carries_entries(request) { (from, to) == (s2, s3) } else { from == s2 || !is_vote(request) }
     }));
     world.wait_for("s2 leads", |world| world.leads(s2));
@@ -121,7 +123,7 @@ fn carries_entries(request: &Request) -> bool {
 fn m02_second_change_is_refused_while_first_is_pending() {
     let mut world = World::fault_free(3, 2);
     let leader = world.leader();
-    world.filter = Some(Box::new(|_, _, request| !matches!(request, Request::Append { .. })));
+    world.request_filter = Some(Box::new(|_, _, request| !matches!(request, Request::Append { .. })));
     let (first, second) = (world.servers[3].peer.clone(), world.servers[4].peer.clone());
     let first_request = world
         .change_membership(leader, ConfigurationChange::AddVoter { id: first.id, address: first.address });
@@ -172,7 +174,7 @@ fn m08_leader_crashing_during_own_removal_is_reelected() {
     for voters in [2, 3] {
         let mut world = World::fault_free(voters, 0);
         let leader = world.leader();
-        world.filter = Some(Box::new(|_, _, request| !matches!(request, Request::Append { .. })));
+        world.request_filter = Some(Box::new(|_, _, request| !matches!(request, Request::Append { .. })));
         for node in (0..voters).filter(|node| *node != leader).skip(1) {
             world.crash(node);
         }
@@ -192,7 +194,7 @@ fn d10_restart_uses_latest_configuration_even_if_uncommitted() {
     let old = world.leader();
     let id = world.servers[other_than(&world, &[old])].id().clone();
     world.isolate(old);
-    setup_done();
+    mark_end_of_setup();
     world.change_membership(old, ConfigurationChange::RemoveServer { id: id.clone() });
     let last = world.core(old).last();
     world.wait_for("the change is durable", |world| world.servers[old].disk.log.last() == last);
@@ -272,10 +274,10 @@ fn new_nonvoter_catches_up_by_snapshot_and_is_promoted() {
         let value = world.propose(leader);
         world.wait_for("the write commits", |world| world.acknowledged(value));
     }
-    assert!(world.servers[leader].log.base.index > LogIndex(50), "the log is compacted");
+    assert!(world.servers[leader].log.last_compacted.index > LogIndex(50), "the log is compacted");
     add_nonvoter(&mut world, leader, 3);
     let last = world.core(leader).last();
-    world.wait_for("the learner catches up", |world| world.servers[3].machine.last >= last);
+    world.wait_for("the learner catches up", |world| world.servers[3].state_machine.last_applied >= last);
     assert!(world.coverage["snapshots installed"] >= 1);
     let peer = world.servers[3].peer.clone();
     let request = world.change_membership(

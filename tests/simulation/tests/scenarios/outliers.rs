@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use promoter_plugins::Policies;
-use simulation::conditions::Conditions;
 use simulation::control_plane::{AutopilotSettings, BuiltinPolicies, Policy};
+use simulation::latency_profile::LatencyProfile;
 use simulation::options::Options;
 use simulation::world::World;
 
@@ -25,7 +25,7 @@ fn idle_cluster(nonvoters: usize) -> World {
     let options = Options {
         autopilot: Some(settings),
         request_timeout: seconds(4),
-        files: false,
+        real_storage: false,
         ..Options::fault_free(3, nonvoters)
     };
     let mut world = World::new(options);
@@ -34,7 +34,7 @@ fn idle_cluster(nonvoters: usize) -> World {
 }
 
 fn slow_down_link(world: &mut World, a: usize, b: usize) {
-    world.network.slow.extend([((a, b), SLOW / 2), ((b, a), SLOW / 2)]);
+    world.network.link_delays.extend([((a, b), SLOW / 2), ((b, a), SLOW / 2)]);
 }
 
 /// Asserts that another server leads within a minute, and still does much later.
@@ -54,8 +54,8 @@ fn leadership_leaves_slow_disk_every_time() {
     let mut world = idle_cluster(0);
     for _ in 0..3 {
         let old = world.leader();
-        world.options.conditions = Conditions::default();
-        world.options.conditions.syncs[old] = SLOW;
+        world.options.latency_profile = LatencyProfile::default();
+        world.options.latency_profile.syncs[old] = SLOW;
         assert_leadership_moves_once(&mut world, old);
     }
 }
@@ -65,9 +65,9 @@ fn leadership_leaves_slow_disk_every_time() {
 fn leadership_leaves_slow_link() {
     let mut world = idle_cluster(0);
     let old = world.leader();
-    let mut conditions = Conditions { round_trip: SLOW, ..Conditions::default() };
-    conditions.regions[old] = 1;
-    world.options.conditions = conditions;
+    let mut latency_profile = LatencyProfile { round_trip: SLOW, ..LatencyProfile::default() };
+    latency_profile.regions[old] = 1;
+    world.options.latency_profile = latency_profile;
     (0..3).filter(|other| *other != old).for_each(|other| slow_down_link(&mut world, old, other));
     assert_leadership_moves_once(&mut world, old);
 }
@@ -88,10 +88,10 @@ fn slow_voter_is_swapped_once() {
     let mut world = idle_cluster(1);
     let leader = world.leader();
     let slow = other_than(&world, &[leader]);
-    world.options.conditions.syncs[slow] = SLOW;
+    world.options.latency_profile.syncs[slow] = SLOW;
     world.run_for(seconds(180));
     assert!(world.is_voter(3) && !world.is_voter(slow));
-    assert_eq!((world.count(SWAPS), world.count(TRANSFERS)), (1, 0));
+    assert_eq!((world.counter(SWAPS), world.counter(TRANSFERS)), (1, 0));
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn nothing_moves_when_all_are_slow() {
     let mut world = idle_cluster(1);
     let leader = world.leader();
     let before = (world.core(leader).term(), world.core(leader).configuration_index());
-    world.options.conditions = Conditions::uniform(SLOW * 3, SLOW);
+    world.options.latency_profile = LatencyProfile::uniform(SLOW * 3, SLOW);
     (0..4).for_each(|a| (0..a).for_each(|b| slow_down_link(&mut world, a, b)));
     world.run_for(seconds(180));
     assert_eq!((world.core(leader).term(), world.core(leader).configuration_index()), before);
@@ -113,7 +113,7 @@ fn slowness_that_follows_leadership_moves_it_once() {
     let first = world.leader();
     let term = world.core(first).term();
     for _ in 0..2_400 {
-        world.options.conditions.syncs = std::array::from_fn(|node| {
+        world.options.latency_profile.syncs = std::array::from_fn(|node| {
             if world.servers.get(node).is_some_and(|server| server.leads()) { SLOW } else { Duration::ZERO }
         });
         world.run_for(Duration::from_millis(100));

@@ -102,12 +102,12 @@ fn demoted_server_is_promoted_again_unless_cordoned() {
     for cordoned in [false, true] {
         let (mut world, old) = three_voters_and_new_server(|_| {});
         world.wait_for("the new server is promoted", |world| world.is_voter(3));
-        let promotions = world.count("autopilot: promotions");
+        let promotions = world.counter("autopilot: promotions");
         if cordoned {
             cordon(&mut world, 3);
         }
         world.run_for(ms(300));
-        crate::setup_done();
+        crate::mark_end_of_setup();
         let demote = raft::ConfigurationChange::DemoteVoter { id: id(&world, 3) };
         let request = world.change_membership(old, demote);
         world.wait_for("the server is demoted", |world| crate::change_completed(world, request));
@@ -125,7 +125,7 @@ fn demoted_server_is_promoted_again_unless_cordoned() {
             world.submit_override(OverrideRequest::Uncordon { server });
         }
         world.wait_for("the server is promoted again", |world| world.is_voter(3));
-        assert_eq!(world.count("autopilot: promotions"), promotions + 1);
+        assert_eq!(world.counter("autopilot: promotions"), promotions + 1);
         world.assert_converges();
     }
 }
@@ -280,7 +280,7 @@ fn removed_server_stays_out_until_restarted_or_readmitted() {
         world.network.cuts.clear();
         world.run_for(seconds(6));
         assert_eq!(world.suffrage(node), None, "leader {new_leader} must not readmit the server");
-        assert!(world.count("autopilot: admissions blocked by a tombstone") > 0);
+        assert!(world.counter("autopilot: admissions blocked by a tombstone") > 0);
         if restarts {
             world.crash(node);
             world.start(node);
@@ -316,7 +316,7 @@ fn one_lying_or_partitioned_witness_causes_no_removal() {
             (leader, true),
             "two witnesses reach the voter, lies: {lies}"
         );
-        assert!(world.count("autopilot refuses: not-corroborated") > 0);
+        assert!(world.counter("autopilot refuses: not-corroborated") > 0);
         world.network.cuts.clear();
         world.terminate(node);
         world

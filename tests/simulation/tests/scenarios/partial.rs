@@ -13,7 +13,7 @@ use simulation::world::World;
 
 use rand::seq::SliceRandom;
 
-use crate::{commit, setup_done};
+use crate::{commit, mark_end_of_setup};
 
 type Cuts = BTreeSet<(usize, usize)>;
 
@@ -189,7 +189,7 @@ fn e14_stale_hub_is_never_elected() {
                 && [a, b, c].iter().all(|node| world.servers[*node].disk.log.covers(entry))
         });
         assert!(world.core(hub).last() < entry, "the hub must lack the write");
-        setup_done();
+        mark_end_of_setup();
 
         world.network.heal();
         world.isolate(old);
@@ -215,7 +215,7 @@ fn e14_stale_hub_is_never_elected() {
         world.wait_for("an up-to-date voter is elected", |world| is_ready(world, a) || is_ready(world, b));
         let new = if is_ready(&world, a) { a } else { b };
         commit(&mut world, new, 1);
-        let applied = &world.servers[new].machine.values;
+        let applied = &world.servers[new].state_machine.values;
         assert!(applied.contains(&value), "the acknowledged write was lost, pre-vote: {pre_vote}");
         world.assert_converges();
     }

@@ -87,10 +87,10 @@ fn losing_larger_of_two_zones_moves_no_vote() {
     let larger = usize::from(voters[1] == 2);
     let down = in_zone(&world, 2, larger);
     world.run_for(seconds(1));
-    let committed = world.checks.commit.len();
+    let committed = world.checks.committed_log.len();
     down.iter().for_each(|node| world.crash(*node));
     world.run_for(seconds(20));
-    assert_eq!(world.checks.commit.len(), committed);
+    assert_eq!(world.checks.committed_log.len(), committed);
     assert!(!(0..6).any(|node| world.leads(node)));
     down.iter().for_each(|node| world.start(*node));
     world.leader();
@@ -140,7 +140,7 @@ fn in_place_upgrade_demotes_no_voter() {
             world.wait_for("all servers are voters", |world| (0..count).all(|node| world.is_voter(node)));
             let leader = world.leader();
             commit(&mut world, leader, 1);
-            assert_eq!(world.count("autopilot: demotions"), 0);
+            assert_eq!(world.counter("autopilot: demotions"), 0);
             world.assert_converges();
         }
     }

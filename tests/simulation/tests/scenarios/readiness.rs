@@ -42,7 +42,7 @@ fn l12_deposed_leader_decisions_change_no_member() {
             "the deposed leader served a read"
         );
         assert_eq!(
-            world.count("autopilot: promotions"),
+            world.counter("autopilot: promotions"),
             0,
             "the deposed leader's promotion must not complete"
         );
@@ -50,7 +50,7 @@ fn l12_deposed_leader_decisions_change_no_member() {
         assert!(!world.core(new).configuration().is_voter(world.servers[3].id()));
         world.network.heal();
         world.wait_for("the new leader promotes the server itself", |world| {
-            world.is_voter(3) && world.count("autopilot: promotions") == 1
+            world.is_voter(3) && world.counter("autopilot: promotions") == 1
         });
         world.assert_converges();
     }
@@ -67,7 +67,8 @@ fn l12_hung_application_blocks_reads_but_not_autopilot() {
     let value = world.propose(leader);
     let committed = world.core(leader).last().index;
     world.wait_for("the write is committed but not applied", |world| {
-        world.core(leader).commit_index() >= committed && world.servers[leader].machine.last.index < committed
+        world.core(leader).commit_index() >= committed
+            && world.servers[leader].state_machine.last_applied.index < committed
     });
     let read = world.read(leader);
     let dead = other_than(&world, &[leader]);
@@ -79,7 +80,7 @@ fn l12_hung_application_blocks_reads_but_not_autopilot() {
             .is_some_and(|core| core.configuration().server(world.servers[dead].id()).is_none())
     });
     assert!(world.leads(leader));
-    if world.servers[leader].machine.last.index < committed {
+    if world.servers[leader].state_machine.last_applied.index < committed {
         assert!(!world.acknowledged(value));
         assert!(!world.servers[leader].pending_reads.is_empty() || world.workload.outcome(read).is_none());
     }

@@ -22,7 +22,7 @@ fn l07_pause_after_lease_check_serves_no_stale_read() {
     }
     world.propose(old);
     world.wait_for("the write is committed but not applied", |world| {
-        world.core(old).commit_index() > world.servers[old].machine.last.index
+        world.core(old).commit_index() > world.servers[old].state_machine.last_applied.index
     });
     for _ in 0..20 {
         world.read(old);

@@ -8,7 +8,7 @@ use raft::{Config, LogIndex};
 use simulation::options::Options;
 use simulation::world::World;
 
-use crate::{allow_only_candidate, other_than, seconds, setup_done};
+use crate::{allow_only_candidate, mark_end_of_setup, other_than, seconds};
 
 /// Figure 8 of the Raft paper, step by step. s1 is the first leader, s5 the rival, s2 to s4 the rest.
 #[test]
@@ -21,9 +21,9 @@ fn r01_old_term_entry_is_not_committed_by_counting() {
     let (s2, s3, s4, s5) = (rest[0], rest[1], rest[2], rest[3]);
     world.run_for(seconds(1));
 
-    setup_done();
+    mark_end_of_setup();
     // (a) s1 replicates x to s2 only.
-    world.filter =
+    world.request_filter =
         Some(Box::new(move |_, to, request| to == s2 || !matches!(request, Request::Append { .. })));
     world.propose(s1);
     let x = world.core(s1).last();
@@ -32,7 +32,7 @@ fn r01_old_term_entry_is_not_committed_by_counting() {
     world.isolate(s2);
 
     // (b) s5 leads with s3 and s4, and writes another entry at the same index, to itself only.
-    world.filter =
+    world.request_filter =
         Some(Box::new(move |from, _, request| from == s5 && !matches!(request, Request::Append { .. })));
     world.wait_for("s5 leads", |world| world.leads(s5));
     let rival = world.core(s5).last();
@@ -42,14 +42,14 @@ fn r01_old_term_entry_is_not_committed_by_counting() {
 
     // (c) s1 leads again and replicates x to s3, so a majority stores it. Its own entry reaches at most s2.
     world.start(s1);
-    world.filter = Some(Box::new(move |from, to, request| match request {
+    world.request_filter = Some(Box::new(move |from, to, request| match request {
         Request::Append { entries, .. } => to != s4 && entries.iter().all(|entry| entry.id.index <= x.index),
         _ => from == s1,
     }));
     world.wait_for("s1 leads", |world| world.leads(s1));
     // Entries are sent one at a time. s3 lacks x, rejects s1's own entry once, and receives nothing after x.
     let mut offered = false;
-    world.filter = Some(Box::new(move |_, to, request| {
+    world.request_filter = Some(Box::new(move |_, to, request| {
         let is_own_entry = to == s3 && reaches_beyond(request, x.index);
         to != s4 && (!is_own_entry || !std::mem::replace(&mut offered, true))
     }));
@@ -95,7 +95,7 @@ fn r02_stale_append_truncates_nothing() {
     }
     world.run_for(seconds(1));
     let last = world.core(follower).last();
-    world.inject(
+    world.inject_request(
         leader,
         follower,
         Request::Append {
@@ -131,7 +131,7 @@ fn r02_stale_append_keeps_acknowledged_entries() {
         entries: world.core(leader).entries(first, LogIndex(first.0 + 1), usize::MAX),
         commit: LogIndex::ZERO,
     };
-    world.inject(leader, follower, request);
+    world.inject_request(leader, follower, request);
     world.assert_no_failure();
     assert_eq!(world.core(follower).last(), last);
     assert_eq!(world.servers[follower].log.last(), last, "the entries must also stay on disk");
@@ -144,7 +144,7 @@ fn r06_leader_counts_itself_only_for_synced_entries() {
     let leader = world.leader();
     let dead = other_than(&world, &[leader]);
     world.crash(dead);
-    setup_done();
+    mark_end_of_setup();
     world.servers[leader].disk.busy_until = world.now + seconds(3);
     let value = world.propose(leader);
     let last = world.core(leader).last().index;
@@ -165,7 +165,7 @@ fn r07_two_of_five_neither_commit_nor_confirm_reads() {
         let reachable = (leader + offset) % 5;
         let third = other_than(&world, &[leader, reachable]);
         world.run_for(seconds(1));
-        setup_done();
+        mark_end_of_setup();
         for unreachable in (0..5).filter(|node| ![leader, reachable].contains(node)) {
             world.network.cut(leader, unreachable);
         }
@@ -207,24 +207,28 @@ fn r15_idle_cluster_catches_up_lagging_follower() {
     let leader = world.leader();
     let behind = other_than(&world, &[leader]);
     world.isolate(behind);
-    setup_done();
+    mark_end_of_setup();
     let value = world.propose(leader);
     world.wait_for("the write commits", |world| world.acknowledged(value));
     world.network.heal();
     let last = world.core(leader).last();
-    world.wait_for("heartbeats trigger the catch-up", |world| world.servers[behind].machine.last == last);
+    world.wait_for("heartbeats trigger the catch-up", |world| {
+        world.servers[behind].state_machine.last_applied == last
+    });
     world.run_for(seconds(1));
     // A restarted server learns the commit index without new writes, with or without its log.
     for node in [behind, other_than(&world, &[leader, behind])] {
         world.crash(node);
         world.start(node);
         world.wait_for("the restarted server reapplies its log", |world| {
-            world.servers[node].machine.last == last
+            world.servers[node].state_machine.last_applied == last
         });
     }
-    world.wipe(behind);
+    world.wipe_disk(behind);
     world.start(behind);
-    world.wait_for("the wiped server catches up", |world| world.servers[behind].machine.last >= last);
+    world.wait_for("the wiped server catches up", |world| {
+        world.servers[behind].state_machine.last_applied >= last
+    });
     world.assert_converges();
 }
 
@@ -235,10 +239,10 @@ fn d14_single_server_reapplies_log_after_restart() {
         let value = world.propose(0);
         world.wait_for("the write commits", |world| world.acknowledged(value));
     }
-    setup_done();
+    mark_end_of_setup();
     world.crash(0);
     world.start(0);
-    world.wait_for("all entries are reapplied", |world| world.servers[0].machine.values.len() == 100);
+    world.wait_for("all entries are reapplied", |world| world.servers[0].state_machine.values.len() == 100);
     world.assert_converges();
 }
 
@@ -265,8 +269,8 @@ fn r20_full_follower_accepts_entry_that_commits_backlog() {
     world.crash(old);
     // Use small batches, so that the third server, with its lower limit, fills up before it has all entries.
     let config = world.options.config.clone();
-    world.reload(successor, &Config { append_entries_max: 2, ..config.clone() });
-    world.reload(third, &Config { log_bytes_max: 2000, snapshot_threshold_bytes: 1000, ..config });
+    world.reload_config(successor, &Config { append_entries_max: 2, ..config.clone() });
+    world.reload_config(third, &Config { log_bytes_max: 2000, snapshot_threshold_bytes: 1000, ..config });
     world.hold_responses = None;
     world.network.cuts.clear();
     world.wait_for("the successor is elected and commits", |world| {
@@ -294,7 +298,7 @@ fn r13_append_ending_before_conflict_commits_no_conflicting_entry() {
     crate::commit(&mut world, new, 5);
     let (term, commit) = (world.core(new).term(), world.core(new).commit_index());
     assert!(commit > tail.index);
-    world.inject(new, old, Request::Append { term, prev: common, entries: Vec::new(), commit });
+    world.inject_request(new, old, Request::Append { term, prev: common, entries: Vec::new(), commit });
     world.assert_no_failure();
     assert_eq!(world.core(old).commit_index(), common.index);
     world.assert_converges();

@@ -66,8 +66,10 @@ const FAULTS: [Fault; 4] = [Fault::Restart, Fault::Wipe, Fault::PermanentCrash, 
 
 /// A cluster of `initial_voters` voters, its leader, and the server to add or remove.
 fn setup(initial_voters: usize, grows: bool) -> (World, usize, usize) {
-    let mut world =
-        World::new(Options { files: false, ..Options::fault_free(initial_voters, usize::from(grows)) });
+    let mut world = World::new(Options {
+        real_storage: false,
+        ..Options::fault_free(initial_voters, usize::from(grows))
+    });
     let leader = world.leader();
     commit(&mut world, leader, 3);
     world.run_for(world.options.config.election_timeout);
@@ -98,7 +100,7 @@ fn inject_fault_after(steps: u64, (initial_voters, grows): (usize, bool), fault:
     let timeout = world.options.config.election_timeout;
     match fault {
         Fault::Restart | Fault::PermanentCrash => world.crash(subject),
-        Fault::Wipe => world.wipe(subject),
+        Fault::Wipe => world.wipe_disk(subject),
         Fault::LeaderRestart => world.crash(leader),
     }
     // Messages that the crashed server had sent still arrive.
@@ -114,10 +116,10 @@ fn inject_fault_after(steps: u64, (initial_voters, grows): (usize, bool), fault:
         Fault::Wipe => world.start(subject),
     }
     if quorum_lost {
-        let committed = world.checks.commit.len();
+        let committed = world.checks.committed_log.len();
         world.propose(leader);
         world.run_for(timeout * 4);
-        if world.checks.commit.len() == committed {
+        if world.checks.committed_log.len() == committed {
             return !completed;
         }
         // Without a quorum of intact disks nothing commits, unless the leader saw the subject's new disk before

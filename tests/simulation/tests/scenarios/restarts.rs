@@ -9,7 +9,7 @@ use raft::EntryId;
 use simulation::options::Options;
 use simulation::world::World;
 
-use crate::{commit, other_than, setup_done};
+use crate::{commit, mark_end_of_setup, other_than};
 
 /// A cluster with slow state machines that takes a snapshot every four entries.
 fn slow_applying_cluster(voters: usize) -> World {
@@ -28,7 +28,7 @@ fn restart_after(steps: u64, voters: usize, crash_leader: bool) -> bool {
     let leader = world.leader();
     let subject = if crash_leader { leader } else { other_than(&world, &[leader]) };
     commit(&mut world, leader, 6);
-    setup_done();
+    mark_end_of_setup();
     for _ in 0..6 {
         world.propose(leader);
     }
@@ -37,19 +37,22 @@ fn restart_after(steps: u64, voters: usize, crash_leader: bool) -> bool {
         world.assert_no_failure();
     }
     let server = &world.servers[subject];
-    let busy = server.machine.last != world.core(leader).last() || server.snapshotting;
-    let before = server.machine.values.clone();
+    let busy = server.state_machine.last_applied != world.core(leader).last() || server.snapshotting;
+    let before = server.state_machine.values.clone();
     world.crash(subject);
     world.start(subject);
     let server = &world.servers[subject];
     let snapshot = server.disk.newest_snapshot().map_or(EntryId::default(), |snapshot| snapshot.meta.last);
-    assert_eq!(server.machine.last, snapshot, "the state machine must restart at the snapshot's last entry");
+    assert_eq!(
+        server.state_machine.last_applied, snapshot,
+        "the state machine must restart at the snapshot's last entry"
+    );
     let leader = world.leader();
     let last = world.core(leader).last().index;
     world.wait_for("the restarted server catches up", |world| {
-        world.servers[subject].machine.last.index >= last
+        world.servers[subject].state_machine.last_applied.index >= last
     });
-    let machine = &world.servers[subject].machine;
+    let machine = &world.servers[subject].state_machine;
     assert!(machine.values.starts_with(&before), "the same commands must be reapplied in the same order");
     let distinct: BTreeSet<u64> = machine.values.iter().copied().collect();
     assert_eq!(distinct.len(), machine.values.len(), "a command was applied twice: {:?}", machine.values);

@@ -8,7 +8,7 @@ use raft::core::Request;
 use simulation::options::Options;
 use simulation::world::World;
 
-use crate::{commit, drop_appends, other_than, seconds, setup_done};
+use crate::{commit, drop_appends, mark_end_of_setup, other_than, seconds};
 
 /// A cluster in which one reachable server has an uncommitted restore and the other does not.
 struct PartialRestore {
@@ -36,7 +36,7 @@ fn partial_restore(behind: u64) -> PartialRestore {
     world.isolate(leader);
     let restore_index = LogIndex(world.core(leader).last().index.0 + 20);
     world.restore_backup(leader, backup, restore_index);
-    world.wait_for("the leader adopts the backup", |world| world.count("restores adopted by a leader") > 0);
+    world.wait_for("the leader adopts the backup", |world| world.counter("restores adopted by a leader") > 0);
     let restore_index = world.core(leader).last().index.previous();
     drop_appends(&mut world);
     world.wait_for("a new leader is elected", |world| others.iter().any(|node| world.leads(*node)));
@@ -50,7 +50,7 @@ fn partial_restore(behind: u64) -> PartialRestore {
     world.network.cut(with_restore, without_restore);
     // Let one append through, so that the leader learns that the third server lacks the restore.
     let mut probed = false;
-    world.filter = Some(Box::new(move |_, to, request| {
+    world.request_filter = Some(Box::new(move |_, to, request| {
         let later = matches!(request, Request::Append { prev, entries, .. }
             if prev.index >= restore_index || entries.iter().any(|entry| entry.id.index > restore_index));
         !later || (to == with_restore && !std::mem::replace(&mut probed, true))
@@ -65,34 +65,34 @@ fn partial_restore(behind: u64) -> PartialRestore {
     );
     world.network.heal();
     world.isolate(leader);
-    world.filter = None;
+    world.request_filter = None;
     PartialRestore { world, without_restore, with_restore, restore_index }
 }
 
 #[test]
 fn d15_uncommitted_restore_yields_to_leader_without_it() {
     let PartialRestore { mut world, without_restore, with_restore, restore_index } = partial_restore(5);
-    setup_done();
+    mark_end_of_setup();
     world.wait_for("the server without the restore is elected", |world| world.leads(without_restore));
-    world.wait_for("the follower abandons the restore", |world| world.count(ABANDONED) > 0);
+    world.wait_for("the follower abandons the restore", |world| world.counter(ABANDONED) > 0);
     assert!(world.core(with_restore).commit_index() < restore_index);
     commit(&mut world, without_restore, 3);
     world.network.heal();
-    world.wait_for("the former leader abandons the restore too", |world| world.count(ABANDONED) > 1);
+    world.wait_for("the former leader abandons the restore too", |world| world.counter(ABANDONED) > 1);
     world.assert_converges();
 }
 
 #[test]
 fn d15_crash_while_abandoning_restore_abandons_it_again() {
     let PartialRestore { mut world, without_restore, with_restore, restore_index } = partial_restore(5);
-    world.wait_for("the follower abandons the restore", |world| world.count(ABANDONED) > 0);
+    world.wait_for("the follower abandons the restore", |world| world.counter(ABANDONED) > 0);
     let before = world.core(with_restore).commit_index();
     assert!(world.core(with_restore).is_abandoning_restore() && before < restore_index);
     world.crash(with_restore);
     world.start(with_restore);
     assert_eq!(world.core(with_restore).last().index, restore_index);
     commit(&mut world, without_restore, 3);
-    assert!(world.count(ABANDONED) > 1 && !world.core(with_restore).is_abandoning_restore());
+    assert!(world.counter(ABANDONED) > 1 && !world.core(with_restore).is_abandoning_restore());
     world.network.heal();
     world.assert_converges();
 }
@@ -110,13 +110,13 @@ fn d15_restore_after_leadership_loss_leaves_no_trace() {
         commit(&mut world, leader, 5);
         world.run_for(seconds(1));
         let last = world.core(leader).last();
-        setup_done();
+        mark_end_of_setup();
         world.isolate(leader);
         world.restore_backup(leader, backup, LogIndex(last.index.0 + 20));
         world.servers[leader].paused_until = world.now + seconds(3);
         world.run_for(seconds(4));
-        late += world.count("restores that came too late");
-        if world.count("restores that came too late") > 0 {
+        late += world.counter("restores that came too late");
+        if world.counter("restores that came too late") > 0 {
             world.crash(leader);
             world.start(leader);
             assert_eq!(world.core(leader).last(), last);
@@ -140,30 +140,30 @@ fn d15_abandoned_restore_keeps_vote_from_stale_candidate() {
     world.isolate(behind);
     let committed = world.core(restorer).last().index.next();
     // The holder does not learn that the entry is committed.
-    world.filter = Some(Box::new(
+    world.request_filter = Some(Box::new(
         move |_, _, request| !matches!(request, Request::Append { commit, .. } if *commit >= committed),
     ));
     commit(&mut world, restorer, 1);
     world.isolate(restorer);
     assert!(world.core(holder).last().index == committed && world.core(holder).commit_index() < committed);
     world.restore_backup(restorer, backup, LogIndex(committed.0 + 20));
-    world.wait_for("the leader adopts the backup", |world| world.count("restores adopted by a leader") > 0);
+    world.wait_for("the leader adopts the backup", |world| world.counter("restores adopted by a leader") > 0);
     world.network.heal();
     world.isolate(restorer);
-    world.filter =
+    world.request_filter =
         Some(Box::new(move |_, to, request| to != behind || !matches!(request, Request::Append { .. })));
     world.wait_for("the holder leads", |world| world.leads(holder));
     world.network.heal();
     let mut sent = false;
-    world.filter = Some(Box::new(move |_, to, request| {
+    world.request_filter = Some(Box::new(move |_, to, request| {
         sent |= to == restorer && matches!(request, Request::InstallSnapshot { .. });
         !matches!(request, Request::Append { .. }) || (to == restorer && !sent)
     }));
-    world.wait_for("the restore is abandoned", |world| world.count(ABANDONED) > 0);
+    world.wait_for("the restore is abandoned", |world| world.counter(ABANDONED) > 0);
     assert!(world.core(restorer).last().index < committed && world.core(behind).last().index < committed);
-    setup_done();
+    mark_end_of_setup();
     world.crash(holder);
-    world.filter = None;
+    world.request_filter = None;
     world.run_for(seconds(10));
     assert!(!world.leads(restorer) && !world.leads(behind), "no server may be leader");
     world.start(holder);

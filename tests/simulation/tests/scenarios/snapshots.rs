@@ -12,7 +12,7 @@ use raft::{ConfigurationChange, EntryId, LogIndex};
 use simulation::options::Options;
 use simulation::world::World;
 
-use crate::{allow_only_candidate, commit, other_than, seconds, setup_done};
+use crate::{allow_only_candidate, commit, mark_end_of_setup, other_than, seconds};
 
 /// A cluster that takes a snapshot every ten entries and keeps no trailing log.
 fn compacting_cluster(voters: usize, spares: usize) -> World {
@@ -39,7 +39,7 @@ fn overtake(world: &mut World, before: impl FnOnce(&mut World, usize)) -> (usize
     });
     commit(world, successor, 100);
     assert!(
-        world.servers[successor].log.base.index > tail.index,
+        world.servers[successor].log.last_compacted.index > tail.index,
         "the log must be compacted beyond the old leader's"
     );
     (old, successor)
@@ -55,8 +55,9 @@ fn p01_snapshot_replaces_divergent_log() {
     });
     world.network.heal();
     let last = world.core(successor).last();
-    world
-        .wait_for("the old leader has the new leader's log", |world| world.servers[old].machine.last == last);
+    world.wait_for("the old leader has the new leader's log", |world| {
+        world.servers[old].state_machine.last_applied == last
+    });
     assert!(world.coverage["snapshots installed"] <= 2);
     world.assert_converges();
 }
@@ -93,15 +94,17 @@ fn p03_snapshot_overtakes_slow_state_machine() {
     let leader = world.leader();
     let behind = other_than(&world, &[leader]);
     commit(&mut world, leader, 3);
-    setup_done();
+    mark_end_of_setup();
     world.isolate(behind);
     commit(&mut world, leader, 30);
     world.network.heal();
     let last = world.core(leader).last();
-    world.wait_for("the follower catches up", |world| world.servers[behind].machine.last == last);
-    assert!(world.count("snapshots installed") >= 1);
+    world.wait_for("the follower catches up", |world| {
+        world.servers[behind].state_machine.last_applied == last
+    });
+    assert!(world.counter("snapshots installed") >= 1);
     for server in &world.servers {
-        let values = &server.machine.values;
+        let values = &server.state_machine.values;
         assert!(values.is_sorted_by(|a, b| a < b), "{} applied a command twice: {values:?}", server.id());
     }
     world.assert_converges();
@@ -132,8 +135,8 @@ fn p07_slow_snapshot_restore_causes_no_resend() {
         let snapshot = world.core(leader).last().index;
         let (id, term) = (world.servers[behind].id().clone(), world.core(leader).term());
         let timeout = world.options.request_timeout;
-        let sent = world.count("snapshots sent");
-        setup_done();
+        let sent = world.counter("snapshots sent");
+        mark_end_of_setup();
         world.network.heal();
         world.wait_for("a snapshot is being sent", |world| is_sending_snapshot(world, leader, behind));
         world.options.apply_time = timeout * 100;
@@ -142,7 +145,7 @@ fn p07_slow_snapshot_restore_causes_no_resend() {
         let start = world.now;
         let resends = Rc::new(Cell::new(0_u32));
         let resends_in_filter = Rc::clone(&resends);
-        world.filter = Some(Box::new(move |_, to, request| {
+        world.request_filter = Some(Box::new(move |_, to, request| {
             let is_resend = match request {
                 Request::Append { prev, .. } => prev.index < snapshot,
                 Request::InstallSnapshot { .. } => true,
@@ -162,7 +165,7 @@ fn p07_slow_snapshot_restore_causes_no_resend() {
             assert!(progress.matched.index >= snapshot && progress.next > snapshot);
         }
         assert_eq!(
-            (world.count("snapshots sent"), resends.get()),
+            (world.counter("snapshots sent"), resends.get()),
             (sent + 1, 0),
             "the snapshot must be sent only once"
         );
@@ -185,8 +188,9 @@ fn p04_p05_snapshot_discards_uncommitted_configuration() {
     assert!(world.core(old).configuration().server(&world.servers[3].peer.id).is_some());
     world.network.heal();
     let last = world.core(successor).last();
-    world
-        .wait_for("the old leader has the new leader's log", |world| world.servers[old].machine.last == last);
+    world.wait_for("the old leader has the new leader's log", |world| {
+        world.servers[old].state_machine.last_applied == last
+    });
     assert_eq!(world.core(old).configuration(), world.core(successor).configuration());
     world.crash(old);
     world.start(old);
@@ -205,10 +209,10 @@ fn p08_p09_compacted_leader_sends_new_member_one_snapshot() {
     world.change_membership(0, ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address });
     let last = world.core(0).last();
     world.wait_for("the new member catches up", |world| {
-        world.servers[1].machine.last >= last || world.count("snapshots sent") > 1
+        world.servers[1].state_machine.last_applied >= last || world.counter("snapshots sent") > 1
     });
     for _ in 0..50 {
-        assert_eq!(world.count("snapshots sent"), 1, "log replication must follow the first snapshot");
+        assert_eq!(world.counter("snapshots sent"), 1, "log replication must follow the first snapshot");
         world.run_for(seconds(1) / 10);
     }
     world.assert_converges();
@@ -226,7 +230,7 @@ fn p12_older_snapshot_is_ignored() {
     world.run_for(seconds(1));
     let (commit_index, last) = (world.core(follower).commit_index(), world.core(follower).last());
     let term = world.core(leader).term();
-    world.inject(leader, follower, Request::InstallSnapshot { term, meta: old });
+    world.inject_request(leader, follower, Request::InstallSnapshot { term, meta: old });
     assert_eq!((world.core(follower).commit_index(), world.core(follower).last()), (commit_index, last));
     assert!(matches!(world.injected_responses[..], [(_, Response::InstallSnapshot { success: true, .. })]));
     world.assert_converges();
@@ -241,11 +245,11 @@ fn r03_p14_append_before_snapshot_is_not_a_conflict() {
     let early = world.core(leader).entries(LogIndex(1), LogIndex(5), usize::MAX);
     commit(&mut world, leader, 40);
     world.run_for(seconds(1));
-    assert!(world.servers[follower].log.base.index > LogIndex(5));
+    assert!(world.servers[follower].log.last_compacted.index > LogIndex(5));
     let last = world.core(follower).last();
     let term = world.core(leader).term();
     let request = Request::Append { term, prev: EntryId::default(), entries: early, commit: LogIndex::ZERO };
-    world.inject(leader, follower, request);
+    world.inject_request(leader, follower, request);
     assert!(
         matches!(world.injected_responses[..], [(_, Response::Append { success: true, .. })]),
         "{:?}",
@@ -267,7 +271,9 @@ fn p16_candidate_accepts_snapshot_from_leader() {
     world.wait_for("the server campaigns", |world| world.core(behind).role() == Role::Candidate);
     world.network.heal();
     let last = world.core(leader).last();
-    world.wait_for("the follower catches up", |world| world.servers[behind].machine.last == last);
+    world.wait_for("the follower catches up", |world| {
+        world.servers[behind].state_machine.last_applied == last
+    });
     assert!(world.coverage["snapshots installed"] >= 1);
     assert!(world.leads(leader));
     world.assert_converges();
@@ -311,7 +317,9 @@ fn m17_readded_member_survives_replaying_own_removal() {
     world.run_for(seconds(1));
     world.network.heal();
     let last = world.core(leader).last();
-    world.wait_for("the server replays the whole log", |world| world.servers[3].machine.last == last);
+    world.wait_for("the server replays the whole log", |world| {
+        world.servers[3].state_machine.last_applied == last
+    });
     world.wait_for("the server is promoted", |world| world.core(3).configuration().is_voter(&peer.id));
     world.assert_converges();
 }
@@ -328,7 +336,7 @@ fn start_slow_snapshot(configure: impl FnOnce(&mut Options)) -> (World, usize) {
     let leader = world.leader();
     commit(&mut world, leader, 40);
     let delay = seconds(1) / 2;
-    world.network.slow.insert((leader, 3), delay);
+    world.network.link_delays.insert((leader, 3), delay);
     let peer = world.servers[3].peer.clone();
     world.change_membership(leader, ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address });
     world.wait_for("a snapshot is being sent", |world| is_sending_snapshot(world, leader, 3));
@@ -344,7 +352,9 @@ fn write_until_close(world: &mut World, leader: usize, max_lag: u64, max_writes:
     for _ in 0..max_writes {
         world.propose(leader);
         world.run_for(seconds(1) / 200);
-        if world.core(leader).last().index.ahead_of(world.servers[3].machine.last.index) <= max_lag {
+        if world.core(leader).last().index.ahead_of(world.servers[3].state_machine.last_applied.index)
+            <= max_lag
+        {
             return true;
         }
     }
@@ -362,7 +372,7 @@ fn p11_log_is_retained_during_slow_snapshot_transfer() {
         let newest = world.core(leader).snapshot().expect("a snapshot exists").last.index;
         overtaken |= newest.ahead_of(sent) >= 20;
         if is_sending_snapshot(&world, leader, 3) {
-            let base = world.servers[leader].log.base.index;
+            let base = world.servers[leader].log.last_compacted.index;
             assert!(
                 base <= sent,
                 "the log after the snapshot in flight must be retained: base {base}, snapshot {sent}"
@@ -371,11 +381,11 @@ fn p11_log_is_retained_during_slow_snapshot_transfer() {
     }
     assert!(overtaken, "the leader took newer snapshots meanwhile");
     assert!(write_until_close(&mut world, leader, 220, 1000), "the member must catch up under load");
-    assert_eq!(world.count("snapshots sent"), 1, "one snapshot must be enough");
-    world.network.slow.clear();
+    assert_eq!(world.counter("snapshots sent"), 1, "one snapshot must be enough");
+    world.network.link_delays.clear();
     assert!(write_until_close(&mut world, leader, 5, 1000));
     commit(&mut world, leader, 20);
-    assert!(world.servers[leader].log.base.index > sent, "the log must be compacted afterwards");
+    assert!(world.servers[leader].log.last_compacted.index > sent, "the log must be compacted afterwards");
     world.assert_converges();
 }
 
@@ -387,18 +397,18 @@ fn p11_log_retention_for_slow_receiver_is_bounded() {
         options.config.snapshot_threshold_bytes = limit / 2;
     });
     // The link becomes so slow that the leader cannot retain the log for the whole transfer.
-    world.network.slow.insert((leader, 3), seconds(4));
+    world.network.link_delays.insert((leader, 3), seconds(4));
     for _ in 0..600 {
         world.propose(leader);
         world.run_for(seconds(1) / 200);
         let bytes = world.core(leader).log_bytes();
         assert!(bytes <= limit, "{bytes} bytes are kept");
     }
-    assert_eq!(world.count("refused: overloaded"), 0, "the slow member must not block writes");
-    world.network.slow.clear();
+    assert_eq!(world.counter("refused: overloaded"), 0, "the slow member must not block writes");
+    world.network.link_delays.clear();
     assert!(write_until_close(&mut world, leader, 5, 2000), "the member must catch up eventually");
     world.assert_converges();
-    assert!(world.count("snapshots sent") <= 4, "{} were sent", world.count("snapshots sent"));
+    assert!(world.counter("snapshots sent") <= 4, "{} were sent", world.counter("snapshots sent"));
 }
 
 #[test]
@@ -413,12 +423,12 @@ fn r03_append_spanning_snapshot_boundary_is_accepted() {
         entries.extend(world.core(leader).entries(last, last, usize::MAX));
     }
     world.run_for(seconds(1));
-    let (base, last) = (world.servers[follower].log.base.index, world.core(follower).last());
+    let (base, last) = (world.servers[follower].log.last_compacted.index, world.core(follower).last());
     assert!(LogIndex(3) < base && base < last.index, "{base} and {last}");
     let prev = entries[2].id;
     let term = world.core(leader).term();
     let request = Request::Append { term, prev, entries: entries[3..].to_vec(), commit: LogIndex::ZERO };
-    world.inject(leader, follower, request);
+    world.inject_request(leader, follower, request);
     world.run_for(seconds(1) / 100);
     assert!(
         matches!(
@@ -451,7 +461,7 @@ fn p01_snapshot_ending_inside_divergent_log_replaces_it() {
     });
     commit(&mut world, successor, 15);
     world.run_for(seconds(1));
-    let base = world.servers[successor].log.base;
+    let base = world.servers[successor].log.last_compacted;
     let old_term = world.core(old).term_at(base.index);
     assert!(
         old_term.is_some_and(|term| term != base.term),
@@ -459,9 +469,10 @@ fn p01_snapshot_ending_inside_divergent_log_replaces_it() {
     );
     world.network.heal();
     let last = world.core(successor).last();
-    world
-        .wait_for("the old leader has the new leader's log", |world| world.servers[old].machine.last == last);
-    assert!(world.count("snapshots installed") >= 1 && world.count("snapshots sent") <= 2);
+    world.wait_for("the old leader has the new leader's log", |world| {
+        world.servers[old].state_machine.last_applied == last
+    });
+    assert!(world.counter("snapshots installed") >= 1 && world.counter("snapshots sent") <= 2);
     world.assert_converges();
 }
 
@@ -476,7 +487,7 @@ fn p05_snapshot_records_configuration_at_its_last_entry() {
         options.apply_time = seconds(1) / 20;
         let mut world = World::new(options);
         let leader = world.leader();
-        world.filter = Some(Box::new(|_, _, request| match request {
+        world.request_filter = Some(Box::new(|_, _, request| match request {
             Request::Append { entries, .. } => {
                 entries.iter().all(|entry| !matches!(entry.kind, EntryKind::Configuration(_)))
             }
@@ -487,7 +498,8 @@ fn p05_snapshot_records_configuration_at_its_last_entry() {
         }
         let last = world.core(leader).last().index;
         world.wait_for("the writes are committed but not applied", |world| {
-            world.core(leader).commit_index() >= last && world.servers[leader].machine.last.index < last
+            world.core(leader).commit_index() >= last
+                && world.servers[leader].state_machine.last_applied.index < last
         });
         let peer = world.servers[3].peer.clone();
         let add = ConfigurationChange::AddNonvoter { id: peer.id.clone(), address: peer.address };

@@ -9,14 +9,15 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use raft::core::{Features, Input, Outcome, Refusal, Request, Response, Role, Sequence};
+use raft::core::{Input, Outcome, Refusal, Request, Response, Role, Sequence};
 use raft::{ConfigurationChange, LogIndex, Suffrage, Term};
 use simulation::options::Options;
 use simulation::random::stream;
 use simulation::world::World;
 
 use crate::{
-    allow_only_candidate, change_completed, commit, drop_appends, is_vote, other_than, seconds, setup_done,
+    ALL_PROTOCOL_EXTENSIONS, INITIAL_DISK_ID, NO_PROTOCOL_EXTENSIONS, allow_only_candidate, change_completed,
+    commit, drop_appends, is_vote, mark_end_of_setup, other_than, seconds,
 };
 
 #[test]
@@ -27,8 +28,8 @@ fn r05_match_index_advances_only_after_sync() {
     world.run_for(seconds(1));
     let id = world.servers[slow].peer.id.clone();
     let before = world.core(leader).follower(&id).map(|progress| progress.matched);
-    setup_done();
-    world.stall(slow, seconds(3));
+    mark_end_of_setup();
+    world.stall_disk(slow, seconds(3));
     let value = world.propose(leader);
     world.run_for(seconds(2));
     assert!(world.acknowledged(value), "the other follower is enough");
@@ -49,15 +50,15 @@ fn r08_responses_from_previous_incarnation_are_ignored() {
     let follower_progress = |world: &World| world.core(leader).follower(&id).expect("the server is a member");
     let before = follower_progress(&world);
     world.hold_responses = Some((follower, leader));
-    setup_done();
+    mark_end_of_setup();
     for _ in 0..4 {
         commit(&mut world, leader, 1);
     }
     let acknowledged = world.servers[follower].disk.log.last().index;
     assert!(follower_progress(&world).matched == before.matched && acknowledged > before.matched.index);
-    world.wipe(follower);
+    world.wipe_disk(follower);
     world.start(follower);
-    world.filter =
+    world.request_filter =
         Some(Box::new(move |_, to, request| to != follower || !matches!(request, Request::Append { .. })));
     world.hold_responses = None;
     world.wait_for("the new incarnation responds", |world| {
@@ -65,7 +66,7 @@ fn r08_responses_from_previous_incarnation_are_ignored() {
     });
     let matched = follower_progress(&world).matched;
     assert_eq!(matched.index, LogIndex(0), "nothing is known to match on the new incarnation");
-    world.release();
+    world.deliver_held_messages();
     for _ in 0..20 {
         world.run_for(seconds(1) / 1000);
         assert_eq!(
@@ -91,8 +92,8 @@ fn r09_stale_rejection_does_not_lower_match_index() {
             term,
             success: false,
             last_log: LogIndex(1),
-            features: Features::OURS,
-            incarnation: raft::Incarnation::BOOTSTRAP,
+            features: ALL_PROTOCOL_EXTENSIONS,
+            incarnation: INITIAL_DISK_ID,
         };
         world.step(leader, Input::Response { from: id.clone(), sequence: Sequence(sequence), response });
     }
@@ -123,8 +124,8 @@ fn r09_rejection_below_match_index_does_not_lower_it() {
             term,
             success: false,
             last_log: LogIndex(1),
-            features: Features::OURS,
-            incarnation: raft::Incarnation::BOOTSTRAP,
+            features: ALL_PROTOCOL_EXTENSIONS,
+            incarnation: INITIAL_DISK_ID,
         };
         world.step(leader, Input::Response { from: id.clone(), sequence, response });
         assert_eq!(world.core(leader).follower(&id).map(|progress| progress.matched), before);
@@ -142,14 +143,18 @@ fn r18_pending_acknowledgement_is_dropped_on_term_change() {
     commit(&mut world, leader, 3);
     world.run_for(seconds(1));
     world.isolate(follower);
-    world.stall(follower, seconds(1) / 2);
+    world.stall_disk(follower, seconds(1) / 2);
     let (term, prev) = (world.core(follower).term(), world.core(follower).last());
     world.propose(leader);
     let last = world.core(leader).last().index;
     let entries = world.core(leader).entries(last, last, usize::MAX);
-    world.inject(leader, follower, Request::Append { term, prev, entries, commit: LogIndex(0) });
+    world.inject_request(leader, follower, Request::Append { term, prev, entries, commit: LogIndex(0) });
     assert!(world.injected_responses.is_empty(), "the stalled disk must delay the response");
-    world.inject(rival, follower, Request::Heartbeat { term: term.next(), features: Features(0) });
+    world.inject_request(
+        rival,
+        follower,
+        Request::Heartbeat { term: term.next(), features: NO_PROTOCOL_EXTENSIONS },
+    );
     world.run_for(seconds(2));
     let acknowledged = world.injected_responses.iter().filter(
         |(_, response)| matches!(response, Response::Append { success: true, term: t, .. } if *t == term),
@@ -163,7 +168,7 @@ fn r18_pending_acknowledgement_is_dropped_on_term_change() {
 #[test]
 fn d01_d04_leader_with_failed_disk_is_replaced() {
     for seed in 1..=4 {
-        let mut world = World::new(Options { files: true, seed, ..Options::fault_free(3, 0) });
+        let mut world = World::new(Options { real_storage: true, seed, ..Options::fault_free(3, 0) });
         let old = world.leader();
         commit(&mut world, old, 3);
         let mut random = stream(seed, "failures");
@@ -191,12 +196,14 @@ fn r11_lost_window_is_resent_without_new_command() {
     let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let follower = other_than(&world, &[leader]);
-    world.filter =
+    world.request_filter =
         Some(Box::new(move |_, to, request| to != follower || !matches!(request, Request::Append { .. })));
     commit(&mut world, leader, 40);
     let last = world.core(leader).last();
-    world.filter = None;
-    world.wait_for("heartbeats trigger the catch-up", |world| world.servers[follower].machine.last == last);
+    world.request_filter = None;
+    world.wait_for("heartbeats trigger the catch-up", |world| {
+        world.servers[follower].state_machine.last_applied == last
+    });
     world.assert_converges();
 }
 
@@ -207,8 +214,8 @@ fn r12_follower_catches_up_after_disk_stall() {
     let leader = world.leader();
     let follower = other_than(&world, &[leader]);
     let (term, limit) = (world.core(leader).term(), world.options.config.disk_stall_limit);
-    setup_done();
-    world.stall(follower, limit * 3);
+    mark_end_of_setup();
+    world.stall_disk(follower, limit * 3);
     let mut last = world.core(leader).last();
     for _ in 0..20 {
         commit(&mut world, leader, 1);
@@ -242,7 +249,7 @@ fn r14_conflict_search_takes_one_round_per_term() {
         world.network.cuts.clear();
         world.network.cut(first, second);
         world.network.cut(other, third);
-        world.filter = Some(Box::new(move |from, _, request| match request {
+        world.request_filter = Some(Box::new(move |from, _, request| match request {
             Request::Append { .. } => false,
             _ => from == leader || !is_vote(request),
         }));
@@ -264,8 +271,8 @@ fn r14_conflict_search_takes_one_round_per_term() {
     let (probes, appends) = (Rc::new(Cell::new(0_u32)), Rc::new(Cell::new(0_u32)));
     let (probes_in_filter, appends_in_filter) = (Rc::clone(&probes), Rc::clone(&appends));
     let mut lowest = LogIndex(u64::MAX);
-    setup_done();
-    world.filter = Some(Box::new(move |from, to, request| {
+    mark_end_of_setup();
+    world.request_filter = Some(Box::new(move |from, to, request| {
         if let Request::Append { prev, entries, .. } = request
             && (from, to) == (second, first)
         {
@@ -299,12 +306,12 @@ fn r16_acknowledged_writes_survive_repeated_failovers() {
         let leader = world.leader();
         commit(&mut world, leader, 3);
         let reached = (leader + 1 + round % 4) % 5;
-        world.filter =
+        world.request_filter =
             Some(Box::new(move |_, to, request| to == reached || !matches!(request, Request::Append { .. })));
         world.propose(leader);
         world.run_for(seconds(1) / 100);
         world.crash(leader);
-        world.filter = None;
+        world.request_filter = None;
         world.leader();
         world.start(leader);
     }
@@ -322,7 +329,7 @@ fn r17_entries_after_promotion_need_larger_quorum() {
             && world.core(0).follower(&peer.id).is_some_and(|progress| progress.incarnation.is_some())
     });
     world.isolate(1);
-    setup_done();
+    mark_end_of_setup();
     let request =
         world.change_membership(0, ConfigurationChange::AddVoter { id: peer.id, address: peer.address });
     let value = world.propose(0);
@@ -337,14 +344,14 @@ fn r17_entries_after_promotion_need_larger_quorum() {
 fn r18_write_completing_after_step_down_commits_nothing() {
     let mut world = World::fault_free(3, 0);
     let old = world.leader();
-    world.stall(old, seconds(3));
+    world.stall_disk(old, seconds(3));
     for _ in 0..5 {
         world.propose(old);
     }
     drop_appends(&mut world);
     world.isolate(old);
     world.wait_for("a new leader is elected", |world| (0..3).any(|node| node != old && world.leads(node)));
-    world.filter = None;
+    world.request_filter = None;
     let new = (0..3).find(|node| *node != old && world.leads(*node)).expect("ensured by the preceding wait");
     world.wait_for("the new leader is ready", |world| world.core(new).is_ready());
     commit(&mut world, new, 3);
@@ -399,12 +406,12 @@ fn r20_uncommitted_bytes_are_bounded_across_leader_changes() {
     let mut leader = world.leader();
     world.run_for(seconds(1));
     let third = other_than(&world, &[leader, other_than(&world, &[leader])]);
-    setup_done();
+    mark_end_of_setup();
     for _ in 0..8 {
         // Entries reach one follower, whose responses are held back. The third server only votes.
         let successor = other_than(&world, &[leader, third]);
         world.hold_responses = Some((successor, leader));
-        world.filter = Some(Box::new(move |from, to, request| match request {
+        world.request_filter = Some(Box::new(move |from, to, request| match request {
             Request::Append { .. } => (from, to) == (leader, successor),
             _ => true,
         }));
@@ -421,7 +428,7 @@ fn r20_uncommitted_bytes_are_bounded_across_leader_changes() {
         }
         world.crash(leader);
         allow_only_candidate(&mut world, successor);
-        world.filter = Some(Box::new(move |from, _, request| match request {
+        world.request_filter = Some(Box::new(move |from, _, request| match request {
             Request::Append { .. } => false,
             _ => from == successor || !is_vote(request),
         }));
@@ -441,10 +448,10 @@ fn r21_stalled_follower_is_sent_at_most_one_window() {
     let leader = world.leader();
     let slow = other_than(&world, &[leader]);
     world.run_for(seconds(1));
-    world.stall(slow, seconds(3));
+    world.stall_disk(slow, seconds(3));
     let sent = Rc::new(Cell::new(0_usize));
     let sent_in_filter = Rc::clone(&sent);
-    world.filter = Some(Box::new(move |_, to, request| {
+    world.request_filter = Some(Box::new(move |_, to, request| {
         if to == slow && matches!(request, Request::Append { .. }) {
             sent_in_filter.set(sent_in_filter.get() + 1);
         }
@@ -479,7 +486,7 @@ fn d03_leader_with_stalled_disk_steps_down() {
     let mut world = World::fault_free(3, 0);
     let old = world.leader();
     let limit = world.options.config.disk_stall_limit;
-    world.stall(old, limit * 4);
+    world.stall_disk(old, limit * 4);
     world.propose(old);
     world.run_for(limit + world.options.config.election_timeout * 6);
     assert!(!world.leads(old), "the disk stall watchdog must depose the leader");
@@ -494,11 +501,11 @@ fn d03_d04_server_with_stalled_disk_does_not_campaign() {
     let leader = world.leader();
     let stalled = other_than(&world, &[leader]);
     let limit = world.options.config.disk_stall_limit;
-    world.stall(stalled, limit * 4);
+    world.stall_disk(stalled, limit * 4);
     commit(&mut world, leader, 1);
     world.run_for(limit + world.options.config.election_timeout);
     let term = world.core(stalled).term();
-    setup_done();
+    mark_end_of_setup();
     world.isolate(stalled);
     for _ in 0..20 {
         world.run_for(world.options.config.election_timeout / 2);
@@ -518,7 +525,7 @@ fn m10_nonvoters_replicate_through_demotion_and_address_change() {
         let request = world.change_membership(leader, add);
         world.wait_for("the server is added", |world| world.workload.outcome(request).is_some());
     }
-    setup_done();
+    mark_end_of_setup();
     world.crash(4);
     world.set_address(4, "elsewhere:7000");
     world.start(4);
@@ -535,7 +542,7 @@ fn m10_nonvoters_replicate_through_demotion_and_address_change() {
     commit(&mut world, leader, 5);
     let last = world.core(leader).last();
     world.wait_for("all six servers catch up", |world| {
-        (0..6).all(|node| world.servers[node].machine.last == last)
+        (0..6).all(|node| world.servers[node].state_machine.last_applied == last)
     });
     let members = world.core(leader).configuration();
     assert_eq!(members.server(&id).map(|server| server.suffrage), Some(Suffrage::Nonvoter));

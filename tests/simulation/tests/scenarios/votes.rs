@@ -6,12 +6,15 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use raft::core::{Features, Input, Request, Response, Role, Sequence};
+use raft::core::{Input, Request, Response, Role, Sequence};
 use raft::{Config, ConfigurationChange, EntryId, LogIndex, ServerId, Term};
 use simulation::options::Options;
 use simulation::world::World;
 
-use crate::{allow_only_candidate, change_completed, commit, drop_appends, other_than, seconds, setup_done};
+use crate::{
+    INITIAL_DISK_ID, NO_PROTOCOL_EXTENSIONS, allow_only_candidate, change_completed, commit, drop_appends,
+    mark_end_of_setup, other_than, seconds,
+};
 
 /// Newer than every log.
 const AHEAD: EntryId = EntryId { term: Term(99), index: LogIndex(999) };
@@ -24,14 +27,14 @@ fn e01_vote_is_kept_after_leader_contact() {
     let winner = other_than(&world, &[leader, voter]);
     let late = other_than(&world, &[leader, voter, winner]);
     world.isolate(voter);
-    setup_done();
+    mark_end_of_setup();
     let term = Term(world.core(leader).term().0 + 1);
     let vote_request = Request::Vote { term, last: AHEAD, transfer: true };
-    world.inject(winner, voter, vote_request.clone());
-    world.inject(winner, voter, Request::Heartbeat { term, features: Features(0) });
+    world.inject_request(winner, voter, vote_request.clone());
+    world.inject_request(winner, voter, Request::Heartbeat { term, features: NO_PROTOCOL_EXTENSIONS });
     // Wait until leader contact has expired, so that only the recorded vote can refuse another candidate.
     world.run_for(world.options.config.election_timeout * 9 / 8);
-    world.inject(late, voter, vote_request);
+    world.inject_request(late, voter, vote_request);
     world.run_for(seconds(1) / 10);
     let granted: Vec<bool> = world
         .injected_responses
@@ -45,11 +48,11 @@ fn e01_vote_is_kept_after_leader_contact() {
     // A candidate that steps down for the leader of its term keeps its vote for itself.
     let mut config = world.options.config.clone();
     config.pre_vote = false;
-    world.reload(voter, &config);
+    world.reload_config(voter, &config);
     world.wait_for("the server campaigns", |world| world.core(voter).role() == Role::Candidate);
     let term = world.core(voter).term();
-    world.inject(winner, voter, Request::Heartbeat { term, features: Features(0) });
-    world.inject(late, voter, Request::Vote { term, last: AHEAD, transfer: true });
+    world.inject_request(winner, voter, Request::Heartbeat { term, features: NO_PROTOCOL_EXTENSIONS });
+    world.inject_request(late, voter, Request::Vote { term, last: AHEAD, transfer: true });
     assert_eq!(world.core(voter).role(), Role::Follower);
     assert_eq!(world.core(voter).hard_state().voted_for.as_ref(), Some(&world.core(voter).me().id));
     world.assert_converges();
@@ -63,14 +66,18 @@ fn e04_requests_from_older_term_are_rejected() {
     let sender = other_than(&world, &[leader, follower]);
     let (term, last) = (world.core(follower).term(), world.core(follower).last());
     let older = Term(term.0 - 1);
-    setup_done();
-    world.inject(sender, follower, Request::Heartbeat { term: older, features: Features(0) });
-    world.inject(
+    mark_end_of_setup();
+    world.inject_request(
+        sender,
+        follower,
+        Request::Heartbeat { term: older, features: NO_PROTOCOL_EXTENSIONS },
+    );
+    world.inject_request(
         sender,
         follower,
         Request::Append { term: older, prev: EntryId::default(), entries: Vec::new(), commit: last.index },
     );
-    world.inject(sender, follower, Request::Vote { term: older, last: AHEAD, transfer: true });
+    world.inject_request(sender, follower, Request::Vote { term: older, last: AHEAD, transfer: true });
     assert!(
         world.injected_responses.iter().all(|(_, response)| response.term() == Some(term)),
         "{:?}",
@@ -85,7 +92,7 @@ fn e04_requests_from_older_term_are_rejected() {
     // A vote for a candidate in this term does not grant that candidate a vote in an older term.
     for voter in [follower, sender] {
         world.injected_responses.clear();
-        world.inject(leader, voter, Request::Vote { term: older, last: AHEAD, transfer: false });
+        world.inject_request(leader, voter, Request::Vote { term: older, last: AHEAD, transfer: false });
         world.run_for(seconds(1) / 100);
         assert!(
             matches!(world.injected_responses[..], [(_, Response::Vote { granted: false, .. })]),
@@ -103,7 +110,7 @@ fn e05_duplicate_votes_count_once() {
     let mut world = World::new(options);
     let old = world.leader();
     let rest: Vec<usize> = (0..5).filter(|node| *node != old).collect();
-    setup_done();
+    mark_end_of_setup();
     world.crash(old);
     world.crash(rest[0]);
     world.crash(rest[1]);
@@ -138,9 +145,9 @@ fn e05_only_current_term_votes_from_voters_count() {
         world.core(candidate).configuration().server(&id).is_none()
     });
     let config = world.options.config.clone();
-    world.reload(candidate, &Config { pre_vote: false, ..config });
+    world.reload_config(candidate, &Config { pre_vote: false, ..config });
     world.isolate(candidate);
-    setup_done();
+    mark_end_of_setup();
     // An earlier election, in which no response arrives in time.
     world.wait_for("the server campaigns", |world| !world.servers[candidate].sent.is_empty());
     let earlier = world.servers[candidate].sent.clone();
@@ -156,9 +163,9 @@ fn e05_only_current_term_votes_from_voters_count() {
     };
     assert_eq!(requested.len(), 4, "expected one request to each other voter");
     // The specification and the election checker only know of responses that servers really sent.
-    world.specification.stop();
+    world.spec_checker.disable();
     let mut wins_with = |from: &ServerId, sequence, term, granted| {
-        let response = Response::Vote { term, granted, incarnation: raft::Incarnation::BOOTSTRAP };
+        let response = Response::Vote { term, granted, incarnation: INITIAL_DISK_ID };
         world.step(candidate, Input::Response { from: from.clone(), sequence, response });
         world.leads(candidate)
     };
@@ -201,7 +208,7 @@ fn e06_late_pre_vote_responses_are_ignored() {
     world.transfer_leadership(leader, Some(target));
     world.wait_for("the target is elected", |world| world.leads(target));
     let term = world.core(target).term();
-    world.release();
+    world.deliver_held_messages();
     world.run_for(seconds(5));
     assert!(world.leads(target));
     assert_eq!(world.core(target).term(), term, "late responses must not start an election");
@@ -230,7 +237,7 @@ fn e06_pre_vote_does_not_count_in_next_round() {
     world.network.cuts.remove(&(candidate, voter));
     let requested = Rc::new(Cell::new(false));
     let requested_in_filter = Rc::clone(&requested);
-    world.filter = Some(Box::new(move |from, _, request| {
+    world.request_filter = Some(Box::new(move |from, _, request| {
         requested_in_filter.set(
             requested_in_filter.get() | (from == candidate && matches!(request, Request::PreVote { .. })),
         );
@@ -239,7 +246,7 @@ fn e06_pre_vote_does_not_count_in_next_round() {
     world.wait_for("the candidate starts another round", |_| requested.get());
     let term = world.core(candidate).term();
     assert_eq!(world.core(candidate).role(), Role::Candidate);
-    world.release();
+    world.deliver_held_messages();
     world.run_for(seconds(1) / 10);
     assert_eq!(
         world.core(candidate).term(),
@@ -256,9 +263,9 @@ fn e06_pre_vote_does_not_count_as_vote() {
     let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let (candidate, voter) = ((leader + 1) % 3, (leader + 2) % 3);
-    setup_done();
+    mark_end_of_setup();
     world.hold_responses = Some((voter, candidate));
-    world.filter =
+    world.request_filter =
         Some(Box::new(move |from, _, request| from == candidate && !matches!(request, Request::Vote { .. })));
     world.crash(leader);
     world.wait_for("the candidate requests pre-votes", |world| {
@@ -267,12 +274,12 @@ fn e06_pre_vote_does_not_count_as_vote() {
     world.run_for(seconds(1) / 100);
     let term = world.core(candidate).term();
     let config = world.options.config.clone();
-    world.reload(candidate, &Config { pre_vote: false, ..config });
+    world.reload_config(candidate, &Config { pre_vote: false, ..config });
     world.wait_for("the server campaigns", |world| {
         world.core(candidate).term() > term && world.servers[candidate].disk.hard_state.term > term
     });
     assert_eq!(world.core(candidate).role(), Role::Candidate);
-    world.release();
+    world.deliver_held_messages();
     world.run_for(seconds(1) / 100);
     assert!(!world.leads(candidate), "the only other running server has not voted");
     world.assert_converges();
@@ -308,9 +315,9 @@ fn e07_mixed_pre_vote_cluster_elects_leader() {
         for node in 0..3 {
             let pre_vote = (disabled_mask >> node) & 1 == 0;
             let config = world.options.config.clone();
-            world.reload(node, &Config { pre_vote, ..config });
+            world.reload_config(node, &Config { pre_vote, ..config });
         }
-        setup_done();
+        mark_end_of_setup();
         assert_failover(&mut world);
         world.assert_converges();
     }
@@ -323,7 +330,7 @@ fn e07_rolling_pre_vote_change_always_elects_leader() {
     options.config.pre_vote = false;
     let mut world = World::new(options);
     world.leader();
-    setup_done();
+    mark_end_of_setup();
     let mut pre_vote_enabled = [false; 3];
     for (pre_vote, node) in [true, false].into_iter().flat_map(|on| (0..3).map(move |node| (on, node))) {
         world.crash(node);
@@ -335,7 +342,7 @@ fn e07_rolling_pre_vote_change_always_elects_leader() {
         // A restart applies the shared configuration, so restore each server's own setting.
         for (node, pre_vote) in pre_vote_enabled.into_iter().enumerate() {
             let config = world.options.config.clone();
-            world.reload(node, &Config { pre_vote, ..config });
+            world.reload_config(node, &Config { pre_vote, ..config });
         }
     }
     world.assert_converges();
@@ -355,12 +362,12 @@ fn e08_rejected_pre_vote_propagates_higher_term() {
     world.crash(long);
     let term = Term(world.core(short).term().0 + 10);
     world.isolate(short);
-    world.inject(long, short, Request::Vote { term, last: AHEAD, transfer: true });
+    world.inject_request(long, short, Request::Vote { term, last: AHEAD, transfer: true });
     world.wait_for("the higher term is durable on the other", |world| {
         world.servers[short].disk.hard_state.term == term
     });
     world.start(long);
-    world.filter = None;
+    world.request_filter = None;
     world.network.heal();
     world.wait_for("the server with the longer log is elected", |world| world.leads(long));
     world.assert_converges();
@@ -372,7 +379,7 @@ fn e09_remembered_leader_does_not_block_pre_vote() {
     for rejoins in [true, false] {
         let mut world = World::fault_free(3, 0);
         let old = world.leader();
-        setup_done();
+        mark_end_of_setup();
         world.isolate(old);
         world.wait_for("the isolated leader steps down", |world| !world.leads(old));
         if rejoins {
@@ -400,13 +407,13 @@ fn e10_logs_are_compared_by_term_then_length() {
             world.injected_responses.clear();
             let last = EntryId::new(term_of_last, index);
             let term = world.core(voter).term().next();
-            world.inject(candidate, voter, Request::Vote { term, last, transfer: true });
+            world.inject_request(candidate, voter, Request::Vote { term, last, transfer: true });
             let responded = |world: &World| !world.injected_responses.is_empty();
             assert!(world.run_until(seconds(1), responded));
             let expected = (last.term, last.index) >= (own.term, own.index);
             assert_eq!(
                 world.injected_responses[0].1,
-                Response::Vote { term, granted: expected, incarnation: raft::Incarnation::BOOTSTRAP },
+                Response::Vote { term, granted: expected, incarnation: INITIAL_DISK_ID },
                 "{last} against {own}"
             );
         }
@@ -422,9 +429,11 @@ fn e11_e12_voter_unknown_to_peers_can_be_elected() {
     let peer = world.servers[2].peer.clone();
     let change = ConfigurationChange::AddNonvoter { id: peer.id.clone(), address: peer.address.clone() };
     world.change_membership(old, change);
-    world.wait_for("the learner catches up", |world| world.servers[2].machine.last == world.core(old).last());
-    setup_done();
-    world.filter =
+    world.wait_for("the learner catches up", |world| {
+        world.servers[2].state_machine.last_applied == world.core(old).last()
+    });
+    mark_end_of_setup();
+    world.request_filter =
         Some(Box::new(move |_, to, request| to != unaware || !matches!(request, Request::Append { .. })));
     let request = world
         .change_membership(old, ConfigurationChange::AddVoter { id: peer.id.clone(), address: peer.address });
@@ -472,8 +481,8 @@ fn e16_nonvoter_never_campaigns() {
 fn e17_single_voter_elects_itself_and_commits_after_sync() {
     let mut world = World::fault_free(1, 1);
     commit(&mut world, 0, 3);
-    setup_done();
-    world.stall(0, seconds(2));
+    mark_end_of_setup();
+    world.stall_disk(0, seconds(2));
     let value = world.propose(0);
     world.run_for(seconds(1));
     assert!(!world.acknowledged(value), "the write must not commit before its sync");

@@ -81,7 +81,7 @@ fn autopilot_runs_are_deterministic() {
 #[test]
 fn runs_are_deterministic() {
     assert_deterministic(7..7 + seed_count(10), |seed| Options {
-        files: seed % 4 > 0,
+        real_storage: seed % 4 > 0,
         ..Options::from_seed(seed, EVENTS)
     });
 }

@@ -92,7 +92,7 @@ fn every_reachable_region_is_entered() {
             return;
         }
         let first = 1_000_400 + batch * 100;
-        let options = |seed| Options { files: seed % 2 == 0, ..Options::from_seed(seed, 2 * EVENTS) };
+        let options = |seed| Options { real_storage: seed % 2 == 0, ..Options::from_seed(seed, 2 * EVENTS) };
         let more = swarm_with(first..first + 100, 2, options, |_| {});
         missing.retain(|region| !more.regions.contains_key(region));
     }

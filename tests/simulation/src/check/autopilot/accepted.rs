@@ -11,7 +11,7 @@ use crate::check::Verdict;
 
 /// The Raft state of a server just before a change is submitted.
 #[derive(Clone, Copy, Debug)]
-pub struct EngineState {
+pub struct RaftState {
     role: Role,
     term: Term,
     configuration: LogIndex,
@@ -19,7 +19,7 @@ pub struct EngineState {
     joint: bool,
 }
 
-impl EngineState {
+impl RaftState {
     /// Captures the state of a core.
     #[must_use]
     pub fn of(core: &RaftCore) -> Self {

@@ -36,18 +36,18 @@ pub fn check_round(checks: &mut TaskChecks, inputs: &Inputs, round: &Round) -> N
     let default = Config::default();
     let config = inputs.config.as_ref().unwrap_or(&default);
     let decision = Decision { checks, inputs, config, planned };
-    named("a5_fence", decision.check_fencing())?;
-    named("a_switches", decision.check_enabled())?;
+    named("a5_fencing", decision.check_fencing())?;
+    named("a_disabled_features", decision.check_enabled())?;
     named("a1_quorum", decision.check_quorum())?;
-    named("a2_healthy_stay", decision.check_healthy_voters_stay())?;
-    named("a3_probation", decision.check_stabilization_time())?;
-    named("a3_grace", decision.check_grace_period())?;
+    named("a2_healthy_voters_stay", decision.check_healthy_voters_stay())?;
+    named("a3_stabilization_time", decision.check_stabilization_time())?;
+    named("a3_grace_period", decision.check_grace_period())?;
     named("a6_tolerance", decision.check_tolerance())?;
-    named("a12_contact", decision.check_quorum_contact())?;
+    named("a12_quorum_contact", decision.check_quorum_contact())?;
     named("a13_cool_down", decision.check_cool_down(&round.state))?;
-    named("a14_unknown", decision.check_node_status())?;
-    named("a9_forward", decision.check_configuration_index())?;
-    named("a11_budget", decision.check_removal_budget())?;
+    named("a14_unknown_status", decision.check_node_status())?;
+    named("a9_configuration_order", decision.check_configuration_index())?;
+    named("a11_removal_limit", decision.check_removal_budget())?;
     checks.decided_index = inputs.view.configuration_index;
     Ok(())
 }
@@ -425,7 +425,10 @@ pub fn check_determinism(inputs: &Inputs, round: &Round, promoter: &dyn Promoter
         return Ok(());
     }
     let (original, rerun, reordered) = (&round.plan.step, &rerun.plan.step, &reordered.plan.step);
-    Err(("a16_pure", format!("the rounds differ: {original:?}, rerun {rerun:?}, reordered {reordered:?}")))
+    Err((
+        "a16_determinism",
+        format!("the rounds differ: {original:?}, rerun {rerun:?}, reordered {reordered:?}"),
+    ))
 }
 
 /// Without new events, a dry run ends within `steps_per_server` steps per member, plus two (A7).
@@ -445,5 +448,8 @@ pub fn check_convergence(inputs: &Inputs, promoter: &dyn Promoter, steps_per_ser
     }
     let decisions: Vec<String> =
         Round::run(inputs, promoter).plan.decisions.iter().map(ToString::to_string).collect();
-    Err(("a7_rest", format!("the dry run with {members} members does not converge: {dry_run} {decisions:?}")))
+    Err((
+        "a7_convergence",
+        format!("the dry run with {members} members does not converge: {dry_run} {decisions:?}"),
+    ))
 }

@@ -40,7 +40,7 @@ pub fn check_step(
         if violates(&guarantee.kind, inputs, step) {
             let given_at = guarantee.given_at.0;
             return Err((
-                "a_orders",
+                "a_overrides",
                 format!("{step} violates {:?}, guaranteed at {given_at}", guarantee.kind),
             ));
         }
@@ -66,17 +66,20 @@ pub fn check_step(
     };
     let spent = count(&GuaranteeKind::BudgetSpent);
     if removes && removal.budget > 0 && spent >= removal.budget {
-        return Err(("a_budget", format!("{step}, after {spent} removals within {:?}", removal.window)));
+        return Err((
+            "a_removal_budget",
+            format!("{step}, after {spent} removals within {:?}", removal.window),
+        ));
     }
     if removes_voter && count(&GuaranteeKind::CoolDown) > 0 {
         return Err((
-            "a_budget",
+            "a_removal_budget",
             format!("{step}, less than {:?} after removing another dead voter", removal.cool_down),
         ));
     }
     let steps = count(&GuaranteeKind::RateSpent);
     if changes.max > 0 && steps >= changes.max {
-        return Err(("a_rate", format!("{step}, after {steps} steps within {:?}", changes.window)));
+        return Err(("a_rate_limit", format!("{step}, after {steps} steps within {:?}", changes.window)));
     }
     Ok(())
 }

@@ -95,8 +95,8 @@ pub fn check_round(checks: &TaskChecks, inputs: &Inputs, round: &Round) -> Named
     let Some(step) = round.plan.step.as_ref().map(|planned| &planned.step) else { return Ok(()) };
     let default = Config::default();
     let config = inputs.config.as_ref().unwrap_or(&default);
-    named("a_flaps", check_flapping(checks, inputs, config, &round.state, step))?;
-    named("a_floor", check_floor(checks, inputs, config, &round.state, step))?;
+    named("a_flapping", check_flapping(checks, inputs, config, &round.state, step))?;
+    named("a_minimum_voters", check_floor(checks, inputs, config, &round.state, step))?;
     named("a_suspension", check_suspension(checks, inputs, config, step))?;
     named("a_witnesses", check_witnesses(checks, inputs, config, step))
 }

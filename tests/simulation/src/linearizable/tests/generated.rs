@@ -4,7 +4,7 @@ use rand::RngExt;
 
 use super::*;
 use crate::linearizable::history::apply;
-use crate::random::{Random, chance, stream};
+use crate::random::{Random, chance_per_mille, stream};
 
 /// Runs actions sequentially on real registers, and gives each an interval around the moment at which it took effect.
 /// Some outcomes are hidden from the client, and some of those operations never take effect.
@@ -48,7 +48,7 @@ fn valid_history(random: &mut Random, operations: u64, keys: u32, values: Option
 fn sequential_executions_are_linearizable() {
     for seed in 0..300 {
         let mut random = stream(seed, "right");
-        let values = chance(&mut random, 300).then_some(4);
+        let values = chance_per_mille(&mut random, 300).then_some(4);
         let history = valid_history(&mut random, 150, 3, values);
         assert_eq!(
             check(&history, STEPS_MAX),
@@ -141,7 +141,7 @@ fn arbitrary_history(random: &mut Random) -> Vec<Operation> {
             let output = match action {
                 Put(_) | Delete => Done,
                 Get => Found(maybe(random)),
-                CompareAndSet(..) => Swapped(chance(random, 500)),
+                CompareAndSet(..) => Swapped(chance_per_mille(random, 500)),
             };
             let invoked = random.random_range(0..8);
             let end = match random.random_range(0..8) {
@@ -159,7 +159,7 @@ fn short_histories_match_brute_force() {
     let (mut valid, mut invalid) = (0, 0);
     for seed in 0..4000 {
         let mut random = stream(seed, "any");
-        let history = if chance(&mut random, 300) {
+        let history = if chance_per_mille(&mut random, 300) {
             valid_history(&mut random, 6, 1, Some(3))
         } else {
             arbitrary_history(&mut random)

@@ -157,7 +157,7 @@ fn write_log(log: &[Entry], permutation: &Permutation, bytes: &mut Vec<u8>) {
     bytes.push(log.len() as u8);
     for entry in log {
         match entry.content {
-            Content::Plain(_) => bytes.push(six_bits(entry.term.0)),
+            Content::Data(_) => bytes.push(six_bits(entry.term.0)),
             Content::Members(members) => {
                 bytes.extend([
                     six_bits(entry.term.0) | 64,
@@ -241,7 +241,7 @@ impl<I: Iterator<Item = u8>> Reader<I> {
     fn entry(&mut self) -> Entry {
         let head = self.next();
         let content = if head & 64 == 0 {
-            Content::Plain(0)
+            Content::Data(0)
         } else {
             let mut set = || Nodes(u64::from(self.next()));
             let (voters, outgoing) = (set(), set());

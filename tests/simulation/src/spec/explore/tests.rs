@@ -101,7 +101,7 @@ fn rotated(search_state: &SearchState) -> SearchState {
             Content::Members(m) => {
                 Content::Members(Members { voters: set(m.voters), outgoing: set(m.outgoing), ..m })
             }
-            plain @ Content::Plain(_) => plain,
+            plain @ Content::Data(_) => plain,
         };
         log.iter().map(|entry| Entry { content: content(entry.content), ..*entry }).collect()
     };

@@ -7,7 +7,7 @@ use raft::core::{Entry as RealEntry, EntryKind, Input, Request, Response};
 use super::super::incarnations::{Incarnations, number_of};
 use super::super::{Content, Entry, Members, Node};
 use super::term_and_index;
-use crate::random::{fold, fold_number};
+use crate::random::{hash_bytes, hash_number};
 
 /// A core's input, in the terms of the specification.
 #[derive(Clone, Debug)]
@@ -62,7 +62,8 @@ impl AppendRequest {
 }
 
 fn content_of(entry: &RealEntry, incarnations: &mut Incarnations) -> Content {
-    let plain = |kind| Content::Plain(fold(fold(fold_number(0, kind), &entry.data), &entry.extensions));
+    let plain =
+        |kind| Content::Data(hash_bytes(hash_bytes(hash_number(0, kind), &entry.data), &entry.extensions));
     match &entry.kind {
         EntryKind::Command => plain(1),
         EntryKind::Noop => plain(2),

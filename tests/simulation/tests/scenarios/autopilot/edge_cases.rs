@@ -20,7 +20,7 @@ fn simultaneous_voter_and_nonvoter_failure_is_repaired() {
         world.suffrage(3).is_none() && world.suffrage(victim).is_none()
     });
     assert_eq!(voters(&world), 2);
-    world.spawn();
+    world.spawn_server();
     world.wait_for("a third voter is promoted", |world| voters(world) == 3);
     world.assert_converges();
 }
@@ -36,7 +36,7 @@ fn third_failure_of_five_respects_min_quorum() {
     world.terminate(victim);
     world.run_for(seconds(10));
     assert_eq!(voters(&world), 3, "min_quorum must prevent the removal");
-    world.spawn();
+    world.spawn_server();
     world
         .wait_for("all three voters are alive", |world| voters_are_live_servers(world) && voters(world) == 3);
     world.assert_converges();
@@ -70,7 +70,7 @@ fn server_joining_during_election_waits_full_stabilization_time() {
     let mut world = World::with_autopilot(3, 0, |_| {});
     let old = world.leader();
     world.crash(old);
-    let new_server = world.spawn();
+    let new_server = world.spawn_server();
     world.wait_for("the server is a member", |world| world.suffrage(new_server).is_some());
     let joined_at = world.now;
     world.start(old);
@@ -85,7 +85,7 @@ fn new_server_installing_snapshot_is_not_removed() {
     let mut world = World::with_autopilot(3, 0, |_| {});
     let leader = world.leader();
     commit(&mut world, leader, 50);
-    let new_server = world.spawn();
+    let new_server = world.spawn_server();
     world.wait_for("the server is a member", |world| world.suffrage(new_server).is_some());
     world.misreport_status(None, new_server, Some(autopilot::NodeStatus::Failed), seconds(10));
     world.run_for(seconds(9));
@@ -102,18 +102,18 @@ fn new_server_that_dies_before_snapshot_is_removed() {
     // How long a new server may go without progress before it can be removed.
     settings.config.health.joining = seconds(3);
     options.autopilot = Some(settings);
-    (options.files, options.snapshot_every, options.config.trailing_logs) = (false, 10, 0);
+    (options.real_storage, options.snapshot_every, options.config.trailing_logs) = (false, 10, 0);
     let mut world = World::new(options);
     let leader = world.leader();
     commit(&mut world, leader, 40);
-    let new_server = world.spawn();
-    world.filter = Some(Box::new(move |_, to, request| {
+    let new_server = world.spawn_server();
+    world.request_filter = Some(Box::new(move |_, to, request| {
         to != new_server || !matches!(request, Request::InstallSnapshot { .. })
     }));
     world.wait_for("the server is a member", |world| world.suffrage(new_server).is_some());
-    world.wait_for("a snapshot is being sent", |world| world.count("snapshots sent") > 0);
+    world.wait_for("a snapshot is being sent", |world| world.counter("snapshots sent") > 0);
     world.terminate(new_server);
-    world.filter = None;
+    world.request_filter = None;
     world.run_for(seconds(20));
     assert_eq!(world.suffrage(new_server), None);
     world.assert_converges();
@@ -186,7 +186,7 @@ fn server_without_stats_is_not_promoted() {
 /// The policy wants three voters and the lowest id as leader, and proposes unsafe changes to get there.
 #[test]
 fn policy_gets_exactly_three_voters_of_ten() {
-    let mut world = World::with_autopilot(1, 9, |settings| settings.policy = Policy::Reckless);
+    let mut world = World::with_autopilot(1, 9, |settings| settings.policy = Policy::Unsafe);
     let member = |world: &World, node: usize| world.suffrage(node).is_some();
     world.wait_for("all ten are members", |world| (0..10).all(|node| member(world, node)));
     world.wait_for("there are three voters", |world| voters(world) == 3);
@@ -202,8 +202,8 @@ fn policy_gets_exactly_three_voters_of_ten() {
 
 #[test]
 fn leader_is_never_demoted() {
-    let mut world = World::with_autopilot(5, 0, |settings| settings.policy = Policy::Reckless);
-    world.wait_for("two voters are demoted", |world| world.count("autopilot: demotions") == 2);
+    let mut world = World::with_autopilot(5, 0, |settings| settings.policy = Policy::Unsafe);
+    world.wait_for("two voters are demoted", |world| world.counter("autopilot: demotions") == 2);
     let leader = world.leader();
     assert_eq!((voters(&world), world.is_voter(leader)), (3, true));
     world.wait_for("the policy's preferred server leads", |world| world.leads(0));
@@ -230,13 +230,13 @@ fn changing_all_addresses_loses_no_voter() {
         commit(&mut world, leader, 3);
     }
     assert_eq!((removals(&world), voters(&world)), (0, 3));
-    assert_eq!(world.count("autopilot: promotions"), 0, "a moved server must not be treated as new");
+    assert_eq!(world.counter("autopilot: promotions"), 0, "a moved server must not be treated as new");
     let leader = world.leader();
-    let (committed, members) = (world.checks.commit.len(), world.core(leader).configuration().clone());
+    let (committed, members) = (world.checks.committed_log.len(), world.core(leader).configuration().clone());
     (0..3).for_each(|node| move_to(&mut world, node, "lost"));
     world.run_for(seconds(20));
     assert!(!(0..3).any(|node| world.leads(node)));
-    assert_eq!(world.checks.commit.len(), committed);
+    assert_eq!(world.checks.committed_log.len(), committed);
     (0..3).for_each(|node| move_to(&mut world, node, "new"));
     let leader = world.leader();
     assert_eq!(*world.core(leader).configuration(), members);

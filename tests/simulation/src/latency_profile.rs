@@ -12,7 +12,7 @@ const SERVERS: usize = 8;
 
 /// The sync times and round trips of one run, in addition to the short random delays.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Conditions {
+pub struct LatencyProfile {
     /// The time of a sync, by server.
     pub syncs: [Duration; SERVERS],
     /// The region of each server.
@@ -21,7 +21,7 @@ pub struct Conditions {
     pub round_trip: Duration,
 }
 
-impl Conditions {
+impl LatencyProfile {
     /// Every disk needs `sync`, and every pair of servers is `round_trip` apart.
     #[must_use]
     pub fn uniform(sync: Duration, round_trip: Duration) -> Self {
@@ -71,7 +71,7 @@ impl Conditions {
 
     /// The longest sync plus the longest round trip: the time to replicate one entry.
     #[must_use]
-    pub fn slowest_step(&self) -> Duration {
+    pub fn replication_latency_max(&self) -> Duration {
         let round_trips = (0..SERVERS).map(|node| self.round_trip_between(0, node));
         self.syncs.into_iter().max().unwrap_or_default() + round_trips.max().unwrap_or_default()
     }

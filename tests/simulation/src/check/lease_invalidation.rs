@@ -12,11 +12,11 @@ use super::{Step, Verdict};
 
 /// The servers that have sent TimeoutNow, and in which terms.
 #[derive(Debug, Default)]
-pub struct LeaseVoid {
+pub struct LeaseInvalidation {
     timeout_now_sent: BTreeSet<(usize, Term)>,
 }
 
-impl LeaseVoid {
+impl LeaseInvalidation {
     /// Records that a server sends TimeoutNow.
     pub fn record_timeout_now(&mut self, node: usize, term: Term) {
         self.timeout_now_sent.insert((node, term));

@@ -29,7 +29,7 @@ impl World {
         sequence: Sequence,
         cluster: ClusterId,
     ) {
-        if !self.is_current(node, generation) {
+        if !self.is_same_process(node, generation) {
             return;
         }
         let Some(refuser) = self.servers[node].sent.get(&sequence) else { return };

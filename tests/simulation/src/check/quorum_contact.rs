@@ -17,7 +17,7 @@ use crate::server::{CoreState, SimServer};
 
 /// Tracks when requests were sent, and which received a response.
 #[derive(Debug, Default)]
-pub struct Contact {
+pub struct QuorumContact {
     /// The receiver and send time of each pending request, by sender, process generation (raised by each restart) and
     /// sequence number.
     pending: BTreeMap<(usize, u64, Sequence), (usize, SendTime)>,
@@ -43,7 +43,7 @@ pub struct SendTime {
     pub local: Time,
 }
 
-impl Contact {
+impl QuorumContact {
     /// Records a sent request.
     pub fn record_request(
         &mut self,

@@ -74,7 +74,8 @@ impl World {
             let cut = cuts.contains(&(from, to))
                 || cuts.contains(&(to, from))
                 || self.network.undialable == Some(to);
-            (self.servers[to].is_up() && !cut).then(|| self.options.conditions.round_trip_between(from, to))
+            (self.servers[to].is_up() && !cut)
+                .then(|| self.options.latency_profile.round_trip_between(from, to))
         };
         let row = |from: usize| {
             let others = members.iter().filter(|to| **to != from);

@@ -10,7 +10,7 @@ use autopilot::{Config, State};
 use raft::{Configuration, ServerId, Suffrage};
 
 use crate::check::Verdict;
-use crate::control_plane::policy::Reckless;
+use crate::control_plane::policy::UnsafePromoter;
 use crate::control_plane::{AutopilotSettings, AutopilotTask, Fleet, Policy};
 use crate::server::SimServer;
 
@@ -19,7 +19,7 @@ use crate::server::SimServer;
 ///
 /// # Errors
 /// A server is missing, or should not be a member.
-pub fn check_reached(
+pub fn check_membership(
     settings: &AutopilotSettings,
     fleet: &Fleet,
     servers: &[SimServer],
@@ -50,8 +50,9 @@ pub fn check_reached(
             continue;
         }
         let suffrage = configuration.server(server.id()).map(|member| member.suffrage);
-        let should_vote =
-            !settings.policy.is_selective() && !settings.policy.is_replica(node) && !is_blocked(server.id());
+        let should_vote = !settings.policy.may_limit_voters()
+            && !settings.policy.is_replica(node)
+            && !is_blocked(server.id());
         match suffrage {
             None => return Err(format!("{} is running, but is not a member", server.id())),
             Some(Suffrage::Nonvoter) if should_vote => {
@@ -63,9 +64,9 @@ pub fn check_reached(
     }
     let (members, voter_count) = (configuration.servers().len(), configuration.voters_count());
     let eligible = configuration.servers().iter().filter(|member| !is_blocked(&member.id)).count();
-    let expected =
-        members.min(Reckless::VOTERS).min(eligible.max(1))..=Reckless::VOTERS.max(settings.config.min_quorum);
-    if settings.policy == Policy::Reckless && dead.is_empty() && !expected.contains(&voter_count) {
+    let expected = members.min(UnsafePromoter::VOTERS).min(eligible.max(1))
+        ..=UnsafePromoter::VOTERS.max(settings.config.min_quorum);
+    if settings.policy == Policy::Unsafe && dead.is_empty() && !expected.contains(&voter_count) {
         return Err(format!("{voter_count} of {members} members are voters, expected {expected:?}"));
     }
     Ok(())

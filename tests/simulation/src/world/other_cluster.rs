@@ -65,7 +65,7 @@ pub enum ForeignMessage {
 
 impl World {
     /// Handles an event that involves both clusters.
-    pub(super) fn handle_neighbour_event(&mut self, event: Event) {
+    pub(super) fn handle_other_cluster_event(&mut self, event: Event) {
         match event {
             Event::Foreign(foreign) => self.deliver_foreign(*foreign),
             Event::MixUpClusters if !self.faults_enabled => {}
@@ -76,50 +76,51 @@ impl World {
     }
 
     /// Creates the other cluster, if the run has one.
-    pub(super) fn start_neighbour(&mut self) {
-        let Some(options) = self.options.neighbour.take() else { return };
-        let Options { files, only_checker, mutant, trace, full_hash, .. } = self.options;
-        let neighbour = Options { cluster: 1, files, only_checker, mutant, trace, full_hash, ..*options };
-        self.neighbour = Some(Box::new(Self::new(neighbour)));
-        self.propagate_neighbour_failure();
+    pub(super) fn start_other_cluster(&mut self) {
+        let Some(options) = self.options.other_cluster.take() else { return };
+        let Options { real_storage, only_checker, mutant, trace, full_hash, .. } = self.options;
+        let other_cluster =
+            Options { cluster: 1, real_storage, only_checker, mutant, trace, full_hash, ..*options };
+        self.other_cluster = Some(Box::new(Self::new(other_cluster)));
+        self.propagate_other_cluster_failure();
         if self.faults_enabled {
             self.schedule(MIX_UP_INTERVAL, Event::MixUpClusters);
             self.schedule_foreign_member_check();
-            self.in_neighbour(Self::schedule_foreign_member_check);
+            self.in_other_cluster(Self::schedule_foreign_member_check);
         }
     }
 
     /// Starts the operator's periodic removal of foreign members.
     pub(super) fn schedule_foreign_member_check(&mut self) {
-        if self.has_neighbour() {
+        if self.has_other_cluster() {
             self.schedule(CHECK_INTERVAL, Event::RemoveForeignMembers);
         }
     }
 
     /// Whether the run has two clusters.
-    const fn has_neighbour(&self) -> bool {
-        self.neighbour.is_some() || self.options.cluster > 0
+    const fn has_other_cluster(&self) -> bool {
+        self.other_cluster.is_some() || self.options.cluster > 0
     }
 
     /// Runs `action` on the other cluster, with the roles of the two swapped. Does nothing if there is none.
-    pub fn in_neighbour(&mut self, action: impl FnOnce(&mut Self)) {
-        if self.swap_with_neighbour() {
+    pub fn in_other_cluster(&mut self, action: impl FnOnce(&mut Self)) {
+        if self.swap_with_other_cluster() {
             action(self);
-            self.swap_with_neighbour();
-            self.propagate_neighbour_failure();
+            self.swap_with_other_cluster();
+            self.propagate_other_cluster_failure();
         }
     }
 
-    fn swap_with_neighbour(&mut self) -> bool {
-        let Some(mut other) = self.neighbour.take() else { return false };
+    fn swap_with_other_cluster(&mut self) -> bool {
+        let Some(mut other) = self.other_cluster.take() else { return false };
         other.now = other.now.max(self.now);
         std::mem::swap(self, &mut other);
-        self.neighbour = Some(other);
+        self.other_cluster = Some(other);
         true
     }
 
-    fn propagate_neighbour_failure(&mut self) {
-        let failure = self.neighbour.as_ref().and_then(|other| other.failure.clone());
+    fn propagate_other_cluster_failure(&mut self) {
+        let failure = self.other_cluster.as_ref().and_then(|other| other.failure.clone());
         if let Some(Failure { checker: check, message, at }) = failure.filter(|_| self.failure.is_none()) {
             self.failure =
                 Some(Failure { checker: check, message: format!("in the other cluster: {message}"), at });
@@ -128,44 +129,45 @@ impl World {
 
     /// The time of the next event in either cluster.
     pub(super) fn next_event_at(&self) -> Time {
-        let neighbour_at = self.neighbour.as_ref().map_or(Time::NEVER, |other| other.next_own_event_at());
-        self.next_own_event_at().min(neighbour_at)
+        let other_cluster_at =
+            self.other_cluster.as_ref().map_or(Time::NEVER, |other| other.next_own_event_at());
+        self.next_own_event_at().min(other_cluster_at)
     }
 
     /// Handles the other cluster's next event if it is due first. Returns whether it did.
-    pub(super) fn advance_neighbour(&mut self) -> bool {
+    pub(super) fn advance_other_cluster(&mut self) -> bool {
         let own = self.next_own_event_at();
-        let Some(other) = self.neighbour.as_mut().filter(|other| other.next_own_event_at() < own) else {
+        let Some(other) = self.other_cluster.as_mut().filter(|other| other.next_own_event_at() < own) else {
             return false;
         };
         other.advance();
         self.now = self.now.max(other.now);
         self.events += 1;
         self.forward_foreign_messages();
-        self.propagate_neighbour_failure();
+        self.propagate_other_cluster_failure();
         true
     }
 
     /// Moves each cluster's outgoing messages into the other's event queue.
     pub(super) fn forward_foreign_messages(&mut self) {
-        let Some(mut other) = self.neighbour.take() else { return };
+        let Some(mut other) = self.other_cluster.take() else { return };
         for (at, foreign) in std::mem::take(&mut self.foreign_outbox) {
             other.schedule_at(at.max(other.now), Event::Foreign(Box::new(foreign)));
         }
         for (at, foreign) in std::mem::take(&mut other.foreign_outbox) {
             self.schedule_at(at.max(self.now), Event::Foreign(Box::new(foreign)));
         }
-        self.neighbour = Some(other);
+        self.other_cluster = Some(other);
     }
 
     fn enqueue_foreign(&mut self, foreign: ForeignMessage) {
         let (low, high) = self.options.delay;
-        let latency = between(&mut self.neighbour_random, low, high);
+        let latency = between(&mut self.other_cluster_random, low, high);
         self.foreign_outbox.push((self.now + latency, foreign));
     }
 
     /// Sends a request whose address belongs to no server of this cluster. Returns false if there is no other cluster.
-    pub(super) fn send_to_neighbour(
+    pub(super) fn send_to_other_cluster(
         &mut self,
         node: usize,
         to: &Peer,
@@ -173,7 +175,7 @@ impl World {
         request: &Request,
         expected_peer: ExpectedPeer,
     ) -> bool {
-        if !self.has_neighbour() {
+        if !self.has_other_cluster() {
             return false;
         }
         let snapshot = self.snapshot_for(node, request).map(Box::new);
@@ -195,7 +197,7 @@ impl World {
     }
 
     /// Sends the response to the other cluster if the request came from there. Returns whether it did.
-    pub(super) fn respond_to_neighbour(
+    pub(super) fn respond_to_other_cluster(
         &mut self,
         node: usize,
         received: &ReceivedRequest,
@@ -268,12 +270,12 @@ impl World {
                 }
             }
             ForeignMessage::Response { origin: (node, generation, sequence), from, response } => {
-                if self.is_current(node, generation) {
+                if self.is_same_process(node, generation) {
                     self.step_foreign(node, Input::Response { from, sequence, response });
                 }
             }
             ForeignMessage::Timeout { origin: (node, generation, sequence), to } => {
-                if self.is_current(node, generation) {
+                if self.is_same_process(node, generation) {
                     self.step(node, Input::SendFailed { to, sequence });
                 }
             }
@@ -290,7 +292,7 @@ impl World {
 
     /// The running servers of the other cluster that have committed an entry.
     fn foreign_servers(&self) -> Vec<usize> {
-        let Some(other) = &self.neighbour else { return Vec::new() };
+        let Some(other) = &self.other_cluster else { return Vec::new() };
         let has_committed = |node: &usize| {
             let core = other.servers[*node].core.as_ref();
             core.is_some_and(|core| core.commit_index() > LogIndex::ZERO)
@@ -300,33 +302,34 @@ impl World {
 
     /// An operator of either cluster confuses a server with one of the other cluster.
     fn mix_up_clusters(&mut self) {
-        let next = MIX_UP_INTERVAL.mul_f64(self.neighbour_random.random_range(0.1..2.0));
+        let next = MIX_UP_INTERVAL.mul_f64(self.other_cluster_random.random_range(0.1..2.0));
         self.schedule(next, Event::MixUpClusters);
-        if self.neighbour_random.random_range(0..2) == 0 {
+        if self.other_cluster_random.random_range(0..2) == 0 {
             self.inject_mix_up();
         } else {
-            self.in_neighbour(Self::inject_mix_up);
+            self.in_other_cluster(Self::inject_mix_up);
         }
     }
 
     fn inject_mix_up(&mut self) {
         let candidates = self.foreign_servers();
-        let Some(leader) = liveness::ready_leader(&self.servers).filter(|_| !candidates.is_empty()) else {
+        let Some(leader) = liveness::established_leader(&self.servers).filter(|_| !candidates.is_empty())
+        else {
             return;
         };
-        let foreign = candidates[self.neighbour_random.random_range(0..candidates.len())];
-        match self.neighbour_random.random_range(0..4) {
+        let foreign = candidates[self.other_cluster_random.random_range(0..candidates.len())];
+        match self.other_cluster_random.random_range(0..4) {
             0 | 1 => {
                 let shares_id = self.servers.len() > foreign;
                 if !shares_id || (self.can_lose(&BTreeSet::from([foreign])) && foreign != leader) {
-                    let as_voter = self.neighbour_random.random_range(0..2) == 0;
+                    let as_voter = self.other_cluster_random.random_range(0..2) == 0;
                     self.add_foreign_server(leader, foreign, as_voter);
                 }
             }
             2 => self.swap_addresses_if_safe(foreign),
             _ => {
                 // Restart a single-server cluster, which raises its term each time.
-                self.in_neighbour(|other| {
+                self.in_other_cluster(|other| {
                     if other.options.voters == 1 {
                         other.crash(foreign);
                         other.start(foreign);
@@ -342,7 +345,7 @@ impl World {
     /// If there is no other cluster.
     pub fn add_foreign_server(&mut self, leader: usize, foreign: usize, as_voter: bool) -> RequestId {
         let Peer { id, address } =
-            self.neighbour.as_ref().expect("the run has a second cluster").servers[foreign].peer.clone();
+            self.other_cluster.as_ref().expect("the run has a second cluster").servers[foreign].peer.clone();
         self.record_coverage("clusters: foreign servers added");
         if let Some(server) = self.servers.get_mut(foreign).filter(|server| !server.moved) {
             server.moved = true;
@@ -363,13 +366,16 @@ impl World {
     /// had been mixed up.
     fn swap_addresses_if_safe(&mut self, node: usize) {
         let affected = BTreeSet::from([node]);
-        let mut is_safe = node < self.servers.len() && !self.servers[node].lost && self.can_lose(&affected);
-        self.in_neighbour(|other| is_safe &= other.can_lose(&affected) && !other.servers[node].lost);
+        let mut is_safe =
+            node < self.servers.len() && !self.servers[node].permanently_down && self.can_lose(&affected);
+        self.in_other_cluster(|other| {
+            is_safe &= other.can_lose(&affected) && !other.servers[node].permanently_down
+        });
         if is_safe {
             self.swap_addresses(node);
             self.servers[node].moved = true;
             self.schedule(CHECK_INTERVAL, Event::UpdateAddress { node });
-            self.in_neighbour(|other| {
+            self.in_other_cluster(|other| {
                 other.servers[node].moved = true;
                 other.schedule(CHECK_INTERVAL, Event::UpdateAddress { node });
             });
@@ -385,7 +391,7 @@ impl World {
         self.crash(node);
         let own_address = self.servers[node].peer.address.clone();
         let mut other_address = None;
-        self.in_neighbour(|other| {
+        self.in_other_cluster(|other| {
             other.crash(node);
             other_address = Some(std::mem::replace(&mut other.servers[node].peer.address, own_address));
             other.start(node);
@@ -397,7 +403,7 @@ impl World {
     /// The operator removes a member that is not one of this cluster's servers.
     fn remove_foreign_member(&mut self) {
         self.schedule(CHECK_INTERVAL, Event::RemoveForeignMembers);
-        let Some(leader) = liveness::ready_leader(&self.servers) else { return };
+        let Some(leader) = liveness::established_leader(&self.servers) else { return };
         let Some(core) = &self.servers[leader].core else { return };
         let is_from_other_cluster =
             |member: &&raft::Server| self.servers.iter().all(|server| server.peer.id != member.id);

@@ -6,24 +6,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft::core::Role;
 use raft::{EntryId, Incarnation, LogIndex, Term};
 
-use super::commit::Commit;
+use super::commit::CommittedLog;
 use super::{Step, Verdict};
 
 /// Tracks what each leader believes about each follower.
 #[derive(Debug, Default)]
-pub struct MatchGrows {
+pub struct MatchIndexes {
     /// The leader's term, and the follower's match index and incarnation, at the last check.
     last_view: BTreeMap<(usize, usize), (Term, EntryId, Option<Incarnation>)>,
     /// The follower's incarnations that the leader has seen replaced, and in which term.
     replaced: BTreeMap<(usize, usize), (Term, BTreeSet<Incarnation>)>,
 }
 
-impl MatchGrows {
+impl MatchIndexes {
     /// Checks one step.
     ///
     /// # Errors
     /// A match index decreased, or the leader went back to a replaced incarnation.
-    pub fn check_step(&mut self, step: &Step<'_>, commit: &Commit) -> Verdict {
+    pub fn check_step(&mut self, step: &Step<'_>, commit: &CommittedLog) -> Verdict {
         let (core, node) = (step.core(), step.node);
         if core.role() != Role::Leader {
             return Ok(());
@@ -58,7 +58,7 @@ impl MatchGrows {
                 && incarnation == view.incarnation
                 && matched.index > view.matched.index
                 // A follower withdraws its acknowledgements if it installed a restored backup that never committed.
-                && !(view.matched.index == LogIndex::ZERO && commit.has_undecided())
+                && !(view.matched.index == LogIndex::ZERO && commit.has_uncommitted_restore())
             {
                 return Err(format!(
                     "{} lowers the match of {} from {matched} to {}",

@@ -10,23 +10,23 @@ use std::time::Duration;
 use raft::{Configuration, ServerId, Time};
 
 use super::Verdict;
-use crate::conditions::Conditions;
+use crate::latency_profile::LatencyProfile;
 
 /// The longest time without a committed write after a single failure, on fast disks and links: five of the longest
 /// election timeouts.
-const ELECTION: Duration = Duration::from_secs(4);
+const ELECTION_TIME: Duration = Duration::from_secs(4);
 /// How many replication latencies (a sync plus a round trip) a slow cluster adds to that: two each for a pending write,
 /// the pre-vote, the vote and the first commits.
-pub const ELECTION_STEPS: u32 = 8;
+pub const ELECTION_LATENCY_FACTOR: u32 = 8;
 /// The time in which autopilot must notice a failure while clients write.
-pub const DETECTION: Duration = Duration::from_secs(10);
+pub const DETECTION_TIME: Duration = Duration::from_secs(10);
 /// The time in which a cluster must regain its best failure tolerance. Failures are at least this far apart.
-pub const RECOVERY: Duration = Duration::from_secs(60);
+pub const RECOVERY_TIME: Duration = Duration::from_secs(60);
 
 /// The longest time without a committed write after a single failure.
 #[must_use]
-pub fn election_bound(conditions: &Conditions) -> Duration {
-    ELECTION + conditions.slowest_step() * ELECTION_STEPS
+pub fn election_bound(latency_profile: &LatencyProfile) -> Duration {
+    ELECTION_TIME + latency_profile.replication_latency_max() * ELECTION_LATENCY_FACTOR
 }
 
 /// How many more voters can fail; `None` if the working voters are not a quorum.
@@ -55,12 +55,17 @@ impl Streak {
 ///
 /// # Errors
 /// The outage is longer.
-pub fn check_write_outage(outage: Duration, needs_detection: bool, conditions: &Conditions) -> Verdict {
-    let bound = election_bound(conditions) + if needs_detection { DETECTION } else { Duration::ZERO };
+pub fn check_write_outage(
+    outage: Duration,
+    needs_detection: bool,
+    latency_profile: &LatencyProfile,
+) -> Verdict {
+    let bound =
+        election_bound(latency_profile) + if needs_detection { DETECTION_TIME } else { Duration::ZERO };
     if outage > bound { Err(format!("no write has committed for {outage:?}")) } else { Ok(()) }
 }
 
-/// The reported failure tolerance exceeds the true one for at most [`DETECTION`] plus the latency of an election.
+/// The reported failure tolerance exceeds the true one for at most [`DETECTION_TIME`] plus the latency of an election.
 ///
 /// # Errors
 /// It has been too high for longer.
@@ -68,9 +73,9 @@ pub fn check_reported_tolerance(
     overstated: Duration,
     reported: usize,
     actual: usize,
-    conditions: &Conditions,
+    latency_profile: &LatencyProfile,
 ) -> Verdict {
-    if overstated > DETECTION + conditions.slowest_step() * ELECTION_STEPS {
+    if overstated > DETECTION_TIME + latency_profile.replication_latency_max() * ELECTION_LATENCY_FACTOR {
         return Err(format!("tolerance {reported} is reported, but it has been {actual} for {overstated:?}"));
     }
     Ok(())
