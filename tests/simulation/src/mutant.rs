@@ -190,7 +190,7 @@ impl Mutant {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Core(name) | Self::Autopilot(name) | Self::Policy(name) => name,
-            Self::CompletesBeforeSync => "disk-lies",
+            Self::CompletesBeforeSync => "completes-before-sync",
             Self::VoteForgotten => "vote-forgotten",
             Self::TermForgotten => "term-forgotten",
             Self::TailForgotten => "tail-forgotten",
@@ -204,19 +204,19 @@ impl Mutant {
             Self::ApplyRepeats => "apply-repeats",
             Self::SnapshotStale => "snapshot-stale",
             Self::SnapshotConfigurationAhead => "snapshot-configuration-ahead",
-            Self::FalseRejection => "refusal-lies",
+            Self::FalseRejection => "false-rejection",
             Self::EarlyResponse => "early-response",
             Self::LeaseEndIgnored => "lease-end-ignored",
-            Self::ExcessiveClockDrift => "clocks-run-away",
+            Self::ExcessiveClockDrift => "excessive-clock-drift",
             Self::OutgoingForgotten => "outgoing-forgotten",
-            Self::UnusedBackupKept => "restore-left-lying",
+            Self::UnusedBackupKept => "unused-backup-kept",
             Self::ReadsOutliveRestore => "reads-outlive-restore",
-            Self::RepeatedTransfers => "restless",
+            Self::RepeatedTransfers => "repeated-transfers",
             Self::UnconfirmedReads => "unconfirmed-reads",
             Self::EarlyReads => "early-reads",
-            Self::PermanentPartition => "deaf-forever",
+            Self::PermanentPartition => "permanent-partition",
             Self::TimersStop => "timers-stop",
-            Self::RepairTrustsLeader => "trusts-leader",
+            Self::RepairTrustsLeader => "repair-trusts-leader",
         }
     }
 

@@ -390,11 +390,11 @@ fn incomplete_application_view_causes_no_removal() {
 #[test]
 fn rarely_triggered_defects_fail_their_scenarios() {
     let scenarios: [(&str, fn()); 5] = [
-        ("blind-application-trusted", incomplete_application_view_causes_no_removal),
+        ("incomplete-server-list-trusted", incomplete_application_view_causes_no_removal),
         ("flaps-ignored", flapping_server_needs_longer_stabilization_time),
-        ("limits-lost", change_rate_limit_survives_failover),
+        ("limits-reset-on-failover", change_rate_limit_survives_failover),
         ("tombstones-lost", removed_server_stays_out_until_restarted_or_readmitted),
-        ("living-witnesses-ignored", one_lying_or_partitioned_witness_causes_no_removal),
+        ("alive-reports-ignored", one_lying_or_partitioned_witness_causes_no_removal),
     ];
     for (defect, scenario) in scenarios {
         let mutant = Mutant::from_name(defect).filter(|mutant| mutant.is_available());

@@ -103,10 +103,10 @@ fn planted_defects_are_found() {
         "votes-twice",
         "commits-old-terms",
         "ack-forged",
-        "refusal-lies",
-        "no-probation",
-        "no-grace",
-        "orders-lost",
+        "false-rejection",
+        "no-stabilization-time",
+        "no-grace-period",
+        "overrides-lost-on-failover",
     ]) {
         let found = detect(mutant, 0..40, 4000);
         assert!(found.is_some(), "{} is not found in 40 seeds", mutant.name());
@@ -127,10 +127,10 @@ fn unrelated_failure_is_not_attributed_to_defect() {
 #[test]
 fn specification_alone_finds_planted_defects() {
     for mutant in available_defects([
-        "elected-one-short",
+        "election-quorum-off-by-one",
         "acks-before-durable",
         "conflict-kept",
-        "commits-one-short",
+        "commit-quorum-off-by-one",
         "configuration-at-commit",
         "vote-forgotten",
     ]) {
