@@ -208,6 +208,11 @@ impl World {
             self.read(node);
             return;
         }
+        self.send_random_request(node, &up);
+    }
+
+    /// Sends a random kind of request to `node`. A read may go to any of the servers that are `up`.
+    fn send_random_request(&mut self, node: usize, up: &[usize]) {
         let random = &mut self.workload.random;
         let roll = random.random_range(0..100);
         let change = roll >= 90 && self.options.membership_changes;
