@@ -177,7 +177,7 @@ impl DataDirectory {
         Ok(FileSnapshots::open_on(Arc::clone(&self.fs), path, retain)?.with_lock(Arc::clone(&self.lock)))
     }
 
-    /// Returns a checker for the files of the log and the snapshots.
+    /// Returns a scrubber, which verifies the checksums of the log and the snapshots while they are in use.
     #[must_use]
     pub fn scrubber(&self) -> Scrubber {
         Scrubber { fs: Arc::clone(&self.fs), path: self.path.clone() }
@@ -204,7 +204,7 @@ impl DataDirectory {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(error)),
             _ => Ok(()),
         };
-        // In the other order, a crash could leave an empty directory.
+        // Snapshots are replaced first: in the other order, a crash could leave a directory without any state.
         let names = ["snapshots", "log"];
         let new = names.map(|name| self.path.join(format!("{name}.new")));
         for path in &new {

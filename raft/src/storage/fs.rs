@@ -262,7 +262,7 @@ impl FileSystem for StdFileSystem {
         fs::File::open(if is_current_dir { Path::new(".") } else { path })?.sync_all()
     }
 
-    // For wrappers that forward the earlier name.
+    // The deprecated name of `spawn_background`, which wrappers may still forward to.
     fn run_beside(&self, work: Box<dyn FnOnce() + Send>) {
         self.spawn_background(work);
     }

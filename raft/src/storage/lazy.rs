@@ -1,4 +1,5 @@
-//! A recovered log whose older entries may still be on disk ("evicted"), and the state that the log continues.
+//! A lazily recovered log: its older, evicted entries stay on disk instead of being loaded into memory. Also finds the
+//! log's origin, the snapshot or on-disk state to which its entries apply.
 
 use raft_types::{EntryId, LogIndex, Term};
 
@@ -9,7 +10,7 @@ use crate::core::{RestoreError, SnapshotMeta};
 /// The state loaded by [`LogStore::recover_lazily`](super::LogStore::recover_lazily).
 #[derive(Debug)]
 pub struct LazyLog {
-    /// Its base is the last evicted entry, if there is one.
+    /// The entries in memory. Their base (the entry before the first) is the last evicted entry, if there is one.
     pub(crate) recent: Recovered,
     pub(crate) evicted: Option<Evicted>,
     /// Whether the store could leave entries on disk, so that a long log needs no memory at a restart.
@@ -17,12 +18,12 @@ pub struct LazyLog {
     pub(crate) is_lazy: bool,
 }
 
-/// The stored state that the log continues: a snapshot, or a checkpoint (the log position of a state machine that
-/// keeps its state on disk).
+/// The stored state to which the log's entries apply: a snapshot, or a checkpoint (the log position of a state
+/// machine that keeps its state on disk).
 #[derive(Debug)]
 pub(crate) struct Origin {
     pub(crate) snapshot: Option<SnapshotMeta>,
-    /// Set only if the log does not continue the snapshot.
+    /// Set only if there is a gap between the snapshot and the log.
     pub(crate) checkpoint: Option<SnapshotMeta>,
 }
 
@@ -35,10 +36,10 @@ impl Origin {
         self.meta().map_or_else(EntryId::default, |meta| meta.last)
     }
 
-    /// Returns the snapshot to restore into a state machine that is at `applied` and does not include the origin.
+    /// Returns the snapshot to restore into a state machine whose last entry, `applied`, precedes the origin.
     ///
     /// # Errors
-    /// The state machine was the only copy.
+    /// The origin is a checkpoint, so the state machine held the only copy of that state and has lost it.
     pub(crate) fn to_restore(&self, applied: EntryId) -> Result<Option<&SnapshotMeta>, StorageError> {
         let Some(checkpoint) = &self.checkpoint else { return Ok(self.snapshot.as_ref()) };
         let detail = format!("it is at entry {applied}, but the log needs the state at {}", checkpoint.last);
@@ -71,13 +72,13 @@ impl LazyLog {
         self.recent.term_at(index).or_else(|| self.evicted.as_ref()?.term_at(index))
     }
 
-    /// Whether this is an entry of the log, or its base.
+    /// Whether the log contains this entry, or starts right after it.
     pub(crate) fn holds(&self, id: EntryId) -> bool {
         self.term_at(id.index) == Some(id.term)
     }
 
-    /// Finds the origin, and removes snapshots as [`Recovered::newest_snapshot`] does. The inner error says that entries
-    /// are missing.
+    /// Finds the origin, and removes snapshots that conflict with the log. The inner error reports a gap between the
+    /// origin and the log.
     pub(crate) fn origin(
         &self,
         snapshots: &dyn SnapshotStore,

@@ -14,11 +14,11 @@ use crate::core::{SnapshotMeta, Write};
 /// An in-memory log. Clones share it, so a test can restart a server with its previous state.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryLog {
-    shared: Arc<Mutex<Content>>,
+    shared: Arc<Mutex<LogContents>>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Content {
+struct LogContents {
     log_state: LogState,
     entries: Entries,
 }
@@ -42,12 +42,12 @@ impl MemoryLog {
         self.content().entries.bytes(0..usize::MAX)
     }
 
-    fn content(&self) -> MutexGuard<'_, Content> {
+    fn content(&self) -> MutexGuard<'_, LogContents> {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Content {
+impl LogContents {
     fn count_before(&self, index: LogIndex) -> usize {
         let count = self.entries.get(0).map_or(0, |first| index.ahead_of(first.id.index));
         usize::try_from(count).unwrap_or(usize::MAX)
@@ -84,6 +84,7 @@ impl LogStore for MemoryLog {
         self.take(writes.to_vec())
     }
 
+    // Like `write`, but takes ownership of the entries.
     fn take(&mut self, writes: Vec<Write>) -> Result<(), StorageError> {
         let mut content = self.content();
         writes.into_iter().try_for_each(|write| content.apply(write))
@@ -106,7 +107,7 @@ type StoredSnapshot = (SnapshotMeta, Bytes, u64);
 #[derive(Clone, Debug)]
 pub struct MemorySnapshots {
     shared: Arc<Mutex<Vec<StoredSnapshot>>>,
-    /// The snapshot that was last marked as applied.
+    /// The last entry of the snapshot that the state machine is recorded to hold.
     applied: Arc<Mutex<Option<EntryId>>>,
     retain: usize,
 }

@@ -1,9 +1,9 @@
 //! Durable storage for the term and vote, the log, and snapshots.
 //!
 //! [`LogStore`] and [`SnapshotStore`] each have a file and an in-memory implementation. All calls block; the
-//! driver makes them from its disk thread. File access goes through [`FileSystem`], so the simulator can run
-//! the same code on faulty disks. Start with [`DataDirectory`], which locks a directory and opens the stores
-//! in it.
+//! driver (the runtime that performs I/O for the Raft core) makes them from its disk thread. File access goes through
+//! [`FileSystem`], so the simulator can run the same code on faulty disks. Start with [`DataDirectory`], which locks a
+//! directory and opens the stores in it.
 
 mod directory;
 mod fs;
@@ -44,8 +44,8 @@ pub trait LogStore: Send + 'static {
     /// The store cannot be read, or its content cannot be trusted.
     fn recover(&mut self) -> Result<Recovered, StorageError>;
 
-    /// Like [`LogStore::recover`], but it may leave committed entries on disk, beyond the latest `bytes`. The server calls
-    /// this method. By default it loads all entries, and the server then keeps the log short.
+    /// Like [`LogStore::recover`], but may load only the newest `bytes` of entries and leave older committed ones on
+    /// disk. The server calls this method. By default it loads all entries, and the server then keeps the log short.
     ///
     /// # Errors
     /// As [`LogStore::recover`].
@@ -172,8 +172,8 @@ pub(crate) fn remove_newest_while(
     }
 }
 
-/// The minimum number of snapshots to retain. Until it is decided whether an external snapshot becomes the
-/// cluster's state, a restart needs the previous one.
+/// The minimum number of snapshots to retain. A snapshot that a user restores may fail to commit, and until it
+/// commits, a restart needs the previous one.
 const RETAINED_MIN: usize = 2;
 
 /// Stores snapshots, ordered newest first by (term, index).
@@ -256,9 +256,9 @@ pub trait SnapshotStore: Send + Sync + 'static {
         false
     }
 
-    /// Atomically and durably replaces the checkpoint: the metadata of a state that only a
-    /// [durable state machine](crate::StateMachine) holds. Returns false, the default, if the store keeps none; the server
-    /// then takes snapshots instead.
+    /// Atomically and durably replaces the checkpoint: the log position and configuration of a
+    /// [state machine](crate::StateMachine) that keeps its state on disk, recorded instead of a snapshot. Returns
+    /// false, the default, if the store does not support checkpoints; the server then takes snapshots instead.
     ///
     /// # Errors
     /// The store holds the old checkpoint or the new one.

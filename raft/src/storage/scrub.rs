@@ -16,7 +16,7 @@ pub struct Scrubber {
     pub(super) path: PathBuf,
 }
 
-/// A log segment, the checkpoint, or the directory of a snapshot.
+/// A log segment, the directory of a snapshot, or the checkpoint file (the log position of an on-disk state machine).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StoredFile {
@@ -74,16 +74,16 @@ impl Scrubber {
         file: &StoredFile,
         mut throttle: impl FnMut(usize) -> io::Result<()>,
     ) -> Result<(), StorageError> {
-        let checked = match file.kind {
+        let result = match file.kind {
             StoredKind::Snapshot => snapshot_file::check_directory(&*self.fs, &file.path, &mut throttle),
             StoredKind::Checkpoint => checkpoint::load(&*self.fs, &file.path).map(drop),
             kind => {
                 wal::check_segment(&*self.fs, &file.path, kind == StoredKind::ActiveSegment, &mut throttle)
             }
         };
-        match checked {
+        match result {
             Err(_) if !self.files()?.iter().any(|listed| listed.path == file.path) => Ok(()),
-            checked => checked,
+            result => result,
         }
     }
 }

@@ -9,7 +9,7 @@
 //!     applied                  empty; present if a state machine on disk holds this snapshot
 //!   8-50-1795176690000.tmp/    being written, or left behind by a crash and removed at the next start
 //!   8-50-....part.tmp/         a partly received snapshot, see `incoming`
-//!   checkpoint                 the metadata of a later state that only a state machine on disk holds
+//!   checkpoint                 the log position of an on-disk state machine, recorded instead of a snapshot
 //! ```
 //!
 //! The write order ensures that a crash leaves a complete snapshot or none: write meta.json without the
@@ -47,8 +47,9 @@ const PROGRESS_INTERVAL: u64 = 16 << 20;
 /// Created and removed at startup to check write access. If the process is killed in between, the next start
 /// removes it like any other `.tmp` directory.
 const WRITE_TEST_DIR: &str = "probe.tmp";
-/// The file behind [`SnapshotStore::mark_applied`].
+/// The marker file that [`SnapshotStore::mark_applied`] creates.
 const APPLIED: &str = "applied";
+
 /// Snapshots in a directory. Cheap to clone; clones share it.
 #[derive(Clone, Debug)]
 pub struct FileSnapshots {
@@ -58,7 +59,7 @@ pub struct FileSnapshots {
     /// Directories whose state was found to be corrupt. They are skipped from then on.
     damaged: Arc<Mutex<BTreeSet<String>>>,
     /// Directories stored since startup that still exist, oldest first.
-    order: Arc<Mutex<Vec<String>>>,
+    recently_stored: Arc<Mutex<Vec<String>>>,
     milliseconds: fn() -> u64,
     /// Set while a snapshot is being received.
     receiving: Arc<AtomicBool>,
@@ -108,7 +109,7 @@ impl FileSnapshots {
             directory: directory.into(),
             retain: retain.max(RETAINED_MIN),
             damaged: Arc::default(),
-            order: Arc::default(),
+            recently_stored: Arc::default(),
             milliseconds: wall_clock,
             receiving: Arc::default(),
             progress_interval: PROGRESS_INTERVAL,
@@ -237,21 +238,21 @@ impl FileSnapshots {
         // the next start.
         let temporary = self.directory.join(format!("{name}.tmp"));
         self.fs.rename(&self.directory.join(name), &temporary)?;
-        self.order().retain(|stored| stored != name);
+        self.recently_stored().retain(|stored| stored != name);
         self.fs.sync_dir(&self.directory)?;
         self.fs.remove_dir_all(&temporary)
     }
 
-    fn order(&self) -> MutexGuard<'_, Vec<String>> {
-        self.order.lock().unwrap_or_else(PoisonError::into_inner)
+    fn recently_stored(&self) -> MutexGuard<'_, Vec<String>> {
+        self.recently_stored.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Removes snapshots beyond the retention count, but never the two most recently stored. A server that
-    /// abandons a restore installs a snapshot older than its newest, and depends on it until the next one. A
-    /// failure only wastes disk space.
-    fn reap(&self, just_stored: &str) -> Result<(), StorageError> {
-        self.order().push(just_stored.to_owned());
-        let needed: Vec<String> = self.order().iter().rev().take(2).cloned().collect();
+    /// Removes snapshots beyond the retention count, but never the two most recently stored. If a snapshot that a user
+    /// restored fails to commit, the server installs an older one from the leader, and depends on it until the next
+    /// one. A failure to remove only wastes disk space.
+    fn prune(&self, just_stored: &str) -> Result<(), StorageError> {
+        self.recently_stored().push(just_stored.to_owned());
+        let needed: Vec<String> = self.recently_stored().iter().rev().take(2).cloned().collect();
         let stored = self.stored()?;
         if let Some(newest) = stored.first() {
             self.remove_older_partials(newest.meta.meta.last)?;
@@ -473,7 +474,7 @@ impl SnapshotSink for FileSink {
             .map_err(|error| StorageError::io("write snapshot", unfinished.display(), error))?;
         self.unfinished = None;
         // The new snapshot is durable even if removing old ones fails.
-        if let Err(error) = self.store.reap(&self.name) {
+        if let Err(error) = self.store.prune(&self.name) {
             tracing::warn!(%error, "could not list old snapshots");
         }
         Ok(meta)

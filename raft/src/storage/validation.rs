@@ -12,6 +12,7 @@ pub(super) const NUMBER_LIMIT: u64 = 1 << 63;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct LogState {
     pub(super) hard_state: HardState,
+    /// The entry before the first one in the log: the last one that was compacted.
     pub(super) base: EntryId,
     pub(super) last: LogIndex,
     pub(super) commit: LogIndex,

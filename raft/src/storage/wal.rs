@@ -13,9 +13,10 @@
 //! moment, and is renamed into place only once those are durable. A fully compacted segment is deleted after
 //! the compaction record is synced.
 //!
-//! To seal a write is to record that it is durable: with a sync marker (an empty frame), or by starting a new segment.
+//! After each write is synced, it is sealed: a sync marker (an empty frame) or the start of a new segment records that
+//! it is durable, so that recovery can tell corruption from a torn write.
 //!
-//! Under frequent writes the next segment, the spare, is preallocated in the background (`wal/spare.rs`). Only the last
+//! Under frequent writes the next segment is preallocated in the background (`wal/preallocation.rs`). Only the last
 //! segment can have zeros after its frames: the log rotates once the preallocated space is used up, or, if
 //! the segment was not preallocated, as soon as the next one is ready.
 //!
@@ -24,12 +25,12 @@
 mod check;
 mod evicted;
 mod frame;
+mod preallocation;
 mod record;
 mod recovery;
 mod rewrite;
 mod sealed;
 mod segment;
-mod spare;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -46,7 +47,7 @@ use super::{LazyLog, LogStore, Recovered, StorageError, is_full};
 use crate::core::Write;
 pub(super) use check::{check_segment, existing_segments};
 pub(crate) use evicted::Evicted;
-use spare::{Progress, Spare};
+use preallocation::{PreallocatedSegment, Progress};
 
 /// Options for a [`FileLog`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,8 +56,8 @@ pub struct LogOptions {
     /// The size in bytes at which the log rotates to a new segment. Default 16 MiB. A smaller value frees
     /// disk space sooner after compaction, but each segment costs two extra syncs.
     pub segment_bytes: u64,
-    /// The number of writes to a segment after which the next one is preallocated, because syncing a growing
-    /// file is slower. Default 64, so a mostly idle log reserves no disk space, and neither do large writes,
+    /// The number of writes to a segment after which the next one, the spare, is preallocated, because syncing a
+    /// growing file is slower. Default 64, so a mostly idle log reserves no disk space, and neither do large writes,
     /// which would gain nothing. `u32::MAX` disables preallocation.
     #[doc(alias = "preallocate")]
     pub spare_after_writes: u32,
@@ -81,7 +82,7 @@ const FRAME_BYTES: usize = 16 << 20;
 #[doc(alias = "wal")]
 pub struct FileLog {
     /// Declared first so that it is dropped before the lock: it may still be being written.
-    spare: Option<Spare>,
+    next_segment: Option<PreallocatedSegment>,
     fs: Arc<dyn FileSystem>,
     directory: PathBuf,
     options: LogOptions,
@@ -130,7 +131,7 @@ struct ActiveSegment {
 /// Tracks the highest index in each segment, to decide when the segment can be deleted.
 #[derive(Clone, Debug, Default)]
 struct Segments {
-    /// Oldest first: sequence, and an index at or above every live entry in it.
+    /// Each segment's sequence number and an upper bound on the indexes of its live entries, oldest first.
     list: VecDeque<(u64, LogIndex)>,
 }
 
@@ -144,20 +145,20 @@ impl Segments {
     }
 
     fn appended(&mut self, last: LogIndex) {
-        if let Some((_, high)) = self.list.back_mut() {
-            *high = last;
+        if let Some((_, max_index)) = self.list.back_mut() {
+            *max_index = last;
         }
     }
 
     fn truncated(&mut self, from: LogIndex) {
-        for (_, high) in &mut self.list {
-            *high = (*high).min(from.previous());
+        for (_, max_index) in &mut self.list {
+            *max_index = (*max_index).min(from.previous());
         }
     }
 
     fn reset(&mut self) {
-        for (_, high) in &mut self.list {
-            *high = LogIndex::ZERO;
+        for (_, max_index) in &mut self.list {
+            *max_index = LogIndex::ZERO;
         }
     }
 
@@ -165,7 +166,7 @@ impl Segments {
     fn first_needed(&self, base: EntryId) -> u64 {
         self.list
             .iter()
-            .find(|(_, high)| *high > base.index)
+            .find(|(_, max_index)| *max_index > base.index)
             .map_or_else(|| self.current(), |(sequence, _)| *sequence)
     }
 
@@ -184,7 +185,7 @@ impl FileLog {
     #[must_use]
     pub fn new(fs: Arc<dyn FileSystem>, directory: impl Into<PathBuf>, options: LogOptions) -> Self {
         Self {
-            spare: None,
+            next_segment: None,
             fs,
             directory: directory.into(),
             options,
@@ -228,13 +229,13 @@ impl FileLog {
         sequence: u64,
         log_state: &LogState,
         first_segment: u64,
-        spare: Option<Box<dyn File>>,
+        preallocated_file: Option<Box<dyn File>>,
     ) -> Result<(Box<dyn File>, u64), StorageError> {
         let path = self.segment_path(sequence);
         let bytes = first_frame(&path, sequence, log_state, first_segment)?;
         let create = || -> io::Result<Box<dyn File>> {
-            let (temporary, mut file) = match spare {
-                Some(file) => (Spare::path(&self.directory), file),
+            let (temporary, mut file) = match preallocated_file {
+                Some(file) => (PreallocatedSegment::path(&self.directory), file),
                 None => {
                     let temporary = path.with_extension("tmp");
                     let file = self.fs.create(&temporary)?;
@@ -265,22 +266,22 @@ impl FileLog {
         self.unsealed = false;
         let log_state = active.log_state.clone();
         self.segments_before.list.clone_from(&active.segments.list);
-        let needed = self.encode(&mut active, writes)?;
+        let first_needed_segment = self.encode(&mut active, writes)?;
         if let Err(error) = active.append(&self.buffer) {
             if error.is_full() {
                 active.log_state = log_state;
                 std::mem::swap(&mut active.segments, &mut self.segments_before);
                 self.active = Some(active);
                 // Free the preallocated space for the retry.
-                if let Some(spare) = self.spare.take() {
-                    spare.remove(self.fs.as_ref(), &self.directory);
+                if let Some(next_segment) = self.next_segment.take() {
+                    next_segment.remove(self.fs.as_ref(), &self.directory);
                 }
             }
             return Err(error);
         }
         active.file.sync_data().map_err(|error| StorageError::io("sync", active.path.display(), error))?;
         active.synced = active.offset;
-        while let Some(sequence) = active.segments.pop_before(needed) {
+        while let Some(sequence) = active.segments.pop_before(first_needed_segment) {
             remove_segment(self.fs.as_ref(), &segment_path(&self.directory, sequence));
         }
         active.writes = active.writes.saturating_add(1);
@@ -305,25 +306,27 @@ impl FileLog {
     /// preallocated segment leaves enough time.
     fn preallocate(&mut self, active: &ActiveSegment) {
         let is_frequent = active.writes >= self.options.spare_after_writes;
-        if is_frequent && self.spare.is_none() && active.offset >= active.preallocated / 2 {
-            self.spare = Some(Spare::begin(&self.fs, &self.directory, self.options.segment_bytes));
+        if is_frequent && self.next_segment.is_none() && active.offset >= active.preallocated / 2 {
+            self.next_segment =
+                Some(PreallocatedSegment::begin(&self.fs, &self.directory, self.options.segment_bytes));
         }
     }
 
     /// Records that the last write is durable, so that recovery does not mistake corruption in it for a torn
     /// write. Appends a sync marker or, if the segment is full, starts the next segment.
     fn seal(&mut self, active: &mut ActiveSegment) -> Result<(), StorageError> {
-        let spare = if active.offset >= active.preallocated { self.take_spare(active) } else { None };
-        active.closed |= spare.is_some() || active.offset >= self.options.segment_bytes;
+        let next_file =
+            if active.offset >= active.preallocated { self.take_preallocated(active) } else { None };
+        active.closed |= next_file.is_some() || active.offset >= self.options.segment_bytes;
         if !active.closed {
             return self.append_sync_marker(active);
         }
-        let preallocated = if spare.is_some() { self.options.segment_bytes } else { 0 };
+        let preallocated = if next_file.is_some() { self.options.segment_bytes } else { 0 };
         let mut segments = active.segments.clone();
         let sequence = segments.current() + 1;
         segments.push(sequence);
         let first = segments.first_needed(active.log_state.base);
-        let (file, offset) = self.start_segment(sequence, &active.log_state, first, spare)?;
+        let (file, offset) = self.start_segment(sequence, &active.log_state, first, next_file)?;
         (active.file, active.segments) = (file, segments);
         active.path = self.segment_path(sequence);
         (active.offset, active.synced) = (offset, offset);
@@ -341,15 +344,15 @@ impl FileLog {
     }
 
     /// Takes the preallocated file if it is ready.
-    fn take_spare(&mut self, active: &mut ActiveSegment) -> Option<Box<dyn File>> {
-        match self.spare.as_ref()?.progress() {
+    fn take_preallocated(&mut self, active: &mut ActiveSegment) -> Option<Box<dyn File>> {
+        match self.next_segment.as_ref()?.progress() {
             Progress::Filling => None,
             Progress::Ready(file) => {
-                self.spare = None;
+                self.next_segment = None;
                 Some(file)
             }
             Progress::Failed => {
-                self.spare = None;
+                self.next_segment = None;
                 // Back off instead of retrying on every write.
                 active.writes = 0;
                 None
@@ -360,7 +363,7 @@ impl FileLog {
     /// Encodes the writes into the buffer. Returns the oldest segment still needed according to their
     /// records. Recovery relies on those records, so only older segments may be deleted.
     fn encode(&mut self, active: &mut ActiveSegment, writes: &[Write]) -> Result<u64, StorageError> {
-        let mut needed = 0;
+        let mut first_needed_segment = 0;
         let buffer = &mut self.buffer;
         if buffer.capacity() > BUFFER_RETAINED_MAX {
             *buffer = Vec::new();
@@ -374,10 +377,10 @@ impl FileLog {
                 start = buffer.len();
                 frame::begin(buffer);
             }
-            needed = needed.max(active.put(buffer, write)?);
+            first_needed_segment = first_needed_segment.max(active.put(buffer, write)?);
         }
         active.finish_frame(buffer, start)?;
-        Ok(needed)
+        Ok(first_needed_segment)
     }
 }
 
@@ -385,7 +388,7 @@ impl ActiveSegment {
     /// Encodes one write into a frame. Returns the oldest segment needed afterwards, or zero if the write
     /// neither resets nor compacts the log.
     fn put(&mut self, buffer: &mut Vec<u8>, write: &Write) -> Result<u64, StorageError> {
-        let mut needed = 0;
+        let mut first_needed_segment = 0;
         self.log_state = std::mem::take(&mut self.log_state)
             .after(write)
             .map_err(|detail| invalid_write(self.path.display(), &detail))?;
@@ -395,7 +398,7 @@ impl ActiveSegment {
         if let Some(base) = write.reset_to {
             record::put_reset(buffer, base);
             self.segments.reset();
-            needed = self.segments.current();
+            first_needed_segment = self.segments.current();
         }
         if let Some(from) = write.truncate_from {
             record::put_truncate(buffer, from);
@@ -410,12 +413,12 @@ impl ActiveSegment {
         if let Some(through) = write.compact_through {
             let first = self.segments.first_needed(self.log_state.base);
             record::put_compact(buffer, through, first);
-            needed = needed.max(first);
+            first_needed_segment = first_needed_segment.max(first);
         }
         if let Some(commit) = write.commit {
             record::put_commit(buffer, commit);
         }
-        Ok(needed)
+        Ok(first_needed_segment)
     }
 
     /// Appends to the segment. If the disk is full, the partial write is rolled back.
@@ -483,7 +486,7 @@ impl LogStore for FileLog {
     }
 
     fn recover_lazily(&mut self, bytes: usize) -> Result<LazyLog, StorageError> {
-        self.spare = None;
+        self.next_segment = None;
         let recovery::Recovery { recovered, active, needs_sync_marker } = recovery::run(self, bytes)?;
         (self.poisoned, self.unsealed) = (false, false);
         // Recovery has succeeded even if sealing fails.
@@ -519,7 +522,7 @@ impl LogStore for FileLog {
     }
 }
 
-/// A commit index alone is not worth a sync.
+/// Whether a write changes at most the commit index, which alone is not worth a sync.
 const fn is_empty(write: &Write) -> bool {
     let Write { id: _, hard_state, reset_to, truncate_from, entries, compact_through, commit: _ } = write;
     hard_state.is_none()

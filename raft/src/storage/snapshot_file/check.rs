@@ -1,4 +1,4 @@
-//! Checks the files of one stored snapshot.
+//! Verifies the size and checksums of a stored snapshot: its metadata, meta.json, and its state, state.bin.
 
 use std::io;
 use std::path::Path;

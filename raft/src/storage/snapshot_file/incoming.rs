@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The directory name identifies the snapshot: partial data under another name belongs to a different state.
-//! `held` is replaced after the state is synced, so after a crash it is either accurate or absent; data
+//! The progress file is replaced after the state is synced, so after a crash it is either accurate or absent; data
 //! beyond the recorded length is truncated. The kept bytes are verified before the transfer resumes, and on a
 //! mismatch it starts over. The complete snapshot is accepted only if it has the announced checksum.
 
@@ -35,7 +35,7 @@ pub(super) fn is_partial(name: &str) -> bool {
 }
 
 /// Parses the snapshot's last entry from the name of a partial snapshot.
-fn last_of(name: &str) -> Option<EntryId> {
+fn parse_last_entry(name: &str) -> Option<EntryId> {
     let mut numbers = name.split('-').map(str::parse);
     match (numbers.next(), numbers.next()) {
         (Some(Ok(term)), Some(Ok(index))) => Some(EntryId::new(term, index)),
@@ -96,7 +96,7 @@ impl FileSnapshots {
     /// The length and checksum of the partial state, if it is intact.
     fn verified_progress(&self, partial: &Path, size: u64) -> Option<(u64, Digest)> {
         let (bytes, expected) = self.read_progress(partial).filter(|(bytes, _)| *bytes <= size)?;
-        let checked = || -> io::Result<Digest> {
+        let verify = || -> io::Result<Digest> {
             let mut state = self.fs.reader(&partial.join("state.bin"))?.take(bytes);
             let (mut crc, mut read) = (Digest::new(), 0);
             let mut buffer = vec![0; BUFFER];
@@ -116,7 +116,7 @@ impl FileSnapshots {
             }
             Err(io::Error::new(io::ErrorKind::InvalidData, "checksum mismatch"))
         };
-        match checked() {
+        match verify() {
             Ok(crc) => Some((bytes, crc)),
             Err(error) => {
                 tracing::warn!(path = %partial.display(), %error, "discarding an unusable partial snapshot");
@@ -144,7 +144,7 @@ impl FileSnapshots {
         let newest = self.stored()?.first().map(|stored| stored.meta.meta.last);
         for name in &partials {
             let path = self.directory.join(name);
-            let newer = last_of(name).is_some_and(|last| Some(last) > newest);
+            let newer = parse_last_entry(name).is_some_and(|last| Some(last) > newest);
             if partials.len() > 1 || !newer || self.read_progress(&path).is_none() {
                 let removed = self.fs.remove_dir_all(&path);
                 removed.map_err(|error| StorageError::io("remove", path.display(), error))?;
@@ -156,7 +156,8 @@ impl FileSnapshots {
     /// Removes partial snapshots superseded by the snapshot at `newest`, unless a transfer is in progress.
     pub(super) fn remove_older_partials(&self, newest: EntryId) -> Result<(), StorageError> {
         let Some(_guard) = TransferGuard::try_acquire(&self.receiving) else { return Ok(()) };
-        let older = |name: &&String| is_partial(name) && last_of(name).is_none_or(|last| last <= newest);
+        let older =
+            |name: &&String| is_partial(name) && parse_last_entry(name).is_none_or(|last| last <= newest);
         for name in self.names()?.iter().filter(older) {
             discard(self.fs.as_ref(), &self.directory.join(name));
         }

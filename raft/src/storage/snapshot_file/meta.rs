@@ -163,11 +163,11 @@ impl StoredMeta {
         Ok(Self {
             meta: SnapshotMeta {
                 last: EntryId {
-                    term: Term(object.position("Term")?),
-                    index: LogIndex(object.position("Index")?),
+                    term: Term(object.term_or_index("Term")?),
+                    index: LogIndex(object.term_or_index("Index")?),
                 },
                 configuration: Configuration::joint(servers, outgoing).with_raw_cluster_id(cluster_id),
-                configuration_index: LogIndex(object.position("ConfigurationIndex")?),
+                configuration_index: LogIndex(object.term_or_index("ConfigurationIndex")?),
                 size: object.number("Size")?,
             },
             crc: Some(u64::from_be_bytes(crc)),
@@ -216,8 +216,8 @@ impl<'a> Object<'a> {
         if self.get(key).is_err() { Ok(0) } else { self.number(key) }
     }
 
-    /// A term or an index.
-    fn position(&self, key: &str) -> Result<u64, String> {
+    /// Reads a term or an index.
+    fn term_or_index(&self, key: &str) -> Result<u64, String> {
         let number = self.number(key)?;
         if number < NUMBER_LIMIT { Ok(number) } else { Err(format!("{key} {number} is out of range")) }
     }

@@ -1,4 +1,4 @@
-//! Verifies a segment of a log that is in use.
+//! Verifies the frames (checksummed batches of records) in a segment of a log that is in use.
 
 use std::path::{Path, PathBuf};
 
@@ -28,16 +28,18 @@ pub(in crate::storage) fn check_segment(
         check_frames(path, &bytes, is_active)
     };
     match check() {
-        // The reader may have passed a frame before it was written, and then found a later one. Damage stays in place.
+        // A concurrent append can look like corruption: the read may pass a frame before it is written, and then find
+        // a later one. Real corruption stays at the same offset on a second read.
         Err(StorageError::Corrupt { offset: first, .. }) if is_active => match check() {
             Err(StorageError::Corrupt { offset, .. }) if offset != first => Ok(()),
-            again => again,
+            second_result => second_result,
         },
-        checked => checked,
+        result => result,
     }
 }
 
-/// Fails where recovery would. Recovery truncates an invalid frame that no later one records as durable.
+/// Fails where recovery would. An invalid frame in the active segment passes as a torn write, unless a later frame
+/// records that it was synced.
 fn check_frames(path: &Path, bytes: &[u8], is_active: bool) -> Result<(), StorageError> {
     let sequence = path.file_stem().and_then(|stem| stem.to_str()?.parse().ok()).unwrap_or(0);
     let path = path.display().to_string();

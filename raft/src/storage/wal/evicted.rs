@@ -1,5 +1,5 @@
-//! Evicted entries: committed entries that recovery verifies but leaves on disk. They are read again, in batches, to be
-//! applied.
+//! Evicted entries: committed entries that recovery verifies but does not keep in memory. They are read from disk
+//! again, in batches, to be applied.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -15,13 +15,13 @@ use super::segment::Segment;
 use super::{FileLog, Segments, segment_path};
 use crate::core::{Entry, EntryKind};
 
-/// A batch takes no further frames beyond this size.
+/// A batch ends with the frame that takes it past this size.
 const BATCH_BYTES: usize = 1 << 20;
 
 /// A segment's sequence number, and an offset in it.
 pub(super) type Position = (u64, u64);
 
-/// What recovery remembers of the entries that it drops.
+/// What recovery keeps in memory about the evicted entries.
 #[derive(Debug, Default)]
 pub(super) struct EvictedSummary {
     /// The last entry of each term.
@@ -29,7 +29,8 @@ pub(super) struct EvictedSummary {
     configurations: Vec<(LogIndex, Configuration)>,
     count: u64,
     bytes: usize,
-    /// Ascending in both parts: the entries from this index on that precede this position were removed.
+    /// Each truncation's first removed index and its position in the files, ascending in both. An entry at or above the
+    /// index that was written before that position is obsolete.
     truncations: Vec<(LogIndex, Position)>,
 }
 
@@ -47,7 +48,7 @@ impl EvictedSummary {
         }
     }
 
-    /// Records a truncation after the dropped entries.
+    /// Records a truncation, which must start after the evicted entries.
     pub(super) fn truncate(&mut self, from: LogIndex, at: Position) {
         self.truncations.truncate(self.truncations.partition_point(|(index, _)| *index < from));
         self.truncations.push((from, at));
@@ -57,13 +58,14 @@ impl EvictedSummary {
         *self = Self { truncations: vec![(LogIndex::ZERO, at)], ..Self::default() };
     }
 
+    /// Whether the entry written at this position has survived all later truncations.
     fn is_live(&self, index: LogIndex, at: Position) -> bool {
         let earlier = &self.truncations[..self.truncations.partition_point(|(from, _)| *from <= index)];
         earlier.last().is_none_or(|(_, truncation)| *truncation < at)
     }
 }
 
-/// The entries after `base`, through `last`.
+/// A reader for the evicted entries: those after `base`, the last compacted entry, through `last`.
 pub(crate) struct Evicted {
     pub(crate) base: EntryId,
     pub(crate) last: EntryId,
@@ -78,7 +80,7 @@ pub(crate) struct Evicted {
 }
 
 impl Evicted {
-    /// Returns `None` if all dropped entries are compacted.
+    /// Returns `None` if all evicted entries have since been compacted.
     pub(super) fn new(
         log: &FileLog,
         segments: &Segments,
@@ -98,7 +100,7 @@ impl Evicted {
         self.summary.terms.iter().find(|last| index <= last.index).map(|last| last.term)
     }
 
-    /// Whether all entries have been read or skipped.
+    /// Whether the reader is exhausted: all entries have been read or skipped.
     pub(crate) fn is_read(&self) -> bool {
         self.cursor >= self.last.index
     }
@@ -112,7 +114,7 @@ impl Evicted {
                     Some(current) => current,
                     None => self.open_next()?,
                 };
-            segment.take_sealed(&mut records)?;
+            segment.consume_durable_frame(&mut records)?;
             for (offset, record) in records.drain(..) {
                 if let Record::Entry(entry) = record
                     && entry.id.index == self.cursor.next()
@@ -129,8 +131,8 @@ impl Evicted {
     }
 
     fn open_next(&mut self) -> Result<(u64, Segment), StorageError> {
-        while let Some((sequence, high)) = self.segments.pop_front() {
-            if high > self.cursor {
+        while let Some((sequence, max_index)) = self.segments.pop_front() {
+            if max_index > self.cursor {
                 return Ok((
                     sequence,
                     Segment::open(&*self.fs, &segment_path(&self.directory, sequence), sequence)?,

@@ -206,7 +206,7 @@ mod tests {
         }
     }
 
-    /// D06 in `tests/simulation/catalogue.md`.
+    /// A corrupt length must not cause a huge allocation (D06 in `tests/simulation/catalogue.md`).
     #[test]
     fn d06_forged_length_with_valid_header_checksum_is_rejected() {
         for length in [0, 1, 23, 25, 1 << 31, u32::MAX - 7, u32::MAX] {

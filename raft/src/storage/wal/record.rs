@@ -1,4 +1,4 @@
-//! Encoding of the records that make up the body of a frame.
+//! Encoding of the records that make up the body of a frame, one checksummed batch in the write-ahead log.
 //!
 //! ```text
 //! hard state     │01│term u64│flags u8│length u32│id ..│incarnation u64│  flags: 1 a vote (length, id), 2 an incarnation
@@ -51,6 +51,7 @@ pub(super) enum Record {
 /// The state of the log when a segment was started, stored in its first frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Start {
+    /// The last compacted entry.
     pub(super) base: EntryId,
     pub(super) last: LogIndex,
     pub(super) first_segment: u64,
@@ -403,7 +404,7 @@ mod tests {
         }
     }
 
-    /// D06 in `tests/simulation/catalogue.md`.
+    /// A corrupt length must not cause a huge allocation (D06 in `tests/simulation/catalogue.md`).
     #[test]
     fn d06_forged_record_lengths_do_not_allocate() {
         let entry = Entry::new(EntryId::new(1, 1), EntryKind::Command, Bytes::from_static(b"abcd"));

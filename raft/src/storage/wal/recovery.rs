@@ -1,6 +1,7 @@
 //! Log recovery: verifies every frame, truncates a torn write at the end, and reports corruption.
 //!
-//! A sync marker is an empty frame that records that all earlier frames are durable.
+//! Each segment file is a sequence of frames, checksummed batches of records. After each sync the log appends a sync
+//! marker, an empty frame that records that all earlier frames are durable.
 
 use std::collections::VecDeque;
 use std::io;
@@ -61,8 +62,8 @@ pub(super) struct Recovery {
     pub(super) needs_sync_marker: bool,
 }
 
-/// Reads and validates the whole log before changing anything on disk. Beyond the latest `bytes_max`, committed
-/// entries stay on disk.
+/// Reads and validates the whole log before changing anything on disk. Only the newest `bytes_max` of entries stay in
+/// memory; older committed ones are evicted, to be read from disk again later.
 pub(super) fn run(log: &FileLog, bytes_max: usize) -> Result<Recovery, StorageError> {
     let fs = log.fs.as_ref();
     let mut found =
@@ -79,13 +80,13 @@ pub(super) fn run(log: &FileLog, bytes_max: usize) -> Result<Recovery, StorageEr
     let mut replay = Replay { bytes_max, ..Replay::default() };
     let with_path = |sequence: &u64| (*sequence, segment_path(&log.directory, *sequence));
     let needed: Vec<_> = needed.iter().map(with_path).collect();
-    let (Some((last, before)), Some((first, _))) = (needed.split_last(), needed.first()) else {
+    let (Some((last, sealed_segments)), Some((first, _))) = (needed.split_last(), needed.first()) else {
         unreachable!("there is at least one segment");
     };
-    let bytes = log.options.segment_bytes.saturating_mul(before.len() as u64);
+    let bytes = log.options.segment_bytes.saturating_mul(sealed_segments.len() as u64);
     let threads =
         if bytes < BYTES_FOR_THREADS { 1 } else { thread::available_parallelism().map_or(1, usize::from) };
-    sealed::read(fs, before, threads.min(THREADS_MAX), &mut |(sequence, path), records| {
+    sealed::read(fs, sealed_segments, threads.min(THREADS_MAX), &mut |(sequence, path), records| {
         replay.replay_batch(*sequence, path, records)
     })?;
     let tail = replay.last_segment(fs, last)?;
@@ -180,9 +181,10 @@ impl Tail {
 #[derive(Default)]
 struct Replay {
     hard_state: HardState,
+    /// The last compacted entry.
     base: EntryId,
-    /// The index before the first entry that was read. Above `base` while entries of deleted segments were not yet
-    /// compacted.
+    /// The index before the first entry that was read. It is above `base` until the replay reaches the compaction
+    /// record that covers the deleted segments.
     start: LogIndex,
     entries: VecDeque<Entry>,
     /// The size of `entries`, and the size beyond which committed ones move to `summary`.
@@ -230,7 +232,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Call it only after a commit record: until then, the entries up to the commit index may not be the committed ones.
+    /// Drops the oldest committed entries from memory until the rest fit. Call it only after a commit record: until
+    /// then, the entries up to the commit index may not be the committed ones.
     fn evict(&mut self, commit: LogIndex) {
         while self.bytes > self.bytes_max
             && self.entries.front().is_some_and(|entry| entry.id.index <= commit)
@@ -257,7 +260,7 @@ impl Replay {
             match segment.frame()? {
                 Ok(frame) => {
                     let (synced, holds_records) = (frame.synced, !frame.body.is_empty());
-                    segment.take(frame, &mut records)?;
+                    segment.consume_frame(frame, &mut records)?;
                     if holds_records {
                         data_end = segment.offset();
                     }

@@ -1,4 +1,4 @@
-//! Replaces all segments with one that is written from memory.
+//! Repairs the log by replacing all its segment files with a single one, written from memory.
 //!
 //! The new segment skips a sequence number. Recovery ignores the segments before a gap, so one rename replaces the log.
 
@@ -10,7 +10,7 @@ use super::super::{Recovered, StorageError};
 use super::{ActiveSegment, FileLog, Segments, first_frame, recovery, remove_segment};
 use crate::core::{Entry, Write};
 
-/// A frame takes no further entries beyond this size.
+/// A frame (one checksummed batch of records) ends with the entry that takes it past this size.
 const FRAME_BYTES: usize = 1 << 20;
 
 pub(super) fn run(log: &mut FileLog, state: &Recovered) -> Result<(), StorageError> {
@@ -38,6 +38,7 @@ pub(super) fn run(log: &mut FileLog, state: &Recovered) -> Result<(), StorageErr
         .and_then(|()| log.fs.sync_dir(parent))
         .map_err(|error| StorageError::io("rewrite", path.display(), error))?;
     (active.path, log.poisoned) = (path, false);
+    // Record that the new segment is durable. If that fails, the next write reports it.
     log.seal_deferring_error(active);
     for old in recovery::sequences(&*log.fs, &log.directory)?.into_iter().filter(|old| *old < sequence) {
         remove_segment(&*log.fs, &log.segment_path(old));

@@ -65,7 +65,7 @@ fn read_one(
     let mut segment = Segment::open(fs, path, *sequence)?;
     let mut records = Vec::new();
     while !segment.is_at_end() {
-        segment.take_sealed(&mut records)?;
+        segment.consume_durable_frame(&mut records)?;
         if records.len() >= BATCH_RECORDS {
             consume(std::mem::take(&mut records))?;
         }

@@ -1,5 +1,5 @@
-//! Reads a segment in chunks that fit the CPU cache, so that each entry is fetched from main memory only
-//! once.
+//! Reads the frames (checksummed batches of records) of a log segment. It reads in chunks that fit the CPU cache, so
+//! that each entry is fetched from main memory only once.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -111,7 +111,7 @@ impl Segment {
     }
 
     /// Appends the next frame's records to `records` and consumes the frame.
-    pub(super) fn take(&mut self, frame: Frame, records: &mut Records) -> Result<(), StorageError> {
+    pub(super) fn consume_frame(&mut self, frame: Frame, records: &mut Records) -> Result<(), StorageError> {
         let offset = self.offset();
         let mut reader = Reader::new(self.rest(), frame.body);
         loop {
@@ -125,10 +125,10 @@ impl Segment {
         Ok(())
     }
 
-    /// Like [`Segment::take`], for a frame that is known to be durable.
-    pub(super) fn take_sealed(&mut self, records: &mut Records) -> Result<(), StorageError> {
+    /// Parses and consumes the next frame, which is known to be durable, so an invalid one is corruption.
+    pub(super) fn consume_durable_frame(&mut self, records: &mut Records) -> Result<(), StorageError> {
         let frame = self.frame()?.map_err(|detail| self.corrupt(self.offset(), detail))?;
-        self.take(frame, records)
+        self.consume_frame(frame, records)
     }
 
     pub(super) fn corrupt(&self, offset: u64, detail: &str) -> StorageError {

@@ -1,4 +1,4 @@
-//! Preallocates the next log segment, the spare, in the background by filling a file with zeros.
+//! Preallocates the next log segment in the background by filling a file with zeros.
 //!
 //! A write to a preallocated file changes no metadata. Growing a file costs a file system journal entry on
 //! each sync, and the sync has to wait for it.
@@ -15,20 +15,20 @@ use super::super::fs::{File, FileSystem};
 const SYNC_BYTES: usize = 1 << 20;
 
 /// A preallocated segment file, finished or in progress.
-pub(super) struct Spare {
+pub(super) struct PreallocatedSegment {
     /// Delivers the finished file. Closed without one if preallocation failed.
     filled: Receiver<Box<dyn File>>,
     cancelled: Arc<AtomicBool>,
 }
 
-/// The state of a [`Spare`].
+/// The state of a [`PreallocatedSegment`].
 pub(super) enum Progress {
     Filling,
     Ready(Box<dyn File>),
     Failed,
 }
 
-impl Spare {
+impl PreallocatedSegment {
     /// The file's path until it becomes a segment. Recovery removes all `.tmp` files.
     pub(super) fn path(directory: &Path) -> PathBuf {
         directory.join("next.tmp")
@@ -68,7 +68,7 @@ impl Spare {
     }
 }
 
-impl Drop for Spare {
+impl Drop for PreallocatedSegment {
     /// Waits for the background work, so that nothing writes to the directory of a closed log.
     fn drop(&mut self) {
         self.cancelled.store(true, Ordering::Relaxed);
