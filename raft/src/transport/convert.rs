@@ -1,4 +1,4 @@
-//! Conversion between wire messages and the core's messages.
+//! Conversion between hashicorp/raft's wire messages and those of the Raft core.
 //!
 //! Invalid input is rejected here, before it reaches the core: unknown versions, non-consecutive entries,
 //! out-of-range numbers and names that are not valid text. An incarnation is a random number that identifies a
@@ -664,8 +664,8 @@ pub(crate) fn read_response(
     }
 }
 
-/// Re-encodes a request after converting it for the core; `None` if it is rejected. The fuzz targets check
-/// that a second round trip gives the same result.
+/// Round-trips ("retells") a request: converts it for the core and encodes it again; `None` if it is rejected. The fuzz
+/// targets check that a second round trip gives the same result.
 pub fn retell_request(frame: RequestFrame, limits: &Limits) -> Option<Bytes> {
     let InboundRequest { from, request, to, expected_peer } = read_request(frame, limits).ok()?;
     let (local, mut out) = (Local::new(&from), BytesMut::new());

@@ -22,14 +22,14 @@ use tokio::time::timeout;
 use super::SendError;
 use crate::core::Peer;
 
-pub(super) type ReadSide = Box<dyn AsyncRead + Send + Sync + Unpin>;
-pub(super) type WriteSide = Box<dyn AsyncWrite + Send + Sync + Unpin>;
+pub(super) type ReadHalf = Box<dyn AsyncRead + Send + Sync + Unpin>;
+pub(super) type WriteHalf = Box<dyn AsyncWrite + Send + Sync + Unpin>;
 
 /// A type-erased bidirectional byte stream between two servers. It costs one dynamic dispatch per read or
 /// write of up to hundreds of KiB.
 pub struct ByteStream {
-    read: ReadSide,
-    write: WriteSide,
+    read: ReadHalf,
+    write: WriteHalf,
     authenticated: Option<Vec<ServerId>>,
 }
 
@@ -63,7 +63,7 @@ impl ByteStream {
         Ok(first)
     }
 
-    pub(super) fn into_split(self) -> (ReadSide, WriteSide) {
+    pub(super) fn into_split(self) -> (ReadHalf, WriteHalf) {
         (self.read, self.write)
     }
 }

@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::{Answer, Inbox, Incoming, Responder, SendError, SnapshotState, Transport};
+use super::{Answer as RpcResult, Inbox, Incoming, Responder, SendError, SnapshotState, Transport};
 use crate::core::{ExpectedPeer, Peer, Request, Response, Sequence};
 
 /// The response timeout.
@@ -304,7 +304,7 @@ async fn deliver_with_faults(
     to: &Peer,
     faults: MessageFaults,
     incoming: Incoming,
-    response: oneshot::Receiver<Answer>,
+    response: oneshot::Receiver<RpcResult>,
 ) -> Result<Response, SendError> {
     tokio::time::sleep_until(faults.arrival).await;
     if faults.request_lost {
@@ -322,14 +322,15 @@ async fn deliver_with_faults(
     result
 }
 
-async fn await_response(response: oneshot::Receiver<Answer>) -> Result<Response, SendError> {
+async fn await_response(response: oneshot::Receiver<RpcResult>) -> Result<Response, SendError> {
     match tokio::time::timeout(RESPONSE_TIMEOUT, response).await {
         Ok(response) => to_send_result(response.ok()),
         Err(_) => Err(SendError::TimedOut),
     }
 }
 
-fn to_send_result(response: Option<Answer>) -> Result<Response, SendError> {
+/// The receiver either responded, rejected the sender's cluster ID, or dropped the request (`None`).
+fn to_send_result(response: Option<RpcResult>) -> Result<Response, SendError> {
     match response {
         Some(response) => response.map_err(|cluster| SendError::OtherCluster { cluster }),
         None => Err(SendError::Broken(io::ErrorKind::ConnectionReset.into())),
@@ -359,7 +360,7 @@ impl Transport for MemoryTransport {
         self.deliver(to, sequence, is_append, |from, responder| Incoming::Request {
             from,
             request,
-            regard: Some(expected_peer),
+            regard: Some(expected_peer), // the identity that the receiver must have
             responder,
         });
     }
@@ -399,7 +400,7 @@ impl Transport for MemoryTransport {
             regard: Some(expected_peer),
             meta,
             state: receiver,
-            wanted: None,
+            wanted: None, // no resume offset: this transport always sends the whole state
             responder,
         });
     }

@@ -1,7 +1,7 @@
 //! Transports that carry Raft requests and responses between servers.
 //!
-//! The driver passes a request to [`Transport::send`] and receives the outcome through an [`Inbox`]. Requests
-//! from peers arrive through the same inbox, each with a [`Responder`].
+//! The driver, which performs I/O for the Raft core, passes a request to [`Transport::send`] and receives the outcome
+//! through an [`Inbox`]. Requests from peers arrive through the same inbox, each with a [`Responder`].
 
 mod convert;
 mod layer;
@@ -21,6 +21,7 @@ use crate::core::{ExpectedPeer, Peer, Request, Response, Sequence, SnapshotMeta}
 
 #[doc(hidden)]
 pub use crate::deprecated::transport::*;
+// These re-encode a decoded message, for round-trip checks in tests and fuzz targets.
 pub use convert::{retell_request, retell_response};
 pub use layer::{Accepted, ByteStream, Handshake, ServerAddressProvider, StreamLayer, TcpLayer};
 pub use memory::{MemoryNetwork, MemoryTransport};
@@ -41,8 +42,8 @@ pub trait Transport: Send + Sync + 'static {
     /// Sends a request. Exactly one [`Incoming::Response`] or [`Incoming::SendFailed`] follows within the
     /// transport's timeout. Append requests to one peer may be lost, but are never reordered.
     ///
-    /// `expected_peer` is sent with the request. A server whose ID differs from
-    /// `to` must reject the request.
+    /// `expected_peer`, the identity that the receiver should have, is sent with the request. A server whose ID differs
+    /// from `to` must reject the request.
     fn send(&self, to: &Peer, sequence: Sequence, request: Request, expected_peer: ExpectedPeer);
 
     /// Sends a snapshot with its `meta.size` bytes of state. The outcome is reported as for

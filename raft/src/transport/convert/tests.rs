@@ -1,5 +1,5 @@
-//! On the wire, `epoch` is the cluster ID, `held` is the receiver's match index, and an incarnation is a random
-//! number that identifies a server's disk.
+//! Tests of the conversion between wire messages and the core's. Beyond hashicorp/raft's fields, messages carry the
+//! cluster ID (`epoch`), the receiver's match index (`held`), and incarnations, random numbers that identify disks.
 
 use proptest::prelude::*;
 
@@ -20,7 +20,7 @@ fn configuration() -> Configuration {
 }
 
 #[test]
-fn incarnations_and_epoch_round_trip_or_are_omitted() {
+fn incarnations_and_cluster_id_round_trip_or_are_omitted() {
     let plain = encode_configuration(&configuration());
     assert!(
         !plain.windows(11).any(|part| part == b"Incarnation")
@@ -234,7 +234,7 @@ fn response_from_wrong_server_is_rejected() {
         term: Term(1),
         success: true,
         last_log: LogIndex(9),
-        features: Features::OURS,
+        features: Features::OURS, // all protocol extensions that this version supports
         incarnation: Incarnation::BOOTSTRAP,
     };
     assert_eq!(read_response(local().response(&response), &"n1".into(), None), Ok(response));
@@ -244,9 +244,9 @@ fn response_from_wrong_server_is_rejected() {
 
 #[test]
 fn timeout_now_without_term_matches_go_encoding() {
-    let mut ours = BytesMut::new();
-    local().encode_request(&Request::TimeoutNow { term: None }, TimeFormat::Legacy, &mut ours);
-    assert_eq!(ours, &b"\x03\x83\xa4Addr\xad10.0.0.1:8300\xa2ID\xa2n1\xafProtocolVersion\x03"[..]);
+    let mut encoded = BytesMut::new();
+    local().encode_request(&Request::TimeoutNow { term: None }, TimeFormat::Legacy, &mut encoded);
+    assert_eq!(encoded, &b"\x03\x83\xa4Addr\xad10.0.0.1:8300\xa2ID\xa2n1\xafProtocolVersion\x03"[..]);
 }
 
 fn any_number() -> impl Strategy<Value = u64> {

@@ -20,7 +20,7 @@ use super::super::wire::{Call, FrameBuffer};
 use super::repoll::repoll_on_wake;
 use super::{Context, RESPONSE_LIMITS, ResponseError, TcpOptions, read_response_frame, write_and_flush};
 use crate::core::{ExpectedPeer, Peer, Request, Sequence};
-use crate::transport::layer::{ByteStream, ReadSide, WriteSide};
+use crate::transport::layer::{ByteStream, ReadHalf, WriteHalf};
 use crate::transport::{Incoming, SendError};
 
 /// Requests are batched up to about this many bytes per write.
@@ -44,6 +44,7 @@ pub(super) struct Target {
 pub(super) struct Job {
     pub(super) sequence: Sequence,
     pub(super) request: Request,
+    /// The identity that the receiver must have.
     pub(super) expected_peer: ExpectedPeer,
 }
 
@@ -60,6 +61,7 @@ pub(super) enum LaneKind {
 #[derive(Clone, Copy, Debug)]
 struct InFlight {
     sequence: Sequence,
+    /// The RPC type, which determines how the response is decoded.
     call: Call,
     pre_vote: Option<Term>,
     /// The bytes written in its batch, which may have to arrive before the peer responds.
@@ -291,7 +293,7 @@ async fn write_requests(
     jobs: &mut mpsc::Receiver<Job>,
     waiting: &mut VecDeque<Job>,
     pipeline: &Pipeline,
-    mut write: WriteSide,
+    mut write: WriteHalf,
 ) -> CloseReason {
     let mut out = BytesMut::new();
     loop {
@@ -312,7 +314,7 @@ async fn write_requests(
                 Request::PreVote { term, .. } => Some(term),
                 _ => None,
             };
-            let call = call_of(&job.request);
+            let call = rpc_type(&job.request);
             pipeline.sent().push_back(InFlight { sequence: job.sequence, call, pre_vote, bytes: out.len() });
             if out.len() >= WRITE_BYTES {
                 break;
@@ -344,7 +346,7 @@ async fn write_requests(
     }
 }
 
-const fn call_of(request: &Request) -> Call {
+const fn rpc_type(request: &Request) -> Call {
     match request {
         Request::Append { .. } | Request::Heartbeat { .. } => Call::AppendEntries,
         Request::Vote { .. } => Call::RequestVote,
@@ -368,7 +370,7 @@ struct ResponseReader<'a> {
 }
 
 impl ResponseReader<'_> {
-    async fn read(mut self, mut from: ReadSide) -> CloseReason {
+    async fn read(mut self, mut from: ReadHalf) -> CloseReason {
         let mut frames = FrameBuffer::new(RESPONSE_LIMITS);
         loop {
             let Some(oldest) = self.pipeline.oldest() else {
@@ -422,7 +424,7 @@ impl ResponseReader<'_> {
 
     /// Watches the connection while no response is expected, so that a disconnect is detected before the next
     /// request.
-    async fn watch(&mut self, from: &mut ReadSide, frames: &mut FrameBuffer) -> Option<CloseReason> {
+    async fn watch(&mut self, from: &mut ReadHalf, frames: &mut FrameBuffer) -> Option<CloseReason> {
         let idle = self.context.options.idle_timeout;
         tokio::select! {
             () = self.pipeline.response_expected.notified() => None,

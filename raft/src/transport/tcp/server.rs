@@ -23,8 +23,8 @@ use super::super::wire::{FrameBuffer, RequestFrame, ResponseFrame, WireError};
 use super::repoll::repoll_on_wake;
 use super::{CHUNK, CHUNKS_WAITING, Context, TIMEOUT_MAX, TcpOptions, deadline, write_and_flush};
 use crate::core::{ExpectedPeer, Peer, Request, SnapshotMeta};
-use crate::transport::layer::{Accepted, ByteStream, Handshake, ReadSide, WriteSide};
-use crate::transport::{Answer, Incoming, Responder, ResumeOffset};
+use crate::transport::layer::{Accepted, ByteStream, Handshake, ReadHalf, WriteHalf};
+use crate::transport::{Answer as RpcResult, Incoming, Responder, ResumeOffset};
 
 /// Responses are batched up to about this many bytes per write.
 const WRITE_BYTES: usize = 64 << 10;
@@ -138,7 +138,7 @@ enum CloseReason {
 #[derive(Debug)]
 enum Pending {
     /// The core will respond. The permit bounds the total size of pending requests.
-    Response(oneshot::Receiver<Answer>, Option<OwnedSemaphorePermit>),
+    Response(oneshot::Receiver<RpcResult>, Option<OwnedSemaphorePermit>),
     /// The request is invalid, for this reason.
     Refused(String),
     /// Asks the sender to resume a snapshot at this offset.
@@ -218,7 +218,7 @@ fn is_disconnect(error: &io::Error) -> bool {
 struct RequestReader<'a> {
     connection: &'a Connection,
     context: &'a Context,
-    read: ReadSide,
+    read: ReadHalf,
     /// The server IDs that the peer is authenticated as, if the layer knows them.
     authenticated: Option<Vec<ServerId>>,
     /// A rejection was already logged as a warning. A rejected peer may retry many times per second.
@@ -239,7 +239,7 @@ struct RequestReader<'a> {
 impl<'a> RequestReader<'a> {
     fn new(
         connection: &'a Connection,
-        read: ReadSide,
+        read: ReadHalf,
         authenticated: Option<Vec<ServerId>>,
         pending: mpsc::Sender<Pending>,
     ) -> Self {
@@ -357,6 +357,7 @@ impl<'a> RequestReader<'a> {
         let permit = Arc::clone(&self.pending_bytes).acquire_many_owned(permits).await.ok();
         let (responder, result) = Responder::with_refusals();
         self.enqueue(Pending::Response(result, permit)).await?;
+        // `regard` is the identity that the sender expects this server to have.
         self.deliver(Incoming::Request { from, request, regard: expected_peer, responder }).await
     }
 
@@ -394,7 +395,7 @@ impl<'a> RequestReader<'a> {
             regard: expected_peer,
             meta,
             state,
-            wanted: resume,
+            wanted: resume, // asks the receiver for the offset to resume from
             responder,
         })
         .await?;
@@ -472,7 +473,7 @@ impl<'a> RequestReader<'a> {
 /// Writes responses in request order until the channel closes.
 async fn write_responses(
     context: &Context,
-    mut write: WriteSide,
+    mut write: WriteHalf,
     mut responses: mpsc::Receiver<Pending>,
 ) -> Result<(), CloseReason> {
     let mut out = BytesMut::new();
@@ -513,7 +514,7 @@ async fn write_responses(
     }
 }
 
-fn response_frame(context: &Context, result: Answer) -> ResponseFrame {
+fn response_frame(context: &Context, result: RpcResult) -> ResponseFrame {
     match result {
         Ok(response) => context.local.response(&response),
         Err(cluster) => ResponseFrame::refused(convert::other_cluster(cluster)),

@@ -15,7 +15,7 @@ use super::{
     CHUNK, CHUNKS_WAITING, Context, RESPONSE_LIMITS, TcpOptions, read_response_frame, write_and_flush,
 };
 use crate::core::{ExpectedPeer, Peer, Request, Response, Sequence};
-use crate::transport::layer::WriteSide;
+use crate::transport::layer::WriteHalf;
 use crate::transport::{Incoming, SendError, SnapshotState};
 
 /// The response timeout grows by one second per this many bytes, because the peer may restore the snapshot
@@ -27,6 +27,7 @@ pub(super) struct Transfer {
     pub(super) to: Peer,
     pub(super) sequence: Sequence,
     pub(super) request: Request,
+    /// The identity that the receiver must have.
     pub(super) expected_peer: ExpectedPeer,
     pub(super) state: SnapshotState,
     /// Set if the peer supports resuming from an offset.
@@ -139,7 +140,7 @@ fn skip(state: &mut SnapshotState, bytes: u64) -> io::Result<()> {
 }
 
 async fn write_all(
-    write: &mut WriteSide,
+    write: &mut WriteHalf,
     head: Bytes,
     mut chunks: mpsc::Receiver<io::Result<Bytes>>,
     options: &TcpOptions,
@@ -152,7 +153,7 @@ async fn write_all(
     Ok(())
 }
 
-async fn write_one(write: &mut WriteSide, chunk: &Bytes, options: &TcpOptions) -> io::Result<()> {
+async fn write_one(write: &mut WriteHalf, chunk: &Bytes, options: &TcpOptions) -> io::Result<()> {
     let limit = options.transfer_timeout(options.io_timeout, chunk.len());
     timeout(limit, write_and_flush(write, chunk)).await?
 }

@@ -96,6 +96,7 @@ impl Node {
 
     async fn resumable_snapshot(&mut self) -> (ResumeOffset, mpsc::Receiver<io::Result<Bytes>>, Responder) {
         match self.next().await {
+            // `wanted` is the sender's request for the offset to resume from.
             Incoming::Snapshot { state, wanted: Some(resume), responder, .. } => (resume, state, responder),
             other => panic!("expected a resumable snapshot, got {other:?}"),
         }
@@ -116,7 +117,7 @@ impl Node {
     }
 }
 
-async fn pair() -> (Node, Node) {
+async fn start_two_nodes() -> (Node, Node) {
     (Node::start("a", TcpOptions::default()).await, Node::start("b", TcpOptions::default()).await)
 }
 
@@ -153,8 +154,16 @@ fn append(prev: u64) -> Request {
         .map(|(index, kind)| Entry::new(EntryId::new(1, index), kind, Bytes::new()))
         .collect();
     entries[0].data = Bytes::from(vec![prev as u8; 256]);
-    entries[0].extensions = Bytes::from_static(b"beside");
+    entries[0].extensions = Bytes::from_static(b"opaque");
     Request::Append { term: Term(1), prev: EntryId::new(1, prev), entries, commit: LogIndex(prev) }
+}
+
+const fn vote_response(term: u64, granted: bool) -> Response {
+    Response::Vote { term: Term(term), granted, incarnation: INCARNATION }
+}
+
+const fn snapshot_response(term: u64, success: bool) -> Response {
+    Response::InstallSnapshot { term: Term(term), success, incarnation: INCARNATION }
 }
 
 const fn append_response(last_log: u64) -> Response {
@@ -162,7 +171,7 @@ const fn append_response(last_log: u64) -> Response {
         term: Term(1),
         success: true,
         last_log: LogIndex(last_log),
-        features: Features::OURS,
+        features: Features::OURS, // all protocol extensions that this version supports
         incarnation: INCARNATION,
     }
 }
@@ -181,19 +190,20 @@ async fn read_until_closed(mut stream: TcpStream) -> Vec<u8> {
 }
 
 async fn assert_still_serving(node: &mut Node) {
-    let mut other = Node::start("probe", TcpOptions::default()).await;
+    let mut other = Node::start("client", TcpOptions::default()).await;
     let sequence = other.send(&node.peer, Request::Heartbeat { term: Term(5), features: Features(0) });
     node.request().await.2.respond(append_response(0));
     assert_eq!(other.response().await, (sequence, append_response(0)));
 }
 
+/// Snapshot data of this length.
 fn state(len: usize) -> Vec<u8> {
     (0..len).map(|n| (n * 31 % 251) as u8).collect()
 }
 
 #[tokio::test]
 async fn every_request_type_round_trips() {
-    let (mut a, mut b) = pair().await;
+    let (mut a, mut b) = start_two_nodes().await;
     let last = EntryId::new(2, 8);
     let term = Term(3);
     let calls = [
@@ -258,7 +268,7 @@ async fn extreme_timeouts_and_queue_lengths_work() {
         let sequence = a.send_snapshot(&b.peer, 9, state(9));
         let (_, mut chunks, responder) = b.snapshot().await;
         while timeout(TIMEOUT, chunks.recv()).await.expect("timed out").is_some() {}
-        let response = Response::InstallSnapshot { term: Term(3), success: true, incarnation: INCARNATION };
+        let response = snapshot_response(3, true);
         responder.respond(response);
         assert_eq!(a.response().await, (sequence, response));
     }
@@ -266,7 +276,7 @@ async fn extreme_timeouts_and_queue_lengths_work() {
 
 #[tokio::test]
 async fn pipelined_requests_get_responses_in_order() {
-    let (mut a, mut b) = pair().await;
+    let (mut a, mut b) = start_two_nodes().await;
     let sent: Vec<_> = (0..40).map(|n| a.send(&b.peer, append(n * 4))).collect();
     let mut responders = Vec::new();
     for n in 0..40 {
@@ -284,7 +294,7 @@ async fn pipelined_requests_get_responses_in_order() {
 
 #[tokio::test]
 async fn votes_are_not_blocked_by_read_index() {
-    let (mut a, mut b) = pair().await;
+    let (mut a, mut b) = start_two_nodes().await;
     let read = a.send(&b.peer, Request::ReadIndex);
     let (_, _, unconfirmed) = b.request().await;
     let (term, last) = (Term(3), EntryId::new(2, 8));
@@ -301,7 +311,7 @@ async fn votes_are_not_blocked_by_read_index() {
 
 #[tokio::test]
 async fn heartbeats_are_not_blocked_by_entries() {
-    let (mut a, mut b) = pair().await;
+    let (mut a, mut b) = start_two_nodes().await;
     a.send(&b.peer, append(0));
     let (_, _, entries) = b.request().await;
     let heartbeat = a.send(&b.peer, Request::Heartbeat { term: Term(1), features: Features(0) });
@@ -315,7 +325,7 @@ async fn heartbeats_are_not_blocked_by_entries() {
 
 #[tokio::test]
 async fn reconnects_to_peer_restarted_on_same_port() {
-    let (mut a, mut b) = pair().await;
+    let (mut a, mut b) = start_two_nodes().await;
     a.send(&b.peer, append(0));
     b.request().await.2.respond(append_response(4));
     a.response().await;
@@ -337,7 +347,7 @@ async fn reconnects_to_peer_restarted_on_same_port() {
 
 #[tokio::test]
 async fn in_flight_requests_fail_once_when_peer_stops() {
-    let (mut a, mut b) = pair().await;
+    let (mut a, mut b) = start_two_nodes().await;
     let sent: Vec<_> = (0..10).map(|n| a.send(&b.peer, append(n))).collect();
     let mut unanswered = Vec::new();
     for _ in 0..10 {
@@ -365,7 +375,7 @@ async fn unreachable_peer_fails_each_request_once() {
 
 #[tokio::test]
 async fn reconnects_when_peer_address_changes() {
-    let (mut a, mut old) = pair().await;
+    let (mut a, mut old) = start_two_nodes().await;
     a.send(&old.peer, append(0));
     old.request().await.2.respond(append_response(4));
     a.response().await;
@@ -385,7 +395,7 @@ async fn reconnects_when_peer_address_changes() {
 
 #[tokio::test]
 async fn request_for_another_server_id_is_rejected() {
-    let (mut a, mut b) = pair().await;
+    let (mut a, mut b) = start_two_nodes().await;
     let misaddressed = Peer { id: "c".into(), address: b.peer.address.clone() };
     for request in [append(0), Request::TimeoutNow { term: Some(Term(1)) }] {
         let sequence = a.send(&misaddressed, request);
@@ -411,7 +421,7 @@ async fn request_for_another_server_id_is_rejected() {
 
 #[tokio::test]
 async fn dropped_responder_closes_the_connection() {
-    let (mut a, mut b) = pair().await;
+    let (mut a, mut b) = start_two_nodes().await;
     let sequence = a.send(&b.peer, append(0));
     drop(b.request().await);
     let (failed, reason) = a.failure().await;
@@ -421,7 +431,7 @@ async fn dropped_responder_closes_the_connection() {
 
 #[tokio::test]
 async fn retain_drops_removed_peers() {
-    let (mut a, mut b) = pair().await;
+    let (mut a, mut b) = start_two_nodes().await;
     let sequence = a.send(&b.peer, append(0));
     let (_, _, _unanswered) = b.request().await;
     a.transport.retain(&["other".into()]);
@@ -442,6 +452,7 @@ async fn request_without_response_times_out() {
     }
 }
 
+/// Entries and heartbeats use separate connections, or lanes. A dead network path affects both.
 #[tokio::test]
 async fn heartbeat_timeout_reconnects_the_entries_lane() {
     let options = TcpOptions { control_timeout: Duration::from_millis(200), ..TcpOptions::default() };

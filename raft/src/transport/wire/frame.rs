@@ -21,7 +21,7 @@ pub enum RequestFrame {
     ReadIndex(ReadIndexRequest),
 }
 
-/// The struct of a response.
+/// The body of a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ResponseBody {
     AppendEntries(AppendEntriesResponse),
@@ -37,12 +37,12 @@ pub enum ResponseBody {
 pub struct ResponseFrame {
     /// Why the request was refused; usually empty. Any bytes, not only UTF-8.
     pub error: Bytes,
-    /// The struct; a server that refused a request may send none.
+    /// The body; a server that refused a request may send none.
     pub body: Option<ResponseBody>,
 }
 
 impl RequestFrame {
-    /// Which call this is.
+    /// Returns the RPC type.
     #[must_use]
     pub const fn call(&self) -> Call {
         match self {
@@ -246,7 +246,7 @@ impl ResponseFrame {
         }
     }
 
-    /// Reads one response to a request of this call.
+    /// Reads one response to a request of the RPC type `call`.
     ///
     /// # Errors
     /// The bytes are not exactly one response.
@@ -328,7 +328,7 @@ impl FrameBuffer {
         self.bytes.capacity()
     }
 
-    /// Takes a request if all of it is there.
+    /// Takes a request if all of it has arrived.
     ///
     /// # Errors
     /// The bytes are not a valid request; reported as early as possible. The buffer is then unusable.
@@ -341,7 +341,7 @@ impl FrameBuffer {
         RequestFrame::decode(&frame, &self.limits).map(Some)
     }
 
-    /// Takes a response to a request of this call if all of it is there.
+    /// Takes a response to a request of the RPC type `call`, if all of it has arrived.
     ///
     /// # Errors
     /// The bytes are not a valid response; reported as early as possible. The buffer is then unusable.

@@ -292,7 +292,7 @@ impl Timestamp {
     }
 }
 
-/// An entry.
+/// A log entry, which hashicorp/raft calls `Log`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Log {
     pub index: u64,

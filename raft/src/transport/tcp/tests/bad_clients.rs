@@ -113,7 +113,7 @@ async fn invalid_requests_get_an_error_response() {
     stream.write_all(&vote(b"\x03")).await.expect("write");
     let (from, request, responder) = b.request().await;
     assert_eq!((from.id.as_str(), request.term()), ("a:1", Some(Term(5))));
-    responder.respond(Response::Vote { term: Term(5), granted: true, incarnation: INCARNATION });
+    responder.respond(vote_response(5, true));
     let mut frames = FrameBuffer::new(Limits::default());
     let mut errors = Vec::new();
     for call in [Call::RequestVote, Call::AppendEntries, Call::RequestVote] {

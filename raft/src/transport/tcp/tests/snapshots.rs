@@ -8,7 +8,7 @@ use crate::transport::wire::RequestFrame;
 
 #[tokio::test]
 async fn large_snapshot_arrives_intact() {
-    let (mut a, mut b) = pair().await;
+    let (mut a, mut b) = start_two_nodes().await;
     let sent = state((5 << 20) + 123);
     let sequence = a.send_snapshot(&b.peer, sent.len() as u64, sent.clone());
     let (meta, mut chunks, responder) = b.snapshot().await;
@@ -18,7 +18,7 @@ async fn large_snapshot_arrives_intact() {
         received.extend_from_slice(&chunk.expect("read chunk"));
     }
     assert!(received == sent, "the state differs: received {} of {} bytes", received.len(), sent.len());
-    let response = Response::InstallSnapshot { term: Term(3), success: true, incarnation: INCARNATION };
+    let response = snapshot_response(3, true);
     responder.respond(response);
     assert_eq!(a.response().await, (sequence, response));
 }
@@ -28,7 +28,7 @@ async fn resumable_snapshot_is_sent_from_requested_offset() {
     let size = (5 << 20) + 123;
     let sent = state(size);
     for offset in [0, 1, 4 << 20, size] {
-        let (mut a, mut b) = pair().await;
+        let (mut a, mut b) = start_two_nodes().await;
         let sequence = a.send_resumable_snapshot(&b.peer, size as u64, sent.clone(), Some(u64::MAX));
         let (resume, mut chunks, responder) = b.resumable_snapshot().await;
         assert_eq!(resume.checksum, u64::MAX);
@@ -42,7 +42,7 @@ async fn resumable_snapshot_is_sent_from_requested_offset() {
             "the state from offset {offset} differs: received {} bytes",
             received.len()
         );
-        let response = Response::InstallSnapshot { term: Term(3), success: true, incarnation: INCARNATION };
+        let response = snapshot_response(3, true);
         responder.respond(response);
         assert_eq!(a.response().await, (sequence, response));
         assert_still_serving(&mut b).await;
@@ -51,11 +51,11 @@ async fn resumable_snapshot_is_sent_from_requested_offset() {
 
 #[tokio::test]
 async fn declined_resumable_snapshot_sends_no_state() {
-    let (mut a, mut b) = pair().await;
+    let (mut a, mut b) = start_two_nodes().await;
     let size = 64 << 20;
     let sequence = a.send_resumable_snapshot(&b.peer, size as u64, state(size), Some(7));
     let (resume, chunks, responder) = b.resumable_snapshot().await;
-    let response = Response::InstallSnapshot { term: Term(9), success: false, incarnation: INCARNATION };
+    let response = snapshot_response(9, false);
     responder.respond(response);
     drop((resume, chunks));
     assert_eq!(a.response().await, (sequence, response));
@@ -117,10 +117,10 @@ async fn snapshot_without_checksum_is_one_stream() {
 #[tokio::test]
 async fn declined_snapshot_gets_response_and_server_keeps_serving() {
     for size in [0, 100, 10 << 20] {
-        let (mut a, mut b) = pair().await;
+        let (mut a, mut b) = start_two_nodes().await;
         let sequence = a.send_snapshot(&b.peer, size as u64, state(size));
         let (_, chunks, responder) = b.snapshot().await;
-        let response = Response::InstallSnapshot { term: Term(9), success: false, incarnation: INCARNATION };
+        let response = snapshot_response(9, false);
         responder.respond(response);
         drop(chunks);
         assert_eq!(a.response().await, (sequence, response));
@@ -130,7 +130,7 @@ async fn declined_snapshot_gets_response_and_server_keeps_serving() {
 
 #[tokio::test]
 async fn truncated_snapshot_fails_on_both_sides() {
-    let (mut a, mut b) = pair().await;
+    let (mut a, mut b) = start_two_nodes().await;
     let sequence = a.send_snapshot(&b.peer, 1 << 20, state(200_000));
     let (_, mut chunks, _responder) = b.snapshot().await;
     let (failed, reason) = a.failure().await;
@@ -146,12 +146,12 @@ async fn truncated_snapshot_fails_on_both_sides() {
 
 #[tokio::test]
 async fn concurrent_snapshot_to_same_peer_fails_immediately() {
-    let (mut a, mut b) = pair().await;
+    let (mut a, mut b) = start_two_nodes().await;
     let first = a.send_snapshot(&b.peer, 10, state(10));
     let second = a.send_snapshot(&b.peer, 10, state(10));
     assert_eq!(a.failure().await.0, second);
     let (_, chunks, responder) = b.snapshot().await;
     drop(chunks);
-    responder.respond(Response::InstallSnapshot { term: Term(3), success: true, incarnation: INCARNATION });
+    responder.respond(snapshot_response(3, true));
     assert_eq!(a.response().await.0, first);
 }
