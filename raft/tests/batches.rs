@@ -1,4 +1,4 @@
-//! Many commands in one call.
+//! `propose_all`, which proposes a batch of commands in one call.
 
 use bytes::Bytes;
 use raft::{Config, ProposeError};

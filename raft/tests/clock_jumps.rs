@@ -1,7 +1,7 @@
 //! A server's clock jumps while the runtime's timers do not: forward, as after a suspend, or backward, which is a
 //! fault.
 //!
-//! Test name prefixes such as `l06_` are ids in `tests/simulation/catalogue.md`.
+//! No lease may stay valid once another leader can be elected (L06 in `tests/simulation/catalogue.md`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

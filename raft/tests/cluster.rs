@@ -1,4 +1,4 @@
-//! Complete servers, including the driver, with an in-memory network and stores.
+//! Basic operations on clusters of complete servers, with an in-memory network and stores.
 
 use std::time::Duration;
 
@@ -90,6 +90,7 @@ async fn new_server_joins_by_snapshot_and_is_promoted() {
     leader.add_nonvoter("d".into(), address("d").into(), None).await.unwrap();
     cluster.wait_for("catching up", |server| server.commands().len() == 55).await;
     let configuration_index = leader.configuration().index;
+    // The change is a compare-and-set on the index of the configuration.
     let outdated = leader.add_voter("d".into(), address("d").into(), Some(raft::LogIndex(1))).await;
     assert_eq!(outdated, Err(ChangeError::ConfigurationMoved { index: configuration_index }));
     leader.add_voter("d".into(), address("d").into(), Some(configuration_index)).await.unwrap();
@@ -102,7 +103,7 @@ async fn new_server_joins_by_snapshot_and_is_promoted() {
 }
 
 #[tokio::test]
-async fn leadership_transfer_is_visible_to_watchers() {
+async fn leadership_transfer_is_visible_to_subscribers() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let old = cluster.leader().await;
     let target = cluster.other_than(old);

@@ -1,4 +1,5 @@
-//! Servers of different clusters meet: through a wrong address, an old disk, or because every server was bootstrapped.
+//! Cluster ids keep servers of different clusters apart when they meet: through a wrong address, an old disk, or
+//! because every server was bootstrapped.
 
 use std::time::Duration;
 
@@ -10,31 +11,39 @@ use crate::support::{Cluster, RaftExt as _, Stores, voters, with_timeout};
 
 #[tokio::test]
 async fn foreign_server_is_rejected_and_both_sides_notified() {
-    let ours = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
+    let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     // On the same network, at a different address.
-    let foreign = ours.start("x", Stores::default()).await;
+    let foreign = cluster.start("x", Stores::default()).await;
     foreign.raft.bootstrap(voters(&["x"])).await.unwrap();
     foreign.raft.wait_until_ready().await;
-    foreign.raft.propose("theirs").await.unwrap();
+    foreign.raft.propose("foreign 1").await.unwrap();
 
-    let leader = ours.leader().await;
+    let leader = cluster.leader().await;
     let observe = |raft: &raft::Raft| raft.observe(|event| matches!(event, Observation::OtherCluster { .. }));
     let (mut leader_observer, mut foreign_observer) = (observe(&leader.raft), observe(&foreign.raft));
     let before = leader.raft.configuration();
-    let own = before.configuration.cluster();
-    let theirs = foreign.raft.configuration().configuration.cluster();
-    assert!(own.is_some() && theirs.is_some() && own != theirs, "{own:?}, {theirs:?}");
+    let local_id = before.configuration.cluster();
+    let foreign_id = foreign.raft.configuration().configuration.cluster();
+    assert!(
+        local_id.is_some() && foreign_id.is_some() && local_id != foreign_id,
+        "{local_id:?}, {foreign_id:?}"
+    );
     for refused in [
         leader.raft.add_voter("x".into(), "x:1".into(), None).await,
         leader.raft.add_nonvoter("x".into(), "x:1".into(), None).await,
         leader.raft.add_voter_unchecked("x".into(), "x:1".into(), None).await,
     ] {
         let Err(error) = refused else { panic!("a server of another cluster became a member") };
-        assert_eq!(error, ChangeError::OtherCluster { server: "x".into(), own, theirs });
+        // `own` is the cluster id of the reporting server, and `theirs` that of its peer.
+        assert_eq!(
+            error,
+            ChangeError::OtherCluster { server: "x".into(), own: local_id, theirs: foreign_id }
+        );
         assert!(!error.may_be_applied());
         let message = error.to_string();
         assert!(
-            message.contains(&own.unwrap().to_string()) && message.contains(&theirs.unwrap().to_string()),
+            message.contains(&local_id.unwrap().to_string())
+                && message.contains(&foreign_id.unwrap().to_string()),
             "{message}"
         );
     }
@@ -44,16 +53,16 @@ async fn foreign_server_is_rejected_and_both_sides_notified() {
     else {
         panic!("the leader should report the foreign server");
     };
-    assert_eq!((server.id, reported), ("x".into(), own));
+    assert_eq!((server.id, reported), ("x".into(), local_id));
     let Some(Observation::OtherCluster { server, theirs: reported, .. }) =
         with_timeout("the foreign server's observation", foreign_observer.next()).await
     else {
         panic!("the foreign server should report the leader");
     };
-    assert_eq!((server.id, reported), (leader.id.into(), own));
-    foreign.raft.propose("more of theirs").await.expect("the server should keep accepting commands");
-    leader.raft.propose("ours").await.unwrap();
-    assert_eq!(foreign.commands(), ["theirs", "more of theirs"]);
+    assert_eq!((server.id, reported), (leader.id.into(), local_id));
+    foreign.raft.propose("foreign 2").await.expect("the server should keep accepting commands");
+    leader.raft.propose("local").await.unwrap();
+    assert_eq!(foreign.commands(), ["foreign 1", "foreign 2"]);
 }
 
 #[tokio::test]
@@ -88,7 +97,7 @@ async fn identically_bootstrapped_servers_form_one_cluster() {
             let _ = server.raft.bootstrap(voters(&["a", "b", "c"])).await;
         }
         let leader = cluster.leader().await;
-        leader.raft.propose("one for all").await.unwrap();
+        leader.raft.propose("command").await.unwrap();
         let id = leader.raft.configuration().configuration.cluster().unwrap();
         for server in &cluster.servers {
             let joined = |metrics: &raft::Metrics| {
@@ -114,17 +123,17 @@ async fn legacy_cluster_gets_id_once_all_servers_respond() {
     };
     let start = async |id| cluster.start(id, Stores { log: log(), ..Stores::default() }).await;
     let (a, b) = (start("a").await, start("b").await);
-    let ready = with_timeout("a leader", async {
+    let leader = with_timeout("a leader", async {
         tokio::select! {
             _ = a.raft.wait_until_ready() => &a,
             _ = b.raft.wait_until_ready() => &b,
         }
     })
     .await;
-    let index = ready.raft.configuration().index;
-    ready.raft.propose("before").await.expect("two of three should be a quorum");
+    let index = leader.raft.configuration().index;
+    leader.raft.propose("before").await.expect("two of three should be a quorum");
     assert_eq!(
-        ready.raft.configuration().configuration.cluster(),
+        leader.raft.configuration().configuration.cluster(),
         None,
         "no id should be assigned while a server may be of the older version"
     );
@@ -137,7 +146,7 @@ async fn legacy_cluster_gets_id_once_all_servers_respond() {
     }
     assert!(ids[0] == ids[1] && ids[1] == ids[2], "{ids:?}");
     // Assigning the id does not invalidate a compare-and-set on the earlier configuration: the members are the same.
-    ready.raft.demote_voter("c".into(), Some(index)).await.expect("the expected index should still match");
+    leader.raft.demote_voter("c".into(), Some(index)).await.expect("the expected index should still match");
 }
 
 /// The member got its state from a leader without cluster ids, and is the only one with the latest entry.

@@ -9,13 +9,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft::core::Entry;
 use raft::storage::{DataDirectory, FileSystem, LogOptions};
-use raft::testing::{Always, Kept, MemoryFileSystem};
+use raft::testing::MemoryFileSystem;
 use raft::transport::MemoryNetwork;
 use raft::{
     Checkpoint, Clock, Config, EntryId, Executor, LogIndex, Metrics, Raft, SnapshotWriter, StartError,
     StateMachine,
 };
 
+use crate::support::storage::{KEEP_DIR_ENTRIES, KEEP_UNSYNCED, LOSE_UNSYNCED};
 use crate::support::{Gate, TIMEOUT, address, steady_clock, voters};
 
 const MIB: usize = 1 << 20;
@@ -28,12 +29,13 @@ struct Counter {
     /// The size of a snapshot beyond the count.
     padding: usize,
     delay: Duration,
-    gate: Gate,
+    /// Blocks `apply` while closed.
+    apply_gate: Gate,
 }
 
 impl StateMachine for Counter {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
-        self.gate.wait();
+        self.apply_gate.wait();
         std::thread::sleep(self.delay);
         *self.count.lock().unwrap() += commands.len() as u64;
         vec![Bytes::new(); commands.len()]
@@ -101,7 +103,7 @@ impl DiskCluster {
     async fn start(&mut self, id: &'static str) -> Result<(), StartError> {
         let (mut directory, mut options) = (self.directory(id), LogOptions::default());
         options.segment_bytes = 4096;
-        options.spare_after_writes = u32::MAX;
+        options.spare_after_writes = u32::MAX; // disables preallocation of segments
         let builder = Raft::builder(id, self.disks[id].1.clone()).config(self.config.clone());
         let builder = builder.log_store(directory.log(options)?).snapshots(directory.snapshots(2)?);
         let builder = builder.executor(Executor::threads().with_clock(self.clock.clone()));
@@ -156,7 +158,7 @@ impl DiskCluster {
 
 /// Restarts a server with a limit that leaves most of its log on disk.
 async fn restart_with_blocked_replay(cluster: &mut DiskCluster, id: &'static str) {
-    cluster.disks[id].1.gate.close();
+    cluster.disks[id].1.apply_gate.close();
     cluster.config.snapshot_threshold_bytes = 1000;
     cluster.start(id).await.unwrap();
     let metrics = cluster.running[id].current_metrics();
@@ -180,7 +182,7 @@ async fn long_log_is_replayed_from_disk() {
     let raft = cluster.running["a"].clone();
     let (rewritten, ()) = tokio::join!(raft.rewrite_log(), async {
         raft.verify_leader().await.unwrap();
-        cluster.disks["a"].1.gate.open();
+        cluster.disks["a"].1.apply_gate.open();
     });
     rewritten.unwrap();
     assert_eq!(cluster.count("a").await, 310);
@@ -204,7 +206,7 @@ async fn leader_snapshot_ends_replay() {
     cluster.wait_for("a", |metrics| metrics.log_bytes == 0).await;
     restart_with_blocked_replay(&mut cluster, "c").await;
     cluster.wait_for("c", |metrics| metrics.snapshot_index > LogIndex::ZERO).await;
-    cluster.disks["c"].1.gate.open();
+    cluster.disks["c"].1.apply_gate.open();
     assert_eq!(cluster.count("c").await, 32);
 }
 
@@ -336,10 +338,11 @@ async fn crash_during_checkpoint_loses_nothing() {
     cluster.write(30, 100).await;
     assert_eq!(cluster.count("c").await, 120);
     cluster.stop("c").await;
+    // An image is an independent copy of the simulated disk.
     let (before, mut steps) = (cluster.disks["c"].0.image(), 0);
     // The server is alone, so that only the checkpoint uses the disk.
     cluster.network = MemoryNetwork::new();
-    for (kept, keep_dir_entries) in [(Kept::NOTHING, false), (Kept::NOTHING, true), (Kept::ALL, true)] {
+    for mut crash in [LOSE_UNSYNCED, KEEP_DIR_ENTRIES, KEEP_UNSYNCED] {
         for operations in 0.. {
             let fs = before.image();
             cluster.disks.get_mut("c").unwrap().0 = fs.clone();
@@ -352,7 +355,7 @@ async fn crash_during_checkpoint_loses_nothing() {
             }
             cluster.stop("c").await;
             let is_complete = fs.operations() - started < operations;
-            fs.crash(&mut Always { kept, names: keep_dir_entries });
+            fs.crash(&mut crash);
             cluster.start("c").await.unwrap_or_else(|error| panic!("after {operations} operations: {error}"));
             let metrics = cluster.running["c"].current_metrics();
             assert_eq!(

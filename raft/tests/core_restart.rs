@@ -1,4 +1,4 @@
-//! Restoring the core from the state that an interrupted write left. Most cases were found by the simulator.
+//! Restarting the Raft core from the state that an interrupted write left. Most cases were found by the simulator.
 
 use bytes::Bytes;
 use raft::core::{
@@ -77,7 +77,8 @@ fn vote_of_previous_incarnation_is_not_sent() {
     let mut core =
         RaftCore::restore(Peer::new("a", "a:1"), &config, 1, Time::ZERO, persisted, &mut effects).unwrap();
     let now = Time::ZERO + config.election_timeout;
-    // `match_index` is the last index that the sender knows this server to have stored.
+    // Each request states what its sender expects of this server (`regard`): the initial incarnation, a log that
+    // reaches `match_index` (`held`), and no particular cluster id (`epoch`).
     let request_input = |request, from, match_index, reply| Input::Request {
         from: Peer::new(from, format!("{from}:1")),
         request,

@@ -1,4 +1,5 @@
-//! State machines that keep their state on disk, through restarts, crashes and failures.
+//! State machines that keep their state on disk, through restarts, crashes and failures. Such a state machine commits a
+//! checkpoint, its log position, together with its data. Client sessions deduplicate retried requests.
 
 #[path = "../examples/durable/server.rs"]
 mod server;
@@ -23,9 +24,9 @@ use store::Store;
 type Hook = Arc<dyn Fn(&'static str) -> io::Result<()> + Send + Sync>;
 
 /// Calls a hook around every step of the inner state machine.
-struct Hooked<S>(S, Hook);
+struct HookedMachine<S>(S, Hook);
 
-impl<S> Hooked<S> {
+impl<S> HookedMachine<S> {
     fn around<T>(&mut self, step: &'static str, call: impl FnOnce(&mut S) -> io::Result<T>) -> io::Result<T> {
         self.1(step)?;
         let result = call(&mut self.0)?;
@@ -33,7 +34,7 @@ impl<S> Hooked<S> {
     }
 }
 
-impl<S: StateMachine> StateMachine for Hooked<S> {
+impl<S: StateMachine> StateMachine for HookedMachine<S> {
     fn apply(&mut self, _: &[Entry]) -> Vec<Bytes> {
         unreachable!("the server calls try_apply")
     }
@@ -62,8 +63,8 @@ impl<S: StateMachine> StateMachine for Hooked<S> {
 
 type Steps = Arc<Mutex<Vec<&'static str>>>;
 
-/// A hook that records the steps and fails in one of them.
-fn recorder(failing: &'static str) -> (Hook, Steps) {
+/// A hook that records the steps and fails in the step `failing`, or in none if that is empty.
+fn recording_hook(failing: &'static str) -> (Hook, Steps) {
     let steps = Steps::default();
     let recorded = Arc::clone(&steps);
     let hook = move |step| {
@@ -79,13 +80,13 @@ fn count(steps: &Steps, step: &str) -> usize {
 
 async fn start(dir: &Path, database: &str, hook: Hook) -> Result<Raft, server::Error> {
     let store = Store::open(&dir.join(database))?;
-    server::start(dir, SessionStateMachine::new(Hooked(store, hook))).await
+    server::start(dir, SessionStateMachine::new(HookedMachine(store, hook))).await
 }
 
 #[tokio::test]
 async fn restart_skips_restore_and_replay_but_keeps_sessions() {
     let dir = tempfile::tempdir().unwrap();
-    let raft = start(dir.path(), "db", recorder("").0).await.unwrap();
+    let raft = start(dir.path(), "db", recording_hook("").0).await.unwrap();
     let mut session = Session::open(&raft).await.unwrap();
     session.request("a=1").send(&raft).await.unwrap();
     // The snapshot ends in an entry that the state machine never sees.
@@ -95,7 +96,7 @@ async fn restart_skips_restore_and_replay_but_keeps_sessions() {
 
     let request = session.request("a=2");
     for applies in [1, 0, 0] {
-        let (hook, steps) = recorder("");
+        let (hook, steps) = recording_hook("");
         let raft = start(dir.path(), "db", hook).await.unwrap();
         assert_eq!(request.send(&raft).await.expect("the session should survive the restart").response, "2");
         assert_eq!((count(&steps, "restore"), count(&steps, "apply")), (0, applies));
@@ -107,7 +108,7 @@ async fn restart_skips_restore_and_replay_but_keeps_sessions() {
 async fn failed_apply_stops_server_and_repeats_after_restart() {
     for failing in ["apply", "commit"] {
         let dir = tempfile::tempdir().unwrap();
-        let raft = start(dir.path(), "db", recorder(failing).0).await.unwrap();
+        let raft = start(dir.path(), "db", recording_hook(failing).0).await.unwrap();
         assert!(
             raft.propose("a=1")
                 .await
@@ -116,7 +117,7 @@ async fn failed_apply_stops_server_and_repeats_after_restart() {
         );
         raft.wait_for("the storage failure", |metrics| metrics.storage_failed).await;
         raft.shutdown().await;
-        let raft = start(dir.path(), "db", recorder("").0).await.unwrap();
+        let raft = start(dir.path(), "db", recording_hook("").0).await.unwrap();
         assert_eq!(raft.propose("a=2").await.unwrap().response, "2", "{failing}");
         raft.shutdown().await;
     }
@@ -125,19 +126,21 @@ async fn failed_apply_stops_server_and_repeats_after_restart() {
 #[tokio::test]
 async fn database_without_log_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
-    let raft = start(dir.path(), "db", recorder("").0).await.unwrap();
+    let raft = start(dir.path(), "db", recording_hook("").0).await.unwrap();
     raft.propose("a=1").await.unwrap();
     raft.shutdown().await;
     std::fs::remove_dir_all(dir.path().join("raft")).unwrap();
-    let error =
-        start(dir.path(), "db", recorder("").0).await.expect_err("the state should be rejected as foreign");
+    // The database has applied an entry that is not in the log, so it belongs to another (foreign) server.
+    let error = start(dir.path(), "db", recording_hook("").0)
+        .await
+        .expect_err("the state should be rejected as foreign");
     assert!(matches!(error.downcast_ref(), Some(StartError::ForeignState { .. })), "{error}");
 }
 
 #[tokio::test]
 async fn forced_recovery_applies_nothing_twice() {
     let dir = tempfile::tempdir().unwrap();
-    let raft = start(dir.path(), "db", recorder("").0).await.unwrap();
+    let raft = start(dir.path(), "db", recording_hook("").0).await.unwrap();
     raft.propose("a=1").await.unwrap();
     raft.shutdown().await;
     {
@@ -148,7 +151,7 @@ async fn forced_recovery_applies_nothing_twice() {
         let alone = Configuration::new(vec![Server::voter("n1", "n1:1")]);
         raft::recovery::recover_cluster(&mut log, &snapshots, &mut machine, &alone).unwrap();
     }
-    let raft = start(dir.path(), "db", recorder("").0).await.unwrap();
+    let raft = start(dir.path(), "db", recording_hook("").0).await.unwrap();
     assert_eq!(raft.propose("a=2").await.unwrap().response, "2");
     raft.shutdown().await;
 }
@@ -178,7 +181,7 @@ async fn run_until_crash(dir: &Path, crash_step: usize) -> Result<(), server::Er
 /// Restarts the server and returns its state with the sessions.
 async fn state_after_restart(dir: &Path, database: &str) -> Vec<u8> {
     let machine = Arc::new(Mutex::new(SessionStateMachine::new(Store::open(&dir.join(database)).unwrap())));
-    let raft = server::start(dir, Shared(Arc::clone(&machine))).await.unwrap();
+    let raft = server::start(dir, SharedMachine(Arc::clone(&machine))).await.unwrap();
     raft.shutdown().await;
     let mut state = Vec::new();
     machine.lock().unwrap().snapshot()(&mut state).unwrap();
@@ -186,9 +189,9 @@ async fn state_after_restart(dir: &Path, database: &str) -> Vec<u8> {
 }
 
 /// Lets the test inspect a state machine that the server owns.
-struct Shared(Arc<Mutex<SessionStateMachine<Store>>>);
+struct SharedMachine(Arc<Mutex<SessionStateMachine<Store>>>);
 
-impl StateMachine for Shared {
+impl StateMachine for SharedMachine {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
         self.0.lock().unwrap().apply(commands)
     }
@@ -247,9 +250,9 @@ async fn failed_restore_repeats_once_without_restore_on_start() {
     leader.propose("one").await.unwrap();
     leader.snapshot().await.unwrap();
 
-    let (journal, log, dir) = (CommandRecorder::default(), MemoryLog::new(), tempfile::tempdir().unwrap());
+    let (recorder, log, dir) = (CommandRecorder::default(), MemoryLog::new(), tempfile::tempdir().unwrap());
     let follower = async |network: &MemoryNetwork, hook| {
-        Raft::builder("b", Hooked(journal.clone(), hook))
+        Raft::builder("b", HookedMachine(recorder.clone(), hook))
             .config(Config { restore_on_start: false, ..Config::default() })
             .log_store(log.clone())
             .snapshots(raft::storage::FileSnapshots::open(dir.path(), 2).unwrap())
@@ -258,15 +261,15 @@ async fn failed_restore_repeats_once_without_restore_on_start() {
             .await
             .unwrap()
     };
-    let failing = follower(&cluster.network, recorder("restore").0).await;
+    let failing = follower(&cluster.network, recording_hook("restore").0).await;
     leader.add_nonvoter("b".into(), address("b").into(), None).await.unwrap();
     failing.wait_for("the storage failure", |metrics| metrics.storage_failed).await;
     failing.shutdown().await;
 
     for restores in [1, 0] {
-        let (hook, steps) = recorder("");
+        let (hook, steps) = recording_hook("");
         follower(&MemoryNetwork::new(), hook).await.shutdown().await;
         assert_eq!(count(&steps, "restore"), restores);
-        assert_eq!(journal.commands(), ["one"]);
+        assert_eq!(recorder.commands(), ["one"]);
     }
 }

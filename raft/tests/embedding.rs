@@ -34,7 +34,7 @@ async fn start(executor: Executor) -> Raft {
     start_single(memory_builder("a", CommandRecorder::default()).executor(executor).seed(1)).await
 }
 
-/// Checks that neither calls nor other watchers block while metrics are borrowed.
+/// Checks that neither calls nor other subscribers block while metrics are borrowed.
 async fn assert_borrow_does_not_block(raft: Raft) {
     let _watchdog = watchdog("a call while metrics are borrowed");
     let (first, second) = (raft.metrics(), raft.metrics());
@@ -47,7 +47,7 @@ async fn assert_borrow_does_not_block(raft: Raft) {
     }
     assert!(borrowed.last.index.0 <= 3 && also_borrowed.last.index.0 <= 3, "borrowed metrics changed");
     watch.wait_for(|metrics| metrics.applied_index.0 >= 12).await.unwrap();
-    assert!(raft.metrics().borrow().last > borrowed.last, "a new watcher should see the latest metrics");
+    assert!(raft.metrics().borrow().last > borrowed.last, "a new subscriber should see the latest metrics");
     raft.linearizable_read().await.unwrap();
     raft.reload_config(raft.reloadable_config()).await.unwrap();
     raft.snapshot().await.unwrap();
@@ -188,7 +188,7 @@ async fn call_server(raft: Raft) -> CallResults {
     )
 }
 
-/// Calls its own server while applying the command `ask`, and waits for the results.
+/// Calls its own server while applying the command `reenter`, and waits for the results.
 #[derive(Clone, Default)]
 struct ReentrantMachine {
     server: Arc<OnceLock<(Raft, Handle)>>,
@@ -199,7 +199,7 @@ struct ReentrantMachine {
 
 impl StateMachine for ReentrantMachine {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
-        if commands.iter().any(|command| command.data == "ask") {
+        if commands.iter().any(|command| command.data == "reenter") {
             let (raft, runtime) = self.server.get().unwrap().clone();
             let results = if self.via_task {
                 let (sender, receiver) = std::sync::mpsc::channel();
@@ -228,7 +228,7 @@ impl StateMachine for ReentrantMachine {
 async fn reentrant_results(machine: ReentrantMachine, config: Config) -> CallResults {
     let raft = start_single(memory_builder("a", machine.clone()).config(config).seed(1)).await;
     assert!(machine.server.set((raft.clone(), Handle::current())).is_ok());
-    with_timeout("the reentrant command", raft.propose("ask")).await.unwrap();
+    with_timeout("the reentrant command", raft.propose("reenter")).await.unwrap();
     with_timeout("the next command", raft.propose("x"))
         .await
         .expect("the server should keep accepting commands");

@@ -1,4 +1,4 @@
-//! Linearizable reads on followers, through the handle.
+//! Linearizable reads on followers, which ask the leader for a read index.
 
 use std::time::Duration;
 

@@ -42,12 +42,13 @@ fn deliver_expecting(
 ) -> Vec<Effect> {
     let mut effects = Vec::new();
     let from = Peer::new(from, format!("{from}:1"));
+    // `regard` is the identity and log length that the sender expects of the receiver.
     let input = Input::Request { from, request, reply: ReplyToken(1), regard: expected_peer };
     core.step(Time::ZERO, input, &mut effects);
     effects
 }
 
-/// Claims that the receiver has stored the log through `match_index`. If its log is shorter, it has lost data.
+/// Claims that the receiver holds the log through `match_index`. If its log is shorter, it has lost data.
 fn data_loss_claim(match_index: LogIndex) -> ExpectedPeer {
     ExpectedPeer { held: match_index, ..ExpectedPeer::default() }
 }
@@ -57,14 +58,14 @@ fn data_loss_claim(match_index: LogIndex) -> ExpectedPeer {
 fn unknown_peer_claiming_transfer_cannot_raise_term() {
     let mut core = follower();
     let last = EntryId::new(1 << 61, 1 << 61);
-    deliver(&mut core, "stranger", Request::Vote { term: Term(1 << 62), last, transfer: true });
+    deliver(&mut core, "unknown", Request::Vote { term: Term(1 << 62), last, transfer: true });
     assert_eq!(core.term(), Term(5));
 }
 
 /// No election can follow the highest term that the wire format allows, so adopting it would halt the cluster.
 #[test]
 fn single_message_cannot_exhaust_terms() {
-    for from in ["stranger", "a"] {
+    for from in ["unknown", "a"] {
         let mut core = follower();
         deliver(&mut core, from, Request::Heartbeat { term: Term((1 << 63) - 1), features: Features(0) });
         assert!(core.term() < Term(1 << 62), "{from} raised the term to {}", core.term());
@@ -78,7 +79,7 @@ fn second_leader_in_same_term_is_ignored() {
     let forged = Entry::new(EntryId::new(5, 3), EntryKind::Command, Bytes::from_static(b"forged"));
     let prev = EntryId::new(5, 2);
     let commit = LogIndex(3);
-    deliver(&mut core, "rival", Request::Append { term: Term(5), prev, entries: vec![forged], commit });
+    deliver(&mut core, "impostor", Request::Append { term: Term(5), prev, entries: vec![forged], commit });
     assert_eq!(core.last(), prev, "the forged entry was appended");
     assert_eq!(core.leader(), Some(&Peer::new("a", "a:1")));
 }
@@ -86,8 +87,8 @@ fn second_leader_in_same_term_is_ignored() {
 #[test]
 fn unknown_peer_cannot_trigger_campaign() {
     let mut core = follower();
-    deliver(&mut core, "rival", Request::Heartbeat { term: Term(5), features: Features(0) });
-    deliver(&mut core, "rival", Request::TimeoutNow { term: Some(Term(5)) });
+    deliver(&mut core, "impostor", Request::Heartbeat { term: Term(5), features: Features(0) });
+    deliver(&mut core, "impostor", Request::TimeoutNow { term: Some(Term(5)) });
     assert_eq!((core.role(), core.term()), (Role::Follower, Term(5)));
 }
 
@@ -97,12 +98,12 @@ fn data_loss_claim_from_untrusted_sender_is_ignored() {
     let last = EntryId::new(1 << 61, 1 << 61);
     let claim = data_loss_claim(LogIndex(1 << 62));
     for (from, request) in [
-        ("stranger", Request::PreVote { term: Term(6), last }),
+        ("unknown", Request::PreVote { term: Term(6), last }),
         ("a", Request::PreVote { term: Term(6), last }),
-        ("stranger", Request::Vote { term: Term(6), last, transfer: true }),
-        ("rival", Request::Heartbeat { term: Term(5), features: Features(0) }),
+        ("unknown", Request::Vote { term: Term(6), last, transfer: true }),
+        ("impostor", Request::Heartbeat { term: Term(5), features: Features(0) }),
         ("a", Request::Heartbeat { term: Term(4), features: Features(0) }),
-        ("stranger", Request::TimeoutNow { term: Some(Term(5)) }),
+        ("unknown", Request::TimeoutNow { term: Some(Term(5)) }),
     ] {
         let mut core = follower();
         let before = core.hard_state().clone();

@@ -5,27 +5,27 @@ use std::time::Duration;
 
 use raft::Config;
 
-use crate::support::storage::{disk, log_on};
+use crate::support::storage::{disk, open_log};
 use crate::support::{CommandRecorder, NEVER, memory_builder, start_single};
 
 #[tokio::test]
 async fn proposal_waits_for_disk_space() {
     let fs = disk();
-    let journal = CommandRecorder::default();
+    let recorder = CommandRecorder::default();
     let config = Config { disk_stall_limit: NEVER, ..Config::default() };
     let raft =
-        start_single(memory_builder("a", journal.clone()).config(config).log_store(log_on(&fs, 1 << 20)))
+        start_single(memory_builder("a", recorder.clone()).config(config).log_store(open_log(&fs, 1 << 20)))
             .await;
     raft.propose("before").await.unwrap();
 
     fs.set_capacity(Some(fs.used()));
     let mut proposal = pin!(raft.propose("meanwhile"));
     let result = tokio::time::timeout(Duration::from_secs(1), proposal.as_mut()).await;
-    assert!(result.is_err() && journal.commands().len() == 1, "{result:?}");
+    assert!(result.is_err() && recorder.commands().len() == 1, "{result:?}");
     assert!(!raft.metrics().borrow().storage_failed);
     fs.set_capacity(None);
     proposal.await.expect("the proposal should succeed once there is space");
-    assert_eq!(journal.commands(), ["before", "meanwhile"]);
+    assert_eq!(recorder.commands(), ["before", "meanwhile"]);
 
     // Shutdown does not wait for disk space.
     fs.set_capacity(Some(fs.used()));

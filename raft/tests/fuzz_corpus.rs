@@ -27,10 +27,10 @@ use serde_json::Value;
 #[path = "../fuzz/bodies.rs"]
 mod bodies;
 
-use bodies::{Notes, Random, STATE, TARGETS, snapshot_of};
+use bodies::{Notes as ConcatMachine, Random, STATE, TARGETS, snapshot_of, waiting as pending_messages};
 
 /// Mutations per file. Takes a second or two in total in a debug build.
-const ROUNDS: usize = 50;
+const MUTATIONS: usize = 50;
 /// Larger recorded messages are only covered by the `wire_vectors` tests.
 const SEED_BYTES_MAX: usize = 1500;
 
@@ -127,6 +127,7 @@ fn wire_seeds(seeds: &mut Corpus) {
         InstallSnapshotResponse { offset: Some(1 << 39), ..InstallSnapshotResponse::default() };
     let mut bytes = BytesMut::from(&[2_u8][..]);
     ResponseFrame::ok(ResponseBody::InstallSnapshot(resume_response)).encode(&mut bytes);
+    // A response that asks the sender to resume a snapshot at an offset.
     seeds.insert(("response", "install_snapshot-wanted-from".to_owned()), bytes.to_vec());
     for cut in [1_u64, 7] {
         let bytes = [&cut.to_le_bytes()[..], &stream].concat();
@@ -159,6 +160,7 @@ fn storage_seeds(seeds: &mut Corpus) {
         }
     }
     assert!(frames >= 5, "the base log has {frames} frames with records");
+    // Configurations without servers, with three voters, and with a non-voter ("standby").
     for (name, configuration) in [
         ("empty", Configuration::default()),
         ("three", Configuration::new(["a", "b<&>", "ü"].map(|id| Server::voter(id, "10.0.0.1:1")).to_vec())),
@@ -194,6 +196,8 @@ fn storage_seeds(seeds: &mut Corpus) {
 fn state_machine_seeds(seeds: &mut Corpus) {
     let mut add = |target, name: &str, bytes: Vec<u8>| seeds.insert((target, name.to_owned()), bytes);
     let header = bodies::session_header;
+    // A client session deduplicates requests. The header's arguments are the kind (0 opens a session, 1 is a request,
+    // "asks"), the session and the request number. Bytes after the header ("beside") are the application's own.
     add("session_command", "opens", header(0, 0, 0));
     add("session_command", "asks", header(1, 1, 1));
     add("session_command", "asks-with-more-beside", [header(1, 1, 2), b"beside".to_vec()].concat());
@@ -204,15 +208,16 @@ fn state_machine_seeds(seeds: &mut Corpus) {
         extensions: extensions.into(),
         ..Entry::new(EntryId::new(1, index), EntryKind::Command, Bytes::from(vec![b'x'; index as usize]))
     };
-    let mut sessions = SessionStateMachine::new(Notes::default());
+    let mut sessions = SessionStateMachine::new(ConcatMachine::default());
     add("session_snapshot", "empty", snapshot_of(&sessions));
     sessions.apply(&[entry(1, header(0, 0, 0)), entry(2, header(0, 0, 0)), entry(3, header(1, 1, 7))]);
     add("session_snapshot", "two-sessions", snapshot_of(&sessions));
 
+    // Delivers commands through a channel. Its snapshot holds the application's last captured state and later commands.
     let (mut machine, mut stream) = stream::channel(8);
     add("stream_snapshot", "empty", snapshot_of(&machine));
     machine.apply(&[1, 2].map(|index| entry(index, Vec::new())));
-    assert_eq!(bodies::waiting(&mut stream).len(), 2);
+    assert_eq!(pending_messages(&mut stream).len(), 2);
     let position = stream.position();
     machine.apply(&[3, 4].map(|index| entry(index, Vec::new())));
     add("stream_snapshot", "commands", snapshot_of(&machine));
@@ -326,7 +331,7 @@ fn address_space_peak() -> Option<u64> {
 
 #[test]
 fn targets_survive_mutations_in_bounded_memory() {
-    let rounds = std::env::var("FUZZ_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(ROUNDS);
+    let mutations = std::env::var("FUZZ_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(MUTATIONS);
     let corpus = committed_corpus();
     let before = address_space_peak();
     for (number, target) in TARGETS.into_iter().enumerate() {
@@ -334,10 +339,10 @@ fn targets_survive_mutations_in_bounded_memory() {
         let mut random = Random(number as u64 + 1);
         for ((_, name), bytes) in &files {
             run_target(target, name, bytes);
-            for round in 0..rounds {
+            for mutation in 0..mutations {
                 let other = files[random.below(files.len())].1;
                 let input = mutate(bytes, other, &mut random);
-                run_target(target, &format!("mutation {round} of {name}"), &input);
+                run_target(target, &format!("mutation {mutation} of {name}"), &input);
             }
         }
     }

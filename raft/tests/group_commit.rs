@@ -1,6 +1,5 @@
-//! Failure of a sync that many commands share.
-//!
-//! Test name prefixes such as `d02_` are ids in `tests/simulation/catalogue.md`.
+//! Group commit: when a sync that many commands share fails, none of them may be acknowledged (D02 in
+//! `tests/simulation/catalogue.md`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,25 +24,26 @@ fn commands(log: &MemoryLog) -> BTreeSet<String> {
 #[tokio::test]
 async fn d02_failed_sync_fails_all_waiting_proposals() {
     for writes_before_failure in 0..4 {
-        let (faults, gate, log) = (Faults::new(), Gate::default(), MemoryLog::new());
-        let journal = CommandRecorder::default();
-        let builder = memory_builder("a", journal.clone())
+        let (faults, write_gate, log) = (Faults::new(), Gate::default(), MemoryLog::new());
+        let recorder = CommandRecorder::default();
+        let builder = memory_builder("a", recorder.clone())
             .config(Config { append_entries_max: 8, ..Config::default() });
-        let raft = start_single(builder.log_store(GatedLog(faults.store(log.clone()), gate.clone()))).await;
+        let raft =
+            start_single(builder.log_store(GatedLog(faults.store(log.clone()), write_gate.clone()))).await;
         raft.propose("before").await.unwrap();
 
         faults.fail(Operation::Write, writes_before_failure);
         let mut waiting = JoinSet::new();
         for burst in 0..6 {
-            // While the gate blocks one write, the rest of the wave accumulates into the next.
-            gate.close();
+            // While the closed gate blocks one log write, the rest of the burst accumulates into the next.
+            write_gate.close();
             for n in 0..20 {
                 let raft = raft.clone();
                 let command = format!("{burst}.{n}");
                 waiting.spawn(async move { (command.clone(), raft.propose(command).await) });
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
-            gate.open();
+            write_gate.open();
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         let mut acknowledged = BTreeSet::from(["before".to_owned()]);
@@ -62,7 +62,7 @@ async fn d02_failed_sync_fails_all_waiting_proposals() {
             }
         };
         with_timeout("all proposals", collect_outcomes).await;
-        // On a slow machine the waves may have needed too few writes to reach the fault.
+        // On a slow machine the bursts may have needed too few writes to reach the fault.
         while faults.failed() == 0 {
             match raft.propose(format!("more {total}")).await {
                 Ok(_) => drop(acknowledged.insert(format!("more {total}"))),
@@ -78,7 +78,7 @@ async fn d02_failed_sync_fails_all_waiting_proposals() {
         assert_eq!(durable, acknowledged, "the log should hold exactly the acknowledged commands");
         assert!(raft.metrics().borrow().storage_failed);
         raft.propose("after").await.expect_err("the server should stay failed after the disk recovers");
-        let applied: BTreeSet<String> = journal.commands().into_iter().collect();
+        let applied: BTreeSet<String> = recorder.commands().into_iter().collect();
         assert_eq!(applied, acknowledged);
         raft.shutdown().await;
     }

@@ -1,6 +1,6 @@
 //! Client sessions, which deduplicate retried requests, on running clusters.
 //!
-//! Test name prefixes such as `r23_` are ids in `tests/simulation/catalogue.md`.
+//! A command that is resent after a leader change must take effect once (R23 in `tests/simulation/catalogue.md`).
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
@@ -16,7 +16,7 @@ use crate::support::{
     Cluster, CommandRecorder, RaftExt as _, Stores, TestServer, address, bootstrap_all, with_timeout,
 };
 
-/// Starts three voters whose state machines wrap a journal.
+/// Starts three voters whose state machines wrap a `CommandRecorder`.
 async fn start_cluster<S: StateMachine>(machine: impl Fn(CommandRecorder) -> S) -> Cluster {
     let mut cluster = Cluster::new(&[], Config::default()).await;
     for id in ["a", "b", "c"] {
@@ -110,7 +110,7 @@ impl<S: StateMachine> StateMachine for RecordingMachine<S> {
 async fn r23_duplicated_and_delayed_requests_apply_once() {
     let recorded = Arc::new(Mutex::new(Vec::new()));
     let cluster =
-        start_cluster(|journal| RecordingMachine(SessionStateMachine::new(journal), Arc::clone(&recorded)))
+        start_cluster(|recorder| RecordingMachine(SessionStateMachine::new(recorder), Arc::clone(&recorded)))
             .await;
     let mut session = Session::open(&cluster.leader().await.raft).await.unwrap();
     for n in 0..8 {
@@ -143,7 +143,7 @@ async fn r23_duplicated_and_delayed_requests_apply_once() {
 /// The control case: without sessions, the same retries apply commands twice.
 #[tokio::test]
 async fn retry_without_session_may_apply_twice() {
-    let cluster = start_cluster(|journal| journal).await;
+    let cluster = start_cluster(|recorder| recorder).await;
     let mut has_duplicate = false;
     for n in 0..20 {
         let mut to = cluster.leader().await.raft.clone();

@@ -1,4 +1,4 @@
-//! Lease reads that reuse an earlier one, without a round trip through the server's task.
+//! A lease read can share the result of an earlier one, and then completes without waiting for the server's event loop.
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
@@ -11,7 +11,7 @@ use crate::support::{CommandRecorder, RaftExt as _, memory_builder};
 
 const APPLY_TIME: Duration = Duration::from_millis(100);
 
-/// Starts three servers. The first is the leader, and has a read to share.
+/// Starts three servers. The first is the leader, and has served a lease read that later ones can share.
 async fn cluster() -> Vec<Raft> {
     let (network, ids) = (MemoryNetwork::new(), ["a", "b", "c"]);
     let mut servers = Vec::new();
@@ -38,7 +38,7 @@ async fn cluster() -> Vec<Raft> {
     servers
 }
 
-/// Returns a read that completes while no other task runs.
+/// Returns a lease read if it completes on the first poll, which only a shared one does.
 fn try_shared_read(raft: &Raft) -> Option<LeaseRead> {
     match pin!(raft.lease_read()).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(read) => read.ok(),

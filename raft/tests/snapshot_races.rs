@@ -1,4 +1,7 @@
 //! Snapshots that race with a leader change, another snapshot, a panic or a shutdown.
+//!
+//! To force an order of events, a test closes a `Gate`, which blocks threads until it is opened. A restore replaces the
+//! cluster's state with a snapshot that a user supplies.
 
 use std::io::{self, Read, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -215,21 +218,21 @@ impl SnapshotSink for FaultySink {
     }
 }
 
-/// A journal whose snapshot writer blocks while the gate is closed.
+/// A `CommandRecorder` whose snapshot writer blocks while the gate is closed.
 #[derive(Clone, Default)]
 struct SlowWriter {
-    journal: CommandRecorder,
+    recorder: CommandRecorder,
     gate: Gate,
     snapshot_started: Arc<AtomicBool>,
 }
 
 impl StateMachine for SlowWriter {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
-        self.journal.apply(commands)
+        self.recorder.apply(commands)
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        let (writer, gate) = (self.journal.snapshot(), self.gate.clone());
+        let (writer, gate) = (self.recorder.snapshot(), self.gate.clone());
         self.snapshot_started.store(true, Ordering::Relaxed);
         Box::new(move |out| {
             gate.wait();
@@ -238,7 +241,7 @@ impl StateMachine for SlowWriter {
     }
 
     fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
-        self.journal.restore(state)
+        self.recorder.restore(state)
     }
 }
 
@@ -296,11 +299,11 @@ fn meta(term: u64, index: u64, state: &str) -> SnapshotMeta {
 /// the log with it.
 #[tokio::test]
 async fn late_snapshot_from_old_leader_is_removed() {
-    let (log, snapshots, journal) =
+    let (log, snapshots, recorder) =
         (MemoryLog::new(), MemorySnapshots::default(), CommandRecorder::default());
     let network = MemoryNetwork::new();
     let injector = InjectingTransport::new(&network, "f");
-    let raft = start("f", journal.clone(), log.clone(), snapshots.clone(), injector.clone()).await;
+    let raft = start("f", recorder.clone(), log.clone(), snapshots.clone(), injector.clone()).await;
     injector.append("l", 5, EntryId::default(), entries(), 2).await;
     let (chunks, response) = injector.install("l", 5, &meta(5, 1000, "late\n"));
     chunks.send(Ok(Bytes::from_static(b"la"))).await.unwrap();
@@ -312,7 +315,7 @@ async fn late_snapshot_from_old_leader_is_removed() {
     wait_until("the removal", || snapshots.latest().unwrap().is_none()).await;
     // The new leader's snapshot is still installed.
     injector.install_whole("m", 6, &meta(6, 2000, "new\n"), "new\n").await;
-    wait_until("the state", || journal.commands() == ["new"]).await;
+    wait_until("the state", || recorder.commands() == ["new"]).await;
     raft.shutdown().await;
 }
 
@@ -338,11 +341,11 @@ async fn late_snapshot_stored_before_crash_is_skipped() {
             sink.write_all(state.as_bytes()).unwrap();
             sink.finish().unwrap();
         }
-        let journal = CommandRecorder::default();
+        let recorder = CommandRecorder::default();
         let injector = InjectingTransport::new(&MemoryNetwork::new(), "f");
-        let raft = start("f", journal.clone(), log, snapshots.clone(), injector).await;
+        let raft = start("f", recorder.clone(), log, snapshots.clone(), injector).await;
         assert_eq!(raft.metrics().borrow().last, last, "acknowledged entries were lost");
-        assert_eq!(journal.commands(), ["right"]);
+        assert_eq!(recorder.commands(), ["right"]);
         assert_eq!(snapshots.latest().unwrap().map(|meta| meta.last), Some(EntryId::new(5, 2)));
         raft.shutdown().await;
     }
@@ -352,13 +355,13 @@ async fn late_snapshot_stored_before_crash_is_skipped() {
 #[tokio::test]
 async fn uncommitted_restore_yields_to_leader_state() {
     let (log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
-    let (journal, network) = (CommandRecorder::default(), MemoryNetwork::new());
+    let (recorder, network) = (CommandRecorder::default(), MemoryNetwork::new());
     let injector = InjectingTransport::new(&network, "f");
-    let raft = start("f", journal.clone(), log.clone(), snapshots.clone(), injector.clone()).await;
+    let raft = start("f", recorder.clone(), log.clone(), snapshots.clone(), injector.clone()).await;
     injector.append("l", 5, EntryId::default(), entries(), 2).await;
     raft.snapshot().await.unwrap();
     injector.install_whole("l", 6, &meta(6, 118, "restored\n"), "restored\n").await;
-    wait_until("the restored state", || journal.commands() == ["restored"]).await;
+    wait_until("the restored state", || recorder.commands() == ["restored"]).await;
 
     let append = |commit| {
         let (prev, entries) = (EntryId::new(5, 2), vec![command(91, 3)]);
@@ -366,27 +369,28 @@ async fn uncommitted_restore_yields_to_leader_state() {
     };
     let response = injector.request("m", append(2)).await;
     let Some(Response::Append { success: false, features, .. }) = response else { panic!("{response:?}") };
+    // The follower reports that it needs the leader's snapshot, even though that is older than its own.
     assert!(features.contains(Features::DIVERGED));
     injector.install_whole("m", 91, &meta(5, 2, "right\n"), "right\n").await;
-    wait_until("the leader's state", || journal.commands() == ["right"]).await;
+    wait_until("the leader's state", || recorder.commands() == ["right"]).await;
     assert_eq!(raft.metrics().borrow().last, EntryId::new(5, 2));
     injector.append("m", 91, EntryId::new(5, 2), vec![command(91, 3)], 3).await;
-    wait_until("the next command", || journal.commands() == ["right", "3@91"]).await;
+    wait_until("the next command", || recorder.commands() == ["right", "3@91"]).await;
     raft.shutdown().await;
 
-    let journal = CommandRecorder::default();
+    let recorder = CommandRecorder::default();
     let raft =
-        start("f", journal.clone(), log, snapshots.clone(), InjectingTransport::new(&network, "f")).await;
-    wait_until("the state after the restart", || journal.commands() == ["right", "3@91"]).await;
+        start("f", recorder.clone(), log, snapshots.clone(), InjectingTransport::new(&network, "f")).await;
+    wait_until("the state after the restart", || recorder.commands() == ["right", "3@91"]).await;
     assert_eq!(snapshots.latest().unwrap().map(|meta| meta.last), Some(EntryId::new(5, 2)));
     raft.shutdown().await;
 }
 
 #[tokio::test]
 async fn newer_leader_snapshot_preempts_older_transfer() {
-    let (snapshots, journal) = (MemorySnapshots::default(), CommandRecorder::default());
+    let (snapshots, recorder) = (MemorySnapshots::default(), CommandRecorder::default());
     let injector = InjectingTransport::new(&MemoryNetwork::new(), "f");
-    let raft = start("f", journal.clone(), MemoryLog::new(), snapshots.clone(), injector.clone()).await;
+    let raft = start("f", recorder.clone(), MemoryLog::new(), snapshots.clone(), injector.clone()).await;
     let (older, older_response) = injector.install("l", 5, &meta(5, 1000, "old\n"));
     older.send(Ok(Bytes::from_static(b"o"))).await.unwrap();
     let (newer, response) = injector.install("m", 6, &meta(6, 900, "new\n"));
@@ -396,7 +400,7 @@ async fn newer_leader_snapshot_preempts_older_transfer() {
     assert!(matches!(response, Response::InstallSnapshot { success: true, .. }), "{response:?}");
     assert!(with_timeout("the older transfer to fail", older_response).await.is_err());
     assert!(older.is_closed());
-    wait_until("the state", || journal.commands() == ["new"]).await;
+    wait_until("the state", || recorder.commands() == ["new"]).await;
     assert_eq!(snapshots.latest().unwrap().map(|meta| meta.last), Some(EntryId::new(6, 900)));
     raft.shutdown().await;
 }
@@ -524,10 +528,10 @@ async fn snapshot_includes_all_previously_acknowledged_commands() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pending_snapshot_request_ends_after_install() {
-    let journal = CommandRecorder::default();
+    let recorder = CommandRecorder::default();
     let injector = InjectingTransport::new(&MemoryNetwork::new(), "f");
-    let gate = journal.gate.clone();
-    let raft = start_empty("f", journal.clone(), injector.clone()).await;
+    let gate = recorder.apply_gate.clone();
+    let raft = start_empty("f", recorder.clone(), injector.clone()).await;
     gate.close();
     injector.append("l", 5, EntryId::default(), entries(), 2).await;
     raft.wait_for("the commit", |m| m.commit_index == LogIndex(2)).await;
@@ -544,7 +548,7 @@ async fn pending_snapshot_request_ends_after_install() {
     gate.open();
     let result = with_timeout("the snapshot", snapshot_task).await.unwrap();
     assert!(matches!(result, Err(SnapshotError::NothingNew)), "{result:?}");
-    wait_until("the state", || journal.commands() == ["new"]).await;
+    wait_until("the state", || recorder.commands() == ["new"]).await;
     raft.shutdown().await;
 }
 
@@ -628,10 +632,10 @@ async fn damaged_snapshot_is_retaken_for_follower() {
     let network = MemoryNetwork::new();
     let mut servers = Vec::new();
     for id in ["a", "b", "c"] {
-        let (store, journal) = (FaultySnapshots::default(), CommandRecorder::default());
+        let (store, recorder) = (FaultySnapshots::default(), CommandRecorder::default());
         let raft =
-            start(id, journal.clone(), MemoryLog::new(), store.clone(), network.transport(address(id)));
-        servers.push((raft.await, store, journal));
+            start(id, recorder.clone(), MemoryLog::new(), store.clone(), network.transport(address(id)));
+        servers.push((raft.await, store, recorder));
     }
     bootstrap_and_lead(&servers[0].0, &["a", "b", "c"]).await;
     network.isolate(address("c"));

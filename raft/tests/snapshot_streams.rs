@@ -1,7 +1,8 @@
 //! Snapshot transfers over real sockets: rejected midway, interrupted at any point, concurrent with another leader's,
 //! and repeated after a restart.
 //!
-//! Test name prefixes such as `p10_` are ids in `tests/simulation/catalogue.md`.
+//! The rest of a rejected snapshot must not be parsed as messages, and two transfers must never mix in one file (P10
+//! and P15 in `tests/simulation/catalogue.md`).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -61,7 +62,7 @@ async fn install(server: &TestServer, head: &[u8], state: &str) {
     with_timeout("the installation", retry).await;
 }
 
-/// A journal snapshot of `count` commands that start with `name`.
+/// The snapshot of a `CommandRecorder` that has applied `count` commands, each starting with `name`.
 fn state(name: &str, count: usize) -> String {
     (0..count).map(|n| format!("{name} {n} {}\n", "x".repeat(500))).collect()
 }
@@ -95,7 +96,7 @@ fn snapshot_with_header(
         suffrage,
         id: Bytes::from(id.to_owned()),
         address: Bytes::from(format!("{id}:1")),
-        incarnation: 0,
+        incarnation: 0, // no disk id, as from hashicorp/raft
     };
     let members = vec![member("a", 0), member("c", 0), member(to, 1)];
     let configuration = wire::Configuration { servers: Some(members), ..wire::Configuration::default() };

@@ -1,6 +1,5 @@
-//! Leaders whose state machine hangs or fails.
-//!
-//! Test name prefixes such as `l12_` are ids in `tests/simulation/catalogue.md`.
+//! A leader whose state machine hangs or fails must not keep the cluster from serving clients (L12 in
+//! `tests/simulation/catalogue.md`). Closing a server's `apply_gate` blocks its state machine.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,7 +20,7 @@ async fn l12_leader_serves_no_read_until_caught_up() {
     let servers = &cluster.servers;
     let old = wait_for_leader(servers).await;
     let successor = (old + 1) % 3;
-    servers[successor].journal.gate.close();
+    servers[successor].recorder.apply_gate.close();
     for n in 0..5 {
         servers[old].raft.propose(format!("{n}")).await.unwrap();
     }
@@ -40,7 +39,7 @@ async fn l12_leader_serves_no_read_until_caught_up() {
     tokio::time::sleep(config.election_timeout / 2).await;
     assert!(!confirmed.is_finished() && !leased.is_finished() && !barrier.is_finished());
     assert_eq!(servers[successor].commands(), Vec::<String>::new());
-    servers[successor].journal.gate.open();
+    servers[successor].recorder.apply_gate.open();
     let confirmed = with_timeout("the read", confirmed).await.unwrap();
     let leased = with_timeout("the lease read", leased).await.unwrap();
     assert!(confirmed >= committed && leased >= committed, "{confirmed}, {leased}, {committed}");
@@ -100,7 +99,7 @@ async fn l12_failed_state_machine_steps_leader_down() {
     servers[old].raft.propose("kept").await.unwrap();
     // Holds the followers back, so that only the leader panics on the next command.
     let others = [(old + 1) % 3, (old + 2) % 3];
-    others.iter().for_each(|other| servers[*other].journal.gate.close());
+    others.iter().for_each(|other| servers[*other].recorder.apply_gate.close());
     let raft = servers[old].raft.clone();
     let outcome = with_timeout("the command", raft.propose("panic")).await;
     assert!(outcome.is_err_and(|error| error.may_be_applied()), "the outcome should be unknown");
@@ -109,6 +108,6 @@ async fn l12_failed_state_machine_steps_leader_down() {
     assert!(raft.lease_read().await.is_err());
     let new = wait_for_leader(servers).await;
     assert_ne!(new, old);
-    others.iter().for_each(|other| servers[*other].journal.gate.open());
+    others.iter().for_each(|other| servers[*other].recorder.apply_gate.open());
     cluster.shutdown().await;
 }

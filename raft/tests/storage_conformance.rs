@@ -15,13 +15,15 @@ use raft::testing::MemoryFileSystem;
 use raft::{Configuration, EntryId, Incarnation, LogIndex, Server, Suffrage, Term};
 
 use crate::support::storage::{
-    append, command, compact, disk, layouts, log_on, log_with, reset, script, states,
+    append, command, compact, disk, expected_states, open_log, open_log_with, reset, segment_layouts,
+    write_script,
 };
 
 /// `open` reopens the store, as a restarted process would.
 fn log_conforms<L: LogStore>(mut open: impl FnMut() -> L) {
-    let calls = script();
-    let states = states(&calls);
+    // A fixed sequence of `write` calls that covers every operation.
+    let calls = write_script();
+    let states = expected_states(&calls);
     let mut log = open();
     assert_eq!(log.recover().unwrap(), states[0]);
     for (call, expected) in calls.iter().zip(&states[1..]) {
@@ -70,16 +72,16 @@ fn memory_log_conforms() {
 
 #[test]
 fn file_log_conforms_on_a_simulated_disk() {
-    for options in layouts() {
+    for options in segment_layouts() {
         let fs = disk();
-        log_conforms(|| log_with(&fs, options));
+        log_conforms(|| open_log_with(&fs, options));
     }
 }
 
 #[test]
 fn file_log_conforms_on_a_real_disk() {
     let dir = tempfile::tempdir().unwrap();
-    for (number, options) in layouts().into_iter().enumerate() {
+    for (number, options) in segment_layouts().into_iter().enumerate() {
         log_conforms(|| {
             let path = dir.path().join(number.to_string());
             DataDirectory::open(path).unwrap().log(options).unwrap()
@@ -108,9 +110,9 @@ fn old_segments_are_deleted_by_compaction_and_reset() {
 #[test]
 fn commit_index_survives_rollover_but_not_reset() {
     let fs = disk();
-    let commit_index = || log_on(&fs, 1).recover().unwrap().commit;
+    let commit_index = || open_log(&fs, 1).recover().unwrap().commit;
     let write = |write: Write| {
-        let mut log = log_on(&fs, 1);
+        let mut log = open_log(&fs, 1);
         log.recover().unwrap();
         log.write(&[write]).unwrap();
     };
@@ -130,7 +132,7 @@ fn commit_index_survives_rollover_but_not_reset() {
 #[test]
 fn write_before_recovery_is_rejected() {
     let fs = disk();
-    log_on(&fs, 1000).write(&[append(1, 1..=1, 1)]).unwrap_err();
+    open_log(&fs, 1000).write(&[append(1, 1..=1, 1)]).unwrap_err();
 }
 
 /// A random operation. [`write_for`] adapts it to the current log.
@@ -168,9 +170,9 @@ fn write_for(step: &Step, state: &raft::storage::Recovered, term: u64) -> Write 
         Step::Compact { forward } => compact(term, (base + forward).min(last)),
         Step::Reset { index } => reset(term, *index),
         Step::Vote => {
-            // The disk id, which is stored with the vote.
+            // The incarnation is the random id of the disk, which is stored with the vote.
             let incarnation = Incarnation(term % 3);
-            let hard_state = HardState { term: Term(term), voted_for: Some("someone".into()), incarnation };
+            let hard_state = HardState { term: Term(term), voted_for: Some("a".into()), incarnation };
             Write { hard_state: Some(hard_state), ..Write::default() }
         }
         Step::Reopen => Write::default(),
@@ -184,12 +186,13 @@ proptest! {
     fn random_writes_match_model(
         steps in proptest::collection::vec(proptest::collection::vec(step(), 1..4), 1..40),
         segment_bytes in 1..2000_u64,
+        // The number of writes after which the next segment is preallocated.
         spare_after_writes in 0..6_u32,
     ) {
         let fs = disk();
         let mut options = LogOptions::default();
         (options.segment_bytes, options.spare_after_writes) = (segment_bytes, spare_after_writes);
-        let mut log = log_with(&fs, options);
+        let mut log = open_log_with(&fs, options);
         log.recover().unwrap();
         let mut model = MemoryLog::new();
         let mut term = 0;
@@ -203,11 +206,11 @@ proptest! {
             }
             log.write(&writes).unwrap();
             if call.iter().any(|step| matches!(step, Step::Reopen)) {
-                log = log_with(&fs, options);
+                log = open_log_with(&fs, options);
                 prop_assert_eq!(log.recover().unwrap(), model.recover().unwrap());
             }
         }
-        let recovered = log_with(&fs, options).recover().unwrap();
+        let recovered = open_log_with(&fs, options).recover().unwrap();
         prop_assert_eq!(recovered, model.recover().unwrap());
     }
 }
@@ -283,8 +286,8 @@ fn snapshots_conform<S: SnapshotStore>(open: impl Fn() -> S) {
     assert_ne!(newest, Some(EntryId::new(2, 4)));
 }
 
-/// A server that abandoned a restore depends on an earlier snapshot until it takes a newer one. Meanwhile any number of
-/// incoming snapshots may be stored and rejected.
+/// If a snapshot that a user restored fails to commit, the server depends on an earlier one until it takes a newer one.
+/// Meanwhile any number of incoming snapshots may be stored and rejected.
 fn assert_current_snapshot_is_kept(store: &dyn SnapshotStore) {
     save(store, &meta(5, 1000), b"left");
     save(store, &meta(4, 90), b"state");
@@ -359,14 +362,14 @@ fn reads_hashicorp_raft_snapshots() {
 fn writes_snapshots_byte_identical_to_hashicorp_raft() {
     let example = copy_example();
     let name = "7-42-1795176681949";
-    let theirs = FileSnapshots::open(example.path(), 5).unwrap();
-    let (meta, mut reader) = theirs.open(EntryId::new(7, 42)).unwrap();
+    let go_store = FileSnapshots::open(example.path(), 5).unwrap();
+    let (meta, mut reader) = go_store.open(EntryId::new(7, 42)).unwrap();
     let mut state = Vec::new();
     reader.read_to_end(&mut state).unwrap();
 
     let dir = tempfile::tempdir().unwrap();
-    let ours = FileSnapshots::open(dir.path(), 5).unwrap().with_clock(|| 1_795_176_681_949);
-    save(&ours, &meta, &state);
+    let rust_store = FileSnapshots::open(dir.path(), 5).unwrap().with_clock(|| 1_795_176_681_949);
+    save(&rust_store, &meta, &state);
     for file in ["meta.json", "state.bin"] {
         let written = fs::read(dir.path().join(name).join(file)).unwrap();
         let expected = fs::read(example.path().join(name).join(file)).unwrap();

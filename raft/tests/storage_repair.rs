@@ -1,4 +1,5 @@
-//! Finding and repairing damaged files, with a crash after every operation on the disk.
+//! Finding damaged files by scrubbing (verifying every checksum) and repairing them, with a crash after every disk
+//! operation. Each case runs on an image, an independent copy of the simulated disk.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -8,17 +9,10 @@ use raft::core::SnapshotMeta;
 use raft::storage::{
     DataDirectory, FileLog, FileSystem, LogOptions, LogStore, Recovered, SnapshotStore, StorageError,
 };
-use raft::testing::{Always, Kept, MemoryFileSystem};
+use raft::testing::MemoryFileSystem;
 use raft::{Configuration, EntryId, LogIndex, Server};
 
-use crate::support::storage::{append, vote};
-
-/// The crash outcomes: `kept` says which unsynced file contents survive, and `names` whether directory entries do.
-const CRASHES: [Always; 3] = [
-    Always { kept: Kept::NOTHING, names: false },
-    Always { kept: Kept::NOTHING, names: true },
-    Always { kept: Kept::ALL, names: true },
-];
+use crate::support::storage::{KEEP_DIR_ENTRIES, KEEP_UNSYNCED, LOSE_UNSYNCED, append, vote};
 
 fn directory(fs: &MemoryFileSystem) -> Result<DataDirectory, StorageError> {
     DataDirectory::open_on(Arc::new(fs.clone()), "data")
@@ -54,7 +48,7 @@ fn populated_disk() -> MemoryFileSystem {
     sink.write_all(b"state").unwrap();
     sink.finish().unwrap();
     directory(&fs).unwrap().snapshots(2).unwrap().store_checkpoint(&meta(6)).unwrap();
-    fs.crash(&mut Always { kept: Kept::ALL, names: true });
+    fs.crash(&mut KEEP_UNSYNCED.clone());
     fs
 }
 
@@ -85,20 +79,20 @@ fn scrub_detects_every_harmful_bit_flip() {
             if scrub(&fs).is_err_and(|error| error.is_damage()) {
                 continue;
             }
-            let (_, found, newest) =
+            let (_, recovered_after, newest) =
                 start(&fs).unwrap_or_else(|error| panic!("{} at {offset}: {error}", path.display()));
-            assert_eq!((&found, newest), (&expected, snapshot), "{} at {offset}", path.display());
+            assert_eq!((&recovered_after, newest), (&expected, snapshot), "{} at {offset}", path.display());
             harmless += 1;
         }
     }
-    assert!(harmless <= 40, "only the final sync marker holds no data: {harmless}");
+    assert!(harmless <= 40, "only the empty 40-byte frame that ends the log holds no data: {harmless}");
 }
 
 #[test]
 fn rewrite_is_atomic_and_repairs_any_segment() {
     let intact = populated_disk();
     for damaged in files(&intact, "data/log".as_ref()) {
-        for mut crash in CRASHES {
+        for mut crash in [LOSE_UNSYNCED, KEEP_DIR_ENTRIES, KEEP_UNSYNCED] {
             for operations in 0.. {
                 let fs = intact.image();
                 let (mut log, mut state, _) = start(&fs).unwrap();
@@ -110,11 +104,13 @@ fn rewrite_is_atomic_and_repairs_any_segment() {
                 drop(log);
                 fs.crash(&mut crash);
                 match start(&fs) {
-                    Ok((_, found, _)) => {
+                    Ok((_, recovered_after, _)) => {
                         state.entries.extend(
-                            next.entries.into_iter().filter(|_| is_done || found.entries.len() == 11),
+                            next.entries
+                                .into_iter()
+                                .filter(|_| is_done || recovered_after.entries.len() == 11),
                         );
-                        assert_eq!(found, state, "after {operations} operations");
+                        assert_eq!(recovered_after, state, "after {operations} operations");
                     }
                     Err(error) => {
                         assert!(error.is_damage() && !is_rewritten, "after {operations} operations: {error}");
@@ -140,7 +136,7 @@ fn replacing_damaged_data_never_leaves_empty_directory() {
         .find(|path| path.ends_with("state.bin"))
         .unwrap();
     for damaged in [files(&intact, "data/log".as_ref()).remove(0), state] {
-        for mut crash in CRASHES {
+        for mut crash in [LOSE_UNSYNCED, KEEP_DIR_ENTRIES, KEEP_UNSYNCED] {
             for operations in 0.. {
                 let fs = intact.image();
                 fs.flip(&damaged, 2, 1);

@@ -1,4 +1,4 @@
-//! Custom stream layers and address providers.
+//! Custom stream layers, which accept and dial connections, and address providers, both as in hashicorp/raft.
 
 use std::collections::BTreeMap;
 use std::future::{pending, poll_fn};
@@ -52,6 +52,7 @@ impl StreamLayer for Pipes {
             let pipe = next.ok_or(io::ErrorKind::NotConnected)?;
             Ok(Accepted {
                 from: self.address,
+                // The handshake, which has nothing to do here.
                 opening: Box::pin(async { Ok(ByteStream::new(BufStream::new(pipe))) }),
             })
         })
@@ -106,24 +107,24 @@ impl StreamLayer for HandshakeLayer {
 
     fn accept(&self) -> Pin<Box<dyn Future<Output = io::Result<Accepted>> + Send + '_>> {
         Box::pin(async {
-            let Accepted { from, opening } = self.0.accept().await?;
+            let Accepted { from, opening: tcp_handshake } = self.0.accept().await?;
             let opened = Arc::clone(&self.1);
-            let opening = Box::pin(async move {
-                let mut stream = opening.await?;
+            let handshake = Box::pin(async move {
+                let mut stream = tcp_handshake.await?;
                 if stream.read_u8().await? != b'!' {
                     pending::<()>().await;
                 }
                 opened.fetch_add(1, Ordering::SeqCst);
                 Ok(stream)
             });
-            Ok(Accepted { from, opening })
+            Ok(Accepted { from, opening: handshake })
         })
     }
 
     fn dial(&self, to: &Peer) -> Handshake {
-        let opening = self.0.dial(to);
+        let tcp_handshake = self.0.dial(to);
         Box::pin(async move {
-            let mut stream = opening.await?;
+            let mut stream = tcp_handshake.await?;
             stream.write_u8(b'!').await?;
             Ok(stream)
         })
@@ -209,13 +210,13 @@ async fn stalled_dial_times_out() {
 
 #[tokio::test]
 async fn address_provider_overrides_configured_address() {
-    let known: Arc<Mutex<BTreeMap<ServerId, ServerAddress>>> = Arc::default();
+    let addresses: Arc<Mutex<BTreeMap<ServerId, ServerAddress>>> = Arc::default();
     let lookups = Arc::new(AtomicUsize::new(0));
     let provider = {
-        let (known, lookups) = (Arc::clone(&known), Arc::clone(&lookups));
+        let (addresses, lookups) = (Arc::clone(&addresses), Arc::clone(&lookups));
         move |id: &ServerId| {
             lookups.fetch_add(1, Ordering::SeqCst);
-            known.lock().unwrap().get(id).cloned()
+            addresses.lock().unwrap().get(id).cloned()
         }
     };
     let transport = TcpTransport::bind("127.0.0.1:0", TcpOptions::default()).await.unwrap();
@@ -230,7 +231,7 @@ async fn address_provider_overrides_configured_address() {
     };
     assert_eq!(address.as_str(), unused_address.to_string(), "expected the configured address");
 
-    known.lock().unwrap().insert("b".into(), real.clone());
+    addresses.lock().unwrap().insert("b".into(), real.clone());
     round_trip(&mut a, &mut b).await;
     a.transfer_snapshot(&mut b, b"over a connection of its own").await;
     let lookups_before = lookups.load(Ordering::SeqCst);
@@ -241,7 +242,7 @@ async fn address_provider_overrides_configured_address() {
     b.transport.shutdown();
     timeout(TIMEOUT, b.transport.stopped()).await.unwrap();
     let mut moved = Endpoint::plain("b").await;
-    known.lock().unwrap().insert("b".into(), moved.peer.address.clone());
+    addresses.lock().unwrap().insert("b".into(), moved.peer.address.clone());
     moved.peer.address = unused_address.to_string().into();
     let retried = async {
         loop {
@@ -259,17 +260,17 @@ async fn address_provider_overrides_configured_address() {
     round_trip(&mut a, &mut c).await;
 
     // A wrong server at the provider's address is detected too.
-    known.lock().unwrap().insert("d".into(), c.peer.address.clone());
+    addresses.lock().unwrap().insert("d".into(), c.peer.address.clone());
     let refused = a.send_expecting_failure(&Peer { id: "d".into(), address: real }).await.to_string();
     assert!(refused.contains("this is server c, not d"), "{refused}");
 }
 
 #[tokio::test]
 async fn refused_connection_follows_the_address_provider() {
-    let known: Arc<Mutex<Option<ServerAddress>>> = Arc::default();
+    let addresses: Arc<Mutex<Option<ServerAddress>>> = Arc::default();
     let provider = {
-        let known = Arc::clone(&known);
-        move |_: &ServerId| known.lock().unwrap().clone()
+        let addresses = Arc::clone(&addresses);
+        move |_: &ServerId| addresses.lock().unwrap().clone()
     };
     let transport = TcpTransport::bind("127.0.0.1:0", TcpOptions::default()).await.unwrap();
     let mut a = Endpoint::start("a", transport.with_address_provider(provider));
@@ -281,7 +282,7 @@ async fn refused_connection_follows_the_address_provider() {
     assert!(refused.contains("this is server c, not b"), "{refused}");
 
     // At most the next request still goes to c.
-    *known.lock().unwrap() = Some(real);
+    *addresses.lock().unwrap() = Some(real);
     for _ in 0..2 {
         let sequence = a.send_request(&b.peer);
         tokio::select! {

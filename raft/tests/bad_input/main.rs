@@ -416,7 +416,7 @@ fn checksum(state: &[u8]) -> u64 {
 
 /// Announces a snapshot and sends `body` once the server requests it. Returns the final response, or `None` if the
 /// server did not request the body.
-async fn offer(address: SocketAddr, head: &Message, body: &[u8]) -> Option<Vec<u8>> {
+async fn send_resumable_snapshot(address: SocketAddr, head: &Message, body: &[u8]) -> Option<Vec<u8>> {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(&head.encode()).await.unwrap();
     let mut frames = FrameBuffer::new(Limits::default());
@@ -451,7 +451,7 @@ async fn snapshot_with_wrong_checksum_or_length_is_discarded() {
         ("longer state", half.len(), valid_checksum, &state[..]),
         ("shorter state", state.len(), valid_checksum, half),
     ] {
-        let offered = async {
+        let send_to_follower = async {
             loop {
                 let leader = cluster.leader().await;
                 let head = Message::stale(INSTALL_SNAPSHOT, cluster.servers[leader].raft.id().as_str())
@@ -460,13 +460,16 @@ async fn snapshot_with_wrong_checksum_or_length_is_discarded() {
                     .with("Size", message::number(size as u64))
                     .with("Checksum", message::number(checksum));
                 // A follower receives one snapshot at a time, and the previous one may still be in progress.
-                if let Some(response) = offer(cluster.addresses()[(leader + 1) % 3], &head, body).await {
+                if let Some(response) =
+                    send_resumable_snapshot(cluster.addresses()[(leader + 1) % 3], &head, body).await
+                {
                     return response;
                 }
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        let response = timeout(TIMEOUT, offered).await.expect("a follower should request the snapshot");
+        let response =
+            timeout(TIMEOUT, send_to_follower).await.expect("a follower should request the snapshot");
         assert!(refused(INSTALL_SNAPSHOT, response), "{what} was accepted");
         cluster.assert_still_commits().await;
     }
@@ -486,7 +489,7 @@ async fn unknown_peers_cannot_win_votes_or_depose_leader() {
         message.with("LastLogIndex", message::number(1 << 40)).with("LastLogTerm", message::number(1 << 40))
     };
     let mut forged = Vec::new();
-    for id in ["stranger", ""] {
+    for id in ["unknown", ""] {
         for claimed in [term + 1, 1 << 62, (1 << 63) - 1, 1 << 63, u64::MAX] {
             for kind in [REQUEST_VOTE, REQUEST_PRE_VOTE] {
                 forged.push(long_log(Message::stale(kind, id)).with("Term", message::number(claimed)));
@@ -505,13 +508,13 @@ async fn unknown_peers_cannot_win_votes_or_depose_leader() {
         }
     }
     // A second leader in the same term contacts the real leader.
-    let second_leader = Message::stale(APPEND_ENTRIES, "rival")
+    let second_leader = Message::stale(APPEND_ENTRIES, "impostor")
         .with("Term", message::number(term))
         .with("PrevLogEntry", message::number(0))
         .with("PrevLogTerm", message::number(0))
         .with("Entries", message::list(&[message::entry(1, term, 0, b"forged")]));
     let response = exchange(cluster.addresses()[leader], &second_leader.encode()).await;
-    assert!(refused(APPEND_ENTRIES, response), "the leader followed a rival");
+    assert!(refused(APPEND_ENTRIES, response), "the leader accepted a second leader in its term");
     cluster.assert_still_commits().await;
     assert_eq!((cluster.leader().await, cluster.term()), (leader, term), "the leader or term changed");
     cluster.finish(MEMORY_LIMIT).await;

@@ -87,7 +87,7 @@ pub(crate) struct Checker {
     timestamp: AtomicU64,
     last_value: AtomicU64,
     hash: AtomicU64,
-    /// The number of operations that were made to hang.
+    /// The number of disk writes and applies that fault injection made to hang forever.
     pub(crate) hung: AtomicU64,
     pub(crate) stop: AtomicBool,
 }
@@ -253,7 +253,7 @@ pub(crate) struct Outcome {
     pub(crate) reads: usize,
     pub(crate) hash: u64,
     pub(crate) time: Duration,
-    /// The number of operations that were made to hang.
+    /// The number of disk writes and applies that fault injection made to hang forever.
     pub(crate) hung: u64,
 }
 

@@ -26,7 +26,8 @@ struct Host {
     id: &'static str,
     fs: MemoryFileSystem,
     latency: Arc<Mutex<Latency>>,
-    watch: Option<JoinHandle<()>>,
+    /// The task that checks this server's leadership changes.
+    leadership_check: Option<JoinHandle<()>>,
     /// Whether an injected fault persists until the next restart.
     needs_restart: bool,
     starts: u64,
@@ -68,7 +69,7 @@ impl SimulatedCluster {
             id,
             fs: MemoryFileSystem::new(),
             latency: Arc::new(Mutex::new(Latency::new(random(seed, 100 + number)))),
-            watch: None,
+            leadership_check: None,
             needs_restart: false,
             starts: 0,
         };
@@ -150,7 +151,7 @@ impl SimulatedCluster {
         let host = &mut self.hosts[position];
         host.starts += 1;
         let values = Arc::new(Mutex::new(Vec::new()));
-        let journal =
+        let machine =
             CheckedMachine { id: host.id, checker: Arc::clone(&self.checker), values: Arc::clone(&values) };
         let transport = RecordingTransport {
             inner: self.network.transport(address(host.id)),
@@ -164,7 +165,7 @@ impl SimulatedCluster {
             early_ack: self.options.early_ack,
             unwritten: Vec::new(),
         };
-        let started = Raft::builder(host.id, SessionStateMachine::new(journal))
+        let started = Raft::builder(host.id, SessionStateMachine::new(machine))
             .config(self.config.clone())
             .log_store(log)
             .snapshots(snapshots)
@@ -175,7 +176,8 @@ impl SimulatedCluster {
             .await;
         match started {
             Ok(raft) => {
-                host.watch = Some(tokio::spawn(Arc::clone(&self.checker).watch_leadership(raft.clone())));
+                host.leadership_check =
+                    Some(tokio::spawn(Arc::clone(&self.checker).watch_leadership(raft.clone())));
                 lock(&self.running)[position] = Some(RunningServer { raft, values });
             }
             Err(error) => self.checker.violation(format!("{} failed to start: {error}", host.id)),
@@ -217,8 +219,8 @@ impl SimulatedCluster {
             self.checker.violation(format!("{} did not stop within {:?}", host.id, start_time.elapsed()));
         }
         drop(server);
-        if let Some(watch) = host.watch.take()
-            && timeout(TIMEOUT, watch).await.is_err()
+        if let Some(leadership_check) = host.leadership_check.take()
+            && timeout(TIMEOUT, leadership_check).await.is_err()
         {
             self.checker.violation(format!("the leadership watch of {} did not end", host.id));
         }
@@ -269,6 +271,7 @@ impl SimulatedCluster {
         let host = &mut self.hosts[position];
         host.needs_restart = true;
         match self.random.random_range(0..5) {
+            // The dirty pages of the failed sync are either never written (`Lost`) or written by the next (`Kept`).
             0 => host.fs.fail_syncs(1, LostPages::Lost),
             1 => host.fs.fail_syncs(1, LostPages::Kept),
             2 => host.fs.set_capacity(Some(host.fs.used() + self.random.random_range(0..500))),

@@ -1,5 +1,5 @@
-//! Complete servers under fault injection: the real actor, disk, state machine and snapshots, on an in-memory network
-//! and a file system that loses unsynced data.
+//! Runs complete servers under fault injection: the production event loop, log, state machine thread and snapshots, on
+//! an in-memory network and a file system that loses unsynced data.
 //!
 //! On a paused clock and one thread, the seed determines every event of a run. Replay one with
 //! `DRIVER_SEED=17 cargo test -p raft --test main one_seed`; `DRIVER_SEEDS=3000` runs more seeds. A few runs use
@@ -13,7 +13,7 @@
 //! * memory is bounded, heartbeats continue under load, and no task leaks;
 //! * all servers converge once the faults end.
 //!
-//! A planted defect is a deliberate bug that these checks must detect.
+//! To test the checks themselves, `Options` can plant defects: deliberate bugs that must be detected.
 
 mod checker;
 mod clients;

@@ -79,6 +79,7 @@ impl Latency {
         }
         let max_micros = match operation {
             Operation::Write | Operation::Written => self.write / 2,
+            // Storing a snapshot.
             Operation::Store => self.write * 4,
             _ => self.apply / 2,
         };
@@ -117,11 +118,14 @@ impl LogStore for SimulatedLog {
 pub(crate) struct RandomCrash<'a>(pub(crate) &'a mut Random);
 
 impl CrashChoice for RandomCrash<'_> {
+    /// Chooses how many of a file's unsynced bytes (`units`) are kept, what the rest of the torn sector contains, and
+    /// whether the first sector is lost (`hole`).
     fn file(&mut self, _path: &Path, units: u64) -> Kept {
         let torn = [Torn::Cut, Torn::Zeros, Torn::Garbage][self.0.random_range(0..3)];
         Kept { units: self.0.random_range(0..=units), torn, hole: self.0.random_bool(0.2) }
     }
 
+    /// Chooses whether an unsynced directory entry survives.
     fn name(&mut self, _path: &Path) -> bool {
         self.0.random_bool(0.5)
     }

@@ -1,4 +1,4 @@
-//! Tunables, and reloading them on a running server.
+//! Reloading the timeouts and snapshot settings of a running server.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

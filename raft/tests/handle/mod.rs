@@ -1,4 +1,4 @@
-//! The `Raft` handle: observers, statistics, tunables, recovery, and completion of every call.
+//! The `Raft` handle: event observers, statistics, config reloads, quorum recovery, and completion of every call.
 
 mod config_reload;
 mod observers;

@@ -44,6 +44,7 @@ async fn observers_receive_only_matching_observations() {
     assert_observed("the first configuration", &|o| *o == first);
     let b = Observation::PeerAdded { server: Server::nonvoter("b", address("b")) };
     assert_observed("the second server", &|o| *o == b);
+    // A promotion records the voter's incarnation, the random nonzero id of its disk.
     let voter = |server: &Server| {
         server.id == "b".into() && server.suffrage == Suffrage::Voter && server.incarnation.0 > 0
     };

@@ -23,15 +23,15 @@ async fn single_server_recovers_from_peers_file() {
         )
         .unwrap();
         async move {
-            let journal = CommandRecorder::default();
-            let raft = Raft::builder(id, journal.clone())
+            let recorder = CommandRecorder::default();
+            let raft = Raft::builder(id, recorder.clone())
                 .log_store(data.log(LogOptions::default()).unwrap())
                 .snapshots(data.snapshots(2).unwrap())
                 .transport(network.transport(address(id)))
                 .start()
                 .await
                 .unwrap();
-            (raft, journal, recovered)
+            (raft, recorder, recovered)
         }
     };
     let mut servers = Vec::new();
@@ -61,25 +61,25 @@ async fn single_server_recovers_from_peers_file() {
     let file = dir.path().join("a").join(recovery::PEERS_FILE);
     std::fs::write(&file, r#"[{"id": "a", "address": "a:1"}]"#).unwrap();
     let network = MemoryNetwork::new();
-    let (a, journal, recovered) = start("a", network.clone()).await;
+    let (a, recorder, recovered) = start("a", network.clone()).await;
     assert!(recovered.is_some() && !file.exists());
     a.wait_until_ready().await;
     let expected: Vec<String> = (0..30).map(|n| n.to_string()).collect();
-    let content = |journal: &CommandRecorder| {
-        let mut commands = journal.commands();
+    let content = |recorder: &CommandRecorder| {
+        let mut commands = recorder.commands();
         commands.dedup();
         commands
     };
-    assert_eq!(content(&journal), expected);
+    assert_eq!(content(&recorder), expected);
     assert_eq!(a.configuration().configuration.servers().len(), 1);
 
     // A wiped server joins and catches up.
     std::fs::remove_dir_all(dir.path().join("b")).unwrap();
-    let (b, journal, _) = start("b", network).await;
+    let (b, recorder, _) = start("b", network).await;
     a.add_voter("b".into(), address("b").into(), None).await.unwrap();
     let end = a.propose("after").await.unwrap().id.index;
     b.wait_for("catching up", |m| m.applied_index >= end).await;
-    assert_eq!(content(&journal), [expected, vec!["after".to_owned()]].concat());
+    assert_eq!(content(&recorder), [expected, vec!["after".to_owned()]].concat());
     for server in [a, b] {
         server.shutdown().await;
     }

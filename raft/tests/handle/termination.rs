@@ -55,22 +55,22 @@ impl Transport for HangingTransport {
     fn shutdown(&self) {}
 }
 
-/// A leader whose disk, state machine and transport can be made to hang.
+/// A leader whose disk, state machine and transport can be made to hang. Closing a `Gate` blocks that component.
 struct Fixture {
     raft: Raft,
-    disk: Gate,
-    machine: Gate,
+    disk_gate: Gate,
+    apply_gate: Gate,
     hanging: Arc<AtomicBool>,
     _others: Vec<Raft>,
 }
 
 async fn start_fixture(others: &[&str]) -> Fixture {
     let network = MemoryNetwork::new();
-    let (disk, hanging) = (Gate::default(), Arc::<AtomicBool>::default());
-    let journal = CommandRecorder::default();
-    let machine = journal.gate.clone();
-    let raft = memory_builder("a", journal)
-        .log_store(GatedLog(MemoryLog::new(), disk.clone()))
+    let (disk_gate, hanging) = (Gate::default(), Arc::<AtomicBool>::default());
+    let recorder = CommandRecorder::default();
+    let apply_gate = recorder.apply_gate.clone();
+    let raft = memory_builder("a", recorder)
+        .log_store(GatedLog(MemoryLog::new(), disk_gate.clone()))
         .transport(HangingTransport(network.transport(address("a")), Arc::clone(&hanging)))
         .start()
         .await
@@ -95,7 +95,7 @@ async fn start_fixture(others: &[&str]) -> Fixture {
     raft.bootstrap(Configuration::new(members)).await.unwrap();
     raft.wait_until_ready().await;
     raft.propose("before").await.unwrap();
-    Fixture { raft, disk, machine, hanging, _others: running }
+    Fixture { raft, disk_gate, apply_gate, hanging, _others: running }
 }
 
 /// The number of calls that [`spawn_every_call`] makes.
@@ -142,20 +142,20 @@ async fn assert_all_complete(mut calls: JoinSet<&'static str>) {
 #[tokio::test]
 async fn shutdown_completes_with_hung_disk() {
     let fixture = start_fixture(&[]).await;
-    fixture.disk.close();
+    fixture.disk_gate.close();
     let mut calls = JoinSet::new();
     spawn_every_call(&mut calls, &fixture.raft);
     spawn_every_call(&mut calls, &fixture.raft);
     tokio::task::yield_now().await;
     with_timeout("the shutdown", fixture.raft.shutdown()).await;
     assert_all_complete(calls).await;
-    fixture.disk.open();
+    fixture.disk_gate.open();
 }
 
 #[tokio::test]
 async fn shutdown_completes_with_hung_state_machine() {
     let fixture = start_fixture(&[]).await;
-    fixture.machine.close();
+    fixture.apply_gate.close();
     let stuck = tokio::spawn({
         let raft = fixture.raft.clone();
         async move { raft.propose("stuck").await }
@@ -172,7 +172,7 @@ async fn shutdown_completes_with_hung_state_machine() {
         .unwrap()
         .expect_err("the command should not be applied");
     assert!(stuck.may_be_applied(), "the command was committed, but the error is: {stuck}");
-    fixture.machine.open();
+    fixture.apply_gate.open();
 }
 
 #[tokio::test]
@@ -214,7 +214,7 @@ async fn propose_until_unknown(cluster: &Cluster) -> Vec<(String, Result<Applied
     loop {
         let leader = cluster.leader().await;
         cluster.network.isolate(address(leader.id));
-        let data = format!("cut off {}", outcomes.len());
+        let data = format!("isolated {}", outcomes.len());
         let proposal = tokio::spawn({
             let (raft, data) = (leader.raft.clone(), data.clone());
             async move { raft.propose(data).await }
@@ -232,8 +232,8 @@ async fn propose_until_unknown(cluster: &Cluster) -> Vec<(String, Result<Applied
     }
 }
 
-/// Leaders are isolated and a server stops while hundreds of calls are pending (R19 in
-/// `tests/simulation/catalogue.md`).
+/// Leaders are isolated and a server stops while hundreds of calls are pending. Every client must get a response, and
+/// no command reported as rejected may be applied (R19 in `tests/simulation/catalogue.md`).
 #[tokio::test]
 async fn every_call_completes_once_with_accurate_outcome() {
     let config = Config { snapshot_threshold: 40, trailing_logs: 5, ..Config::default() };
@@ -253,10 +253,10 @@ async fn every_call_completes_once_with_accurate_outcome() {
             spawn_every_call(&mut calls, &server.raft);
         }
     };
-    for round in 0..4 {
+    for iteration in 0..4 {
         let leader = cluster.leader().await;
         spawn_load(&cluster);
-        tokio::time::sleep(Duration::from_millis(20 * round)).await;
+        tokio::time::sleep(Duration::from_millis(20 * iteration)).await;
         cluster.network.isolate(address(leader.id));
         spawn_load(&cluster);
         tokio::time::sleep(Duration::from_millis(600)).await;

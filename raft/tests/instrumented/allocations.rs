@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use raft::core::{Effect, Input, Peer, Persisted, RaftCore, ReplyToken, RequestId, Sequence};
-use raft::transport::retell_request;
+use raft::transport::retell_request as reencode_request;
 use raft::transport::wire::{AppendEntriesRequest, Header, Limits, Log, RequestFrame, TimeFormat};
 use raft::{Config, Configuration, Server, Time};
 
@@ -48,6 +48,7 @@ impl CoreCluster {
                     Effect::Persist(write) => {
                         self.inputs.push_back((position, Input::Persisted { through: write.id }));
                     }
+                    // `regard` is the identity that the sender expects the receiver to have.
                     Effect::Send { to, sequence, request, regard: expected_peer } => {
                         let (from, reply) =
                             (self.cores[position].me().clone(), ReplyToken(self.requests.len() as u64));
@@ -126,7 +127,7 @@ fn codec_allocates_only_per_decoded_command() {
         let read = || {
             let frame = RequestFrame::decode(&bytes, &Limits::default()).unwrap();
             // Converts the request for the core, and encodes it again.
-            retell_request(frame, &Limits::default()).unwrap()
+            reencode_request(frame, &Limits::default()).unwrap()
         };
         allocation_counter::measure(|| drop(read())).count_total
     };

@@ -1,7 +1,7 @@
 //! Tests that install a global allocator or metrics recorder.
 //!
-//! They can run in parallel: allocations are counted per thread, and only the telemetry test starts a driver, which is
-//! what reports metrics.
+//! They can run in parallel: allocations are counted per thread, and only the telemetry test starts servers that
+//! report metrics.
 #![allow(clippy::disallowed_methods, reason = "tests may start tasks and read the clock")]
 
 #[path = "../support/mod.rs"]

@@ -1,9 +1,9 @@
-//! Memory stays bounded when a state machine falls behind.
+//! Memory stays bounded when a state machine falls behind. The tests block it by closing its `apply_gate`.
 
 use raft::storage::{MemoryLog, MemorySnapshots};
 use raft::{Config, ProposeError};
 
-use super::{propose_until_accepted, start_on};
+use super::{propose_until_accepted, start_with_stores};
 use crate::support::{Cluster, RaftExt as _, Stores, TestServer, address, with_timeout};
 
 /// When the leader's state machine falls behind, proposals are rejected before memory fills up, and accepted again
@@ -17,8 +17,9 @@ async fn slow_state_machine_applies_backpressure() {
         trailing_logs: 0,
         ..Config::default()
     };
-    let (raft, journal, gate) = start_on(config, MemoryLog::new(), MemorySnapshots::default()).await;
-    gate.close();
+    let (raft, recorder, apply_gate) =
+        start_with_stores(config, MemoryLog::new(), MemorySnapshots::default()).await;
+    apply_gate.close();
     let mut accepted = 0;
     let refused = loop {
         match raft.submit(vec![b'x'; 1000]).await {
@@ -30,12 +31,12 @@ async fn slow_state_machine_applies_backpressure() {
     assert_eq!(refused, ProposeError::Overloaded);
     raft.wait_for("the metrics", |m| m.log_bytes >= limit).await;
     assert!(raft.metrics().borrow().log_bytes <= limit + 2000);
-    gate.open();
+    apply_gate.open();
     propose_until_accepted(&raft, "again").await;
-    assert_eq!(journal.commands().len(), accepted + 1);
+    assert_eq!(recorder.commands().len(), accepted + 1);
 }
 
-/// Simultaneous proposals reach the leader in a single actor iteration.
+/// Simultaneous proposals reach the leader in a single iteration of its event loop.
 #[tokio::test]
 async fn simultaneous_proposals_respect_memory_limit() {
     let limit = 64 << 10;
@@ -45,8 +46,8 @@ async fn simultaneous_proposals_respect_memory_limit() {
         append_bytes_max: 4 << 10,
         ..Config::default()
     };
-    let (raft, _, gate) = start_on(config, MemoryLog::new(), MemorySnapshots::default()).await;
-    gate.close();
+    let (raft, _, apply_gate) = start_with_stores(config, MemoryLog::new(), MemorySnapshots::default()).await;
+    apply_gate.close();
     let mut clients = tokio::task::JoinSet::new();
     for _ in 0..500 {
         let raft = raft.clone();
@@ -59,7 +60,7 @@ async fn simultaneous_proposals_respect_memory_limit() {
         .count();
     let bytes = accepted * 1000;
     assert!(bytes > limit / 2 && bytes < limit + (5 << 10), "{bytes} bytes of {limit}");
-    gate.open();
+    apply_gate.open();
 }
 
 /// A follower whose state machine falls behind stays within its memory limit, does not slow the others, and catches up
@@ -75,11 +76,11 @@ async fn slow_follower_is_bounded_and_catches_up() {
         ..Config::default()
     };
     let cluster = Cluster::bootstrapped(&["a", "b"], config).await;
-    let TestServer { raft: slow, journal, .. } = cluster.start("s", Stores::default()).await;
-    let gate = &journal.gate;
+    let TestServer { raft: slow, recorder, .. } = cluster.start("s", Stores::default()).await;
+    let apply_gate = &recorder.apply_gate;
     let leader = cluster.leader().await.raft.clone();
     with_timeout("the promotion", leader.add_voter("s".into(), address("s").into(), None)).await.unwrap();
-    gate.close();
+    apply_gate.close();
     let mut peak_bytes = 0;
     for n in 0..300 {
         let command = format!("{n} {}", "x".repeat(1000));
@@ -93,8 +94,8 @@ async fn slow_follower_is_bounded_and_catches_up() {
     }
     assert!(peak_bytes >= limit / 2, "the follower should have fallen behind: {peak_bytes} bytes");
     assert!(peak_bytes <= limit + (8 << 10), "{peak_bytes} bytes");
-    gate.open();
+    apply_gate.open();
     let end = leader.barrier().await.unwrap().index;
     slow.wait_for("catching up", |m| m.applied_index >= end).await;
-    assert_eq!(journal.commands().len(), 300);
+    assert_eq!(recorder.commands().len(), 300);
 }

@@ -6,7 +6,7 @@ use raft::storage::{MemoryLog, MemorySnapshots};
 use raft::testing::{Faults, Operation};
 use raft::{Config, Leadership, ProposeError};
 
-use super::start_on;
+use super::start_with_stores;
 use crate::support::{Cluster, CommandRecorder, RaftExt as _, TestServer, memory_builder, with_timeout};
 
 #[tokio::test]
@@ -14,7 +14,7 @@ async fn disk_failure_stops_participation() {
     let faults = Faults::new();
     let log = MemoryLog::new();
     let (raft, _, _) =
-        start_on(Config::default(), faults.store(log.clone()), MemorySnapshots::default()).await;
+        start_with_stores(Config::default(), faults.store(log.clone()), MemorySnapshots::default()).await;
     raft.propose("kept").await.unwrap();
     faults.fail(Operation::Write, 1);
     raft.propose("the last").await.expect("the fault should skip one write");
@@ -30,7 +30,7 @@ async fn disk_failure_stops_participation() {
 }
 
 #[tokio::test]
-async fn slow_leadership_watcher_sees_latest_state() {
+async fn slow_leadership_subscriber_sees_latest_state() {
     let cluster = Cluster::bootstrapped(&["a", "b", "c"], Config::default()).await;
     let first = cluster.leader().await;
     let mut watch = first.raft.leadership();

@@ -41,7 +41,8 @@ async fn unreachable_server_is_not_promoted() {
         "{refused:?}"
     );
     assert!(!refused.unwrap_err().may_be_applied());
-    // This call fails later: the server has not advertised support for joint consensus (`NotSpoken`).
+    // This call skips the catch-up check, but fails because the server has not advertised support for joint consensus
+    // (`NotSpoken`).
     let unchecked = leader.change_membership_unchecked(both, None).await;
     assert!(
         matches!(unchecked, Err(ChangeError::NotSpoken { .. })),
@@ -66,7 +67,7 @@ async fn removed_server_stops_if_configured() {
         let mut cluster = Cluster::bootstrapped(&["a", "b", "c"], config).await;
         let removed = cluster.leader().await.id;
         let raft = cluster.leader().await.raft.clone();
-        // A leader becomes ready before its followers have responded, and returns `VotersUnheard` until they do.
+        // A new leader rejects the change with `VotersUnheard` until a quorum of the remaining voters has responded.
         let removal = async {
             loop {
                 match raft.remove_server(removed.into(), None).await {
@@ -138,6 +139,7 @@ async fn snapshots_continue_through_membership_changes() {
     cluster.wait_for("recovery", |server| server.commands() == expected && voters(server) == 5).await;
 }
 
+/// `compat` has hashicorp/raft's older API, in which a server's address is also its id.
 #[tokio::test]
 async fn compat_changes_membership_by_address() {
     let cluster = Cluster::new(&["a:1", "b:1", "c:1"], Config::default()).await;

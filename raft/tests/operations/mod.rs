@@ -21,15 +21,16 @@ fn follower(cluster: &Cluster) -> &TestServer {
     cluster.servers.iter().find(|server| server.raft.stats().role == Role::Follower).unwrap()
 }
 
-/// Starts a single-voter cluster on the given stores. Also returns the gate that blocks its state machine.
-async fn start_on(
+/// Starts a single-voter cluster on the given stores. Also returns its state machine, and a latch that blocks `apply`
+/// while closed.
+async fn start_with_stores(
     config: Config,
     log: impl LogStore,
     snapshots: impl SnapshotStore,
 ) -> (Raft, CommandRecorder, Gate) {
-    let journal = CommandRecorder::default();
-    let builder = memory_builder("a", journal.clone()).config(config).log_store(log).snapshots(snapshots);
-    (start_single(builder).await, journal.clone(), journal.gate)
+    let recorder = CommandRecorder::default();
+    let builder = memory_builder("a", recorder.clone()).config(config).log_store(log).snapshots(snapshots);
+    (start_single(builder).await, recorder.clone(), recorder.apply_gate)
 }
 
 /// Retries a proposal until it succeeds.

@@ -4,22 +4,23 @@ use bytes::Bytes;
 use raft::storage::{MemoryLog, MemorySnapshots};
 use raft::{Config, ProposeError};
 
-use super::{follower, start_on};
+use super::{follower, start_with_stores};
 use crate::support::{Cluster, with_timeout};
 
 #[tokio::test]
 async fn submit_returns_entry_id_before_apply() {
-    let (raft, journal, gate) =
-        start_on(Config::default(), MemoryLog::new(), MemorySnapshots::default()).await;
-    gate.close();
+    let (raft, recorder, apply_gate) =
+        start_with_stores(Config::default(), MemoryLog::new(), MemorySnapshots::default()).await;
+    // Blocks the state machine.
+    apply_gate.close();
     let one = with_timeout("the entry id", raft.submit("one")).await.unwrap();
     let two = with_timeout("the entry id", raft.submit("two")).await.unwrap();
     assert_eq!((two.id.term, two.id.index), (one.id.term, one.id.index.next()));
     drop(one);
-    gate.open();
+    apply_gate.open();
     let id = two.id;
     assert_eq!(with_timeout("the response", two.applied()).await.unwrap().id, id);
-    assert_eq!(journal.commands(), ["one", "two"]);
+    assert_eq!(recorder.commands(), ["one", "two"]);
     raft.shutdown().await;
     let stopped = raft.submit("three").await.expect_err("a stopped server should reject commands");
     assert!(stopped == ProposeError::Stopped && !stopped.may_be_applied());

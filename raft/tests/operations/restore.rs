@@ -12,7 +12,7 @@ use raft::{
     Config, EntryId, Executor, LogIndex, Operation as ExecutorOperation, ProposeError, Raft, RestoreError,
 };
 
-use super::{follower, propose_until_accepted, start_on};
+use super::{follower, propose_until_accepted, start_with_stores};
 use crate::support::{
     Cluster, CommandRecorder, Gate, RaftExt as _, Stores, TIMEOUT, start_single, with_timeout,
 };
@@ -77,8 +77,8 @@ async fn failed_restore_changes_nothing() {
 
     let faults = Faults::new();
     let snapshots = MemorySnapshots::default();
-    let (raft, journal, _) =
-        start_on(Config::default(), MemoryLog::new(), faults.store(snapshots.clone())).await;
+    let (raft, recorder, _) =
+        start_with_stores(Config::default(), MemoryLog::new(), faults.store(snapshots.clone())).await;
     raft.propose("kept").await.unwrap();
     let (meta, _) = external_snapshot(9, "short\n");
     let refused = raft.restore(meta.clone(), io::empty()).await;
@@ -99,7 +99,7 @@ async fn failed_restore_changes_nothing() {
     }
     assert_eq!(faults.failed(), 3);
     raft.propose("and more").await.expect("the server should keep accepting commands");
-    assert_eq!(journal.commands(), ["kept", "and more"]);
+    assert_eq!(recorder.commands(), ["kept", "and more"]);
     assert_eq!(snapshots.latest().unwrap(), None);
     raft.shutdown().await;
     let (meta, state) = external_snapshot(9, "x\n");
@@ -109,7 +109,8 @@ async fn failed_restore_changes_nothing() {
 /// A restore whose reader blocks forever stops blocking proposals once it is cancelled, and returns on shutdown.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_restore_can_be_cancelled() {
-    let (raft, journal, _) = start_on(Config::default(), MemoryLog::new(), MemorySnapshots::default()).await;
+    let (raft, recorder, _) =
+        start_with_stores(Config::default(), MemoryLog::new(), MemorySnapshots::default()).await;
     let reader_gate = Gate::default();
     reader_gate.close();
     let restore = |index| {
@@ -125,7 +126,7 @@ async fn stalled_restore_can_be_cancelled() {
     with_timeout("the shutdown", raft.shutdown()).await;
     let end = with_timeout("the response", waiting).await.unwrap();
     assert!(matches!(end, Err(RestoreError::OutcomeUnknown)), "{end:?}");
-    assert!(journal.commands().contains(&"y".to_owned()));
+    assert!(recorder.commands().contains(&"y".to_owned()));
     reader_gate.open();
 }
 
@@ -134,7 +135,7 @@ async fn stalled_restore_can_be_cancelled() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cancelled_restore_stores_nothing() {
     let snapshots = MemorySnapshots::default();
-    let (raft, journal, _) = start_on(Config::default(), MemoryLog::new(), snapshots.clone()).await;
+    let (raft, recorder, _) = start_with_stores(Config::default(), MemoryLog::new(), snapshots.clone()).await;
     let reader_gate = Gate::default();
     reader_gate.close();
     let (handle, state) =
@@ -146,7 +147,7 @@ async fn cancelled_restore_stores_nothing() {
     reader_gate.open();
     raft.shutdown().await;
     assert_eq!(snapshots.latest().unwrap(), None);
-    assert!(journal.commands().contains(&"y".to_owned()));
+    assert!(recorder.commands().contains(&"y".to_owned()));
 }
 
 /// The same backup is restored again after a cancelled attempt. Both have the same identity, and the first attempt's
@@ -174,12 +175,13 @@ async fn cancelled_restore_does_not_remove_retried_snapshot() {
     assert_eq!(snapshots.latest().unwrap().map(|meta| meta.last), Some(restored));
     raft.propose("y").await.unwrap();
     raft.shutdown().await;
-    let (raft, journal) = start_simulated(log, snapshots, Executor::tasks(|_| Duration::ZERO)).await;
+    let (raft, recorder) = start_simulated(log, snapshots, Executor::tasks(|_| Duration::ZERO)).await;
     raft.linearizable_read().await.unwrap();
-    assert_eq!(journal.commands(), ["x", "y"]);
+    assert_eq!(recorder.commands(), ["x", "y"]);
 }
 
-/// The same while the retry is still being stored: no write may be acknowledged that a restart would replace with it.
+/// A cancelled attempt finishes while the retry is still being stored. Writes must stay blocked, because a restart
+/// would replace them with the restored snapshot.
 #[tokio::test(start_paused = true)]
 async fn cancelled_restore_does_not_unblock_writes_during_retry() {
     let store_times = Arc::new(Mutex::new(vec![TIMEOUT / 2, TIMEOUT / 4]));
@@ -223,11 +225,12 @@ async fn start_simulated(
     snapshots: MemorySnapshots,
     executor: Executor,
 ) -> (Raft, CommandRecorder) {
-    let journal = CommandRecorder::default();
-    let builder = Stores { log, snapshots }.builder("a", journal.clone());
-    (start_single(builder.executor(executor)).await, journal)
+    let recorder = CommandRecorder::default();
+    let builder = Stores { log, snapshots }.builder("a", recorder.clone());
+    (start_single(builder.executor(executor)).await, recorder)
 }
 
+/// A reader that blocks while its gate is closed, and then reports the end of the data.
 struct BlockingReader(Gate);
 
 impl Read for BlockingReader {
@@ -247,12 +250,12 @@ impl Read for FailingReader {
 
 #[tokio::test]
 async fn restore_aborts_proposals_waiting_to_be_applied() {
-    let (raft, journal, gate) =
-        start_on(Config::default(), MemoryLog::new(), MemorySnapshots::default()).await;
+    let (raft, recorder, apply_gate) =
+        start_with_stores(Config::default(), MemoryLog::new(), MemorySnapshots::default()).await;
     raft.propose("first").await.unwrap();
-    gate.close();
+    apply_gate.close();
     // The first command blocks in the state machine, and the second is queued behind it.
-    let applying = raft.submit("at work").await.unwrap();
+    let applying = raft.submit("applying").await.unwrap();
     let index = applying.id.index;
     raft.wait_for("the commit", |m| m.commit_index >= index).await;
     let waiting = raft.submit("waiting").await.unwrap();
@@ -264,8 +267,8 @@ async fn restore_aborts_proposals_waiting_to_be_applied() {
     let aborted =
         with_timeout("the response", waiting.applied()).await.expect_err("the command should not be applied");
     assert!(aborted == ProposeError::AbortedByRestore && aborted.may_be_applied(), "{aborted}");
-    gate.open();
+    apply_gate.open();
     applying.applied().await.expect("the command being applied should succeed");
     raft.barrier().await.unwrap();
-    assert_eq!(journal.commands(), ["restored"]);
+    assert_eq!(recorder.commands(), ["restored"]);
 }

@@ -8,12 +8,12 @@ use raft::storage::{FileSnapshots, MemoryLog, MemorySnapshots, SnapshotStore, St
 use raft::testing::{DiscardSnapshots, Faults, Operation};
 use raft::{Config, EntryId, LogIndex, SnapshotError};
 
-use super::start_on;
+use super::start_with_stores;
 use crate::support::{Cluster, CommandRecorder, RaftExt as _, Stores, address, memory_builder, wait_until};
 
 #[tokio::test]
 async fn open_snapshot_survives_newer_snapshots() {
-    let (raft, _, _) = start_on(Config::default(), MemoryLog::new(), MemorySnapshots::new(1)).await;
+    let (raft, _, _) = start_with_stores(Config::default(), MemoryLog::new(), MemorySnapshots::new(1)).await;
     raft.propose("one").await.unwrap();
     let first = raft.snapshot().await.unwrap();
     let (meta, mut state) = raft.open_snapshot(first.last).await.unwrap();
@@ -36,7 +36,7 @@ async fn open_snapshot_survives_newer_snapshots() {
 #[tokio::test]
 async fn snapshot_received_before_crash_is_installed_on_restart() {
     let (log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
-    let (raft, _, _) = start_on(Config::default(), log.clone(), snapshots.clone()).await;
+    let (raft, _, _) = start_with_stores(Config::default(), log.clone(), snapshots.clone()).await;
     raft.propose("replaced").await.unwrap();
     let term = raft.stats().term;
     let (last, configuration) = (raft.stats().last, raft.configuration().configuration);
@@ -50,10 +50,10 @@ async fn snapshot_received_before_crash_is_installed_on_restart() {
     let mut sink = snapshots.create(&meta).unwrap();
     io::Write::write_all(&mut sink, b"received\n").unwrap();
     sink.finish().unwrap();
-    let (raft, journal, _) = start_on(Config::default(), log, snapshots).await;
-    assert_eq!(journal.commands(), ["received"]);
+    let (raft, recorder, _) = start_with_stores(Config::default(), log, snapshots).await;
+    assert_eq!(recorder.commands(), ["received"]);
     raft.propose("and more").await.unwrap();
-    assert_eq!(journal.commands(), ["received", "and more"]);
+    assert_eq!(recorder.commands(), ["received", "and more"]);
     assert!(raft.stats().last.index > meta.last.index);
     raft.shutdown().await;
 }
@@ -62,7 +62,7 @@ async fn snapshot_received_before_crash_is_installed_on_restart() {
 async fn size_threshold_ignores_snapshot_interval() {
     let config =
         Config { snapshot_threshold: 5, snapshot_interval: Duration::from_secs(3600), ..Config::default() };
-    let (raft, _, _) = start_on(config, MemoryLog::new(), MemorySnapshots::default()).await;
+    let (raft, _, _) = start_with_stores(config, MemoryLog::new(), MemorySnapshots::default()).await;
     for _ in 0..50 {
         raft.propose("x").await.unwrap();
     }
@@ -75,7 +75,7 @@ async fn size_threshold_ignores_snapshot_interval() {
 #[tokio::test]
 async fn discarding_snapshot_store_keeps_log() {
     let config = Config { trailing_logs: 0, snapshot_threshold: 3, ..Config::default() };
-    let (raft, _, _) = start_on(config, MemoryLog::new(), DiscardSnapshots).await;
+    let (raft, _, _) = start_with_stores(config, MemoryLog::new(), DiscardSnapshots).await;
     for _ in 0..20 {
         raft.propose("x").await.unwrap();
     }
@@ -102,9 +102,9 @@ async fn interrupted_snapshot_is_sent_again() {
     faults.fail(Operation::WriteSnapshot, 2);
     let mut starts = 0;
     loop {
-        let journal = CommandRecorder::default();
+        let recorder = CommandRecorder::default();
         let store = FileSnapshots::open(&path, 2).unwrap();
-        let follower = memory_builder("b", journal.clone())
+        let follower = memory_builder("b", recorder.clone())
             .config(config.clone())
             .snapshots(faults.store(store))
             .transport(cluster.network.transport(address("b")))
@@ -120,7 +120,7 @@ async fn interrupted_snapshot_is_sent_again() {
             continue;
         }
         follower.wait_for("the snapshot", |m| m.applied_index >= LogIndex(52)).await;
-        assert_eq!(journal.commands().len(), 50);
+        assert_eq!(recorder.commands().len(), 50);
         break;
     }
     assert!(!path.join("2-9-1.tmp").exists());

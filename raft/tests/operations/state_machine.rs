@@ -1,4 +1,4 @@
-//! What a state machine or apply stream receives, also after a restart.
+//! What a state machine receives, also after a restart. An apply stream delivers the same through a channel.
 
 use std::io::{self, Read};
 use std::sync::{Arc, Mutex};
@@ -11,7 +11,7 @@ use raft::stream::ApplyMessage;
 use raft::transport::MemoryNetwork;
 use raft::{Config, Configuration, LogIndex, Raft, SnapshotWriter, StateMachine};
 
-use super::start_on;
+use super::start_with_stores;
 use crate::support::{
     CommandRecorder, Gate, RaftExt as _, Stores, address, start_single, voters, wait_until, with_timeout,
 };
@@ -21,16 +21,16 @@ async fn restore_on_start_controls_snapshot_restore() {
     for restore_on_start in [true, false] {
         let config = Config { restore_on_start, trailing_logs: 0, ..Config::default() };
         let (log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());
-        let (raft, _, _) = start_on(config.clone(), log.clone(), snapshots.clone()).await;
+        let (raft, _, _) = start_with_stores(config.clone(), log.clone(), snapshots.clone()).await;
         raft.propose("in the snapshot").await.unwrap();
         raft.snapshot().await.unwrap();
         raft.propose("after it").await.unwrap();
         raft.shutdown().await;
-        let (raft, journal, _) = start_on(config, log, snapshots).await;
+        let (raft, recorder, _) = start_with_stores(config, log, snapshots).await;
         raft.barrier().await.unwrap();
         let expected: &[&str] =
             if restore_on_start { &["in the snapshot", "after it"] } else { &["after it"] };
-        assert_eq!(journal.commands(), expected);
+        assert_eq!(recorder.commands(), expected);
     }
 }
 
@@ -40,6 +40,7 @@ async fn start_without_restore(machine: impl StateMachine, stores: &Stores) -> R
     start_single(stores.builder("a", machine).config(config)).await
 }
 
+/// Client sessions, which deduplicate requests, are stored in the snapshot and must still be loaded from it.
 #[tokio::test]
 async fn sessions_survive_restart_without_restore_on_start() {
     let stores = Stores::default();
@@ -74,10 +75,11 @@ async fn stream_starts_with_snapshot_without_restore_on_start() {
     );
 }
 
-/// A [`CommandRecorder`] that also records extensions and configurations, and whose snapshot writer can be blocked.
+/// A [`CommandRecorder`] that also records extensions (opaque bytes attached to an entry, as in hashicorp/raft) and
+/// configurations. Its snapshot writer blocks while `snapshot_gate` is closed.
 #[derive(Clone, Default)]
 struct RecordingMachine {
-    journal: CommandRecorder,
+    recorder: CommandRecorder,
     extensions: Arc<Mutex<Vec<Bytes>>>,
     configurations: Arc<Mutex<Vec<(LogIndex, usize)>>>,
     snapshot_gate: Gate,
@@ -86,11 +88,11 @@ struct RecordingMachine {
 impl StateMachine for RecordingMachine {
     fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
         self.extensions.lock().unwrap().extend(commands.iter().map(|c| c.extensions.clone()));
-        self.journal.apply(commands)
+        self.recorder.apply(commands)
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        let (writer, snapshot_gate) = (self.journal.snapshot(), self.snapshot_gate.clone());
+        let (writer, snapshot_gate) = (self.recorder.snapshot(), self.snapshot_gate.clone());
         Box::new(move |out| {
             snapshot_gate.wait();
             writer(out)
@@ -98,7 +100,7 @@ impl StateMachine for RecordingMachine {
     }
 
     fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
-        self.journal.restore(state)
+        self.recorder.restore(state)
     }
 
     fn configuration_committed(&mut self, index: LogIndex, configuration: &Configuration) {
@@ -154,7 +156,7 @@ async fn commands_apply_during_snapshot_write() {
     let mut content = String::new();
     state.read_to_string(&mut content).unwrap();
     assert!(content.lines().count() <= 21 && content.starts_with("in it\n"), "{content}");
-    assert_eq!(machine.journal.commands().len(), 21);
+    assert_eq!(machine.recorder.commands().len(), 21);
 }
 
 /// The application reads committed commands from a channel and keeps its own state, as with `applyCh` in MIT 6.824.

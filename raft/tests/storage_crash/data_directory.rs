@@ -31,12 +31,12 @@ fn crash_during_directory_creation_is_recoverable() {
             let mut directory = open(&fs).unwrap_or_else(|error| panic!("{operations} {outcome:?}: {error}"));
             assert!(directory.server_id().is_none_or(|id| id == "a".into()));
             let mut log = directory.log(LogOptions::default()).unwrap();
-            let found = log.recover().unwrap_or_else(|error| panic!("{operations} {outcome:?}: {error}"));
-            assert!(!completed || found.hard_state.term == Term(1), "{outcome:?}");
+            let recovered = log.recover().unwrap_or_else(|error| panic!("{operations} {outcome:?}: {error}"));
+            assert!(!completed || recovered.hard_state.term == Term(1), "{outcome:?}");
             assert!(!completed || directory.server_id().is_some());
         }
         if completed {
-            assert!(operations > 10, "the script used too few operations");
+            assert!(operations > 10, "the setup used too few disk operations");
             break;
         }
     }
@@ -48,15 +48,16 @@ fn failed_sync_during_directory_creation_is_recoverable() {
         let mut directory = DataDirectory::open_on(Arc::new(fs.clone()), "srv/data")?;
         directory.bind_id(&"a".into())?;
         let mut log = directory.log(LogOptions::default())?;
-        let found = log.recover()?;
+        let recovered = log.recover()?;
         directory.snapshots(2)?;
-        log.write(&[vote(found.hard_state.term.0 + 1, "a")])?;
-        Ok(found)
+        log.write(&[vote(recovered.hard_state.term.0 + 1, "a")])?;
+        Ok(recovered)
     };
     for power_failure in [false, true] {
         let mut failed = 0;
         loop {
             let fs = MemoryFileSystem::new();
+            // Fails one sync, whose dirty pages are then never written.
             fs.fail_syncs_after(failed, 1, LostPages::Lost);
             if initialize(&fs).is_ok() {
                 break;
@@ -66,12 +67,16 @@ fn failed_sync_during_directory_creation_is_recoverable() {
             } else {
                 fs.kill();
             }
-            let found =
+            let recovered =
                 initialize(&fs).unwrap_or_else(|error| panic!("sync {failed}, {power_failure}: {error}"));
             fs.crash(&mut LOSE_UNSYNCED.clone());
-            let again =
+            let recovered_again =
                 initialize(&fs).unwrap_or_else(|error| panic!("sync {failed}, {power_failure}: {error}"));
-            assert_eq!(again.hard_state.term, found.hard_state.term.next(), "sync {failed}, {power_failure}");
+            assert_eq!(
+                recovered_again.hard_state.term,
+                recovered.hard_state.term.next(),
+                "sync {failed}, {power_failure}"
+            );
             failed += 1;
         }
         assert!(failed >= 5, "{failed} syncs");
@@ -110,20 +115,20 @@ fn recovered_state_survives_next_power_failure() {
         };
         let finished = work().is_ok();
         fs.kill();
-        let (mut log, snapshots, mut found) = stores().expect("the stores should open after a kill");
+        let (mut log, snapshots, mut recovered) = stores().expect("the stores should open after a kill");
         let newest = snapshots.latest().unwrap();
-        let last = found.entries.last().map_or(0, |entry| entry.id.index.0);
+        let last = recovered.entries.last().map_or(0, |entry| entry.id.index.0);
         let next = append(1, last + 1..=last + 1, 10);
         log.write(std::slice::from_ref(&next)).unwrap();
-        found.entries.extend(next.entries);
+        recovered.entries.extend(next.entries);
         drop((log, snapshots));
         fs.crash(&mut LOSE_UNSYNCED.clone());
-        let (_, snapshots, again) = stores().expect("the stores should open after a power failure");
-        assert_eq!(again, found, "{operations} operations");
+        let (_, snapshots, recovered_again) = stores().expect("the stores should open after a power failure");
+        assert_eq!(recovered_again, recovered, "{operations} operations");
         assert_eq!(snapshots.latest().unwrap(), newest, "{operations} operations");
         if finished {
             return;
         }
     }
-    panic!("the script did not finish");
+    panic!("the writes never completed");
 }

@@ -1,22 +1,24 @@
 //! The file log under crashes, failed syncs and a full disk.
 //!
-//! Test name prefixes such as `d11_` are ids in `tests/simulation/catalogue.md`.
+//! The tests run `write_script`, a fixed sequence of `write` calls that covers every log operation.
 
 use raft::storage::{LogOptions, LogStore};
 use raft::testing::{LostPages, MemoryFileSystem, Torn};
 
 use super::{CrashOutcome, crash_outcomes};
-use crate::support::storage::{LOSE_UNSYNCED, append, disk, layouts, log_on, log_with, script, states};
+use crate::support::storage::{
+    LOSE_UNSYNCED, append, disk, expected_states, open_log, open_log_with, segment_layouts, write_script,
+};
 
 /// Runs the script on a disk that stops after `operations`. Returns the number of acknowledged calls, and whether the
 /// script finished.
 fn run_until(fs: &MemoryFileSystem, options: LogOptions, operations: u64) -> (usize, bool) {
     fs.stop_after(Some(operations));
-    let mut log = log_with(fs, options);
+    let mut log = open_log_with(fs, options);
     if log.recover().is_err() {
         return (0, false);
     }
-    let calls = script();
+    let calls = write_script();
     for (acknowledged, call) in calls.iter().enumerate() {
         if log.write(call).is_err() {
             return (acknowledged, false);
@@ -28,8 +30,8 @@ fn run_until(fs: &MemoryFileSystem, options: LogOptions, operations: u64) -> (us
 #[test]
 #[ignore = "slow"]
 fn crash_keeps_writes_atomic_and_acknowledged_entries() {
-    let states = states(&script());
-    for options in layouts() {
+    let states = expected_states(&write_script());
+    for options in segment_layouts() {
         for operations in 0.. {
             let mut completed = false;
             for outcome in crash_outcomes() {
@@ -39,22 +41,26 @@ fn crash_keeps_writes_atomic_and_acknowledged_entries() {
                 fs.crash(&mut { outcome });
                 let context = || format!("{options:?}, {operations} operations, {outcome:?}");
 
-                let mut log = log_with(&fs, options);
-                let found = log.recover().unwrap_or_else(|error| panic!("{}: {error}", context()));
+                let mut log = open_log_with(&fs, options);
+                let recovered = log.recover().unwrap_or_else(|error| panic!("{}: {error}", context()));
                 let candidates = &states[acknowledged..states.len().min(acknowledged + 2)];
-                assert!(candidates.contains(&found), "{}: {acknowledged} acknowledged, {found:?}", context());
+                assert!(
+                    candidates.contains(&recovered),
+                    "{}: {acknowledged} acknowledged, {recovered:?}",
+                    context()
+                );
 
                 // Recovered data must be durable, even if the call that wrote it never returned.
                 fs.crash(&mut LOSE_UNSYNCED.clone());
-                let mut log = log_with(&fs, options);
-                assert_eq!(log.recover().unwrap(), found, "{}", context());
+                let mut log = open_log_with(&fs, options);
+                assert_eq!(log.recover().unwrap(), recovered, "{}", context());
 
                 // The log accepts new writes.
-                let last = found.entries.last().map_or(found.base.index, |entry| entry.id.index).0;
+                let last = recovered.entries.last().map_or(recovered.base.index, |entry| entry.id.index).0;
                 log.write(&[append(9, last + 1..=last + 1, 5)]).expect("the store should be usable");
                 fs.crash(&mut LOSE_UNSYNCED.clone());
-                let again = log_with(&fs, options).recover().unwrap();
-                assert_eq!(again.entries.len(), found.entries.len() + 1, "{}", context());
+                let recovered_again = open_log_with(&fs, options).recover().unwrap();
+                assert_eq!(recovered_again.entries.len(), recovered.entries.len() + 1, "{}", context());
             }
             if completed {
                 assert!(operations > 30, "the script used too few operations");
@@ -64,12 +70,13 @@ fn crash_keeps_writes_atomic_and_acknowledged_entries() {
     }
 }
 
-/// Fails every sync in turn: of a call's data, of a new segment, and of the directory after a rename.
+/// Fails every sync in turn: of a call's data, of a new segment, and of the directory after a rename. The dirty pages
+/// of the failed sync are either written by the next one (`Kept`) or never (`Lost`).
 #[test]
 fn failed_sync_poisons_log_without_losing_acknowledged_entries() {
-    let calls = script();
-    let states = states(&calls);
-    for (options, pages) in layouts()
+    let calls = write_script();
+    let states = expected_states(&calls);
+    for (options, pages) in segment_layouts()
         .into_iter()
         .flat_map(|options| [LostPages::Kept, LostPages::Lost].map(|pages| (options, pages)))
     {
@@ -77,7 +84,7 @@ fn failed_sync_poisons_log_without_losing_acknowledged_entries() {
         loop {
             let context = || format!("{options:?}, {pages:?}, sync {failed}");
             let fs = disk();
-            let mut log = log_with(&fs, options);
+            let mut log = open_log_with(&fs, options);
             log.recover().unwrap();
             fs.fail_syncs_after(failed, 1, pages);
             let acknowledged = calls.iter().take_while(|call| log.write(call).is_ok()).count();
@@ -85,7 +92,12 @@ fn failed_sync_poisons_log_without_losing_acknowledged_entries() {
                 // Either no sync was left to fail, or it belonged to a preallocated segment that is not needed yet.
                 drop(log);
                 fs.crash(&mut LOSE_UNSYNCED.clone());
-                assert_eq!(log_with(&fs, options).recover().unwrap(), states[calls.len()], "{}", context());
+                assert_eq!(
+                    open_log_with(&fs, options).recover().unwrap(),
+                    states[calls.len()],
+                    "{}",
+                    context()
+                );
                 (failed, clean_runs) = (failed + 1, clean_runs + 1);
                 if clean_runs == 3 {
                     break;
@@ -100,22 +112,26 @@ fn failed_sync_poisons_log_without_losing_acknowledged_entries() {
 
             // The process restarts without a reboot, so the page cache still shows the lost pages.
             fs.kill();
-            let mut log = log_with(&fs, options);
-            let found = log.recover().unwrap_or_else(|error| panic!("{}: {error}", context()));
-            assert!(states[acknowledged..=acknowledged + 1].contains(&found), "{}: {found:?}", context());
-            let last = found.entries.last().map_or(found.base.index, |entry| entry.id.index).0;
+            let mut log = open_log_with(&fs, options);
+            let recovered = log.recover().unwrap_or_else(|error| panic!("{}: {error}", context()));
+            assert!(
+                states[acknowledged..=acknowledged + 1].contains(&recovered),
+                "{}: {recovered:?}",
+                context()
+            );
+            let last = recovered.entries.last().map_or(recovered.base.index, |entry| entry.id.index).0;
             let next = append(9, last + 1..=last + 1, 300);
             for step in 0..2 {
                 fs.crash(&mut LOSE_UNSYNCED.clone());
-                let mut log = log_with(&fs, options);
-                let again = log.recover().unwrap_or_else(|error| panic!("{}: {error}", context()));
-                let mut expected = found.clone();
+                let mut log = open_log_with(&fs, options);
+                let recovered_again = log.recover().unwrap_or_else(|error| panic!("{}: {error}", context()));
+                let mut expected = recovered.clone();
                 if step == 1 {
                     expected.entries.extend(next.entries.clone());
                 } else {
                     log.write(std::slice::from_ref(&next)).unwrap();
                 }
-                assert_eq!(again, expected, "{}", context());
+                assert_eq!(recovered_again, expected, "{}", context());
             }
             failed += 1;
         }
@@ -123,17 +139,18 @@ fn failed_sync_poisons_log_without_losing_acknowledged_entries() {
     }
 }
 
-/// Before each call the disk is full. Its capacity then grows in small steps until the call succeeds.
+/// A full disk must leave no partial record, and writes must resume once there is space (D11 in
+/// `tests/simulation/catalogue.md`). Before each call the disk is full, and its capacity then grows in small steps.
 #[test]
 fn d11_write_to_full_disk_is_atomic_and_retryable() {
-    let calls = script();
-    let states = states(&calls);
+    let calls = write_script();
+    let states = expected_states(&calls);
     for segment_bytes in [200, 1500, 1 << 20] {
         for crashed in 0..=calls.len() {
             for sixteenths in [0, 7, 16] {
                 let context = || format!("{segment_bytes} B segments, call {crashed}, {sixteenths}/16 kept");
                 let fs = disk();
-                let mut log = log_on(&fs, segment_bytes);
+                let mut log = open_log(&fs, segment_bytes);
                 log.recover().unwrap();
                 for call in &calls[..crashed] {
                     let mut capacity = fs.used();
@@ -150,23 +167,24 @@ fn d11_write_to_full_disk_is_atomic_and_retryable() {
                 }
                 drop(log);
                 // All unsynced directory entries survive.
-                let names = u32::MAX;
+                let dir_entry_mask = u32::MAX;
+                // The crash keeps a fraction of the unsynced bytes, and the file ends cleanly after them.
                 fs.crash(&mut CrashOutcome {
                     sixteenths,
                     extra: 0,
                     torn: Torn::Cut,
                     hole: false,
-                    names,
-                    names_decided: 0,
+                    dir_entry_mask,
+                    dir_entries_decided: 0,
                 });
-                let mut log = log_on(&fs, segment_bytes);
-                let found = log.recover().unwrap_or_else(|error| panic!("{}: {error}", context()));
-                assert_eq!(found, states[crashed], "{}", context());
+                let mut log = open_log(&fs, segment_bytes);
+                let recovered = log.recover().unwrap_or_else(|error| panic!("{}: {error}", context()));
+                assert_eq!(recovered, states[crashed], "{}", context());
                 fs.set_capacity(None);
                 if let Some(call) = calls.get(crashed) {
                     log.write(call).unwrap_or_else(|error| panic!("{}: {error}", context()));
-                    let again = log_on(&fs, segment_bytes).recover().unwrap();
-                    assert_eq!(again, states[crashed + 1], "{}", context());
+                    let recovered_again = open_log(&fs, segment_bytes).recover().unwrap();
+                    assert_eq!(recovered_again, states[crashed + 1], "{}", context());
                 }
             }
         }

@@ -1,6 +1,7 @@
 //! Recovery distinguishes a damaged log from an interrupted write.
 //!
-//! Test name prefixes such as `d07_` are ids in `tests/simulation/catalogue.md`.
+//! An acknowledged record that is corrupt must be reported, never truncated as a torn write (D07 in
+//! `tests/simulation/catalogue.md`).
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -8,7 +9,7 @@ use std::path::Path;
 use raft::storage::{FileSystem, LogStore, StorageError};
 use raft::testing::{LostPages, MemoryFileSystem};
 
-use crate::support::storage::{DIRECTORY, append, disk, log_on, script, vote};
+use crate::support::storage::{DIRECTORY, append, disk, open_log, vote, write_script};
 
 /// The contents of every log file, by name.
 fn contents(fs: &MemoryFileSystem) -> BTreeMap<String, Vec<u8>> {
@@ -23,15 +24,15 @@ fn contents(fs: &MemoryFileSystem) -> BTreeMap<String, Vec<u8>> {
 #[test]
 fn d07_every_bit_flip_in_acknowledged_log_is_reported() {
     let fs = disk();
-    let mut log = log_on(&fs, 400);
+    let mut log = open_log(&fs, 400);
     log.recover().unwrap();
-    for call in &script()[..6] {
+    for call in &write_script()[..6] {
         log.write(call).unwrap();
     }
     log.write(&[vote(6, "a")]).unwrap();
     drop(log);
     let before = contents(&fs);
-    let intact = log_on(&fs, 400).recover().unwrap();
+    let intact = open_log(&fs, 400).recover().unwrap();
     assert_eq!(contents(&fs), before, "recovering an intact log changed it");
     assert!(before.len() >= 3, "expected several segments");
     let (last, _) = before.last_key_value().unwrap();
@@ -45,7 +46,7 @@ fn d07_every_bit_flip_in_acknowledged_log_is_reported() {
             // The sync marker (an empty frame) after the last write was never synced and holds no data.
             if name == last && offset >= bytes.len() - 40 {
                 assert_eq!(
-                    log_on(&fs, 400).recover().expect("damage to the marker should be harmless"),
+                    open_log(&fs, 400).recover().expect("damage to the marker should be harmless"),
                     intact
                 );
                 // Restores the marker.
@@ -53,7 +54,7 @@ fn d07_every_bit_flip_in_acknowledged_log_is_reported() {
                 file.write_at(0, bytes).unwrap();
                 continue;
             }
-            match log_on(&fs, 400).recover() {
+            match open_log(&fs, 400).recover() {
                 Err(StorageError::Corrupt { path: reported_path, offset: reported_offset, .. }) => {
                     assert!(reported_path.ends_with(name.as_str()), "{reported_path}");
                     assert!(
@@ -71,14 +72,16 @@ fn d07_every_bit_flip_in_acknowledged_log_is_reported() {
     assert!(reported > 1000, "only {reported} bits");
 }
 
-/// Each frame of a large call holds complete writes, so a crash may keep just the first frames.
+/// A large `write` call is split into frames (checksummed batches) of complete writes, so a crash may keep just the
+/// first frames.
 #[test]
 fn large_write_is_split_into_frames() {
     let large = [1, 2, 3].map(|index| append(1, index..=index, 9 << 20));
     for damaged in [false, true] {
         let fs = disk();
-        let mut log = log_on(&fs, 1 << 30);
+        let mut log = open_log(&fs, 1 << 30);
         log.recover().unwrap();
+        // The sync fails, but its dirty pages are kept, so the data is in the file without being acknowledged.
         fs.fail_syncs(1, LostPages::Kept);
         log.write(&large).expect_err("the sync should fail");
         fs.kill();
@@ -86,8 +89,8 @@ fn large_write_is_split_into_frames() {
         if damaged {
             fs.flip(&path, fs.file_len(&path).unwrap() - 100, 1);
         }
-        let found = log_on(&fs, 1 << 30).recover().unwrap();
-        assert_eq!(found.entries.len(), if damaged { 2 } else { 3 });
+        let recovered = open_log(&fs, 1 << 30).recover().unwrap();
+        assert_eq!(recovered.entries.len(), if damaged { 2 } else { 3 });
     }
 }
 
@@ -95,21 +98,21 @@ fn large_write_is_split_into_frames() {
 #[test]
 fn damage_to_write_filling_segment_is_reported() {
     let fs = disk();
-    let mut log = log_on(&fs, 1);
+    let mut log = open_log(&fs, 1);
     log.recover().unwrap();
     log.write(&[append(1, 1..=2, 50)]).unwrap();
     drop(log);
     let path = Path::new(DIRECTORY).join("00000000000000000001.log");
     fs.flip(&path, fs.file_len(&path).unwrap() - 60, 1);
-    let found = log_on(&fs, 1).recover();
-    assert!(matches!(found, Err(StorageError::Corrupt { .. })), "{found:?}");
+    let recovered = open_log(&fs, 1).recover();
+    assert!(matches!(recovered, Err(StorageError::Corrupt { .. })), "{recovered:?}");
 }
 
 /// Only a record that was never acknowledged may be truncated silently.
 #[test]
 fn d07_damaged_unsynced_record_is_truncated() {
     let fs = disk();
-    let mut log = log_on(&fs, 1 << 20);
+    let mut log = open_log(&fs, 1 << 20);
     log.recover().unwrap();
     log.write(&[append(1, 1..=2, 50)]).unwrap();
     let path = Path::new(DIRECTORY).join("00000000000000000001.log");
@@ -119,9 +122,9 @@ fn d07_damaged_unsynced_record_is_truncated() {
     for offset in [before, before + 20, before + 60] {
         fs.kill();
         fs.flip(&path, offset, 4);
-        assert_eq!(log_on(&fs, 1 << 20).recover().unwrap().entries.len(), 2);
+        assert_eq!(open_log(&fs, 1 << 20).recover().unwrap().entries.len(), 2);
         assert!(fs.file_len(&path).unwrap() <= before + 40);
-        let mut log = log_on(&fs, 1 << 20);
+        let mut log = open_log(&fs, 1 << 20);
         log.recover().unwrap();
         fs.fail_syncs(1, LostPages::Kept);
         log.write(&[append(1, 3..=4, 50)]).expect_err("the sync should fail");
@@ -132,19 +135,19 @@ fn d07_damaged_unsynced_record_is_truncated() {
 #[test]
 fn parallel_recovery_keeps_order_and_reports_damage() {
     let fs = disk();
-    let mut log = log_on(&fs, 200);
+    let mut log = open_log(&fs, 200);
     log.recover().unwrap();
     for index in 1..=40 {
         log.write(&[append(1, index..=index, 300)]).unwrap();
     }
     drop(log);
-    let intact = log_on(&fs, 200).recover().unwrap();
+    let intact = open_log(&fs, 200).recover().unwrap();
     assert_eq!(intact.entries.len(), 40);
-    assert_eq!(log_on(&fs, 1 << 30).recover().unwrap(), intact);
+    assert_eq!(open_log(&fs, 1 << 30).recover().unwrap(), intact);
     for sequence in [1, 2, 23, 40] {
         let path = Path::new(DIRECTORY).join(format!("{sequence:020}.log"));
         fs.flip(&path, 150, 1);
-        match log_on(&fs, 1 << 30).recover() {
+        match open_log(&fs, 1 << 30).recover() {
             Err(StorageError::Corrupt { path: reported_path, .. }) => {
                 assert_eq!(Path::new(&reported_path), path);
             }
@@ -157,7 +160,7 @@ fn parallel_recovery_keeps_order_and_reports_damage() {
 #[test]
 fn missing_segment_is_reported() {
     let fs = disk();
-    let mut log = log_on(&fs, 200);
+    let mut log = open_log(&fs, 200);
     log.recover().unwrap();
     for index in 1..=8 {
         log.write(&[append(1, index..=index, 300)]).unwrap();
@@ -168,9 +171,9 @@ fn missing_segment_is_reported() {
         let path = Path::new(DIRECTORY).join(name);
         let bytes = fs.content(&path).unwrap();
         fs.remove_file(&path).unwrap();
-        let error = log_on(&fs, 200).recover().expect_err("the gap should be detected");
+        let error = open_log(&fs, 200).recover().expect_err("the gap should be detected");
         assert!(matches!(error, StorageError::Corrupt { .. }), "{error}");
         fs.create(&path).unwrap().write_at(0, &bytes).unwrap();
     }
-    assert_eq!(log_on(&fs, 200).recover().unwrap().entries.len(), 8);
+    assert_eq!(open_log(&fs, 200).recover().unwrap().entries.len(), 8);
 }

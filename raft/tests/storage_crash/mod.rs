@@ -1,6 +1,7 @@
 //! Crashes after every disk operation, with every choice of which data survives.
 //!
-//! Covers D01, D05, D08, D09 and D16 of `tests/simulation/catalogue.md`.
+//! Covers these items of `tests/simulation/catalogue.md`: a failed sync (D01), and a crash while writing a snapshot
+//! (D05), truncating the log (D08), resetting the log after a snapshot (D09), or writing term and vote (D16).
 
 mod data_directory;
 mod log;
@@ -15,7 +16,7 @@ use raft::testing::{CrashChoice, Kept, Torn};
 /// One choice of which unsynced data survives a crash.
 #[derive(Clone, Copy, Debug)]
 struct CrashOutcome {
-    /// How many sixteenths of the unsynced bytes are kept. `extra` adds single bytes to that.
+    /// How many sixteenths of a file's unsynced bytes are kept, plus `extra` bytes.
     sixteenths: u64,
     extra: u64,
     /// What the rest of a partly written sector contains.
@@ -23,19 +24,21 @@ struct CrashOutcome {
     /// Whether the first sector of the surviving data is lost, as if later ones had been written first.
     hole: bool,
     /// Bit n decides whether the nth unsynced directory entry survives.
-    names: u32,
-    names_decided: u32,
+    dir_entry_mask: u32,
+    dir_entries_decided: u32,
 }
 
 impl CrashChoice for CrashOutcome {
-    fn file(&mut self, _path: &Path, units: u64) -> Kept {
-        let kept = (units * self.sixteenths / 16 + self.extra).min(units);
-        Kept { units: kept, torn: self.torn, hole: self.hole }
+    /// Decides what is kept of one file's unsynced changes, which are counted in `units` of one byte.
+    fn file(&mut self, _path: &Path, unsynced: u64) -> Kept {
+        let units = (unsynced * self.sixteenths / 16 + self.extra).min(unsynced);
+        Kept { units, torn: self.torn, hole: self.hole }
     }
 
+    /// Decides whether the next unsynced directory entry survives.
     fn name(&mut self, _path: &Path) -> bool {
-        self.names_decided += 1;
-        self.names >> ((self.names_decided - 1) % 32) & 1 == 1
+        self.dir_entries_decided += 1;
+        self.dir_entry_mask >> ((self.dir_entries_decided - 1) % 32) & 1 == 1
     }
 }
 
@@ -46,14 +49,14 @@ fn crash_outcomes() -> Vec<CrashOutcome> {
         let torn = [Torn::Cut, Torn::Zeros, Torn::Garbage];
         for torn in torn.into_iter().take(if sixteenths == 16 { 1 } else { 3 }) {
             for hole in [false, true] {
-                for names in [0, u32::MAX, 0x5555_5555, 0xaaaa_aaaa] {
+                for dir_entry_mask in [0, u32::MAX, 0x5555_5555, 0xaaaa_aaaa] {
                     crash_outcomes.push(CrashOutcome {
                         sixteenths,
                         extra,
                         torn,
                         hole,
-                        names,
-                        names_decided: 0,
+                        dir_entry_mask,
+                        dir_entries_decided: 0,
                     });
                 }
             }

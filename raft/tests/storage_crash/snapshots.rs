@@ -1,6 +1,6 @@
 //! File snapshots, complete and partial, under crashes, damage and a full disk.
 //!
-//! Test name prefixes such as `d05_` are ids in `tests/simulation/catalogue.md`.
+//! A crash while a snapshot is written must leave a complete one (D05 in `tests/simulation/catalogue.md`).
 
 use std::io::{Read, Write as _};
 use std::path::Path;
@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use raft::core::SnapshotMeta;
 use raft::storage::{FileSnapshots, FileSystem, SnapshotStore, StorageError};
-use raft::testing::{Always, Kept, LostPages, MemoryFileSystem};
+use raft::testing::{LostPages, MemoryFileSystem};
 use raft::{Configuration, EntryId, LogIndex, Server};
 
 use super::crash_outcomes;
-use crate::support::storage::{DIRECTORY, LOSE_UNSYNCED, disk};
+use crate::support::storage::{DIRECTORY, KEEP_DIR_ENTRIES, LOSE_UNSYNCED, disk};
 
 fn meta(term: u64, index: u64) -> SnapshotMeta {
     SnapshotMeta {
@@ -57,9 +57,9 @@ fn large_snapshot_is_synced_incrementally() {
     for _ in 0..80 {
         sink.write_all(&[1; 64 << 10]).unwrap();
     }
+    // Crashes a copy of the disk. Only synced file contents survive, but all directory entries do.
     let crashed = fs.image();
-    // Only synced file contents survive, but all directory entries do.
-    crashed.crash(&mut Always { kept: Kept::NOTHING, names: true });
+    crashed.crash(&mut KEEP_DIR_ENTRIES.clone());
     let state = Path::new(DIRECTORY).join("2-5-1795176681949.tmp/state.bin");
     assert!(crashed.content(&state).unwrap().len() >= 3 << 20);
 }
@@ -94,14 +94,14 @@ fn d05_crash_leaves_last_finished_or_newer_snapshot() {
             assert_eq!(load(&snapshots), Some((9, state(9))));
         }
         if completed {
-            assert!(operations > 30, "the script used too few operations");
+            assert!(operations > 30, "the saves used too few disk operations");
             break;
         }
     }
 }
 
 /// The metadata and checksum that a leader announces for the snapshot at `index`.
-fn offered(index: u64) -> (SnapshotMeta, u64) {
+fn announced(index: u64) -> (SnapshotMeta, u64) {
     let source = snapshots_on(&disk()).unwrap();
     save(&source, index).unwrap();
     let checksum = source.checksum(EntryId::new(2, index)).unwrap().unwrap();
@@ -110,7 +110,7 @@ fn offered(index: u64) -> (SnapshotMeta, u64) {
 
 /// Receives `range`, which must start at the store's resume offset, and leaves the snapshot unfinished.
 fn receive(snapshots: &FileSnapshots, index: u64, range: std::ops::Range<usize>) -> Result<(), StorageError> {
-    let (meta, checksum) = offered(index);
+    let (meta, checksum) = announced(index);
     let (mut sink, offset) = snapshots.resume(&meta, checksum)?;
     assert_eq!(offset, range.start as u64);
     for part in state(index)[range].chunks(50) {
@@ -121,7 +121,7 @@ fn receive(snapshots: &FileSnapshots, index: u64, range: std::ops::Range<usize>)
 
 /// Receives the remainder, and returns the offset at which it resumed.
 fn receive_rest(snapshots: &FileSnapshots, index: u64) -> u64 {
-    let (meta, checksum) = offered(index);
+    let (meta, checksum) = announced(index);
     let (mut sink, offset) = snapshots.resume(&meta, checksum).expect("the store should be usable");
     sink.write_all(&state(index)[usize::try_from(offset).unwrap()..]).unwrap();
     sink.finish().expect("the final checksum should match");
@@ -143,6 +143,7 @@ fn crash_leaves_valid_partial_snapshot_or_none() {
             let fs = disk();
             fs.stop_after(Some(operations));
             let receive_prefix = || {
+                // Saves the progress of the transfer every 100 bytes.
                 let snapshots = snapshots_on(&fs)?.with_checkpoint(100);
                 save(&snapshots, 1)?;
                 receive(&snapshots, 3, 0..230)?;
@@ -176,7 +177,7 @@ fn mismatched_or_outdated_partial_snapshot_is_discarded() {
     let fs = disk();
     let snapshots = snapshots_on(&fs).unwrap();
     receive(&snapshots, 3, 0..500).unwrap();
-    let (meta, checksum) = offered(3);
+    let (meta, checksum) = announced(3);
     // A different checksum, a different size, and a later index.
     for (other, other_checksum) in [
         (meta.clone(), checksum ^ 1),
@@ -221,7 +222,7 @@ fn damaged_partial_snapshot_is_received_again() {
     // A self-consistent partial snapshot is also discarded if the final checksum differs from the announced one.
     let fs = disk_with_prefix();
     let snapshots = snapshots_on(&fs).unwrap();
-    let (meta, checksum) = offered(3);
+    let (meta, checksum) = announced(3);
     let (mut sink, offset) = snapshots.resume(&meta, checksum).expect("the store should be usable");
     sink.write_all(&vec![9; 700 - usize::try_from(offset).unwrap()]).unwrap();
     let refused = sink.finish().expect_err("the checksum should not match").to_string();
@@ -239,7 +240,8 @@ fn damaged_partial_snapshot_is_received_again() {
     assert_eq!(partial_snapshots(&fs), [""; 0]);
 }
 
-/// Fails every sync in turn: of the state, the metadata, either directory, and the removal of older snapshots.
+/// Fails every sync in turn: of the state, the metadata, either directory, and the removal of older snapshots. The
+/// dirty pages of the failed sync are either written by the next one (`Kept`) or never (`Lost`).
 #[test]
 fn failed_sync_leaves_complete_snapshot() {
     let mut failed = 0;

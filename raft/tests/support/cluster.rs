@@ -68,7 +68,7 @@ impl Cluster {
         }
     }
 
-    /// Waits for a ready leader.
+    /// Waits for a leader that is ready, having committed an entry of its term.
     pub(crate) async fn leader(&self) -> &TestServer {
         &self.servers[wait_for_leader(&self.servers).await]
     }
@@ -109,7 +109,7 @@ pub(crate) async fn bootstrap_all(servers: &[TestServer]) {
     wait_for_leader(servers).await;
 }
 
-/// Waits for a ready leader and returns its position.
+/// Waits for a leader that has committed an entry of its term, and returns its position in `servers`.
 pub(crate) async fn wait_for_leader(servers: &[TestServer]) -> usize {
     let is_leader = |server: &TestServer| {
         let metrics = server.raft.current_metrics();

@@ -4,8 +4,8 @@
 
 mod cluster;
 mod endpoint;
-mod journal;
 pub(crate) mod logs;
+mod recorder;
 mod server;
 pub(crate) mod storage;
 mod wait;
@@ -14,7 +14,7 @@ pub(crate) use cluster::{
     Cluster, all_applied, bootstrap_all, propose_concurrently, steady_clock, wait_for_leader,
 };
 pub(crate) use endpoint::{Endpoint, read_to_end, round_trip};
-pub(crate) use journal::{CommandRecorder, Gate, GatedLog};
+pub(crate) use recorder::{CommandRecorder, Gate, GatedLog};
 pub(crate) use server::{
     RESTARTABLE_ADDRESS, Stores, TestServer, address, memory_builder, start_single, voters,
 };

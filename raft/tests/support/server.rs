@@ -26,7 +26,7 @@ pub(crate) fn memory_builder(id: &str, machine: impl StateMachine) -> RaftBuilde
     Stores::default().builder(id, machine)
 }
 
-/// Starts a single-voter cluster, bootstraps it unless it has state, and waits until it is ready.
+/// Starts a single-voter cluster, bootstraps it unless it has state, and waits until the server is leader.
 pub(crate) async fn start_single(builder: RaftBuilder) -> Raft {
     let raft = builder.start().await.unwrap();
     if !raft.has_state() {
@@ -58,7 +58,8 @@ impl Stores {
 pub(crate) struct TestServer {
     pub(crate) id: &'static str,
     pub(crate) raft: Raft,
-    pub(crate) journal: CommandRecorder,
+    /// The state machine, which records the applied commands.
+    pub(crate) recorder: CommandRecorder,
     pub(crate) stores: Stores,
 }
 
@@ -69,23 +70,23 @@ impl TestServer {
         stores: Stores,
         configure: impl FnOnce(RaftBuilder) -> RaftBuilder,
     ) -> Self {
-        Self::start_with_machine(id, stores, |journal| journal, configure).await
+        Self::start_with_machine(id, stores, |recorder| recorder, configure).await
     }
 
-    /// Like [`Self::start`], with a state machine that wraps or replaces the journal.
+    /// Like [`Self::start`], with a state machine that wraps or replaces the recorder.
     pub(crate) async fn start_with_machine<M: StateMachine>(
         id: &'static str,
         stores: Stores,
         machine: impl FnOnce(CommandRecorder) -> M,
         configure: impl FnOnce(RaftBuilder) -> RaftBuilder,
     ) -> Self {
-        let journal = CommandRecorder::default();
-        let raft = configure(stores.builder(id, machine(journal.clone()))).start().await.unwrap();
-        Self { id, raft, journal, stores }
+        let recorder = CommandRecorder::default();
+        let raft = configure(stores.builder(id, machine(recorder.clone()))).start().await.unwrap();
+        Self { id, raft, recorder, stores }
     }
 
     /// The commands applied so far.
     pub(crate) fn commands(&self) -> Vec<String> {
-        self.journal.commands()
+        self.recorder.commands()
     }
 }

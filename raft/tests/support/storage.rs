@@ -1,4 +1,4 @@
-//! Builders and a script of writes that the storage tests share.
+//! Helpers for the storage tests: builders for log writes, a fixed script of such writes, and simulated disks.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -38,10 +38,10 @@ pub(crate) fn reset(term: u64, index: u64) -> Write {
 }
 
 /// A sequence of `write` calls that covers every operation of a log store.
-pub(crate) fn script() -> Vec<Vec<Write>> {
+pub(crate) fn write_script() -> Vec<Vec<Write>> {
     let members = Configuration::new(vec![Server::voter("a", "a:1"), Server::nonvoter("b", "b:1")]);
     let configuration = Entry {
-        extensions: Bytes::from_static(b"beside"),
+        extensions: Bytes::from_static(b"opaque"),
         ..Entry::new(EntryId::new(1, 1), EntryKind::Configuration(members), Bytes::new())
     };
     let mut calls = vec![
@@ -73,7 +73,7 @@ pub(crate) fn script() -> Vec<Vec<Write>> {
 }
 
 /// The expected contents of a log before the first call and after each call.
-pub(crate) fn states(calls: &[Vec<Write>]) -> Vec<Recovered> {
+pub(crate) fn expected_states(calls: &[Vec<Write>]) -> Vec<Recovered> {
     let mut model = MemoryLog::new();
     let mut states = vec![model.recover().unwrap()];
     for call in calls {
@@ -83,8 +83,13 @@ pub(crate) fn states(calls: &[Vec<Write>]) -> Vec<Recovered> {
     states
 }
 
-/// A crash that loses all unsynced file contents and directory entries.
+/// A crash that loses all unsynced data. `Always` applies one outcome to the whole disk: `kept` says which unsynced
+/// file contents survive, and `names` whether unsynced directory entries do.
 pub(crate) const LOSE_UNSYNCED: Always = Always { kept: Kept::NOTHING, names: false };
+/// A crash that loses unsynced file contents, but keeps all directory entries.
+pub(crate) const KEEP_DIR_ENTRIES: Always = Always { kept: Kept::NOTHING, names: true };
+/// A crash after everything has reached the disk, synced or not.
+pub(crate) const KEEP_UNSYNCED: Always = Always { kept: Kept::ALL, names: true };
 
 pub(crate) const DIRECTORY: &str = "log";
 
@@ -92,23 +97,24 @@ pub(crate) const DIRECTORY: &str = "log";
 pub(crate) fn disk() -> MemoryFileSystem {
     let fs = MemoryFileSystem::new();
     fs.create_dir(Path::new(DIRECTORY)).unwrap();
-    // Makes the directory durable by simulating a crash in which all directory entries (`names`) survive.
-    fs.crash(&mut Always { kept: Kept::NOTHING, names: true });
+    // Makes the directory durable.
+    fs.crash(&mut KEEP_DIR_ENTRIES.clone());
     fs
 }
 
-pub(crate) fn log_on(fs: &MemoryFileSystem, segment_bytes: u64) -> FileLog {
+pub(crate) fn open_log(fs: &MemoryFileSystem, segment_bytes: u64) -> FileLog {
     let mut options = LogOptions::default();
     options.segment_bytes = segment_bytes;
-    log_with(fs, options)
+    open_log_with(fs, options)
 }
 
-pub(crate) fn log_with(fs: &MemoryFileSystem, options: LogOptions) -> FileLog {
+pub(crate) fn open_log_with(fs: &MemoryFileSystem, options: LogOptions) -> FileLog {
     FileLog::new(Arc::new(fs.clone()), DIRECTORY, options)
 }
 
-/// Segment sizes that hold one, some or all calls, each either growing or preallocated.
-pub(crate) fn layouts() -> Vec<LogOptions> {
+/// Segment sizes that hold one, some or all calls of the script, with and without preallocation. The next segment is
+/// preallocated after `spare_after_writes` writes to the current one.
+pub(crate) fn segment_layouts() -> Vec<LogOptions> {
     let layout = |(segment_bytes, spare_after_writes)| {
         let mut options = LogOptions::default();
         (options.segment_bytes, options.spare_after_writes) = (segment_bytes, spare_after_writes);

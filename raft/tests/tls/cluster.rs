@@ -56,9 +56,9 @@ impl AsyncWrite for CapturingStream {
 }
 
 impl CapturingLayer {
-    fn wrap(&self, opening: Handshake) -> Handshake {
+    fn wrap(&self, handshake: Handshake) -> Handshake {
         let captured = Arc::clone(&self.1);
-        Box::pin(async move { Ok(ByteStream::new(CapturingStream(opening.await?, captured))) })
+        Box::pin(async move { Ok(ByteStream::new(CapturingStream(handshake.await?, captured))) })
     }
 }
 
@@ -69,8 +69,8 @@ impl StreamLayer for CapturingLayer {
 
     fn accept(&self) -> Pin<Box<dyn Future<Output = io::Result<Accepted>> + Send + '_>> {
         Box::pin(async {
-            let Accepted { from, opening } = self.0.accept().await?;
-            Ok(Accepted { from, opening: self.wrap(opening) })
+            let Accepted { from, opening: handshake } = self.0.accept().await?;
+            Ok(Accepted { from, opening: self.wrap(handshake) })
         })
     }
 

@@ -12,8 +12,8 @@ async fn plaintext_and_tls_peers_interoperate_during_migration() {
     let ca = TestCa::new();
     let secured = async |id: &str| ca.issue(&["127.0.0.1", id]).layer("127.0.0.1:0").await.with_server_ids();
     let mut plain = Endpoint::over("plain", TcpLayer::bind("127.0.0.1:0").await.unwrap());
-    let mut mixed = Endpoint::over("half", secured("half").await.allow_plaintext());
-    let mut tls_only = Endpoint::over("locked", secured("locked").await);
+    let mut mixed = Endpoint::over("mixed", secured("mixed").await.allow_plaintext());
+    let mut tls_only = Endpoint::over("tls-only", secured("tls-only").await);
     round_trip(&mut plain, &mut mixed).await;
     round_trip(&mut mixed, &mut plain).await;
     round_trip(&mut mixed, &mut tls_only).await;

@@ -36,7 +36,7 @@ async fn certificate_must_match_dialled_host() {
 #[tokio::test]
 async fn address_provider_cannot_redirect_to_wrong_certificate() {
     let ca = TestCa::new();
-    let untrusted = Endpoint::over("server", ca.issue(&["stranger.example"]).layer("127.0.0.1:0").await);
+    let untrusted = Endpoint::over("server", ca.issue(&["untrusted.example"]).layer("127.0.0.1:0").await);
     let wrong_address = untrusted.peer.address.clone();
     let layer = ca.issue(&["127.0.0.1"]).layer("127.0.0.1:0").await;
     let transport = TcpTransport::over(layer, TcpOptions::default()).unwrap();
@@ -52,14 +52,14 @@ async fn fixed_name_is_required_of_both_sides() {
     let layer = async |names: &[&str]| ca.issue(names).layer("127.0.0.1:0").await;
     let fixed = "raft.example";
     let mut client = Endpoint::over("client", layer(&[fixed]).await.with_name(name(fixed)));
-    let mut server = Endpoint::over("server", layer(&[fixed, "beside.example"]).await.with_name(name(fixed)));
+    let mut server = Endpoint::over("server", layer(&[fixed, "alias.example"]).await.with_name(name(fixed)));
     round_trip(&mut client, &mut server).await;
     let wrong_name = Endpoint::over("other", layer(&["other.example", "127.0.0.1"]).await);
     assert_dial_fails(&mut client, &wrong_name.peer, "not valid for name").await;
     // A client of the same CA without the fixed name. It accepts the server's other name, so only the server can
     // refuse.
-    let names = |_: &Peer| ServerName::try_from("beside.example".to_owned()).map_err(io::Error::other);
-    let mut untrusted = Endpoint::over("stranger", layer(&["web.example"]).await.with_names(names));
+    let names = |_: &Peer| ServerName::try_from("alias.example".to_owned()).map_err(io::Error::other);
+    let mut untrusted = Endpoint::over("untrusted", layer(&["web.example"]).await.with_names(names));
     let error = untrusted.send_expecting_failure(&server.peer).await;
     assert!(matches!(error, SendError::Broken(_)), "{error}");
     assert!(server.inbox.try_recv().is_err(), "a rejected request reached the server");

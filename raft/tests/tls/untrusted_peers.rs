@@ -32,7 +32,7 @@ async fn assert_rejected(untrusted: TcpTransport, client_error: &str, server_log
     let lines = logs::capture_thread();
     let (mut server, mut peer) = server_and_peer(ca, TcpOptions::default()).await;
     round_trip(&mut peer, &mut server).await;
-    let mut untrusted = Endpoint::start("stranger", untrusted);
+    let mut untrusted = Endpoint::start("untrusted", untrusted);
     for _ in 0..3 {
         let reason = untrusted.send_expecting_failure(&server.peer).await.to_string();
         assert!(reason.contains(client_error), "unexpected error: {reason}");
@@ -56,12 +56,12 @@ async fn client_without_certificate_is_rejected() {
 #[tokio::test]
 async fn client_from_other_ca_is_rejected() {
     let (ca, other) = (TestCa::new(), TestCa::new());
-    let (ours, theirs) = (ca.issue(&["127.0.0.1"]), other.issue(&["127.0.0.1"]));
+    let (trusted_files, foreign_files) = (ca.issue(&["127.0.0.1"]), other.issue(&["127.0.0.1"]));
     let tcp = TcpLayer::bind("127.0.0.1:0").await.unwrap();
     // The client trusts the server's CA, so that only the server can refuse.
-    let mut client = (*ours.without_certificate()).clone();
-    client.client_auth_cert_resolver = theirs.load().client.client_auth_cert_resolver.clone();
-    let layer = TlsLayer::new(tcp, theirs.load().server, client.into());
+    let mut client = (*trusted_files.without_certificate()).clone();
+    client.client_auth_cert_resolver = foreign_files.load().client.client_auth_cert_resolver.clone();
+    let layer = TlsLayer::new(tcp, foreign_files.load().server, client.into());
     let untrusted = TcpTransport::over(layer, TcpOptions::default()).unwrap();
     assert_rejected(untrusted, "fatal alert: UnknownCA", "UnknownIssuer", &ca).await;
 }
@@ -89,7 +89,7 @@ async fn revoked_certificate_is_rejected_with_crl() {
     let layer = TlsLayer::new(tcp, config.into(), files.load().client);
     let server = TcpTransport::over(layer, TcpOptions::default()).unwrap();
     let mut server = Endpoint::start("server", server);
-    let mut revoked_client = Endpoint::start("thief", revoked_files.transport(TcpOptions::default()).await);
+    let mut revoked_client = Endpoint::start("revoked", revoked_files.transport(TcpOptions::default()).await);
     let reason = revoked_client.send_expecting_failure(&server.peer).await.to_string();
     assert!(reason.contains("CertificateRevoked"), "unexpected error: {reason}");
     assert!(server.inbox.try_recv().is_err(), "a rejected request reached the server");
@@ -131,7 +131,7 @@ async fn tls_client_on_plaintext_port_is_rejected() {
     let (mut server, mut peer) = (Endpoint::plain("server").await, Endpoint::plain("peer").await);
     let ca = TestCa::new();
     let files = ca.issue(&["127.0.0.1"]);
-    let mut untrusted = Endpoint::start("stranger", files.transport(TcpOptions::default()).await);
+    let mut untrusted = Endpoint::start("untrusted", files.transport(TcpOptions::default()).await);
     for _ in 0..3 {
         let error = untrusted.send_expecting_failure(&server.peer).await;
         assert!(matches!(error, SendError::Unreachable { .. }), "{error}");
@@ -145,11 +145,11 @@ async fn tls_client_on_plaintext_port_is_rejected() {
 
 #[tokio::test]
 async fn server_from_other_ca_receives_no_request() {
-    let (ours, theirs) = (TestCa::new(), TestCa::new());
+    let (client_ca, server_ca) = (TestCa::new(), TestCa::new());
     let mut server =
-        Endpoint::start("server", theirs.issue(&["127.0.0.1"]).transport(TcpOptions::default()).await);
+        Endpoint::start("server", server_ca.issue(&["127.0.0.1"]).transport(TcpOptions::default()).await);
     let mut client =
-        Endpoint::start("client", ours.issue(&["127.0.0.1"]).transport(TcpOptions::default()).await);
+        Endpoint::start("client", client_ca.issue(&["127.0.0.1"]).transport(TcpOptions::default()).await);
     let error = client.send_expecting_failure(&server.peer).await;
     assert!(matches!(error, SendError::Unreachable { .. }), "{error}");
     assert!(error.to_string().contains("UnknownIssuer"), "{error}");

@@ -1,4 +1,4 @@
-//! The default state machine of the tests, and gates that block it or the log.
+//! The default state machine of the tests, and `Gate`, a latch with which a test blocks the state machine or the log.
 
 use std::io::{self, Read};
 use std::sync::{Arc, Condvar, Mutex};
@@ -15,7 +15,7 @@ use raft::{SnapshotWriter, StateMachine};
 pub(crate) struct CommandRecorder {
     commands: Arc<Mutex<Vec<Bytes>>>,
     /// Blocks `apply` while closed.
-    pub(crate) gate: Gate,
+    pub(crate) apply_gate: Gate,
 }
 
 impl CommandRecorder {
@@ -28,7 +28,7 @@ impl CommandRecorder {
 
 impl StateMachine for CommandRecorder {
     fn apply(&mut self, entries: &[Entry]) -> Vec<Bytes> {
-        self.gate.wait();
+        self.apply_gate.wait();
         assert!(entries.iter().all(|entry| entry.data != "panic"), "injected panic");
         let mut commands = self.commands.lock().unwrap();
         let record = |entry: &Entry| {
