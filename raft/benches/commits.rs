@@ -108,13 +108,18 @@ fn spawn(id: &str, directory: &Path) -> Result<(Follower, String), AnyError> {
     Ok((Follower(child), address.trim().to_owned()))
 }
 
-struct Round {
+struct Measurement {
     commits: usize,
     elapsed: Duration,
     latencies: Vec<Duration>,
 }
 
-async fn round(raft: &Raft, clients: usize, bytes: usize, length: Duration) -> Result<Round, AnyError> {
+async fn run_clients(
+    raft: &Raft,
+    clients: usize,
+    bytes: usize,
+    length: Duration,
+) -> Result<Measurement, AnyError> {
     let started = Instant::now();
     let tasks: Vec<_> = (0..clients)
         .map(|_| {
@@ -136,10 +141,10 @@ async fn round(raft: &Raft, clients: usize, bytes: usize, length: Duration) -> R
         latencies.extend(task.await??);
     }
     latencies.sort_unstable();
-    Ok(Round { commits: latencies.len(), elapsed: started.elapsed(), latencies })
+    Ok(Measurement { commits: latencies.len(), elapsed: started.elapsed(), latencies })
 }
 
-fn load() -> String {
+fn load_average() -> String {
     std::fs::read_to_string("/proc/loadavg")
         .map_or_else(|_| "unknown".to_owned(), |text| text.split(' ').take(3).collect::<Vec<_>>().join(" "))
 }
@@ -164,14 +169,14 @@ async fn measure(options: &Options, directory: &Path) -> Result<(), AnyError> {
     for number in 1..=options.rounds {
         for clients in &options.clients {
             let result =
-                round(&raft, *clients, options.bytes, Duration::from_secs_f64(options.seconds)).await?;
+                run_clients(&raft, *clients, options.bytes, Duration::from_secs_f64(options.seconds)).await?;
             let percentile = |fraction: f64| {
                 let position = (result.latencies.len() as f64 * fraction) as usize;
                 result.latencies.get(position).map_or(0.0, |l| l.as_secs_f64() * 1e3)
             };
             let rate = result.commits as f64 / result.elapsed.as_secs_f64();
             let (p50, p99) = (percentile(0.5), percentile(0.99));
-            println!("{clients:>7}  {number:>5}  {rate:>10.0}  {p50:>9.2}  {p99:>9.2}  {}", load());
+            println!("{clients:>7}  {number:>5}  {rate:>10.0}  {p50:>9.2}  {p99:>9.2}  {}", load_average());
             io::stdout().flush()?;
         }
     }

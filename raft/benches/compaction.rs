@@ -1,4 +1,5 @@
-//! Writes 1 GiB of commands to three durable state machines, first with an empty state and then with 1 GiB of it.
+//! Measures throughput and counts snapshots while writing 1 GiB of commands to three servers with on-disk state
+//! machines, first with an empty state and then with 1 GiB of it.
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
 #[path = "../examples/durable/store.rs"]

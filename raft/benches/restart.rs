@@ -1,4 +1,4 @@
-//! Restart time of a durable state machine with 100 MB and 1 GB of state, and the same with a restore.
+//! Restart time of an on-disk state machine with 100 MB and 1 GB of state, compared with restoring it from a snapshot.
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
 #[path = "../examples/durable/server.rs"]
@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 const VALUE_BYTES: usize = 50_000;
-const ROUNDS: usize = 5;
+const RUNS: usize = 5;
 
 /// Measures from opening the database to the first applied write.
 async fn restart(dir: &Path, database: &str) -> Result<Duration, server::Error> {
@@ -36,12 +36,12 @@ async fn main() -> Result<(), server::Error> {
         raft.snapshot().await?;
         raft.shutdown().await;
         let mut times = Vec::new();
-        for _ in 0..ROUNDS {
+        for _ in 0..RUNS {
             times.push(restart(dir, "state.redb").await?);
         }
         times.sort_unstable();
         let restored = restart(dir, "empty.redb").await?;
-        let (min, median, max) = (times[0], times[ROUNDS / 2], times[ROUNDS - 1]);
+        let (min, median, max) = (times[0], times[RUNS / 2], times[RUNS - 1]);
         println!("| {megabytes} MB | {median:.0?} ({min:.0?} to {max:.0?}) | {restored:.1?} |");
     }
     Ok(())

@@ -37,6 +37,7 @@ fn main() {
             match effect {
                 // Write it to the disk, and report it once it is synced.
                 Effect::Persist(write) => inputs.push_back((node, Input::Persisted { through: write.id })),
+                // `regard` is the identity that the sender expects the receiver to have. Deliver it with the request.
                 Effect::Send { to, sequence, request, regard } => {
                     let (from, reply) = (cores[node].me().clone(), ReplyToken(requests.len() as u64));
                     let to = to.id.as_str().parse().expect("a number");
@@ -55,6 +56,7 @@ fn main() {
                         .extend(entries.into_iter().filter(|e| e.kind == EntryKind::Command).map(|e| e.data));
                     inputs.push_back((node, Input::Applied { index: through }));
                 }
+                // The result of the bootstrap or the proposal.
                 Effect::Resolve { outcome, .. } => println!("at {now}: {outcome:?}"),
                 _ => {} // snapshots and observer events
             }

@@ -8,9 +8,9 @@ use std::time::Duration;
 use raft::election::{Election, ElectionConfig, ElectionRpc, Request, Response};
 
 #[derive(Clone, Default)]
-struct Memory(Arc<Mutex<BTreeMap<String, Election>>>);
+struct InMemoryRpc(Arc<Mutex<BTreeMap<String, Election>>>);
 
-impl ElectionRpc for Memory {
+impl ElectionRpc for InMemoryRpc {
     async fn send(&self, peer: &str, request: Request) -> Result<Response, Box<dyn Error + Send + Sync>> {
         let peer = self.0.lock().unwrap().get(peer).cloned().ok_or("not there yet")?;
         Ok(peer.receive(request))
@@ -19,14 +19,14 @@ impl ElectionRpc for Memory {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let (ids, memory) = (["n1", "n2", "n3"], Memory::default());
+    let (ids, rpc) = (["n1", "n2", "n3"], InMemoryRpc::default());
     for id in ids {
         let mut config = ElectionConfig::new(id, ids);
         config.heartbeat_timeout = Duration::from_millis(500);
-        config.leader_quorum_timeout = config.heartbeat_timeout; // no two lead at the same time
-        memory.0.lock().unwrap().insert(id.to_owned(), Election::start(config, memory.clone())?);
+        config.leader_quorum_timeout = config.heartbeat_timeout; // prevents two leaders at the same time
+        rpc.0.lock().unwrap().insert(id.to_owned(), Election::start(config, rpc.clone())?);
     }
-    let servers = memory.0.lock().unwrap().clone();
+    let servers = rpc.0.lock().unwrap().clone();
     let mut jobs = 0;
     while jobs < 3 {
         tokio::time::sleep(Duration::from_millis(100)).await;

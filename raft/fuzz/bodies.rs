@@ -113,7 +113,8 @@ fn request(kind: u8, data: &[u8]) {
     check_request_conversion(request);
 }
 
-/// Converting a request to the core's type and back is idempotent, and yields only well-formed appends.
+/// Converting a request to the core's type and back (`retell_request`) is idempotent, and yields only well-formed
+/// appends.
 fn check_request_conversion(request: RequestFrame) {
     let Some(converted) = retell_request(request, &LIMITS) else { return };
     let request = RequestFrame::decode(&converted, &LIMITS).expect("a valid encoding");
@@ -347,7 +348,8 @@ pub fn log_middle_segment(data: &[u8]) {
     recover(&fs);
 }
 
-/// Arbitrary bytes as the records of a frame with valid checksums, after the header of the only segment.
+/// Arbitrary bytes as the records of a frame (a batch in the log) with valid checksums, after the header of the only
+/// segment.
 pub fn log_records(data: &[u8]) {
     let fs = MemoryFileSystem::new();
     fs.create_dir(Path::new(LOG)).expect("a new disk");
@@ -441,7 +443,8 @@ pub fn snapshot_meta(data: &[u8]) {
     assert_eq!(snapshots(&fs).latest().expect("just written"), Some(meta), "the metadata should round-trip");
 }
 
-/// Arbitrary bytes as the progress file of a partial snapshot. The transfer resumes after a valid prefix, or restarts.
+/// Arbitrary bytes as `held`, the progress file of a partly received snapshot. The transfer resumes after a valid
+/// prefix, or restarts.
 pub fn snapshot_part(data: &[u8]) {
     let (source, last) = (MemoryFileSystem::new(), EntryId::new(2, 2));
     let meta = SnapshotMeta { last, size: STATE.len() as u64, ..SnapshotMeta::default() };
@@ -472,7 +475,7 @@ pub fn store_snapshot(fs: &MemoryFileSystem, meta: &SnapshotMeta) -> Vec<u8> {
     fs.content(Path::new(&name)).expect("just written")
 }
 
-/// Arbitrary bytes as the identity file of a data directory.
+/// Arbitrary bytes as the identity file of a data directory, which names the server that owns it.
 pub fn identity(data: &[u8]) {
     let fs = MemoryFileSystem::new();
     fs.create_dir(Path::new("data")).expect("a new disk");
@@ -489,7 +492,7 @@ pub fn identity(data: &[u8]) {
     assert_eq!(open().expect("a valid directory").server_id(), Some(id));
 }
 
-/// Concatenates the commands that it applies, and responds with their total length.
+/// A state machine that concatenates the commands that it applies, and responds with their total length.
 #[derive(Clone, Debug, Default)]
 pub struct Notes(Arc<Mutex<Vec<u8>>>);
 
@@ -574,8 +577,8 @@ pub fn peers_json(data: &[u8]) {
     assert!(second.repeated, "expected a repeated recovery: {second:?}");
 }
 
-/// Arbitrary bytes as a command's extensions. With a session header the command is applied at most once, and
-/// without one every time.
+/// Arbitrary bytes as a command's extensions, the opaque bytes attached to its entry. If they hold the header of a
+/// client session, which deduplicates requests, the command is applied at most once; otherwise every time.
 pub fn session_command(data: &[u8]) {
     let notes = Notes::default();
     let mut machine = SessionStateMachine::new(notes.clone());
@@ -631,8 +634,8 @@ pub fn session_snapshot(data: &[u8]) {
     assert_eq!(snapshot_of(&restore(&written).expect("a valid encoding")), written);
 }
 
-/// Arbitrary bytes as the snapshot of a command stream. An accepted one round-trips and yields the same messages. A
-/// rejected one has no effect.
+/// Arbitrary bytes as the snapshot of a state machine that delivers commands through a channel. An accepted one
+/// round-trips and yields the same messages. A rejected one has no effect.
 pub fn stream_snapshot(data: &[u8]) {
     let restore = |mut data: &[u8]| {
         let (mut machine, mut stream) = stream::channel(1);
