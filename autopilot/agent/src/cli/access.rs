@@ -3,17 +3,18 @@
 use std::path::{Path, PathBuf};
 
 use autopilot_node::security::Secret;
-use autopilot_operator::typed::{plain, read_text};
 use clap::Args;
 use raft::transport::tls::crypto_provider;
 use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
+
+use super::user_input::{read_text, unquote};
 
 /// TLS and token flags, with the same names and environment variables as in Consul.
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Client options")]
 pub(crate) struct AccessArgs {
     /// ACL token. Visible in the process list; prefer --token-file [env: AUTOPILOT_HTTP_TOKEN, then CONSUL_HTTP_TOKEN]
-    #[arg(long, value_name = "TOKEN", value_parser = secret, conflicts_with = "token_file")]
+    #[arg(long, value_name = "TOKEN", value_parser = parse_secret, conflicts_with = "token_file")]
     token: Option<Secret>,
     /// File containing the ACL token [env: AUTOPILOT_HTTP_TOKEN_FILE, then CONSUL_HTTP_TOKEN_FILE]
     #[arg(long, value_name = "FILE")]
@@ -33,26 +34,26 @@ pub(crate) struct AccessArgs {
     tls_server_name: Option<String>,
 }
 
-fn secret(text: &str) -> Result<Secret, String> {
-    Ok(Secret::new(plain(text)))
+fn parse_secret(text: &str) -> Result<Secret, String> {
+    Ok(Secret::new(unquote(text)))
 }
 
 /// Credentials resolved from flags and environment variables.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Access {
+pub(crate) struct Credentials {
     pub(super) token: Option<Secret>,
     /// `None` for plain HTTP.
     pub(super) tls: Option<TlsConfig>,
     pub(super) server_name: Option<String>,
 }
 
-/// The value of `AUTOPILOT_…`, else of `CONSUL_…`.
+/// Returns the value of `AUTOPILOT_<name>`, or of `CONSUL_<name>` if that is unset or empty.
 pub(super) fn env_var(name: &str) -> Option<String> {
     let lookup = |program: &str| std::env::var(format!("{program}_{name}")).ok();
     ["AUTOPILOT", "CONSUL"]
         .into_iter()
         .filter_map(lookup)
-        .map(|value| plain(&value).to_owned())
+        .map(|value| unquote(&value).to_owned())
         .find(|value| !value.is_empty())
 }
 
@@ -61,7 +62,7 @@ impl AccessArgs {
     ///
     /// # Errors
     /// A file is unusable. Nothing was sent.
-    pub(crate) fn access(&self) -> Result<Access, FileError> {
+    pub(crate) fn credentials(&self) -> Result<Credentials, FileError> {
         let file = |flag: &Option<PathBuf>, name| flag.clone().or_else(|| env_var(name).map(PathBuf::from));
         let token = match (&self.token, &self.token_file) {
             (Some(token), _) => Some(token.clone()),
@@ -77,14 +78,14 @@ impl AccessArgs {
             (Some(certificate), Some(key)) => Some(load_client_cert(&certificate, &key)?),
             (None, None) => None,
             (Some(file), None) | (None, Some(file)) => {
-                return Err(unusable(&file, "--client-cert and --client-key must be used together"));
+                return Err(file_error(&file, "--client-cert and --client-key must be used together"));
             }
         };
         let tls = ca_file
             .map(|file| Ok::<_, FileError>(tls_config(&certificates(&file)?, client_cert)))
             .transpose()?;
         let server_name = self.tls_server_name.clone().or_else(|| env_var("TLS_SERVER_NAME"));
-        Ok(Access { token, tls, server_name })
+        Ok(Credentials { token, tls, server_name })
     }
 }
 
@@ -104,18 +105,18 @@ pub(crate) struct FileError {
     problem: String,
 }
 
-fn unusable(file: &Path, problem: &str) -> FileError {
+fn file_error(file: &Path, problem: &str) -> FileError {
     FileError { file: file.to_owned(), problem: problem.to_owned() }
 }
 
 fn read(file: &Path) -> Result<String, FileError> {
-    read_text(file).map_err(|error| unusable(file, &error.to_string()))
+    read_text(file).map_err(|error| file_error(file, &error.to_string()))
 }
 
 fn read_token(file: &Path) -> Result<Secret, FileError> {
     let text = read(file)?;
-    match plain(&text) {
-        "" => Err(unusable(file, "it is empty")),
+    match unquote(&text) {
+        "" => Err(file_error(file, "it is empty")),
         token => Ok(Secret::new(token)),
     }
 }
@@ -123,16 +124,20 @@ fn read_token(file: &Path) -> Result<Secret, FileError> {
 /// Reads the certificates in a PEM file, and fails if there is none.
 fn certificates(file: &Path) -> Result<Vec<Certificate<'static>>, FileError> {
     let pem = read(file)?;
-    let found = parse_pem(pem.as_bytes()).filter_map(|item| match item {
+    let certificates = parse_pem(pem.as_bytes()).filter_map(|item| match item {
         Ok(PemItem::Certificate(certificate)) => Some(certificate),
         _ => None,
     });
-    let found: Vec<_> = found.collect();
-    if found.is_empty() { Err(unusable(file, "it contains no PEM certificate")) } else { Ok(found) }
+    let certificates: Vec<_> = certificates.collect();
+    if certificates.is_empty() {
+        Err(file_error(file, "it contains no PEM certificate"))
+    } else {
+        Ok(certificates)
+    }
 }
 
 fn load_client_cert(certificate: &Path, key: &Path) -> Result<ClientCert, FileError> {
-    let secret = PrivateKey::from_pem(read(key)?.as_bytes())
-        .map_err(|_| unusable(key, "it contains no PEM private key"))?;
-    Ok(ClientCert::new_with_certs(&certificates(certificate)?, secret))
+    let private_key = PrivateKey::from_pem(read(key)?.as_bytes())
+        .map_err(|_| file_error(key, "it contains no PEM private key"))?;
+    Ok(ClientCert::new_with_certs(&certificates(certificate)?, private_key))
 }

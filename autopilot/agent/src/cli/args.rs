@@ -80,5 +80,5 @@ pub(crate) fn http_client(
         }
     }
     let address = address.map(str::to_owned).or_else(|| env_var("HTTP_ADDR"));
-    Client::with_access(address.as_deref().unwrap_or("127.0.0.1:8500"), timeout, access.access()?)
+    Client::with_credentials(address.as_deref().unwrap_or("127.0.0.1:8500"), timeout, access.credentials()?)
 }

@@ -6,14 +6,14 @@ use std::time::Duration;
 use autopilot_node::address::{Address, HTTP_PORT};
 use autopilot_node::headers::TOKEN;
 use autopilot_operator::http::params::encode;
-use autopilot_operator::typed::plain;
 use raft::transport::tls::rustls::{self, CertificateError};
 use serde::de::DeserializeOwned;
 use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver};
 use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
 
-use super::access::{Access, FileError};
+use super::access::{Credentials, FileError};
 use super::render::{sanitize, truncate};
+use super::user_input::unquote;
 
 /// Response size limit. Fits a listing of the whole store, but keeps a faulty server from exhausting memory.
 const RESPONSE_BYTES_MAX: u64 = 256 << 20;
@@ -32,7 +32,7 @@ pub(crate) enum RequestError {
     /// The address is invalid. Nothing was sent.
     #[error("{address:?} is not an HTTP address: {problem}; write HOST:PORT or http://HOST:PORT")]
     Address {
-        /// As given.
+        /// The address as the user entered it.
         address: String,
         /// What is wrong with it.
         problem: String,
@@ -51,10 +51,10 @@ pub(crate) enum RequestError {
     #[error(transparent)]
     File(#[from] FileError),
     /// The TLS handshake failed. Nothing was sent.
-    #[error("TLS handshake with {base} failed: {reason}; {hint}")]
-    Untrusted {
+    #[error("TLS handshake with {base_url} failed: {reason}; {hint}")]
+    Tls {
         /// The server's base URL.
-        base: String,
+        base_url: String,
         /// What is wrong.
         reason: String,
         /// What to do.
@@ -62,65 +62,65 @@ pub(crate) enum RequestError {
     },
     /// The connection failed. Nothing changed; retry when the server is running.
     #[error(
-        "cannot reach {base}: {reason}; is the server running there? \
+        "cannot reach {base_url}: {reason}; is the server running there? \
          Start one with \"autopilot agent\", or set another address with --http-addr"
     )]
     Unreachable {
         /// The server's base URL.
-        base: String,
+        base_url: String,
         /// The OS error.
         reason: String,
     },
     /// The request timed out. A write may have been applied: read before retrying.
     #[error(
-        "{base} did not respond within {after:?}; a change may still have been made, so check before you retry"
+        "{base_url} did not respond within {after:?}; a change may still have been made, so check before you retry"
     )]
     TimedOut {
         /// The server's base URL.
-        base: String,
+        base_url: String,
         /// The limit.
         after: Duration,
     },
     /// The connection broke or the response is not HTTP. A write may have been applied: read before retrying.
     #[error(
-        "request to {base} failed: {reason}; a change may still have been made, so check before you retry"
+        "request to {base_url} failed: {reason}; a change may still have been made, so check before you retry"
     )]
     Broken {
         /// The server's base URL.
-        base: String,
+        base_url: String,
         /// What happened.
         reason: String,
     },
     /// The cluster has no leader. Nothing changed; retry.
     #[error(
-        "{base} has no cluster leader; {}",
+        "{base_url} has no cluster leader; {}",
         .detail.as_deref().unwrap_or("retry shortly, or use --stale to read its local state")
     )]
     NoLeader {
         /// The server's base URL.
-        base: String,
+        base_url: String,
         /// The server's explanation, if any.
         detail: Option<String>,
     },
     /// The server refused. Codes below 500 mean that nothing changed.
-    #[error("{base} refused {what}: {status} {body}")]
+    #[error("{base_url} refused {endpoint}: {status} {body}")]
     Refused {
         /// The server's base URL.
-        base: String,
+        base_url: String,
         /// Method and path.
-        what: String,
+        endpoint: String,
         /// The HTTP status.
         status: u16,
         /// The server's explanation.
         body: String,
     },
     /// The response does not match the API. A write may have been applied.
-    #[error("unexpected response from {base} to {what} ({problem}); is this an autopilot server?")]
+    #[error("unexpected response from {base_url} to {endpoint} ({problem}); is this an autopilot server?")]
     Malformed {
         /// The server's base URL.
-        base: String,
+        base_url: String,
         /// Method and path.
-        what: String,
+        endpoint: String,
         /// The decoding error.
         problem: String,
     },
@@ -129,13 +129,13 @@ pub(crate) enum RequestError {
 /// An HTTP method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Method {
-    /// Read.
+    /// `GET`.
     Get,
-    /// Write.
+    /// `PUT`.
     Put,
-    /// Act.
+    /// `POST`.
     Post,
-    /// Remove.
+    /// `DELETE`.
     Delete,
 }
 
@@ -187,12 +187,12 @@ impl Request {
         self
     }
 
-    fn what(&self) -> String {
+    fn method_and_path(&self) -> String {
         format!("{} /v1{}", self.method.name(), self.path)
     }
 
-    fn url(&self, base: &str) -> String {
-        let mut url = format!("{base}/v1{}", self.path);
+    fn url(&self, base_url: &str) -> String {
+        let mut url = format!("{base_url}/v1{}", self.path);
         for (position, (name, value)) in self.query.iter().enumerate() {
             url.push(if position == 0 { '?' } else { '&' });
             url.push_str(name);
@@ -218,8 +218,8 @@ pub(crate) struct Response {
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
     agent: ureq::Agent,
-    base: String,
-    access: Access,
+    base_url: String,
+    credentials: Credentials,
     stale: bool,
     timeout: Duration,
 }
@@ -231,7 +231,7 @@ impl Client {
     ///
     /// [`RequestError::Address`] for an address that is not plain HTTP.
     pub(crate) fn new(address: &str, timeout: Duration) -> Result<Self, RequestError> {
-        Self::with_access(address, timeout, Access::default())
+        Self::with_credentials(address, timeout, Credentials::default())
     }
 
     /// Like [`Client::new`], with TLS and token settings.
@@ -239,12 +239,12 @@ impl Client {
     /// # Errors
     ///
     /// As [`Client::new`].
-    pub(crate) fn with_access(
+    pub(crate) fn with_credentials(
         address: &str,
         timeout: Duration,
-        access: Access,
+        credentials: Credentials,
     ) -> Result<Self, RequestError> {
-        let base = base(address, access.tls.is_some())?;
+        let base_url = normalize_address(address, credentials.tls.is_some())?;
         let config = ureq::Agent::config_builder()
             .timeout_global(Some(timeout))
             // Shorter than the global timeout, so that the two can be told apart.
@@ -256,15 +256,15 @@ impl Client {
             .max_redirects_will_error(false)
             // A pooled connection to a server that was killed since would fail the next request.
             .max_idle_connections(0);
-        let agent = match &access.tls {
+        let agent = match &credentials.tls {
             Some(tls) => ureq::Agent::with_parts(
                 config.tls_config(tls.clone()).build(),
                 DefaultConnector::default(),
-                FixedResolver { base: base.clone(), inner: DefaultResolver::default() },
+                FixedResolver { base_url: base_url.clone(), inner: DefaultResolver::default() },
             ),
             None => config.build().into(),
         };
-        Ok(Self { agent, base, access, stale: false, timeout })
+        Ok(Self { agent, base_url, credentials, stale: false, timeout })
     }
 
     /// Returns a client with the same settings for another server.
@@ -273,22 +273,22 @@ impl Client {
     ///
     /// As [`Client::new`].
     pub(crate) fn with_address(&self, address: &str) -> Result<Self, RequestError> {
-        Self::with_access(address, self.timeout, self.access.clone())
+        Self::with_credentials(address, self.timeout, self.credentials.clone())
     }
 
     /// Returns `SCHEME://HOST:PORT`.
-    pub(crate) fn base(&self) -> &str {
-        &self.base
+    pub(crate) fn base_url(&self) -> &str {
+        &self.base_url
     }
 
     /// Returns the request URL, with the TLS server name, if any, in place of the host.
     fn url(&self, request: &Request) -> String {
-        match (&self.access.server_name, self.base.strip_prefix("https://")) {
+        match (&self.credentials.server_name, self.base_url.strip_prefix("https://")) {
             (Some(name), Some(address)) => {
                 let port = address.rsplit_once(':').map_or("", |(_, port)| port);
                 request.url(&format!("https://{name}:{port}"))
             }
-            _ => request.url(&self.base),
+            _ => request.url(&self.base_url),
         }
     }
 
@@ -310,23 +310,23 @@ impl Client {
         }
         let mut builder =
             ureq::http::Request::builder().method(request.method.name()).uri(self.url(&request));
-        if let Some(token) = &self.access.token {
+        if let Some(token) = &self.credentials.token {
             builder = builder.header(TOKEN, token.reveal());
         }
-        let malformed = |error: ureq::http::Error| self.failure(error.into());
+        let malformed = |error: ureq::http::Error| self.transport_error(error.into());
         let result = match request.method {
             Method::Get | Method::Delete => self.agent.run(builder.body(()).map_err(malformed)?),
             Method::Put | Method::Post => {
                 self.agent.run(builder.body(request.body.as_slice()).map_err(malformed)?)
             }
         };
-        let mut response = result.map_err(|error| self.failure(error))?;
+        let mut response = result.map_err(|error| self.transport_error(error))?;
         let body = response
             .body_mut()
             .with_config()
             .limit(RESPONSE_BYTES_MAX)
             .read_to_vec()
-            .map_err(|error| self.failure(error))?;
+            .map_err(|error| self.transport_error(error))?;
         Ok(Response { status: response.status().as_u16(), body })
     }
 
@@ -342,7 +342,7 @@ impl Client {
         body: Option<(u64, Box<dyn Read>)>,
     ) -> Result<impl Read + use<>, RequestError> {
         let url = self.url(request);
-        let token = self.access.token.as_ref().map(|token| token.reveal());
+        let token = self.credentials.token.as_ref().map(|token| token.reveal());
         let result = match body {
             None => {
                 let get = self.agent.get(url).config().timeout_global(None).build();
@@ -354,19 +354,19 @@ impl Client {
                 put.header("Content-Length", size).send(ureq::SendBody::from_owned_reader(body))
             }
         };
-        let mut response = result.map_err(|error| self.failure(error))?;
+        let mut response = result.map_err(|error| self.transport_error(error))?;
         let status = response.status().as_u16();
         if status == 200 {
             return Ok(response.into_body().into_reader());
         }
         let body = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX).read_to_vec();
-        let body = body.map_err(|error| self.failure(error))?;
+        let body = body.map_err(|error| self.transport_error(error))?;
         Err(self.refused(request, &Response { status, body }))
     }
 
     /// Builds the error for a stalled transfer.
     pub(crate) fn timed_out(&self, after: Duration) -> RequestError {
-        RequestError::TimedOut { base: self.base.clone(), after }
+        RequestError::TimedOut { base_url: self.base_url.clone(), after }
     }
 
     /// Whether reads may be answered by a server that is not the leader.
@@ -409,7 +409,11 @@ impl Client {
 
     /// Builds the error for a malformed response.
     pub(crate) fn malformed(&self, request: &Request, problem: &str) -> RequestError {
-        RequestError::Malformed { base: self.base.clone(), what: request.what(), problem: problem.to_owned() }
+        RequestError::Malformed {
+            base_url: self.base_url.clone(),
+            endpoint: request.method_and_path(),
+            problem: problem.to_owned(),
+        }
     }
 
     /// Builds the error for an unsuccessful status.
@@ -419,40 +423,40 @@ impl Client {
         const NO_LEADER: &str = "no cluster leader";
         if let Some(at) = text.to_ascii_lowercase().find(NO_LEADER).filter(|_| response.status >= 500) {
             let detail = text[at + NO_LEADER.len()..].strip_prefix(": ").map(str::to_owned);
-            return RequestError::NoLeader { base: self.base.clone(), detail };
+            return RequestError::NoLeader { base_url: self.base_url.clone(), detail };
         }
         RequestError::Refused {
-            base: self.base.clone(),
-            what: request.what(),
+            base_url: self.base_url.clone(),
+            endpoint: request.method_and_path(),
             status: response.status,
             body: truncate(&text, ERROR_BODY_CHARS_MAX),
         }
     }
 
-    fn failure(&self, error: ureq::Error) -> RequestError {
-        let base = self.base.clone();
+    fn transport_error(&self, error: ureq::Error) -> RequestError {
+        let base_url = self.base_url.clone();
         match error {
             // Nothing was sent.
             ureq::Error::Timeout(ureq::Timeout::Resolve | ureq::Timeout::Connect) => {
-                RequestError::Unreachable { base, reason: "connection timed out".to_owned() }
+                RequestError::Unreachable { base_url, reason: "connection timed out".to_owned() }
             }
-            ureq::Error::Timeout(_) => RequestError::TimedOut { base, after: self.timeout },
+            ureq::Error::Timeout(_) => RequestError::TimedOut { base_url, after: self.timeout },
             ureq::Error::HostNotFound => {
-                RequestError::Unreachable { base, reason: "the host name does not resolve".to_owned() }
+                RequestError::Unreachable { base_url, reason: "the host name does not resolve".to_owned() }
             }
             ureq::Error::ConnectionFailed => {
-                RequestError::Unreachable { base, reason: "connection failed".to_owned() }
+                RequestError::Unreachable { base_url, reason: "connection failed".to_owned() }
             }
             ureq::Error::Io(error) if error.kind() == ErrorKind::ConnectionRefused => {
-                RequestError::Unreachable { base, reason: "connection refused".to_owned() }
+                RequestError::Unreachable { base_url, reason: "connection refused".to_owned() }
             }
             ureq::Error::Io(error)
                 if matches!(error.kind(), ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable) =>
             {
-                RequestError::Unreachable { base, reason: error.to_string() }
+                RequestError::Unreachable { base_url, reason: error.to_string() }
             }
-            ureq::Error::Io(error) if is_tls_error(&error) => untrusted(base, &error),
-            other => RequestError::Broken { base, reason: other.to_string() },
+            ureq::Error::Io(error) if is_tls_error(&error) => tls_error(base_url, &error),
+            other => RequestError::Broken { base_url, reason: other.to_string() },
         }
     }
 }
@@ -462,7 +466,7 @@ fn is_tls_error(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>())
 }
 
-fn untrusted(base: String, error: &io::Error) -> RequestError {
+fn tls_error(base_url: String, error: &io::Error) -> RequestError {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     let hint = match inner {
         Some(rustls::Error::InvalidMessage(_)) => {
@@ -476,13 +480,13 @@ fn untrusted(base: String, error: &io::Error) -> RequestError {
         }
         _ => "pass the CA of the server's certificate with --ca-file",
     };
-    RequestError::Untrusted { base, reason: error.to_string(), hint }
+    RequestError::Tls { base_url, reason: error.to_string(), hint }
 }
 
 /// Resolves the server's real address, regardless of the TLS server name in the URL.
 #[derive(Debug)]
 struct FixedResolver {
-    base: String,
+    base_url: String,
     inner: DefaultResolver,
 }
 
@@ -493,16 +497,16 @@ impl Resolver for FixedResolver {
         config: &ureq::config::Config,
         timeout: NextTimeout,
     ) -> Result<ResolvedSocketAddrs, ureq::Error> {
-        let address = self.base.parse().map_err(ureq::http::Error::from)?;
+        let address = self.base_url.parse().map_err(ureq::http::Error::from)?;
         self.inner.resolve(&address, config, timeout)
     }
 }
 
 /// Normalizes an address to `SCHEME://HOST:PORT`. The scheme defaults to https if TLS is configured.
-fn base(text: &str, tls: bool) -> Result<String, RequestError> {
+fn normalize_address(text: &str, tls: bool) -> Result<String, RequestError> {
     let invalid = |problem: String| RequestError::Address { address: text.to_owned(), problem };
     // Go programs, including Consul, treat an address without a host as localhost.
-    let port = plain(text).strip_prefix(':').and_then(|port| port.parse::<u16>().ok());
+    let port = unquote(text).strip_prefix(':').and_then(|port| port.parse::<u16>().ok());
     let localhost = port.map(|port| format!("127.0.0.1:{port}"));
     let address = Address::parse(localhost.as_deref().unwrap_or(text), HTTP_PORT);
     let address = address.map_err(|error| invalid(error.to_string()))?;
@@ -542,7 +546,7 @@ mod tests {
             (":8501", "http://127.0.0.1:8501"),
             ("\"127.0.0.1:8500\"\r", "http://127.0.0.1:8500"),
         ] {
-            assert_eq!(base(input, false).expect("a valid address"), expected);
+            assert_eq!(normalize_address(input, false).expect("a valid address"), expected);
         }
         for bad in [
             "",
@@ -556,7 +560,7 @@ mod tests {
             "8500",
             "a:1,b:1",
         ] {
-            let error = base(bad, false).expect_err(bad).to_string();
+            let error = normalize_address(bad, false).expect_err(bad).to_string();
             assert!(error.contains("is not an HTTP address"), "{bad}: {error}");
         }
     }
@@ -594,10 +598,10 @@ mod tests {
     fn connect_timeout_is_reported_as_unreachable() {
         let client = Client::new("10.0.0.1:8500", Duration::from_secs(5)).expect("a client");
         for phase in [ureq::Timeout::Resolve, ureq::Timeout::Connect] {
-            let error = client.failure(ureq::Error::Timeout(phase));
+            let error = client.transport_error(ureq::Error::Timeout(phase));
             assert!(matches!(error, RequestError::Unreachable { .. }), "{error:?}");
         }
-        let after_send = client.failure(ureq::Error::Timeout(ureq::Timeout::Global));
+        let after_send = client.transport_error(ureq::Error::Timeout(ureq::Timeout::Global));
         assert!(matches!(after_send, RequestError::TimedOut { .. }), "{after_send:?}");
         let connect = client.agent.config().timeouts().connect;
         assert!(connect.is_some_and(|connect| connect < client.timeout), "{connect:?}");

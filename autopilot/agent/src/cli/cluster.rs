@@ -1,11 +1,11 @@
 //! The `join`, `leave`, `force-leave` and `reload` subcommands.
 
 use autopilot_node::address;
-use autopilot_operator::api::autopilot::Stop;
+use autopilot_operator::api::autopilot::Stop as StopCheck;
 use autopilot_operator::http::params::encode;
 use clap::Args;
 
-use super::operator::overrides::sentence;
+use super::operator::overrides::reason_line;
 use super::render::{json, sanitize};
 use crate::cli::args::CommonArgs;
 use crate::cli::client::{Client, Method, Request};
@@ -72,17 +72,17 @@ pub(crate) fn leave(args: &LeaveArgs) -> Result<Outcome, CommandError> {
     leave_via(&args.common.client()?, args.force, args.common.format())
 }
 
-/// Exits with 0 once the server has left, and with 1 if it has to stay.
+/// Exits with 0 once the server has left, and with 1 if leaving is unsafe.
 fn leave_via(client: &Client, force: bool, format: Format) -> Result<Outcome, CommandError> {
     let request = Request::new(Method::Put, "/agent/leave").flag("force", force);
     let response = client.send(&request)?;
     match response.status {
         200 => Ok(Outcome::from_response(format, &response.body, "Graceful leave complete")),
         409 => {
-            let stop = client.decode(&request, &response.body)?;
+            let check = client.decode(&request, &response.body)?;
             let text = match format {
                 Format::Json => json(&response.body),
-                Format::Pretty => refusal_text(&stop),
+                Format::Pretty => refusal_text(&check),
             };
             Ok(Outcome::text(text).with_code(1))
         }
@@ -126,9 +126,9 @@ pub(crate) fn reload(common: &CommonArgs) -> Result<Outcome, CommandError> {
 }
 
 /// Explains a refused leave, from the response of the safe-to-stop check.
-fn refusal_text(stop: &Stop) -> String {
-    let reasons: String = stop.reasons.iter().map(|reason| sentence(reason) + "\n").collect();
-    let server = sanitize(&stop.server);
+fn refusal_text(check: &StopCheck) -> String {
+    let reasons: String = check.reasons.iter().map(|reason| reason_line(reason) + "\n").collect();
+    let server = sanitize(&check.server);
     format!("Not left: the cluster needs {server}, which keeps running\n{reasons}")
 }
 

@@ -1,4 +1,4 @@
-//! A client for long-running commands, which moves to another server when its own one fails.
+//! A client for long-running commands, which switches to another server when the current one fails.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use super::client::{Client, Method, Request, RequestError, Response};
 
-/// Clones share one list of servers, and the choice among them.
+/// A client that fails over between servers. Clones share the server list and the current server.
 #[derive(Clone)]
 pub(super) struct Failover(Arc<Mutex<Servers>>);
 
@@ -22,7 +22,7 @@ struct Servers {
 }
 
 impl Failover {
-    /// Learns the addresses of the other servers, if the first one lists them.
+    /// Creates a client, and fetches the addresses of the other servers from the first one.
     pub(super) fn new(client: Client) -> Self {
         let servers = Servers { clients: vec![client], current: 0, addresses: BTreeMap::new() };
         let failover = Self(Arc::new(Mutex::new(servers)));
@@ -30,7 +30,7 @@ impl Failover {
         failover
     }
 
-    /// Updates the addresses. After a failure the known ones stay.
+    /// Updates the addresses from the member list. Keeps the known ones if the request fails.
     pub(super) fn refresh(&self) {
         let Ok(mut members) = self.json::<Vec<Member>>(&Request::new(Method::Get, "/agent/members")) else {
             return;
@@ -45,9 +45,10 @@ impl Failover {
         let others = addresses.iter().filter_map(|(_, address)| first.with_address(address).ok());
         // A server that has just started with an empty disk knows no others yet.
         if addresses.len() > 1 || servers.addresses.len() <= 1 {
-            let others = others.filter(|other| other.base() != first.base());
+            let others = others.filter(|other| other.base_url() != first.base_url());
             servers.clients = std::iter::once(first.clone()).chain(others).collect();
-            servers.current = servers.clients.iter().position(|it| it.base() == in_use.base()).unwrap_or(0);
+            servers.current =
+                servers.clients.iter().position(|it| it.base_url() == in_use.base_url()).unwrap_or(0);
             servers.addresses = addresses.into_iter().collect();
         }
     }
@@ -60,7 +61,7 @@ impl Failover {
     /// Returns the address in use, if it is not the user's.
     pub(super) fn fallback(&self) -> Option<String> {
         let servers = self.0.lock();
-        (servers.current > 0).then(|| servers.clients[servers.current].base().to_owned())
+        (servers.current > 0).then(|| servers.clients[servers.current].base_url().to_owned())
     }
 
     fn client(&self) -> Client {
@@ -81,9 +82,9 @@ impl Failover {
             _ => Err(client.refused(request, &response)),
         });
         let servers = &mut *self.0.lock();
-        // Another thread may have moved on already.
+        // Another thread may have switched servers already.
         if response.as_ref().is_err_and(|error| !is_permanent(error))
-            && servers.clients[servers.current].base() == client.base()
+            && servers.clients[servers.current].base_url() == client.base_url()
         {
             servers.current = (servers.current + 1) % servers.clients.len();
         }
@@ -108,7 +109,7 @@ impl Failover {
 pub(super) fn is_permanent(error: &RequestError) -> bool {
     match error {
         RequestError::Refused { status: 408 | 429, .. } => false,
-        // Consul's status for this mistake is 500.
+        // Consul returns 500 for an invalid TTL, although it is a client error.
         RequestError::Refused { body, .. } if body.starts_with("Invalid Session TTL") => true,
         RequestError::Refused { status: 400..=499 | 501, .. } | RequestError::Malformed { .. } => true,
         _ => false,

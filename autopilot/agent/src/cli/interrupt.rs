@@ -13,11 +13,10 @@ pub(crate) struct Interrupt {
 }
 
 impl Interrupt {
-    /// Listens for SIGINT, SIGTERM and SIGHUP, unless `nohup` has disabled that.
+    /// Listens for SIGINT and SIGTERM, and for SIGHUP unless `nohup` has disabled it.
     ///
-    /// The first signal requests a shutdown, and the second stops waiting for
-    /// the servers. The third exits immediately with 130: the servers then stop when their standard input closes, and
-    /// their data is kept.
+    /// The first signal requests a graceful shutdown, and the second cuts it short. The third exits immediately with
+    /// 130: child servers then stop when their standard input closes, and their data is kept.
     ///
     /// # Errors
     ///

@@ -245,11 +245,11 @@ fn put(client: &Client, args: &PutArgs, value: Vec<u8>) -> Result<Outcome, Comma
     match client.json(&request)? {
         true if args.acquire => Ok(Outcome::line(format!("Success! Lock acquired on: {key}"))),
         true if args.release => Ok(Outcome::line(format!("Success! Lock released on: {key}"))),
-        false if args.acquire => Err(CommandError::Stopped(format!(
+        false if args.acquire => Err(CommandError::Aborted(format!(
             "did not acquire {key:?}: another session holds it, or its lock delay has not passed"
         ))),
         false if args.release => {
-            Err(CommandError::Stopped(format!("did not release {key:?}: the session does not hold it")))
+            Err(CommandError::Aborted(format!("did not release {key:?}: the session does not hold it")))
         }
         true => Ok(Outcome::line(format!("Success! Data written to: {}", sanitize(&args.key)))),
         false => Err(CommandError::KeyChanged { verb: "write", key: args.key.clone() }),

@@ -4,7 +4,7 @@
 
 use std::io::{self, Read};
 
-use autopilot_operator::http::MAY_HAVE_BEEN_MADE;
+use autopilot_operator::http::MAY_HAVE_BEEN_MADE as OUTCOME_UNKNOWN_TEXT;
 use autopilot_operator::http::params::encode;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::render::{sanitize, truncate};
+use super::user_input::read_text;
 use crate::cli::args::ClientArgs;
 use crate::cli::client::{Client, Method, Request, RequestError};
 use crate::cli::outcome::{CommandError, Outcome};
@@ -47,7 +48,7 @@ pub(crate) struct ImportArgs {
 
 /// A key as Consul exports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-struct Exported {
+struct ExportedEntry {
     key: String,
     flags: u64,
     /// Base64.
@@ -57,7 +58,7 @@ struct Exported {
 /// A key as `kv export` or the HTTP API prints it. A misspelled field must not become an empty value.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Imported {
+struct ImportedEntry {
     #[serde(alias = "Key")]
     key: String,
     #[serde(default, alias = "Flags")]
@@ -92,12 +93,12 @@ fn export_from(client: &Client, prefix: &str) -> Result<Outcome, CommandError> {
         404 if response.body.is_empty() => Vec::new(),
         _ => return Err(client.refused(&request, &response).into()),
     };
-    let exported = |entry: KvEntry| Exported {
+    let exported = |entry: KvEntry| ExportedEntry {
         key: entry.key,
         flags: entry.flags,
         value: Some(entry.value.unwrap_or_default()),
     };
-    let exported: Vec<Exported> = entries.into_iter().map(exported).collect();
+    let exported: Vec<ExportedEntry> = entries.into_iter().map(exported).collect();
     let mut out = Vec::new();
     let formatter = serde_json::ser::PrettyFormatter::with_indent(b"\t");
     let mut serializer = serde_json::Serializer::with_formatter(&mut out, formatter);
@@ -109,7 +110,7 @@ fn export_from(client: &Client, prefix: &str) -> Result<Outcome, CommandError> {
 /// Runs `kv import`.
 pub(crate) fn import(args: &ImportArgs) -> Result<Outcome, CommandError> {
     let (what, data) = match args.data.strip_prefix('@') {
-        Some(file) => (file, autopilot_operator::typed::read_text(file)),
+        Some(file) => (file, read_text(file)),
         None if args.data == "-" => ("standard input", io::read_to_string(io::stdin().lock().by_ref())),
         None => ("the data", Ok(args.data.clone())),
     };
@@ -120,13 +121,13 @@ pub(crate) fn import(args: &ImportArgs) -> Result<Outcome, CommandError> {
 }
 
 /// Checks every entry as the server would, so that a bad file writes nothing.
-fn parse(data: &str, prefix: &str) -> Result<Vec<Exported>, String> {
-    let entries: Vec<Imported> =
+fn parse(data: &str, prefix: &str) -> Result<Vec<ExportedEntry>, String> {
+    let entries: Vec<ImportedEntry> =
         serde_json::from_str(data.trim_start_matches('\u{feff}')).map_err(|error| error.to_string())?;
     // `kv get` ignores leading slashes.
     let prefix = prefix.trim_matches('/');
-    let check = |(at, entry): (usize, Imported)| {
-        let Imported { key, flags, value, namespace, partition, .. } = entry;
+    let check = |(at, entry): (usize, ImportedEntry)| {
+        let ImportedEntry { key, flags, value, namespace, partition, .. } = entry;
         let invalid = |problem: String| {
             format!("entry {} ({:?}) {problem}; nothing was imported", at + 1, truncate(&key, 80))
         };
@@ -147,20 +148,20 @@ fn parse(data: &str, prefix: &str) -> Result<Vec<Exported>, String> {
             size if size > VALUE_BYTES_MAX => {
                 Err(invalid(format!("has {size} bytes, the limit is {VALUE_BYTES_MAX}")))
             }
-            _ => Ok(Exported { key: joined, flags, value }),
+            _ => Ok(ExportedEntry { key: joined, flags, value }),
         }
     };
     entries.into_iter().enumerate().map(check).collect()
 }
 
 /// The operation that writes a key.
-fn operation(entry: &Exported) -> String {
-    let Exported { key, flags, value } = entry;
+fn operation(entry: &ExportedEntry) -> String {
+    let ExportedEntry { key, flags, value } = entry;
     json!({"KV": {"Verb": "set", "Key": key, "Value": value, "Flags": flags}}).to_string()
 }
 
 /// Encodes as many entries as fit in one request, and at least one.
-fn batch(entries: &[Exported]) -> (usize, String) {
+fn batch(entries: &[ExportedEntry]) -> (usize, String) {
     let mut body = format!("[{}", operation(&entries[0]));
     let mut count = 1;
     for entry in entries[1..].iter().take(BATCH_MAX - 1) {
@@ -177,7 +178,7 @@ fn batch(entries: &[Exported]) -> (usize, String) {
 }
 
 /// Stops at the first failed batch, and reports which keys were written.
-fn import_into(client: &Client, entries: &[Exported]) -> Outcome {
+fn import_into(client: &Client, entries: &[ExportedEntry]) -> Outcome {
     let mut out = String::new();
     let mut rest = entries;
     while !rest.is_empty() {
@@ -189,7 +190,7 @@ fn import_into(client: &Client, entries: &[Exported]) -> Outcome {
                 RequestError::TimedOut { .. } | RequestError::Broken { .. } => true,
                 // 502 and 504 come from a proxy, which does not know the outcome.
                 RequestError::Refused { status, body, .. } => {
-                    body.contains(MAY_HAVE_BEEN_MADE) || matches!(status, 502 | 504)
+                    body.contains(OUTCOME_UNKNOWN_TEXT) || matches!(status, 502 | 504)
                 }
                 _ => false,
             };
@@ -213,9 +214,9 @@ mod tests {
     use super::super::fake_server::FakeServer;
     use super::*;
 
-    fn entries(count: usize, bytes: usize) -> Vec<Exported> {
+    fn entries(count: usize, bytes: usize) -> Vec<ExportedEntry> {
         let value = Some("A".repeat(bytes));
-        let entry_at = |at| Exported { key: format!("k{at:03}"), flags: 7, value: value.clone() };
+        let entry_at = |at| ExportedEntry { key: format!("k{at:03}"), flags: 7, value: value.clone() };
         (0..count).map(entry_at).collect()
     }
 
@@ -261,7 +262,7 @@ mod tests {
     #[test]
     fn http_api_output_imports_under_prefix() {
         let data = "\u{feff}[{\"Key\":\"a/\",\"Value\":\"MQ==\",\"Flags\":7,\"ModifyIndex\":3}]";
-        let expected = Exported { key: "x/a/".to_owned(), flags: 7, value: Some("MQ==".to_owned()) };
+        let expected = ExportedEntry { key: "x/a/".to_owned(), flags: 7, value: Some("MQ==".to_owned()) };
         for prefix in ["x", "x/", "/x", "/x/"] {
             assert_eq!(parse(data, prefix), Ok(vec![expected.clone()]), "{prefix}");
         }

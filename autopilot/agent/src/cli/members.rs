@@ -143,7 +143,7 @@ fn status(member: &Member) -> Cell {
     let style = match member.status_name() {
         "alive" => Style::Good,
         "failed" => Style::Bad,
-        _ => Style::Waiting,
+        _ => Style::Warning,
     };
     Cell::styled(member.status_name(), style)
 }

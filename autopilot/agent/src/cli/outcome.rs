@@ -98,15 +98,15 @@ pub(crate) enum CommandError {
         /// What blocks the drain.
         waiting: String,
     },
-    /// The command did not reach its goal. The text says what was done.
+    /// The command was aborted. The text says why, and what it had done by then.
     #[error("{0}")]
-    Stopped(String),
+    Aborted(String),
     /// A gossip address is invalid. Nothing was sent.
     #[error(
         "{address:?} is not a gossip address: {problem}; write HOST:PORT, such as 10.0.0.1:{GOSSIP_PORT}"
     )]
     Gossip {
-        /// As given.
+        /// The address as the user entered it.
         address: String,
         /// What is wrong with it.
         problem: AddressError,

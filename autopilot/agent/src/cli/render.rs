@@ -14,13 +14,13 @@ pub(crate) enum Style {
     /// Healthy: green.
     Good,
     /// Something needs attention soon: yellow.
-    Waiting,
+    Warning,
     /// Something is wrong: red.
     Bad,
     /// Of less interest: dim.
     Dim,
     /// A heading: bold.
-    Strong,
+    Bold,
 }
 
 /// Whether styles become colours.
@@ -46,10 +46,10 @@ impl Palette {
         let code = match style {
             Style::Plain => return text.to_owned(),
             Style::Good => "32",
-            Style::Waiting => "33",
+            Style::Warning => "33",
             Style::Bad => "31",
             Style::Dim => "2",
-            Style::Strong => "1",
+            Style::Bold => "1",
         };
         if self.colours && !text.is_empty() { format!("\x1b[{code}m{text}\x1b[0m") } else { text.to_owned() }
     }
@@ -69,7 +69,7 @@ impl Cell {
     }
 
     /// `true` in green or `false` in red.
-    pub(crate) fn verdict(good: bool) -> Self {
+    pub(crate) fn boolean(good: bool) -> Self {
         Self::styled(good.to_string(), if good { Style::Good } else { Style::Bad })
     }
 }
@@ -106,7 +106,7 @@ impl Table {
 
     /// The header and the rows as lines of at most `width` characters.
     pub(crate) fn lines(&self, palette: Palette, width: usize) -> Vec<String> {
-        let header: Vec<Cell> = self.header.iter().map(|title| Cell::styled(title, Style::Strong)).collect();
+        let header: Vec<Cell> = self.header.iter().map(|title| Cell::styled(title, Style::Bold)).collect();
         let all: Vec<&Vec<Cell>> = std::iter::once(&header).chain(&self.rows).collect();
         let widths: Vec<usize> = (0..self.header.len())
             .map(|column| {
@@ -139,7 +139,7 @@ fn line(row: &[Cell], widths: &[usize], palette: Palette, width: usize) -> Strin
     out
 }
 
-/// At most `width` characters of a text, the last one `…` when something was cut off.
+/// At most `width` characters of a text, the last one `…` if the text was truncated.
 pub(crate) fn truncate(text: &str, width: usize) -> String {
     if length(text) <= width {
         return text.to_owned();
@@ -193,8 +193,8 @@ mod tests {
 
     fn sample() -> Table {
         let mut table = Table::new(&["Node", "Voter"]);
-        table.row(["first".into(), Cell::verdict(true)]);
-        table.row(["n2".into(), Cell::verdict(false)]);
+        table.row(["first".into(), Cell::boolean(true)]);
+        table.row(["n2".into(), Cell::boolean(false)]);
         table
     }
 

@@ -13,7 +13,7 @@ pub(crate) enum DirectoryError {
         /// The OS error.
         error: std::io::Error,
     },
-    /// The directory has contents, which must not be mixed with ours or deleted.
+    /// The directory has contents, which must be neither mixed with the servers' data nor deleted.
     #[error("{} is not empty; choose a new directory with --data-dir", .0.display())]
     NotEmpty(PathBuf),
 }
@@ -41,7 +41,7 @@ impl Directory {
         if std::fs::read_dir(&path).map_err(failed)?.next().is_some() {
             return Err(DirectoryError::NotEmpty(path));
         }
-        // A server's own path is relative to its own working directory, so ours must not be.
+        // A server resolves a relative path against its own working directory, so make it absolute.
         let path = path.canonicalize().map_err(failed)?;
         Ok(Self { path, keep })
     }

@@ -12,10 +12,10 @@ use base64::engine::general_purpose::STANDARD;
 use crate::cli::client::{Client, Method, Request, RequestError};
 use crate::http::entry::KvEntry;
 
-/// The prefix of all keys that a scenario writes.
+/// The prefix of all keys that a scenario (`dev --story`) writes.
 const PREFIX: &str = "story/";
 
-/// Delay between writes: the writer is a probe, not a load test.
+/// Delay between writes: the writer checks availability, and is not a load test.
 const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How long one write or read may take.
@@ -45,7 +45,7 @@ pub(crate) fn write(http: &str, name: &str) -> Result<(String, String), RequestE
 /// The read consistency mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Consistency {
-    /// Everything acknowledged before must be seen.
+    /// Reflects every write that was acknowledged before the read.
     Linearizable,
     /// The queried server's local state.
     Stale,
@@ -65,7 +65,7 @@ impl std::fmt::Display for Consistency {
 /// # Errors
 ///
 /// [`RequestError`]; reading again is safe.
-pub(crate) fn lost(
+pub(crate) fn find_lost_keys(
     http: &str,
     consistency: Consistency,
     expected: &Acknowledged,
@@ -215,7 +215,7 @@ mod tests {
             }
         });
         let expected = acknowledged(&[("a", "1")]);
-        let lost = |consistency| lost(&fake.address(), consistency, &expected).expect("a response");
+        let lost = |consistency| find_lost_keys(&fake.address(), consistency, &expected).expect("a response");
         assert_eq!(lost(Consistency::Linearizable), Vec::<String>::new());
         assert_eq!(lost(Consistency::Stale), ["a"]);
         assert_eq!(

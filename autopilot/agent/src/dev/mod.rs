@@ -3,6 +3,7 @@
 //! Plain `dev` starts servers and displays them until Ctrl-C. `dev --story` runs a scripted scenario (a "story" in the
 //! CLI) and reports how long each phase took. Everything runs on loopback, in a directory that is removed on exit.
 
+mod cluster;
 mod directory;
 mod keys;
 mod observe;
@@ -10,7 +11,6 @@ mod process;
 mod report;
 mod scenario;
 mod screen;
-mod session;
 mod view;
 
 use std::path::PathBuf;
@@ -20,11 +20,11 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use crate::cli::interrupt::Interrupt;
+use cluster::{ADDED_SERVERS, INITIAL_VOTERS, INTERRUPTED, Interrupted, LocalCluster};
 use directory::{Directory, DirectoryError};
 use process::StartError;
 use scenario::ScenarioKind;
 use screen::Screen;
-use session::{ADDED_SERVERS, INITIAL_VOTERS, INTERRUPTED, Interrupted, Session};
 use view::Origin;
 
 /// Refresh interval of the table.
@@ -69,9 +69,9 @@ enum DevError {
 
 /// Runs `dev` and returns the exit code.
 pub(crate) fn run(args: &DevArgs) -> ExitCode {
-    let result = create_session(args).and_then(|session| match args.story {
-        Some(kind) => Ok(scenario::run(session, kind, args.json.as_deref())),
-        None => watch(session),
+    let result = create_cluster(args).and_then(|cluster| match args.story {
+        Some(kind) => Ok(scenario::run(cluster, kind, args.json.as_deref())),
+        None => watch(cluster),
     });
     result.unwrap_or_else(|error| {
         eprintln!("Error: {error}");
@@ -79,20 +79,20 @@ pub(crate) fn run(args: &DevArgs) -> ExitCode {
     })
 }
 
-fn create_session(args: &DevArgs) -> Result<Session, DevError> {
+fn create_cluster(args: &DevArgs) -> Result<LocalCluster, DevError> {
     let program = std::env::current_exe().map_err(DevError::Program)?;
     let interrupt = Interrupt::listen().map_err(DevError::Signals)?;
     let directory = Directory::create(args.data_dir.as_deref(), args.keep)?;
     let title = args.story.map_or("autopilot dev", ScenarioKind::title);
-    Ok(Session::new(directory, program, Screen::new(title), interrupt))
+    Ok(LocalCluster::new(directory, program, Screen::new(title), interrupt))
 }
 
-fn watch(mut session: Session) -> Result<ExitCode, DevError> {
+fn watch(mut cluster: LocalCluster) -> Result<ExitCode, DevError> {
     for _ in 0..INITIAL_VOTERS {
-        session.start(None)?;
+        cluster.start(None)?;
     }
-    let first = session.sources().first().map(|source| source.http.clone()).unwrap_or_default();
-    session.screen.hint(vec![
+    let first = cluster.endpoints().first().map(|endpoint| endpoint.http.clone()).unwrap_or_default();
+    cluster.screen.hint(vec![
         format!("In a browser: http://{first}/ui/"),
         "In another terminal, for example:".to_owned(),
         format!("  export AUTOPILOT_HTTP_ADDR=http://{first}"),
@@ -103,7 +103,7 @@ fn watch(mut session: Session) -> Result<ExitCode, DevError> {
     let mut joined = false;
     let mut printed = false;
     loop {
-        match session.tick(REFRESH_INTERVAL) {
+        match cluster.poll(REFRESH_INTERVAL) {
             Err(Interrupted) => break,
             Ok((observation, _)) => {
                 let members = observation.state.as_ref().map_or(0, |state| state.servers.len());
@@ -114,27 +114,27 @@ fn watch(mut session: Session) -> Result<ExitCode, DevError> {
                 if !joined && voters >= INITIAL_VOTERS {
                     joined = true;
                     for _ in 0..ADDED_SERVERS {
-                        session.start(None)?;
+                        cluster.start(None)?;
                     }
                 }
                 if !printed && members > INITIAL_VOTERS && voters == members {
                     printed = true;
-                    session.print_table();
+                    cluster.print_table();
                 }
             }
         }
     }
-    session.screen.note(Origin::Dev, "stopping all servers");
-    for failure in session.stop(|_| true, Instant::now() + STOP_TIMEOUT) {
-        session.screen.note(Origin::Dev, failure);
+    cluster.screen.log(Origin::Dev, "stopping all servers");
+    for failure in cluster.stop(|_| true, Instant::now() + STOP_TIMEOUT) {
+        cluster.screen.log(Origin::Dev, failure);
     }
-    let server_infos = session.server_infos();
-    session.screen.draw(&server_infos);
-    if let Some(path) = session.kept_data() {
-        session.screen.print(&format!("Data and logs are in {path}\n"));
+    let server_infos = cluster.server_infos();
+    cluster.screen.draw(&server_infos);
+    if let Some(path) = cluster.kept_data_dir() {
+        cluster.screen.print(&format!("Data and logs are in {path}\n"));
     }
     // Dropping the session kills any remaining servers before it removes their data.
-    Ok(if session.interrupt.is_repeated() { ExitCode::from(INTERRUPTED) } else { ExitCode::SUCCESS })
+    Ok(if cluster.interrupt.is_repeated() { ExitCode::from(INTERRUPTED) } else { ExitCode::SUCCESS })
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ const QUERIES_MAX: usize = 2;
 
 /// A server that can be queried.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Source {
+pub(crate) struct ServerEndpoint {
     /// Its server id.
     pub(crate) id: String,
     /// Its name.
@@ -45,7 +45,7 @@ pub(crate) struct Observation {
 pub(crate) struct Observer {
     /// The server that responded last, which is tried first.
     preferred: Option<String>,
-    /// The last event seen of each server that was asked for events.
+    /// The index of the last event fetched from each server.
     last_event: BTreeMap<String, u64>,
     /// When the plan was last fetched.
     plan_fetched_at: Option<Instant>,
@@ -62,39 +62,39 @@ const STEPS_MAX: usize = 3;
 
 impl Observer {
     /// Fetches the state, and the leader's events. Takes a few seconds at most.
-    pub(crate) fn poll(&mut self, sources: &[Source]) -> Observation {
-        let mut order: Vec<&Source> = sources.iter().collect();
-        order.sort_by_key(|source| Some(&source.id) != self.preferred.as_ref());
+    pub(crate) fn poll(&mut self, endpoints: &[ServerEndpoint]) -> Observation {
+        let mut order: Vec<&ServerEndpoint> = endpoints.iter().collect();
+        order.sort_by_key(|endpoint| Some(&endpoint.id) != self.preferred.as_ref());
         let mut problem = None;
-        for source in order.into_iter().take(QUERIES_MAX) {
-            match state(&source.http) {
+        for endpoint in order.into_iter().take(QUERIES_MAX) {
+            match state(&endpoint.http) {
                 Ok(state) if state.servers.is_empty() => {
                     problem = Some("the new leader has not checked the servers yet".to_owned());
                     break;
                 }
                 Ok(state) => {
-                    self.preferred = Some(source.id.clone());
-                    let leader = sources.iter().find(|source| source.id == state.leader);
+                    self.preferred = Some(endpoint.id.clone());
+                    let leader = endpoints.iter().find(|endpoint| endpoint.id == state.leader);
                     let events = leader.map_or_else(Vec::new, |leader| self.events(leader));
                     let plan = leader.and_then(|leader| self.plan(leader, &state));
                     return Observation { state: Some(state), problem: None, events, plan };
                 }
                 Err(error) => {
-                    problem.get_or_insert_with(|| describe_error(&source.name, &error));
+                    problem.get_or_insert_with(|| describe_error(&endpoint.name, &error));
                 }
             }
         }
         // Start the next poll with another server.
-        let next = sources
+        let next = endpoints
             .iter()
-            .position(|source| Some(&source.id) == self.preferred.as_ref())
+            .position(|endpoint| Some(&endpoint.id) == self.preferred.as_ref())
             .map_or(0, |at| at + 1);
-        self.preferred = sources.get(next % sources.len().max(1)).map(|source| source.id.clone());
+        self.preferred = endpoints.get(next % endpoints.len().max(1)).map(|endpoint| endpoint.id.clone());
         Observation { state: None, problem, events: Vec::new(), plan: None }
     }
 
     /// The next steps with names in place of ids, at most every [`PLAN_INTERVAL`].
-    fn plan(&mut self, leader: &Source, state: &AutopilotState) -> Option<Vec<String>> {
+    fn plan(&mut self, leader: &ServerEndpoint, state: &AutopilotState) -> Option<Vec<String>> {
         if self.plan_fetched_at.is_some_and(|at| at.elapsed() < PLAN_INTERVAL) {
             return None;
         }
@@ -104,7 +104,7 @@ impl Observer {
         Some(steps(&plan, state))
     }
 
-    fn events(&mut self, leader: &Source) -> Vec<Event> {
+    fn events(&mut self, leader: &ServerEndpoint) -> Vec<Event> {
         let last_event = self.last_event.entry(leader.id.clone()).or_insert(0);
         let request =
             Request::new(Method::Get, "/agent/autopilot/events").parameter("index", Some(*last_event));
@@ -178,7 +178,7 @@ pub(crate) fn members(http: &str) -> Result<RaftConfiguration, RequestError> {
 ///
 /// [`RequestError`] if the request fails or the server is not a member.
 pub(crate) fn removal_explanation(http: &str, id: &str) -> Result<Option<String>, RequestError> {
-    explained(http, id, |fact| fact.topic == "removal" && fact.code != "not-dead")
+    find_explanation(http, id, |fact| fact.topic == "removal" && fact.code != "not-dead")
 }
 
 /// Fetches the reason why the policy keeps a server as a non-voter, if it does.
@@ -187,10 +187,11 @@ pub(crate) fn removal_explanation(http: &str, id: &str) -> Result<Option<String>
 ///
 /// As [`removal_explanation`].
 pub(crate) fn nonvoter_explanation(http: &str, id: &str) -> Result<Option<String>, RequestError> {
-    explained(http, id, |fact| fact.code == "no-vote")
+    find_explanation(http, id, |fact| fact.code == "no-vote")
 }
 
-fn explained(
+/// Returns the text of the first statement ([`Fact`]) in autopilot's explanation of a server that matches `predicate`.
+fn find_explanation(
     http: &str,
     id: &str,
     predicate: impl Fn(&Fact) -> bool,
@@ -307,6 +308,7 @@ mod tests {
     #[test]
     fn changes_are_reported_once() {
         let (leader, voter) = (server("n1", "leader"), server("n2", "voter"));
+        // "probation" is the reason code of the stabilization period.
         let mut waiting = server("n3", "non-voter");
         waiting.blocked_by =
             Some(with_fields!(Reason { code: "probation".into(), text: "probation, 2s left".into() }));
@@ -362,14 +364,14 @@ mod tests {
         assert!(elected.iter().all(|change| !change.is_covered_by(&[event("", "id-n1")])));
     }
 
-    fn source(name: &str, http: String) -> Source {
-        Source { id: format!("id-{name}"), name: name.to_owned(), http }
+    fn endpoint(name: &str, http: String) -> ServerEndpoint {
+        ServerEndpoint { id: format!("id-{name}"), name: name.to_owned(), http }
     }
 
     #[test]
     fn poll_skips_dead_server_and_deduplicates_events() {
         let dead = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-        let unreachable = source("n0", dead.local_addr().expect("an address").to_string());
+        let unreachable = endpoint("n0", dead.local_addr().expect("an address").to_string());
         drop(dead);
         let fake = FakeServer::start(|request| match request.target.as_str() {
             "/v1/operator/autopilot/state" => {
@@ -381,20 +383,21 @@ mod tests {
                     .into(),
             ),
         });
-        let sources = [unreachable, source("n1", fake.address())];
+        let endpoints = [unreachable, endpoint("n1", fake.address())];
         let mut observer = Observer::default();
-        let first = observer.poll(&sources);
+        let first = observer.poll(&endpoints);
         assert_eq!(first.state.expect("the second server responds").leader, "id-n1");
         assert_eq!(first.events.iter().map(|event| event.index).collect::<Vec<_>>(), [1, 2]);
-        assert_eq!(observer.poll(&sources).events, []);
+        assert_eq!(observer.poll(&endpoints).events, []);
         assert_eq!(observer.preferred.as_deref(), Some("id-n1"));
     }
 
     #[test]
     fn plan_shows_server_names_and_delays() {
-        // A failed voter, which `Config::reference()` removes immediately, as `hashicorp/raft-autopilot` does.
-        let situation = autopilot::testing::Situation::new("id-n1").voter("id-n2").voter("id-n3");
-        let mut inputs = situation.failed("id-n3").inputs;
+        // `Situation` builds autopilot's inputs. They have a failed voter, which `Config::reference()` removes
+        // immediately, as `hashicorp/raft-autopilot` does. `StablePromoter` is the default promotion policy.
+        let builder = autopilot::testing::Situation::new("id-n1").voter("id-n2").voter("id-n3");
+        let mut inputs = builder.failed("id-n3").inputs;
         inputs.config = Some(autopilot::Config::reference());
         let plan = DryRunPlan::compute(&inputs, &autopilot::StablePromoter);
         let members = [server("n1", "leader"), server("n2", "voter"), server("n3", "voter")];
@@ -406,8 +409,8 @@ mod tests {
     #[test]
     fn failed_poll_reports_the_reason() {
         let fake = FakeServer::start(|_| (500, "No cluster leader".into()));
-        let sources = [source("n1", fake.address())];
-        let observation = Observer::default().poll(&sources);
+        let endpoints = [endpoint("n1", fake.address())];
+        let observation = Observer::default().poll(&endpoints);
         assert_eq!(observation.state, None);
         assert_eq!(observation.problem.as_deref(), Some("n1 has no leader"));
         assert_eq!(Observer::default().poll(&[]), Observation::default());

@@ -35,6 +35,7 @@ pub(crate) struct Report {
 impl Report {
     /// Formats the report as a table and a summary line.
     pub(crate) fn text(&self, palette: Palette) -> String {
+        // "Bound" is the phase's timeout, and "Seen" its summary.
         let mut table = Table::new(&["#", "Phase", "Took", "Bound", "Result", "Seen"]);
         for (number, phase) in self.phases.iter().enumerate() {
             let summary = if phase.ok { phase.summary.as_str() } else { "see below" };

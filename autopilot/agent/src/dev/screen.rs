@@ -53,7 +53,7 @@ impl Screen {
         self.state.as_ref()
     }
 
-    /// Sets the footer. Without a terminal it is printed once.
+    /// Sets the hints in the footer. Without a terminal they are printed once.
     pub(crate) fn hint(&mut self, hints: Vec<String>) {
         if !self.terminal {
             write(&(hints.join("\n") + "\n"));
@@ -62,7 +62,7 @@ impl Screen {
     }
 
     /// Adds to the timeline.
-    pub(crate) fn note(&mut self, origin: Origin, text: impl Into<String>) {
+    pub(crate) fn log(&mut self, origin: Origin, text: impl Into<String>) {
         let entry = TimelineEntry { at: self.started.elapsed(), origin, text: text.into() };
         if !self.terminal {
             write(&(entry.line(self.palette, usize::MAX) + "\n"));
@@ -110,9 +110,10 @@ impl Screen {
     pub(crate) fn print_table(&self, server_infos: &[ServerInfo]) {
         if !self.terminal {
             let table = view::table(server_infos, self.state.as_ref());
-            let remarks = view::remarks(server_infos, self.state.as_ref(), self.palette, view::WIDTH_MAX);
-            let remarks: String = remarks.iter().map(|line| format!("{line}\n")).collect();
-            write(&format!("\n{}{remarks}\n", table.text(self.palette)));
+            let explanations =
+                view::explanations(server_infos, self.state.as_ref(), self.palette, view::WIDTH_MAX);
+            let explanations: String = explanations.iter().map(|line| format!("{line}\n")).collect();
+            write(&format!("\n{}{explanations}\n", table.text(self.palette)));
         }
     }
 

@@ -63,7 +63,7 @@ pub(crate) struct ServerInfo {
 /// The source of a timeline entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// Seen or done by this process.
+    /// Observed or done by this process.
     Dev,
     /// Reported by the autopilot of the leader.
     Autopilot,
@@ -147,7 +147,7 @@ pub(crate) fn frame(input: &FrameInput<'_>, palette: Palette, width: usize, heig
 fn headline(input: &FrameInput<'_>, palette: Palette, width: usize) -> String {
     let (verdict, style) = match (input.problem, input.state) {
         (Some(problem), _) => (format!("no leader reachable ({})", sanitize(problem)), Style::Bad),
-        (None, None) => ("no leader yet".to_owned(), Style::Waiting),
+        (None, None) => ("no leader yet".to_owned(), Style::Warning),
         (None, Some(state)) if !state.healthy => {
             (quorum_at_risk(state).unwrap_or_else(|| "unhealthy".to_owned()), Style::Bad)
         }
@@ -158,7 +158,7 @@ fn headline(input: &FrameInput<'_>, palette: Palette, width: usize) -> String {
     let start = format!("{}  {:.1}s  ", input.title, input.at.as_secs_f64());
     let start = truncate(&start, width);
     let left = width - start.chars().count();
-    palette.paint(&start, Style::Strong) + &palette.paint(&truncate(&verdict, left), style)
+    palette.paint(&start, Style::Bold) + &palette.paint(&truncate(&verdict, left), style)
 }
 
 /// Builds the server table. Labelled servers are not meant to be killed by hand, so the label replaces the PID column.
@@ -175,7 +175,7 @@ pub(crate) fn table(server_infos: &[ServerInfo], state: Option<&AutopilotState>)
         let role = role(server, member);
         let voter = match member {
             Some(member) if member.is_voter() => Cell::styled("yes", Style::Good),
-            Some(_) => Cell::styled("no", Style::Waiting),
+            Some(_) => Cell::styled("no", Style::Warning),
             None => Cell::styled("-", Style::Dim),
         };
         let health = health(server, member);
@@ -197,7 +197,7 @@ fn role(server: &ServerInfo, member: Option<&ServerState>) -> Cell {
     match member {
         _ if server.process_status == ProcessStatus::Stopped => Cell::styled("stopped", Style::Dim),
         _ if server.process_status != ProcessStatus::Running => Cell::styled("dead", Style::Bad),
-        Some(member) if member.status == "leader" => Cell::styled("leader", Style::Strong),
+        Some(member) if member.status == "leader" => Cell::styled("leader", Style::Bold),
         Some(_) => "follower".into(),
         None => Cell::styled("-", Style::Dim),
     }
@@ -210,7 +210,7 @@ fn health(server: &ServerInfo, member: Option<&ServerState>) -> Cell {
             Cell::styled("healthy", Style::Good)
         }
         // The last state predates the exit of the process.
-        Some(member) if member.healthy => Cell::styled("unknown", Style::Waiting),
+        Some(member) if member.healthy => Cell::styled("unknown", Style::Warning),
         Some(_) => Cell::styled("unhealthy", Style::Bad),
     }
 }
@@ -221,7 +221,7 @@ fn stable_for(member: &ServerState) -> String {
 
 /// Returns the text below the table: per-server explanations and the planned steps.
 fn detail_lines(input: &FrameInput<'_>, palette: Palette, width: usize) -> Vec<String> {
-    let mut lines = remarks(input.server_infos, input.state, palette, width);
+    let mut lines = explanations(input.server_infos, input.state, palette, width);
     let steps = input.plan.filter(|_| input.state.is_some() && input.problem.is_none());
     match steps {
         None => {}
@@ -235,8 +235,8 @@ fn detail_lines(input: &FrameInput<'_>, palette: Palette, width: usize) -> Vec<S
     lines
 }
 
-/// Explains each server that is not a healthy voter.
-pub(crate) fn remarks(
+/// Returns an explanation for each server that is not a healthy voter.
+pub(crate) fn explanations(
     server_infos: &[ServerInfo],
     state: Option<&AutopilotState>,
     palette: Palette,
@@ -245,30 +245,35 @@ pub(crate) fn remarks(
     let mut lines = Vec::new();
     for server in server_infos {
         let member = state.and_then(|state| state.servers.get(&server.id));
-        for (text, style) in remark(server, member, state.is_some()) {
+        for (text, style) in explain_server(server, member, state.is_some()) {
             lines.extend(wrapped(&server.name, &text, palette, style, width));
         }
     }
     lines
 }
 
-fn remark(server: &ServerInfo, member: Option<&ServerState>, has_state: bool) -> Vec<(String, Style)> {
+fn explain_server(
+    server: &ServerInfo,
+    member: Option<&ServerState>,
+    has_state: bool,
+) -> Vec<(String, Style)> {
     let description = server.process_status.description();
     let one = |text: String, style| vec![(text, style)];
     match (&server.process_status, member) {
         (ProcessStatus::Stopped, _) => Vec::new(),
-        (ProcessStatus::Running, None) => one("not a member yet".to_owned(), Style::Waiting),
+        (ProcessStatus::Running, None) => one("not a member yet".to_owned(), Style::Warning),
         (ProcessStatus::Running, Some(member)) => {
             let unhealthy = |reason: &Reason| (format!("unhealthy: {}", reason.sentence()), Style::Bad);
             // `doubts` are failed health checks that do not make the server unhealthy yet.
-            let suspect = |reason: &Reason| (format!("suspect: {}", reason.sentence()), Style::Waiting);
+            let suspect = |reason: &Reason| (format!("suspect: {}", reason.sentence()), Style::Warning);
             let blocked = member.blocked_by.as_ref().filter(|_| !member.is_voter());
             let blocked = blocked.map(|by| match (&*by.code, &*member.node_type) {
+                // A standby is a healthy non-voter that can replace the voter of its zone.
                 (NONVOTER_BY_POLICY, "zone-standby") => {
                     (format!("standby for zone {}", member.redundancy_zone), Style::Dim)
                 }
                 (NONVOTER_BY_POLICY, _) => ("non-voter by policy".to_owned(), Style::Dim),
-                _ => (format!("not promoted yet: {}", by.sentence()), Style::Waiting),
+                _ => (format!("not promoted yet: {}", by.sentence()), Style::Warning),
             });
             let reasons = member.reasons.iter().filter(|_| !member.healthy).map(unhealthy);
             reasons.chain(member.doubts.iter().map(suspect)).chain(blocked).collect()

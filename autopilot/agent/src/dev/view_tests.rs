@@ -1,11 +1,11 @@
-//! Tests of the rendering.
+//! Tests of the `dev` display. In the sample data, "probation" is the stabilization period before a promotion.
 
 use autopilot_operator::duration::GoDuration;
 
 use super::*;
 use crate::tests::with_fields;
 
-fn server_infos(name: &str, process_status: ProcessStatus) -> ServerInfo {
+fn server_info(name: &str, process_status: ProcessStatus) -> ServerInfo {
     ServerInfo {
         name: name.to_owned(),
         id: format!("id-{name}"),
@@ -32,12 +32,12 @@ fn member(name: &str, status: &str, stable_for: &str) -> ServerState {
 
 fn sample() -> (Vec<ServerInfo>, AutopilotState) {
     let server_infos = vec![
-        server_infos("n1", ProcessStatus::Killed),
-        server_infos("n2", ProcessStatus::Running),
-        server_infos("n3", ProcessStatus::Running),
-        server_infos("n4", ProcessStatus::Running),
-        server_infos("n5", ProcessStatus::Running),
-        server_infos("n6", ProcessStatus::Exited("exit status: 1".to_owned())),
+        server_info("n1", ProcessStatus::Killed),
+        server_info("n2", ProcessStatus::Running),
+        server_info("n3", ProcessStatus::Running),
+        server_info("n4", ProcessStatus::Running),
+        server_info("n5", ProcessStatus::Running),
+        server_info("n6", ProcessStatus::Exited("exit status: 1".to_owned())),
     ];
     let mut unhealthy = member("n3", "voter", "");
     unhealthy.healthy = false;
@@ -54,7 +54,7 @@ fn sample() -> (Vec<ServerInfo>, AutopilotState) {
 }
 
 #[test]
-fn table_and_remarks_describe_each_server() {
+fn table_and_explanations_describe_each_server() {
     let (server_infos, state) = sample();
     assert_eq!(
         table(&server_infos, Some(&state)).text(Palette::PLAIN),
@@ -69,7 +69,7 @@ n6      dead      -      -          -           -                     -
 "
     );
     let plan =
-        ["promote server n4 at 127.0.0.1:4 in 1.8s: healthy for 3.0s, as long as asked (promoter stable)"];
+        ["promote server n4 at 127.0.0.1:4 in 1.8s: healthy for 3.0s, as long as required (default policy)"];
     let plan = plan.map(str::to_owned);
     let mut frame_input = frame_input(&server_infos, &state, &[], &[]);
     frame_input.plan = Some(&plan);
@@ -82,7 +82,7 @@ n6      dead      -      -          -           -                     -
             "n5      not a member yet",
             "n6      exit status: 1; removed from the cluster",
             "Next    promote server n4 at 127.0.0.1:4 in 1.8s: healthy for 3.0s, as long as",
-            "        asked (promoter stable)",
+            "        required (default policy)",
         ]
     );
     frame_input.plan = Some(&[]);
@@ -92,7 +92,7 @@ n6      dead      -      -          -           -                     -
 
 #[test]
 fn table_fits_eighty_columns() {
-    let mut server = server_infos("n1", ProcessStatus::Running);
+    let mut server = server_info("n1", ProcessStatus::Running);
     (server.http, server.pid) = ("127.0.0.1:65535".to_owned(), 4_194_304);
     let mut member = member("n1", "voter", "59m59s");
     member.healthy = false;
@@ -117,34 +117,37 @@ n2      1.10.0   leader  yes    healthy  1m01s       http://127.0.0.1:65535
     );
 }
 
+/// A standby is a healthy non-voter that can replace the voter of its zone.
 #[test]
 fn standby_is_not_shown_as_pending() {
     let mut standby = member("n2", "non-voter", "5s");
     standby.node_type = "zone-standby".into();
     standby.redundancy_zone = "b".into();
-    standby.blocked_by =
-        Some(with_fields!(Reason { code: NONVOTER_BY_POLICY.into(), text: "nobody asks for it".into() }));
-    let first_remark = |member: &ServerState| {
-        remark(&server_infos("n2", ProcessStatus::Running), Some(member), true).remove(0).0
+    standby.blocked_by = Some(with_fields!(Reason {
+        code: NONVOTER_BY_POLICY.into(),
+        text: "not selected by the policy".into()
+    }));
+    let first_explanation = |member: &ServerState| {
+        explain_server(&server_info("n2", ProcessStatus::Running), Some(member), true).remove(0).0
     };
-    assert_eq!(first_remark(&standby), "standby for zone b");
+    assert_eq!(first_explanation(&standby), "standby for zone b");
     standby.node_type = "voter".into();
-    assert_eq!(first_remark(&standby), "non-voter by policy");
+    assert_eq!(first_explanation(&standby), "non-voter by policy");
     standby.blocked_by = Some(with_fields!(Reason { code: "probation".into(), text: "2s left".into() }));
-    assert_eq!(first_remark(&standby), "not promoted yet: 2s left");
+    assert_eq!(first_explanation(&standby), "not promoted yet: 2s left");
 }
 
 #[test]
 fn stopped_server_is_not_shown_as_dead() {
     let (_, state) = sample();
-    let text = table(&[server_infos("n2", ProcessStatus::Stopped)], Some(&state)).text(Palette::PLAIN);
+    let text = table(&[server_info("n2", ProcessStatus::Stopped)], Some(&state)).text(Palette::PLAIN);
     assert!(text.ends_with("n2      stopped  yes    unknown  1m01s       -     -\n"), "{text}");
 }
 
 #[test]
-fn remarks_without_state_use_process_status() {
+fn explanations_without_state_use_process_status() {
     let (server_infos, _) = sample();
-    let lines = remarks(&server_infos, None, Palette::PLAIN, 80);
+    let lines = explanations(&server_infos, None, Palette::PLAIN, 80);
     assert_eq!(lines.last().map(String::as_str), Some("n6      exit status: 1"));
 }
 

@@ -11,12 +11,12 @@ use crate::cli::child::POLL_INTERVAL;
 /// How long SIGKILL may take before the remaining process is reported.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A line of the process table.
+/// A row of the process table.
 #[derive(Clone, Copy)]
 struct Process {
     id: Pid,
     parent: i32,
-    /// 0 if its leader is outside this PID namespace.
+    /// The process group id; 0 if the group leader is outside this PID namespace.
     group: i32,
     /// As `ps` shows it: `T` is suspended, and `Z` has exited.
     state: char,
@@ -36,7 +36,7 @@ impl Process {
 
     fn read(id: &str) -> Option<Self> {
         let stat = std::fs::read(format!("/proc/{id}/stat")).ok()?;
-        // The name before it may contain any byte.
+        // The fields follow the command name, which is in parentheses and may contain any byte.
         Self::parse(id, String::from_utf8_lossy(&stat).rsplit_once(')')?.1)
     }
 }
@@ -69,7 +69,7 @@ pub(super) fn is_suspended(id: Pid) -> bool {
 
 /// The processes that this one starts from now on, and their descendants.
 pub(super) struct Descendants {
-    /// The children that a shell started before it became this program, such as a `tee` for its output.
+    /// Children that a shell started before it called `exec` on this program, such as a `tee` for its output.
     inherited: Vec<Pid>,
 }
 
@@ -81,7 +81,7 @@ impl Descendants {
         Ok(Self { inherited: Self { inherited: Vec::new() }.running() })
     }
 
-    /// Returns those that have not exited, parents first.
+    /// Returns the descendants that have not exited, parents first.
     fn running(&self) -> Vec<Pid> {
         let (mut rest, mut found) = (process_table(), Vec::<Process>::new());
         rest.retain(|process| !self.inherited.contains(&process.id));
@@ -93,7 +93,7 @@ impl Descendants {
         found.into_iter().filter(|process| process.state != 'Z').map(|process| process.id).collect()
     }
 
-    /// Sends a signal to each, and returns the first. A process that has just exited, or another user's, is skipped.
+    /// Signals each descendant, and returns the first one. Skips a process that has just exited or is another user's.
     pub(super) fn signal(&self, signal: Signal) -> Option<Pid> {
         let running = self.running();
         for id in &running {

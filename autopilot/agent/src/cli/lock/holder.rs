@@ -1,4 +1,4 @@
-//! Acquires and watches a key, by the protocol of Consul's locks.
+//! Acquires a lock key and watches it, following the protocol of `consul lock`.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -22,15 +22,15 @@ const LOCK_FLAGS: u64 = 0x2ddc_cbc0_58a5_0c18;
 const SEMAPHORE_FLAGS: u64 = 0xe0f6_9a2b_aa41_4de0;
 /// The value of a key that this program holds.
 const OWN_VALUE: &str = "autopilot lock";
-/// How long a query blocks. Shorter than the request timeout.
-const WAIT: Duration = Duration::from_secs(1);
+/// The wait time of a blocking query. Shorter than the request timeout.
+const QUERY_WAIT: Duration = Duration::from_secs(1);
 /// Shorter waits are not reported.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 
 /// Why the lock was not acquired.
 enum AcquireError {
     Temporary(String),
-    /// A request failed, and the next server may do better.
+    /// A request failed, and may succeed on the next server.
     Request(String),
     Permanent(String),
 }
@@ -97,20 +97,21 @@ impl<'a> LockClient<'a> {
     }
 
     /// Returns why the lock must be considered lost, if so.
-    pub(super) fn lost(&self) -> Option<String> {
-        self.session.as_ref()?.lost()
+    pub(super) fn lost_reason(&self) -> Option<String> {
+        self.session.as_ref()?.lost_reason()
     }
 
-    /// Waits for the lock and reports the cause of the wait, then watches its key in the background. Returns the lock
-    /// index.
+    /// Waits for the lock and reports the cause of the wait, then watches its key in the background. Returns the key's
+    /// `LockIndex`, which counts its acquisitions.
     pub(super) fn acquire(&mut self, interrupt: &Interrupt) -> Result<u64, String> {
-        let (started, timeout, mut last_topic) = (Instant::now(), self.args.timeout, None);
+        let (started, timeout, mut last_cause) = (Instant::now(), self.args.timeout, None);
         let give_up =
             |reason: &str| Err(format!("nothing was run, because the lock was not acquired: {reason}"));
         let held = loop {
-            let wait = timeout.map_or(WAIT, |timeout| timeout.saturating_sub(started.elapsed()).min(WAIT));
+            let wait = timeout
+                .map_or(QUERY_WAIT, |timeout| timeout.saturating_sub(started.elapsed()).min(QUERY_WAIT));
             // One line for a whole outage, although the error text differs between servers.
-            let (topic, reason) = match self.attempt(wait) {
+            let (cause, reason) = match self.attempt(wait) {
                 Ok(held) => break held,
                 Err(AcquireError::Permanent(reason)) => return give_up(&reason),
                 Err(AcquireError::Temporary(reason)) => (reason.clone(), reason),
@@ -119,7 +120,7 @@ impl<'a> LockClient<'a> {
             if timeout.is_some_and(|timeout| started.elapsed() >= timeout) {
                 return give_up(&format!("timed out: {reason}"));
             }
-            if started.elapsed() >= REPORT_AFTER && last_topic.replace(topic.clone()) != Some(topic) {
+            if started.elapsed() >= REPORT_AFTER && last_cause.replace(cause.clone()) != Some(cause) {
                 warn(&format!("Waiting for {}: {reason}", self.key));
             }
             if interrupt.wait(if self.wait_index == 0 { RETRY_PAUSE } else { Duration::ZERO }) {
@@ -127,7 +128,7 @@ impl<'a> LockClient<'a> {
             }
         };
         if let Some(reason) =
-            self.lost().or_else(|| interrupt.wait(Duration::ZERO).then(|| "interrupted".to_owned()))
+            self.lost_reason().or_else(|| interrupt.wait(Duration::ZERO).then(|| "interrupted".to_owned()))
         {
             return give_up(&reason);
         }
@@ -139,11 +140,11 @@ impl<'a> LockClient<'a> {
         Ok(lock_index)
     }
 
-    /// Returns the key if this session holds it.
+    /// Makes one attempt to acquire the lock, and returns the key's entry if this session holds it.
     fn attempt(&mut self, wait: Duration) -> Result<KvEntry, AcquireError> {
         let wait_index = std::mem::take(&mut self.wait_index);
         // A session that could not be renewed may still hold the key, if the response to its attempt was lost.
-        if self.lost().is_some() {
+        if self.lost_reason().is_some() {
             self.release()?;
         }
         let session = match &self.session {
@@ -196,7 +197,7 @@ impl<'a> LockClient<'a> {
         Ok(())
     }
 
-    /// Acquires the key, unless it has changed since it was read: it may have become a semaphore's.
+    /// Acquires the key, unless it has changed since it was read: a Consul semaphore may have taken it over.
     fn lock(&self, session: &Session, version: Option<u64>) -> Result<KvEntry, AcquireError> {
         let check = if version.is_some() { "check-index" } else { "check-not-exists" };
         let (key, value) = (&self.key, BASE64.encode(OWN_VALUE));
@@ -239,10 +240,10 @@ impl<'a> LockClient<'a> {
     }
 }
 
-/// Returns once the key is no longer held as it was acquired.
+/// Watches the key, and marks the lock as lost once the key is released, deleted or acquired again.
 fn watch(cluster: &Failover, session: &Session, mut held: KvEntry) {
     loop {
-        match read(cluster, &held.key, held.modify_index, WAIT) {
+        match read(cluster, &held.key, held.modify_index, QUERY_WAIT) {
             Ok(Some(entry)) if (&entry.session, entry.lock_index) == (&held.session, held.lock_index) => {
                 held = entry;
             }

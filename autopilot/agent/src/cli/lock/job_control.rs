@@ -1,4 +1,4 @@
-//! Keeps the terminal from suspending `lock`, which would stop its renewals.
+//! Keeps the terminal from suspending `autopilot lock`, which would stop its session renewals.
 
 use std::io::{self, IsTerminal};
 use std::task::{Context, Waker};
@@ -11,7 +11,7 @@ use super::descendants::{self, Descendants};
 
 pub(super) struct JobControl {
     runtime: Runtime,
-    /// Ctrl-Z, then a read and a write from the background.
+    /// SIGTSTP (Ctrl-Z), SIGTTIN and SIGTTOU (a terminal read or write from the background).
     signals: [unix::Signal; 3],
 }
 
@@ -41,7 +41,7 @@ impl JobControl {
     }
 
     fn take_pending(&mut self) -> [bool; 3] {
-        // Lets the runtime deliver them.
+        // Yield, so that the runtime delivers the pending signals.
         self.runtime.block_on(tokio::task::yield_now());
         self.signals
             .each_mut()

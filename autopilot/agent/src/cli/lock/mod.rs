@@ -33,25 +33,25 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 pub(crate) fn run(args: &LockArgs) -> Result<Outcome, CommandError> {
     if let Some(parent) = supervisor::parent() {
         return Ok(
-            Outcome::default().with_code(supervisor::run(args, parent).map_err(CommandError::Stopped)?)
+            Outcome::default().with_code(supervisor::run(args, parent).map_err(CommandError::Aborted)?)
         );
     }
     if args.ttl.is_zero() {
-        return Err(CommandError::Stopped(
+        return Err(CommandError::Aborted(
             "--ttl must not be 0, or a crash would leave the lock held forever".to_owned(),
         ));
     }
     let cluster = Failover::new(http_client(args.http_addr.as_deref(), REQUEST_TIMEOUT, &args.access)?);
     let signals = JobControl::catch().and_then(|job_control| Ok((job_control, Interrupt::listen()?)));
     let (job_control, interrupt) =
-        signals.map_err(|error| CommandError::Stopped(format!("nothing was run: {error}")))?;
+        signals.map_err(|error| CommandError::Aborted(format!("nothing was run: {error}")))?;
     let mut holder = LockClient::new(cluster, args);
     let outcome =
         holder.acquire(&interrupt).and_then(|index| execute(args, &holder, index, job_control, &interrupt));
     if let Err(error) = holder.release() {
         warn(&format!("Warning: the session stays until it expires, with the lock if it has it: {error}"));
     }
-    Ok(Outcome::default().with_code(outcome.map_err(CommandError::Stopped)?))
+    Ok(Outcome::default().with_code(outcome.map_err(CommandError::Aborted)?))
 }
 
 fn execute(
@@ -68,7 +68,7 @@ fn execute(
         if job_control::is_in_background() {
             command.stdin(Stdio::null());
         }
-        // They must not escape if the supervisor is killed.
+        // Track the command's processes here too, so that they can be stopped even if the supervisor is killed.
         let processes = Descendants::track()?;
         Ok::<_, std::io::Error>((command.spawn()?, processes))
     };
@@ -77,7 +77,7 @@ fn execute(
         start().map_err(|error| format!("nothing was run: cannot start the supervisor: {error}"))?;
     let reason = loop {
         let status = child.try_wait().ok().flatten();
-        if let Some(reason) = holder.lost() {
+        if let Some(reason) = holder.lost_reason() {
             break format!("the lock was lost: {reason}");
         }
         if interrupt.wait(if status.is_some() { Duration::ZERO } else { POLL_INTERVAL }) {

@@ -1,4 +1,4 @@
-//! A session that renews itself, and knows when it can no longer be trusted.
+//! The Consul session that owns the lock. A thread renews it, and the lock counts as lost if renewals keep failing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// How often the list of servers is refreshed, whatever the TTL.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Renewals end when the last reference is dropped.
+/// A session with a TTL. Renewals stop when the last reference is dropped.
 pub(super) struct Session {
     pub(super) id: String,
     ttl: Duration,
@@ -24,7 +24,7 @@ pub(super) struct Session {
     clock: Clock,
     /// When the last confirmed renewal was sent.
     renewed_at: Mutex<Time>,
-    lost: Mutex<Option<&'static str>>,
+    lost_reason: Mutex<Option<&'static str>>,
 }
 
 impl Session {
@@ -33,7 +33,8 @@ impl Session {
         let (sent_at, body) = (clock.now(), json!({ "Name": name, "TTL": format(ttl) }).to_string());
         let created: Value = cluster.json(&Request::new(Method::Put, "/session/create").body(body))?;
         let id = created["ID"].as_str().unwrap_or_default().to_owned();
-        let session = Arc::new(Self { id, ttl, clock, renewed_at: sent_at.into(), lost: Mutex::default() });
+        let session =
+            Arc::new(Self { id, ttl, clock, renewed_at: sent_at.into(), lost_reason: Mutex::default() });
         let (cluster, weak) = (cluster.clone(), Arc::downgrade(&session));
         std::thread::spawn(move || {
             let mut refreshed_at = None;
@@ -62,15 +63,15 @@ impl Session {
     }
 
     pub(super) fn mark_lost(&self, reason: &'static str) {
-        self.lost.lock().get_or_insert(reason);
+        self.lost_reason.lock().get_or_insert(reason);
     }
 
     /// Returns why its lock must be considered lost, if so.
-    pub(super) fn lost(&self) -> Option<String> {
+    pub(super) fn lost_reason(&self) -> Option<String> {
         let since_renewal = self.clock.now().since(*self.renewed_at.lock());
         let expired = (since_renewal > self.ttl * 3 / 2)
             .then(|| format!("no renewal succeeded for {}", short(since_renewal)));
-        self.lost.lock().map(str::to_owned).or(expired)
+        self.lost_reason.lock().map(str::to_owned).or(expired)
     }
 }
 

@@ -1,8 +1,8 @@
-//! The process between `lock` and the command. It stops the command and all its descendants on SIGTERM, and also if
-//! `lock` is killed or suspended.
+//! The supervisor, a process between `autopilot lock` and the user's command. It stops the command and all its
+//! descendants on SIGTERM, and also if `lock` is killed or suspended.
 //!
-//! It is this program again, with the same arguments. The command joins the process group of `lock`, so that it can use
-//! the terminal. The supervisor has a group of its own, so that it survives a signal to that group.
+//! The supervisor is this binary, run again with the same arguments. The command joins the process group of `lock`, so
+//! that it can use the terminal. The supervisor has a group of its own, so that it survives a signal to that group.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -37,8 +37,8 @@ pub(super) fn parent() -> Option<Pid> {
     Pid::from_raw(std::env::var(PARENT_ENV).ok()?.parse().ok()?)
 }
 
-/// How long the command has between SIGTERM and SIGKILL. The session lasts at least half a TTL longer than `lock`
-/// trusts it.
+/// Returns how long the command has between SIGTERM and SIGKILL. The session outlives the point at which `lock`
+/// considers it lost by at least half a TTL.
 pub(super) fn grace(args: &LockArgs) -> Duration {
     args.ttl / 3
 }

@@ -1,7 +1,7 @@
 //! `operator autopilot`: the subcommand list, `state` and `health`.
 //!
-//! An operator override (an "order" in the CLI) is a cordon, drain, pause or maintenance window. A tombstone is the
-//! record of a removed server.
+//! Many subcommands manage operator overrides (cordons, drains, pauses and maintenance windows), which the CLI calls
+//! "orders". `replay` reruns recorded rounds, the iterations of autopilot's control loop.
 
 use autopilot_operator::api::autopilot::{AutopilotState, Health, LockedOut, ServerState, Upgrade, Zone};
 use autopilot_operator::duration;
@@ -146,8 +146,8 @@ pub(crate) fn run(command: &AutopilotCommand, palette: Palette) -> Result<Outcom
             overrides::uncordon(&common.client()?, server, audit, common.format())
         }
         AutopilotCommand::Drain(args) => overrides::drain(args),
-        AutopilotCommand::Pause { lasts, audit, common } => {
-            overrides::pause(&common.client()?, lasts, audit, common.format())
+        AutopilotCommand::Pause { lasts: duration, audit, common } => {
+            overrides::pause(&common.client()?, duration, audit, common.format())
         }
         AutopilotCommand::Resume { audit, common } => {
             overrides::resume(&common.client()?, audit, common.format())
@@ -174,11 +174,11 @@ fn state(client: &Client, format: Format) -> Result<Outcome, CommandError> {
 }
 
 /// Lines of `name: value` with the values in one column, and lists below them.
-struct Block {
+struct TextBlock {
     text: String,
 }
 
-impl Block {
+impl TextBlock {
     fn field(&mut self, indent: usize, width: usize, name: &str, value: &dyn ToString) {
         let name = format!("{name}:");
         let value = sanitize(&value.to_string());
@@ -205,7 +205,7 @@ const HEADER_WIDTH: usize = 30;
 const SERVER_WIDTH: usize = 18;
 
 fn state_text(state: &AutopilotState) -> String {
-    let mut block = Block { text: String::new() };
+    let mut block = TextBlock { text: String::new() };
     block.field(0, HEADER_WIDTH, "Healthy", &state.healthy);
     block.field(0, HEADER_WIDTH, "Failure Tolerance", &state.failure_tolerance);
     block.field(0, HEADER_WIDTH, "Optimistic Failure Tolerance", &state.optimistic_failure_tolerance);
@@ -225,7 +225,8 @@ fn state_text(state: &AutopilotState) -> String {
         block.heading(0, "Failure Domains:");
         for (name, domain) in &domains.domains {
             let (healthy, voters) = (domain.healthy_voters, domain.voters);
-            // `expendable`: the cluster keeps its quorum without this domain.
+            // A domain is expendable if the cluster keeps its quorum without it. Its standbys are the healthy
+            // non-voters that are eligible for promotion.
             let lost = if domain.expendable { "may be lost" } else { "must not be lost" };
             let standbys = domain.standbys;
             let line = format!("{name}: {healthy} of {voters} voters healthy, {standbys} on standby; {lost}");
@@ -253,14 +254,14 @@ fn state_text(state: &AutopilotState) -> String {
     block.text
 }
 
-fn zone_text(block: &mut Block, name: &str, zone: &Zone) {
+fn zone_text(block: &mut TextBlock, name: &str, zone: &Zone) {
     block.heading(3, &format!("{name}:"));
     block.field(6, SERVER_WIDTH + 1, "Failure Tolerance", &zone.failure_tolerance);
     block.list(6, "Voters:", &zone.voters);
     block.list(6, "Servers:", &zone.servers);
 }
 
-fn upgrade_text(block: &mut Block, upgrade: &Upgrade) {
+fn upgrade_text(block: &mut TextBlock, upgrade: &Upgrade) {
     let mut field = |name: &str, value: &str| {
         if !value.is_empty() {
             block.field(3, HEADER_WIDTH - 3, name, &value);
@@ -284,7 +285,7 @@ fn upgrade_text(block: &mut Block, upgrade: &Upgrade) {
     }
 }
 
-fn server_text(block: &mut Block, id: &str, server: &ServerState) {
+fn server_text(block: &mut TextBlock, id: &str, server: &ServerState) {
     block.heading(3, id);
     let mut field = |name: &str, value: &dyn ToString| {
         block.field(6, SERVER_WIDTH, name, value);
@@ -312,6 +313,7 @@ fn server_text(block: &mut Block, id: &str, server: &ServerState) {
     for (name, time) in [("Sync Time", &server.sync_time), ("Round Trip", &server.round_trip)] {
         time.iter().for_each(|time| field(name, time));
     }
+    // An outlier is much slower than most voters, or cannot reach a member that they reach.
     if server.outlier {
         field("Outlier", &true);
     }
@@ -366,7 +368,7 @@ fn locked_out_text(health: &Health) -> String {
     if lines.is_empty() { lines } else { format!("\n{lines}") }
 }
 
-/// Returns a blank line and then one line per note.
+/// Returns a blank line and then one line per note (a warning for the operator).
 fn notes(health: &Health) -> String {
     let lines: String =
         health.notes.iter().map(|note| format!("Note: {}\n", sanitize(note.sentence()))).collect();
@@ -397,7 +399,7 @@ fn health_table(health: &Health) -> Table {
             (&server.version).into(),
             server.leader.to_string().into(),
             server.voter.to_string().into(),
-            Cell::verdict(server.healthy),
+            Cell::boolean(server.healthy),
             server.last_contact.to_string().into(),
             server.last_term.to_string().into(),
             server.last_index.to_string().into(),

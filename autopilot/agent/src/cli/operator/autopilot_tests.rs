@@ -10,8 +10,9 @@ use crate::cli::fake_server::FakeServer;
 const CONFIG: &str = r#"{"CleanupDeadServers":true,"LastContactThreshold":"200ms","MaxTrailingLogs":250,
     "MinQuorum":0,"ServerStabilizationTime":"10s","RedundancyZoneTag":"zone","DisableUpgradeMigration":false,
     "UpgradeVersionTag":"","Removal":{"Budget":5,"VoterAfter":null,"Window":"10m0s"},"CreateIndex":4,"ModifyIndex":12,
-    "Future":{"Kept":true}}"#;
+    "Future":{"Preserved":true}}"#;
 
+/// A state in which n2 is still in its stabilization period ("probation").
 const STATE: &str = r#"{"Healthy":true,"FailureTolerance":0,"OptimisticFailureTolerance":1,"Leader":"id-1",
     "Voters":["id-1"],"ReadReplicas":["id-3"],
     "RedundancyZones":{"a":{"Servers":["id-1","id-2"],"Voters":["id-1"],"FailureTolerance":1}},

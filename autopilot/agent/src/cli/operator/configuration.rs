@@ -1,6 +1,8 @@
 //! The `operator autopilot get-config|set-config` subcommands.
 //!
-//! A promoter is the policy that selects voters. A place is a server, or a `KEY=VALUE` selector on server metadata.
+//! Besides Consul's settings, they cover the policy (or "promoter") that selects the voters and the leader. Its leader
+//! preferences name servers or "places", which are `KEY=VALUE` selectors on server metadata. Healthy servers beyond its
+//! target voter count stay non-voters ("standbys").
 
 use std::fmt::Write;
 
@@ -12,6 +14,7 @@ use serde_json::{Map, Value, json};
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{CommandError, Format, Outcome};
 use crate::cli::render::{json, sanitize};
+use crate::cli::user_input::read_text;
 
 /// The settings to change. Omitted settings keep their values.
 #[derive(Debug, Clone, Default, Args)]
@@ -85,18 +88,18 @@ pub(crate) struct ConfigChanges {
 }
 
 pub(super) fn json_object(text: &str) -> Result<Map<String, Value>, String> {
-    let read = text.strip_prefix('@').map(|file| {
-        autopilot_operator::typed::read_text(file).map_err(|error| format!("cannot read {file}: {error}"))
-    });
+    let read = text
+        .strip_prefix('@')
+        .map(|file| read_text(file).map_err(|error| format!("cannot read {file}: {error}")));
     let text = read.transpose()?.unwrap_or_else(|| text.to_owned());
     serde_json::from_str(&text).map_err(|error| format!("not a JSON object: {error}"))
 }
 
 /// Merges changes into a configuration: objects recursively, other values by replacement.
-pub(super) fn overlay(config: &mut Map<String, Value>, changes: Map<String, Value>) {
+pub(super) fn merge_json(config: &mut Map<String, Value>, changes: Map<String, Value>) {
     for (name, change) in changes {
         match (config.get_mut(&name), change) {
-            (Some(Value::Object(group)), Value::Object(change)) => overlay(group, change),
+            (Some(Value::Object(group)), Value::Object(change)) => merge_json(group, change),
             (_, change) => {
                 config.insert(name, change);
             }
@@ -105,8 +108,8 @@ pub(super) fn overlay(config: &mut Map<String, Value>, changes: Map<String, Valu
 }
 
 impl ConfigChanges {
-    /// `--json`, and the flags that stand for keys of a group.
-    fn nested(&self) -> Map<String, Value> {
+    /// Returns the settings of `--json`, merged with the flags that set keys under `Policy`.
+    fn nested_settings(&self) -> Map<String, Value> {
         let list = |text: &String| {
             json!(text.split(',').map(str::trim).filter(|it| !it.is_empty()).collect::<Vec<_>>())
         };
@@ -132,21 +135,24 @@ impl ConfigChanges {
             ),
             ("Upgrade.HaltedVersion", self.resume_upgrade.then_some(Value::Null)),
         ];
-        let mut nested = self.json.clone().unwrap_or_default();
+        let mut nested_settings = self.json.clone().unwrap_or_default();
         for (path, value) in flags {
             let Some(value) = value else { continue };
             let policy = path.rsplit('.').fold(value, |value, key| json!({key: value}));
-            overlay(&mut nested, Map::from_iter([("Policy".to_owned(), policy)]));
+            merge_json(&mut nested_settings, Map::from_iter([("Policy".to_owned(), policy)]));
         }
-        nested
+        nested_settings
     }
 
     fn apply(&self, config: &mut Map<String, Value>) {
-        overlay(config, self.nested());
+        merge_json(config, self.nested_settings());
         for (name, value) in self.promoter_settings.iter().flatten() {
-            // The first pass keeps an object from being merged with the current one.
+            // Write null first, so that an object replaces the current one instead of being merged with it.
             for value in [&Value::Null, value] {
-                overlay(config, Map::from_iter([("Policy".to_owned(), json!({"Promoter": {name: value}}))]));
+                merge_json(
+                    config,
+                    Map::from_iter([("Policy".to_owned(), json!({"Promoter": {name: value}}))]),
+                );
             }
         }
         config.extend(self.values().into_iter().map(|(name, value)| (name.to_owned(), value)));
@@ -239,7 +245,7 @@ pub(super) fn preview(
     let mut lines =
         vec![if changes.is_empty() { "No setting would change." } else { "Settings:" }.to_owned()];
     lines.extend(changes.iter().map(|change| format!("   {change}")));
-    // A short id may also be a word or a number in the text.
+    // Replace only long, generated ids with names: a short id may also be a word or a number in the text.
     let generated = names.iter().filter(|(id, _)| id.len() >= 12);
     lines.push(generated.fold(plan.to_string(), |text, (id, name)| text.replace(id, name)));
     let name = |id: &String| names.get(id).unwrap_or(id).clone();
@@ -284,7 +290,7 @@ pub(super) fn set_config(
     }
 }
 
-/// Reports tags, places and versions that no server has, which are usually typing errors.
+/// Warns about configured tags, selectors and versions that match no server, which are usually typing errors.
 fn warn_about_unknown_names(client: &Client) {
     let state = client.json::<AutopilotState>(&Request::new(Method::Get, "/operator/autopilot/state"));
     // The update has succeeded, so a failure here is not an error.

@@ -14,7 +14,7 @@ use crate::cli::outcome::{CommandError, Format, Outcome};
 use crate::cli::render::{json, sanitize};
 
 /// Wait time of one blocking query. Shorter than the client timeout.
-const WAIT: Duration = Duration::from_secs(10);
+const QUERY_WAIT: Duration = Duration::from_secs(10);
 /// Retry delay while following.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
@@ -31,10 +31,10 @@ pub(crate) struct EventsArgs {
     common: CommonArgs,
 }
 
-fn request(args: &EventsArgs, after: u64, wait: Option<Duration>) -> Request {
+fn request(args: &EventsArgs, last_index: u64, wait: Option<Duration>) -> Request {
     Request::new(Method::Get, "/agent/autopilot/events")
         .flag("audit", args.audit)
-        .parameter("index", Some(after))
+        .parameter("index", Some(last_index))
         .parameter("wait", wait.map(|wait| format!("{}ms", wait.as_millis())))
 }
 
@@ -63,8 +63,8 @@ fn follow(
     body: &[u8],
     out: &mut dyn Write,
 ) -> Result<Outcome, CommandError> {
-    let wait = WAIT.min(args.common.timeout() / 2);
-    let mut after = 0;
+    let wait = QUERY_WAIT.min(args.common.timeout() / 2);
+    let mut last_index = 0;
     let mut body = body.to_vec();
     if args.common.format() == Format::Pretty && writeln!(out, "{}", heading()).is_err() {
         return Ok(Outcome::default());
@@ -73,7 +73,7 @@ fn follow(
         for value in client.decode::<Vec<Value>>(request, &body)? {
             let event: Event = serde_json::from_value(value.clone())
                 .map_err(|error| client.malformed(request, &error.to_string()))?;
-            after = event.index.max(after);
+            last_index = event.index.max(last_index);
             let text = match args.common.format() {
                 Format::Json => value.to_string(),
                 Format::Pretty => line(&event),
@@ -83,7 +83,7 @@ fn follow(
             }
         }
         body = loop {
-            match client.fetch(&self::request(args, after, Some(wait))) {
+            match client.fetch(&self::request(args, last_index, Some(wait))) {
                 Ok(body) => break body,
                 Err(error @ RequestError::Refused { status: 400..500, .. }) => return Err(error.into()),
                 // An election or a restart is in progress. The next response includes the missed events.
@@ -93,7 +93,7 @@ fn follow(
     }
 }
 
-const COLUMNS: [usize; 4] = [20, 12, 16, 12];
+const COLUMN_WIDTHS: [usize; 4] = [20, 12, 16, 12];
 
 fn heading() -> String {
     row(["Time", "By", "What", "Server", "Why"].map(str::to_owned))
@@ -110,9 +110,9 @@ fn line(event: &Event) -> String {
 }
 
 /// Uses fixed column widths, because later rows are not known yet.
-fn row([time, by, what, server, why]: [String; 5]) -> String {
-    let [a, b, c, d] = COLUMNS;
-    format!("{time:a$}  {by:b$}  {what:c$}  {server:d$}  {why}")
+fn row([time, actor, kind, server, reason]: [String; 5]) -> String {
+    let [time_width, actor_width, kind_width, server_width] = COLUMN_WIDTHS;
+    format!("{time:time_width$}  {actor:actor_width$}  {kind:kind_width$}  {server:server_width$}  {reason}")
 }
 
 #[cfg(test)]
@@ -134,9 +134,9 @@ mod tests {
         TestCli::try_parse_from([&["events"], line].concat()).expect("valid flags").args
     }
 
-    fn event(index: u64, what: &str) -> String {
+    fn event(index: u64, kind: &str) -> String {
         format!(
-            r#"[{{"Index":{index},"TimeUnixMs":1767323045000,"Kind":"{what}","Server":"id-1","By":"operator",
+            r#"[{{"Index":{index},"TimeUnixMs":1767323045000,"Kind":"{kind}","Server":"id-1","By":"operator",
             "Reason":"requested","Text":"on request"}}]"#
         )
     }

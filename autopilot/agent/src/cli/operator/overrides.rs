@@ -1,14 +1,16 @@
 //! Operator overrides: `operator autopilot
 //! cordon|uncordon|drain|pause|resume|maintenance|orders|safe-to-stop|tombstones|readmit`.
 //!
-//! An override (`Orders` in the API) restricts what autopilot may do, and `Given` holds its author, reason and time.
-//! `Stop` is the response of the safe-to-stop check. A tombstone (`Removed`) is the record of a removed server.
+//! An override (an "order" in the API and the CLI) restricts what autopilot may do. For example, a cordoned server is
+//! neither promoted nor made leader. A tombstone is the record of a removed server.
 
 use std::io::Write;
 use std::time::{Duration, Instant};
 
 use autopilot_operator::api::Reason;
-use autopilot_operator::api::autopilot::{Given, Orders, Removed, Stop};
+use autopilot_operator::api::autopilot::{
+    Given as Attribution, Orders as Overrides, Removed as Tombstone, Stop as StopCheck,
+};
 use autopilot_operator::duration::{self, GoDuration};
 use clap::Args;
 
@@ -121,12 +123,12 @@ pub(super) fn uncordon(
 
 pub(super) fn pause(
     client: &Client,
-    lasts: &str,
+    duration: &str,
     audit: &AuditArgs,
     format: Format,
 ) -> Result<Outcome, CommandError> {
-    let body = client.fetch(&request(Method::Put, "pause", None, audit).parameter("for", Some(lasts)))?;
-    let line = format!("Paused for {lasts}; resume earlier with: operator autopilot resume");
+    let body = client.fetch(&request(Method::Put, "pause", None, audit).parameter("for", Some(duration)))?;
+    let line = format!("Paused for {duration}; resume earlier with: operator autopilot resume");
     Ok(Outcome::from_response(format, &body, line))
 }
 
@@ -158,15 +160,16 @@ pub(super) fn maintenance(args: &MaintenanceArgs) -> Result<Outcome, CommandErro
 pub(super) fn list(client: &Client, format: Format) -> Result<Outcome, CommandError> {
     let request = Request::new(Method::Get, "/operator/autopilot/orders");
     let body = client.fetch(&request)?;
-    let overrides: Orders = client.decode(&request, &body)?;
+    let overrides: Overrides = client.decode(&request, &body)?;
     Ok(match format {
         Format::Json => Outcome::text(json(&body)),
         Format::Pretty => Outcome::text(overrides_text(&overrides)),
     })
 }
 
-/// Formats one line per override. In the API, `left` is the remaining time and `leaving` lists the stop approvals.
-fn overrides_text(overrides: &Orders) -> String {
+/// Formats one line per override. In the API, `left` is the remaining time, `given` holds the author, reason and time,
+/// and `leaving` lists the servers that are approved to stop.
+fn overrides_text(overrides: &Overrides) -> String {
     let mut lines = Vec::new();
     let short = |time: GoDuration| duration::short(time.0);
     if let Some(pause) = &overrides.paused {
@@ -195,12 +198,16 @@ fn overrides_text(overrides: &Orders) -> String {
     lines.iter().map(|line| sanitize(line) + "\n").collect()
 }
 
-fn attribution(given: &Given) -> String {
-    let why = if given.why.is_empty() { String::new() } else { format!(": {}", given.why) };
-    format!(", by {} at {}{why}", given.by, given.since)
+fn attribution(source: &Attribution) -> String {
+    let why = if source.why.is_empty() { String::new() } else { format!(": {}", source.why) };
+    format!(", by {} at {}{why}", source.by, source.since)
 }
 
-fn request_stop(client: &Client, server: &str, audit: &AuditArgs) -> Result<(Stop, Vec<u8>), RequestError> {
+fn request_stop_approval(
+    client: &Client,
+    server: &str,
+    audit: &AuditArgs,
+) -> Result<(StopCheck, Vec<u8>), RequestError> {
     let request = request(Method::Put, "safe-to-stop", Some(server), audit);
     let response = client.send(&request)?;
     // The API returns 409 if stopping is unsafe, with the same body.
@@ -212,25 +219,26 @@ fn request_stop(client: &Client, server: &str, audit: &AuditArgs) -> Result<(Sto
 
 /// Exits with 0 if the server may be stopped and with 1 if not.
 pub(super) fn safe_to_stop(args: &StopArgs) -> Result<Outcome, CommandError> {
-    let (stop, body) = request_stop(&args.common.client()?, &args.server, &AuditArgs::default())?;
+    let (check, body) = request_stop_approval(&args.common.client()?, &args.server, &AuditArgs::default())?;
     let text = match args.common.format() {
         Format::Json => json(&body),
-        Format::Pretty if stop.safe => {
-            let tolerance = stop.failure_tolerance;
+        Format::Pretty if check.safe => {
+            let tolerance = check.failure_tolerance;
             format!(
                 "Safe: {} may be stopped; failure tolerance will be {tolerance}\n",
-                sanitize(&stop.server)
+                sanitize(&check.server)
             )
         }
         Format::Pretty => {
-            let reasons: String = stop.reasons.iter().map(|reason| sentence(reason) + "\n").collect();
-            format!("Not safe: {} must not be stopped now\n{reasons}", sanitize(&stop.server))
+            let reasons: String = check.reasons.iter().map(|reason| reason_line(reason) + "\n").collect();
+            format!("Not safe: {} must not be stopped now\n{reasons}", sanitize(&check.server))
         }
     };
-    Ok(Outcome::text(text).with_code(u8::from(!stop.safe)))
+    Ok(Outcome::text(text).with_code(u8::from(!check.safe)))
 }
 
-pub(crate) fn sentence(reason: &Reason) -> String {
+/// Formats a reason as an indented line with its code.
+pub(crate) fn reason_line(reason: &Reason) -> String {
     format!("   {} [{}]", sanitize(reason.sentence()), sanitize(&reason.code))
 }
 
@@ -256,13 +264,13 @@ fn drain_via(client: &Client, args: &DrainArgs, progress: &mut dyn Write) -> Res
     report(&format!("Draining: {name}"));
     let mut last_reported = String::new();
     loop {
-        let waiting = match request_stop(client, &args.server, &args.audit) {
-            Ok((Stop { safe: true, failure_tolerance, .. }, body)) => {
+        let waiting = match request_stop_approval(client, &args.server, &args.audit) {
+            Ok((StopCheck { safe: true, failure_tolerance, .. }, body)) => {
                 let line =
                     format!("Drained: {name} may be stopped; failure tolerance will be {failure_tolerance}");
                 return Ok(Outcome::from_response(format, &body, line));
             }
-            Ok((stop, _)) => stop.reasons.iter().map(sentence).collect::<Vec<_>>().join("\n"),
+            Ok((check, _)) => check.reasons.iter().map(reason_line).collect::<Vec<_>>().join("\n"),
             Err(error @ RequestError::Refused { status: 400..500, .. }) => return Err(error.into()),
             // A leadership transfer is in progress.
             Err(error) => format!("   {error}"),
@@ -282,7 +290,7 @@ fn drain_via(client: &Client, args: &DrainArgs, progress: &mut dyn Write) -> Res
 pub(super) fn tombstones(client: &Client, format: Format, palette: Palette) -> Result<Outcome, CommandError> {
     let request = Request::new(Method::Get, "/operator/autopilot/tombstones");
     let body = client.fetch(&request)?;
-    let tombstones: Vec<Removed> = client.decode(&request, &body)?;
+    let tombstones: Vec<Tombstone> = client.decode(&request, &body)?;
     if format == Format::Json {
         return Ok(Outcome::text(json(&body)));
     }

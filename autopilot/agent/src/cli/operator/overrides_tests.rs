@@ -1,4 +1,4 @@
-//! Tests of the operator overrides against a fake server.
+//! Tests of the operator overrides (cordon, drain, pause and maintenance) against a fake server.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -42,6 +42,7 @@ fn overrides_send_author_and_reason() {
             "DELETE /v1/operator/autopilot/pause?by=operator",
             "DELETE /v1/operator/autopilot/drain?server=n2&by=operator",
             "DELETE /v1/operator/autopilot/cordon?server=n2&by=operator",
+            // Readmitting a server deletes its tombstone, the record of its removal.
             "DELETE /v1/operator/autopilot/tombstones?server=n2&by=operator",
         ]
     );
@@ -49,9 +50,9 @@ fn overrides_send_author_and_reason() {
 
 #[test]
 fn unknown_server_error_is_one_line() {
-    let fake = FakeServer::start(|_| (404, "no server has the id or name \"nobody\"".into()));
+    let fake = FakeServer::start(|_| (404, "no server has the id or name \"missing\"".into()));
     let error =
-        cordon(&fake.client(), "nobody", &audit(""), Format::Pretty).expect_err("unknown").to_string();
+        cordon(&fake.client(), "missing", &audit(""), Format::Pretty).expect_err("unknown").to_string();
     assert!(error.contains("no server has the id or name") && !error.contains('\n'), "{error}");
 }
 
@@ -94,7 +95,8 @@ fn safe_to_stop_gives_exit_code_and_reason() {
     }
 }
 
-fn draining(refusals: usize) -> FakeServer {
+/// Starts a server that refuses the first `refusals` safe-to-stop requests.
+fn server_refusing_stop(refusals: usize) -> FakeServer {
     let calls = AtomicUsize::new(0);
     FakeServer::start(move |request| match request.target.contains("safe-to-stop") {
         false => (200, "{}".into()),
@@ -105,7 +107,7 @@ fn draining(refusals: usize) -> FakeServer {
 
 #[test]
 fn drain_reports_each_blocker_once_until_safe() {
-    let fake = draining(2);
+    let fake = server_refusing_stop(2);
     let mut progress = Vec::new();
     let outcome = drain_via(&fake.client(), &args(&["n1"]), &mut progress).expect("drained");
     assert_eq!(
@@ -120,7 +122,7 @@ fn drain_reports_each_blocker_once_until_safe() {
 
 #[test]
 fn drain_timeout_names_the_blocker() {
-    let fake = draining(usize::MAX);
+    let fake = server_refusing_stop(usize::MAX);
     let args = args(&["n1", "--timeout", "0s"]);
     let error = drain_via(&fake.client(), &args, &mut Vec::new()).expect_err("timeout").to_string();
     assert!(error.contains("it is the leader [is-leader]") && error.contains("uncordon n1"), "{error}");

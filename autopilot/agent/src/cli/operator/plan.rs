@@ -6,11 +6,12 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use autopilot::plan::{ApplyReport, DryRunPlan};
-use autopilot_operator::api::autopilot::Explained;
+use autopilot_operator::api::autopilot::Explained as Explanation;
 
 use crate::cli::client::{Client, Method, Request};
 use crate::cli::outcome::{CommandError, Format, Outcome};
 use crate::cli::render::{json, sanitize};
+use crate::cli::user_input::read_text;
 
 pub(super) fn explain(
     client: &Client,
@@ -22,11 +23,11 @@ pub(super) fn explain(
     if format == Format::Json {
         return Ok(Outcome::text(json(&body)));
     }
-    let explained: Vec<Explained> = client.decode(&request, &body)?;
+    let explanations: Vec<Explanation> = client.decode(&request, &body)?;
     let mut text = String::new();
-    for server in explained {
+    for server in explanations {
         text.push_str(&format!("{} ({})\n", sanitize(&server.id), sanitize(&server.name)));
-        // A policy's reason has two codes.
+        // A policy's reason is listed twice, under different codes. Print its text once, with both codes.
         let mut facts: Vec<(String, String)> = Vec::new();
         for fact in server.facts {
             match facts.iter_mut().find(|(text, _)| *text == fact.text) {
@@ -84,9 +85,7 @@ fn read(file: &Path) -> Result<Vec<u8>, CommandError> {
         let read = io::stdin().lock().read_to_end(&mut bytes);
         return read.map(|_| bytes).map_err(|error| CommandError::Input { what: what(), error });
     }
-    autopilot_operator::typed::read_text(file)
-        .map(String::into_bytes)
-        .map_err(|error| CommandError::Input { what: what(), error })
+    read_text(file).map(String::into_bytes).map_err(|error| CommandError::Input { what: what(), error })
 }
 
 #[cfg(test)]

@@ -125,27 +125,27 @@ fn table(servers: &[RaftServer], indexes: &BTreeMap<String, u64>) -> Table {
     let mut table = Table::new(&header);
     for server in servers {
         let peer_index = index(server);
-        let trails = match (server.leader, leader_index, peer_index) {
+        let lag = match (server.leader, leader_index, peer_index) {
             (true, ..) => "_".to_owned(),
-            (false, Some(leader), Some(peer_index)) => trails(leader, peer_index),
+            (false, Some(leader), Some(peer_index)) => lag(leader, peer_index),
             _ => "unknown".to_owned(),
         };
         table.row([
             (&server.node).into(),
             (&server.id).into(),
             (&server.address).into(),
-            if server.leader { Cell::styled("leader", Style::Strong) } else { "follower".into() },
+            if server.leader { Cell::styled("leader", Style::Bold) } else { "follower".into() },
             server.voter.to_string().into(),
             (&server.protocol_version).into(),
             peer_index.map_or_else(|| "unknown".to_owned(), |peer_index| peer_index.to_string()).into(),
-            trails.into(),
+            lag.into(),
         ]);
     }
     table
 }
 
-/// A follower sampled after the leader can be ahead of it; that is not trailing.
-fn trails(leader: u64, peer_index: u64) -> String {
+/// Formats a peer's lag. A follower that was sampled after the leader can be ahead of it, which counts as no lag.
+fn lag(leader: u64, peer_index: u64) -> String {
     match leader.saturating_sub(peer_index) {
         few @ (0 | 1) => format!("{few} commit"),
         many => format!("{many} commits"),
@@ -192,7 +192,7 @@ mod tests {
         {"ID":"id-2","Node":"n2","Address":"127.0.0.2:8300","Leader":true,"ProtocolVersion":"3","Voter":true,"LastIndex":1167},
         {"ID":"id-3","Node":"(unknown)","Address":"127.0.0.3:8300","Leader":false,"ProtocolVersion":"unknown","Voter":false,"LastIndex":1100}]}"#;
 
-    fn listed(fake: &FakeServer, format: Format) -> String {
+    fn list_output(fake: &FakeServer, format: Format) -> String {
         String::from_utf8(list(&fake.client(), format, Palette::PLAIN).expect("a response").out)
             .expect("valid UTF-8")
     }
@@ -201,7 +201,7 @@ mod tests {
     fn list_peers_has_consuls_columns_and_clamps() {
         let fake = FakeServer::start(|_| (200, CONFIGURATION.into()));
         assert_eq!(
-            listed(&fake, Format::Pretty),
+            list_output(&fake, Format::Pretty),
             "\
 Node       ID    Address         State     Voter  RaftProtocol  Commit Index  Trails Leader By
 n1         id-1  127.0.0.1:8300  follower  true   3             1168          0 commit
@@ -227,7 +227,7 @@ n2         id-2  127.0.0.2:8300  leader    true   3             1167          _
             "/v1/operator/raft/configuration" => (200, CONFIGURATION.replace(r#","LastIndex":1168"#, "")),
             _ => (429, r#"{"Healthy":false,"Servers":[{"ID":"id-1","LastIndex":1165}]}"#.into()),
         });
-        assert!(listed(&fake, Format::Pretty).contains("3             1165          2 commits\n"));
+        assert!(list_output(&fake, Format::Pretty).contains("3             1165          2 commits\n"));
     }
 
     #[test]
@@ -249,7 +249,7 @@ n2         id-2  127.0.0.2:8300  leader    true   3             1167          _
     #[test]
     fn json_output_is_the_server_response() {
         let fake = FakeServer::start(|_| (200, CONFIGURATION.into()));
-        let text = listed(&fake, Format::Json);
+        let text = list_output(&fake, Format::Json);
         let value: serde_json::Value = serde_json::from_str(&text).expect("valid JSON");
         assert_eq!(value, serde_json::from_str::<serde_json::Value>(CONFIGURATION).expect("valid JSON"));
     }
@@ -264,12 +264,12 @@ n2         id-2  127.0.0.2:8300  leader    true   3             1167          _
         let by_id = PeerArgs { id: Some("a b".into()), address: None };
         let by_address = PeerArgs { id: None, address: Some("h".into()) };
         let (pretty, json) = (Format::Pretty, Format::Json);
-        let removed = remove(&client, &by_id, false, "night", pretty).expect("the request succeeds");
+        let removed = remove(&client, &by_id, false, "alice", pretty).expect("the request succeeds");
         assert_eq!(removed, Outcome::line("Removed peer with id \"a b\""));
-        let removed = remove(&client, &by_address, false, "night", pretty).expect("the request succeeds");
+        let removed = remove(&client, &by_address, false, "alice", pretty).expect("the request succeeds");
         assert_eq!(removed, Outcome::line("Removed peer with address \"h:8300\""));
         assert_eq!(
-            remove(&client, &by_id, false, "night", json).expect("the request succeeds"),
+            remove(&client, &by_id, false, "alice", json).expect("the request succeeds"),
             Outcome::line("true")
         );
         assert_eq!(
@@ -281,9 +281,9 @@ n2         id-2  127.0.0.2:8300  leader    true   3             1167          _
         assert_eq!(
             fake.requests(),
             [
-                "DELETE /v1/operator/raft/peer?id=a%20b&by=night",
-                "DELETE /v1/operator/raft/peer?address=h%3A8300&by=night",
-                "DELETE /v1/operator/raft/peer?id=a%20b&by=night",
+                "DELETE /v1/operator/raft/peer?id=a%20b&by=alice",
+                "DELETE /v1/operator/raft/peer?address=h%3A8300&by=alice",
+                "DELETE /v1/operator/raft/peer?id=a%20b&by=alice",
                 "POST /v1/operator/raft/transfer-leader?id=id-3",
                 "POST /v1/operator/raft/transfer-leader",
             ]

@@ -43,7 +43,7 @@ pub(super) fn run(args: &RecoverArgs, palette: Palette) -> Result<Outcome, Comma
     // Standard output holds only the result.
     let _ = writeln!(io::stderr(), "{text}");
     if !args.yes && !is_confirmed() {
-        return Err(CommandError::Stopped(
+        return Err(CommandError::Aborted(
             "the recovery was not confirmed, and nothing was changed; type yes, or pass --yes".to_owned(),
         ));
     }
@@ -65,7 +65,8 @@ fn is_confirmed() -> bool {
 fn describe(plan: &RecoveryPlan, palette: Palette) -> String {
     let mut table = Table::new(&["Node", "Address", "Last Index", "Last Term", "Plan"]);
     for server in &plan.survivors {
-        // `resumes`: the recovered cluster has a leader already, and the remaining survivors only join it.
+        // If the plan resumes an earlier recovery, the recovered cluster has a leader already, and the remaining
+        // survivors only join it. `source` is the server whose log is kept.
         let is_recovered = plan.resumes && server.last_index == 0;
         let action = match (is_recovered, server.id == plan.source) {
             (true, _) => "is recovered",

@@ -1,8 +1,8 @@
 //! `operator autopilot replay`: checks whether another configuration would have acted differently.
 //!
-//! It reruns recorded rounds. A round is one iteration of autopilot's control loop, and chooses at most one step.
-//! [`Rules`] are the settings that select the promoter (the policy that picks voters), and [`ByRules`] is that
-//! promoter.
+//! It reruns recorded rounds. A round is one iteration of autopilot's control loop, and chooses at most one step (a
+//! membership change or leadership transfer). Each record also holds the settings of the promoter, the policy that
+//! selects the voters.
 
 use std::fmt::Write;
 use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
@@ -13,17 +13,19 @@ use autopilot::core::{Record, Replay, ReplayedRound};
 use autopilot::{Config, Time};
 use autopilot_node::config::PromoterKind;
 use autopilot_operator::api::Member;
-use autopilot_operator::api::autopilot::RoundsPart;
+use autopilot_operator::api::autopilot::RoundsPart as RoundsFile;
 use autopilot_operator::clock::{date_of_unix_ms, unix_ms};
 use autopilot_operator::duration;
-use autopilot_operator::settings::{AutopilotSettings, ByRules, Policy, Rules};
+use autopilot_operator::settings::{
+    AutopilotSettings, ByRules as ConfiguredPromoter, Policy, Rules as PolicySettings,
+};
 use clap::Args;
 use flate2::read::GzDecoder;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::configuration::{json_object, overlay};
+use super::configuration::{json_object, merge_json};
 use crate::cli::args::CommonArgs;
 use crate::cli::client::{Client, Method, Request, RequestError};
 use crate::cli::outcome::{CommandError, Format, Outcome};
@@ -65,12 +67,12 @@ pub(crate) struct ReplayArgs {
 }
 
 impl ReplayArgs {
-    /// Splits the overrides into those for [`Config`] and those for [`Rules`].
+    /// Splits the overrides into those for [`Config`] and those for [`PolicySettings`].
     fn changes(&self) -> (Map<String, Value>, Map<String, Value>) {
-        let rule_keys = serde_json::to_value(Rules::default()).expect("rules serialize to JSON");
+        let policy_keys = serde_json::to_value(PolicySettings::default()).expect("rules serialize to JSON");
         let values = self.json.clone().unwrap_or_default().into_iter();
         let (rules, config): (Map<_, _>, Map<_, _>) =
-            values.partition(|(name, _)| rule_keys.get(name).is_some());
+            values.partition(|(name, _)| policy_keys.get(name).is_some());
         let mut changes = snake_case(config);
         let values = [
             ("cleanup_dead_servers", self.cleanup_dead_servers.map(Value::from)),
@@ -86,11 +88,11 @@ impl ReplayArgs {
 
 /// The configuration and policy for the replay. Both rarely change between rounds, so the last of each is cached.
 struct ReplaySettings {
-    /// The changes, under the names of [`Config`] and of [`Rules`].
+    /// The requested changes, under the field names of [`Config`] and of [`PolicySettings`].
     changes: (Map<String, Value>, Map<String, Value>),
     promoter: Option<PromoterKind>,
     config: Option<(Config, Config)>,
-    policy: Option<(Rules, ByRules)>,
+    policy: Option<(PolicySettings, ConfiguredPromoter)>,
 }
 
 impl ReplaySettings {
@@ -109,15 +111,15 @@ impl ReplaySettings {
         Ok(config)
     }
 
-    fn policy(&mut self, recorded: Rules) -> Result<&ByRules, CommandError> {
+    fn policy(&mut self, recorded: PolicySettings) -> Result<&ConfiguredPromoter, CommandError> {
         let cached = self.policy.take().filter(|(from, _)| *from == recorded);
         let policy = match cached {
             Some(cached) => cached,
             None => {
-                let only_promoter = self
-                    .promoter
-                    .map(|promoter| Rules::new(AutopilotSettings::default(), Policy::default(), promoter));
-                let rules: Rules =
+                let only_promoter = self.promoter.map(|promoter| {
+                    PolicySettings::new(AutopilotSettings::default(), Policy::default(), promoter)
+                });
+                let rules: PolicySettings =
                     with_changes(only_promoter.as_ref().unwrap_or(&recorded), &self.changes.1)?;
                 (recorded, rules.promoter())
             }
@@ -134,15 +136,15 @@ fn with_changes<T: Serialize + DeserializeOwned>(
     let Ok(Value::Object(mut values)) = serde_json::to_value(settings) else {
         unreachable!("settings are an object in JSON")
     };
-    overlay(&mut values, changes.clone());
+    merge_json(&mut values, changes.clone());
     serde_path_to_error::deserialize(Value::Object(values)).map_err(invalid)
 }
 
 fn invalid(error: impl std::error::Error + Send + Sync + 'static) -> CommandError {
-    unreadable("the configuration changes", io::Error::new(ErrorKind::InvalidData, error))
+    input_error("the configuration changes", io::Error::new(ErrorKind::InvalidData, error))
 }
 
-fn unreadable(what: impl Into<String>, error: io::Error) -> CommandError {
+fn input_error(what: impl Into<String>, error: io::Error) -> CommandError {
     CommandError::Input { what: what.into(), error }
 }
 
@@ -166,17 +168,17 @@ fn snake_case(keys: Map<String, Value>) -> Map<String, Value> {
 }
 
 /// A stream of recorded rounds, one per line, plain or gzipped.
-struct Source {
+struct RecordStream {
     name: String,
     bytes: Box<dyn Read>,
 }
 
-impl Source {
+impl RecordStream {
     fn open(file: &Path) -> Result<Self, CommandError> {
         let name = file.display().to_string();
         let bytes: Box<dyn Read> = match file == Path::new("-") {
             true => Box::new(io::stdin()),
-            false => Box::new(std::fs::File::open(file).map_err(|error| unreadable(name.clone(), error))?),
+            false => Box::new(std::fs::File::open(file).map_err(|error| input_error(name.clone(), error))?),
         };
         Ok(Self { name, bytes })
     }
@@ -189,7 +191,7 @@ impl Source {
                 all.push(file.clone());
                 continue;
             }
-            let failed = |error| unreadable(file.display().to_string(), error);
+            let failed = |error| input_error(file.display().to_string(), error);
             let entries = std::fs::read_dir(file).map_err(failed)?.collect::<Result<Vec<_>, _>>();
             let mut inside: Vec<PathBuf> =
                 entries.map_err(failed)?.iter().map(std::fs::DirEntry::path).collect();
@@ -214,7 +216,7 @@ impl Source {
             let location = format!("line {number} of {name}");
             match line {
                 Ok(line) => Ok((location, line)),
-                Err(error) => Err(unreadable(location, error)),
+                Err(error) => Err(input_error(location, error)),
             }
         })
     }
@@ -228,13 +230,16 @@ struct RoundMetadata {
     unix_ms: Option<u64>,
     /// The policy settings. Absent in records from earlier versions, and for the defaults.
     #[serde(default)]
-    rules: Rules,
+    rules: PolicySettings,
 }
 
 /// Fetches the rounds since the given time from all servers, with a warning for each server that fails.
-fn fetch_rounds(client: &Client, since_unix_ms: u64) -> Result<(Vec<Source>, Vec<String>), CommandError> {
+fn fetch_rounds(
+    client: &Client,
+    since_unix_ms: u64,
+) -> Result<(Vec<RecordStream>, Vec<String>), CommandError> {
     let members: Vec<Member> = client.json(&Request::new(Method::Get, "/agent/members"))?;
-    let mut found: Vec<(u64, Source)> = Vec::new();
+    let mut found: Vec<(u64, RecordStream)> = Vec::new();
     let mut warnings = Vec::new();
     for member in &members {
         let Some(address) = member.tags.get("http_addr") else { continue };
@@ -253,16 +258,16 @@ fn fetch_server_rounds(
     member: &Member,
     address: &str,
     since_unix_ms: u64,
-) -> Result<Vec<(u64, Source)>, RequestError> {
+) -> Result<Vec<(u64, RecordStream)>, RequestError> {
     let client = client.with_address(address)?;
-    let parts: Vec<RoundsPart> = client.json(&Request::new(Method::Get, "/agent/autopilot/rounds"))?;
-    let recent = parts.iter().filter(|part| part.written_unix_ms >= since_unix_ms);
+    let files: Vec<RoundsFile> = client.json(&Request::new(Method::Get, "/agent/autopilot/rounds"))?;
+    let recent = files.iter().filter(|file| file.written_unix_ms >= since_unix_ms);
     recent
-        .map(|part| {
-            let path = format!("/agent/autopilot/rounds/{}", part.begun_unix_ms);
+        .map(|file| {
+            let path = format!("/agent/autopilot/rounds/{}", file.begun_unix_ms);
             let bytes = client.fetch(&Request::new(Method::Get, path))?;
-            let name = format!("rounds file {} of {}", part.begun_unix_ms, sanitize(&member.name));
-            Ok((part.begun_unix_ms, Source { name, bytes: Box::new(Cursor::new(bytes)) }))
+            let name = format!("rounds file {} of {}", file.begun_unix_ms, sanitize(&member.name));
+            Ok((file.begun_unix_ms, RecordStream { name, bytes: Box::new(Cursor::new(bytes)) }))
         })
         .collect()
 }
@@ -273,7 +278,7 @@ pub(super) fn run(args: &ReplayArgs) -> Result<Outcome, CommandError> {
     let since = unix_ms().saturating_sub(u64::try_from(period_ms).unwrap_or(u64::MAX));
     let (sources, mut warnings) = match args.since {
         Some(_) => fetch_rounds(&args.common.client()?, since)?,
-        None => (Source::open_all(&args.files)?, Vec::new()),
+        None => (RecordStream::open_all(&args.files)?, Vec::new()),
     };
     let (rounds, dates) = replay_rounds(sources, since, args, &mut warnings)?;
     let differing = || rounds.iter().zip(&dates).filter(|(round, _)| round.differs());
@@ -304,7 +309,7 @@ const CUSTOM_PROMOTER_WARNING: &str =
 
 /// Replays line by line to limit memory use. Also returns each round's timestamp, if known.
 fn replay_rounds(
-    sources: Vec<Source>,
+    sources: Vec<RecordStream>,
     since_unix_ms: u64,
     args: &ReplayArgs,
     warnings: &mut Vec<String>,
@@ -312,12 +317,12 @@ fn replay_rounds(
     let mut settings = ReplaySettings::new(args);
     let mut replay = Replay::default();
     let (mut rounds, mut dates) = (Vec::new(), Vec::new());
-    for line in sources.into_iter().flat_map(Source::lines) {
+    for line in sources.into_iter().flat_map(RecordStream::lines) {
         let (location, line) = line?;
         if line.trim().is_empty() {
             continue;
         }
-        let invalid = |error: serde_json::Error| unreadable(location.clone(), error.into());
+        let invalid = |error: serde_json::Error| input_error(location.clone(), error.into());
         let RoundMetadata { unix_ms, rules } = serde_json::from_str(&line).map_err(invalid)?;
         if unix_ms.is_some_and(|at| at < since_unix_ms) {
             continue;

@@ -1,12 +1,13 @@
 //! Tests of the replay, over files and against a fake server.
 //!
-//! A round is one iteration of autopilot's control loop, and a `Situation` builds its inputs.
+//! The replay reruns recorded rounds. A round is one iteration of autopilot's control loop, in which the promoter (the
+//! policy that selects voters) proposes changes and at most one step is chosen.
 
 use std::io::Write as _;
 
 use autopilot::StablePromoter;
 use autopilot::core::Round;
-use autopilot::testing::Situation;
+use autopilot::testing::Situation as InputsBuilder;
 use clap::Parser;
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -18,9 +19,9 @@ fn text(outcome: &Outcome) -> &str {
     std::str::from_utf8(&outcome.out).expect("valid UTF-8")
 }
 
-/// A failed voter under the configuration that behaves like `hashicorp/raft-autopilot`, which removes it immediately.
-fn failed_voter() -> Situation {
-    Situation::plain("n1").voter("n2").voter("n3").failed("n3")
+/// Builds inputs with a failed voter. `plain` selects the rules of `hashicorp/raft-autopilot`, which remove it at once.
+fn failed_voter() -> InputsBuilder {
+    InputsBuilder::plain("n1").voter("n2").voter("n3").failed("n3")
 }
 
 #[derive(Debug, Parser)]
@@ -37,7 +38,7 @@ fn replay_reports_rounds_that_differ() {
     let file = std::env::temp_dir().join(format!("autopilot-records-{}.jsonl", std::process::id()));
     let line = serde_json::to_string(&Record { inputs, step }).expect("valid JSON");
     std::fs::write(&file, line + "\n").expect("write succeeds");
-    let replay_with = |flags: &[&str]| replayed(&[file.to_str().expect("valid UTF-8")], flags);
+    let replay_with = |flags: &[&str]| run_replay(&[file.to_str().expect("valid UTF-8")], flags);
     let same = replay_with(&[]);
     assert_eq!((text(&same), same.code), ("1 rounds, 0 would have acted differently\n", 0));
     let stricter = replay_with(&["--min-quorum", "3"]);
@@ -61,23 +62,25 @@ fn replay_reports_rounds_that_differ() {
 
 #[test]
 fn replay_uses_recorded_policy_by_default() {
-    let mut situation = Situation::new("n1").voter("n2").voter("n3").nonvoter("n4");
+    let mut builder = InputsBuilder::new("n1").voter("n2").voter("n3").nonvoter("n4");
     for (id, zone) in [("n1", "a"), ("n2", "b"), ("n3", "c"), ("n4", "c")] {
-        situation = situation.meta(id, "zone", zone);
+        builder = builder.meta(id, "zone", zone);
     }
     let mut file = tempfile::NamedTempFile::new().expect("a temporary file");
     for rules in [r#"{"RedundancyZoneTag":"zone"}"#, "{}"] {
-        let promoter = serde_json::from_str::<Rules>(rules).expect("valid rules").promoter();
-        let record = Record {
-            inputs: situation.inputs.clone(),
-            step: Round::run(&situation.inputs, &promoter).plan.step,
-        };
-        assert_eq!(record.step.is_some(), rules == "{}", "n4 is the standby of its zone");
+        let promoter = serde_json::from_str::<PolicySettings>(rules).expect("valid rules").promoter();
+        let record =
+            Record { inputs: builder.inputs.clone(), step: Round::run(&builder.inputs, &promoter).plan.step };
+        assert_eq!(
+            record.step.is_some(),
+            rules == "{}",
+            "with zones, n4 stays a non-voter because its zone has a voter"
+        );
         let record = serde_json::to_string(&record).expect("valid JSON");
         writeln!(file, "{{\"rules\":{rules},{}", &record[1..]).expect("write succeeds");
     }
     let count_differing = |flags: &[&str]| {
-        let outcome = replayed(&[file.path().to_str().expect("valid UTF-8")], flags);
+        let outcome = run_replay(&[file.path().to_str().expect("valid UTF-8")], flags);
         let (_, count) = text(&outcome).rsplit_once("2 rounds, ").expect("two rounds");
         count.split(' ').next().map(str::to_owned).expect("a number")
     };
@@ -86,34 +89,34 @@ fn replay_uses_recorded_policy_by_default() {
     assert_eq!(count_differing(&["--json", r#"{"RedundancyZoneTag": "zone"}"#]), "1", "n4 votes in neither");
 }
 
-fn replayed(files: &[&str], flags: &[&str]) -> Outcome {
+fn run_replay(files: &[&str], flags: &[&str]) -> Outcome {
     let line = TestCli::try_parse_from([&["replay"], files, flags].concat()).expect("valid flags");
     run(&line.args).expect("replayed")
 }
 
 /// Consecutive rounds, one per line, two seconds apart. Each passes its health history (`memory`) to the next.
-fn consecutive_rounds(mut situation: Situation, rounds: u64, from_unix_ms: u64) -> String {
+fn consecutive_rounds(mut builder: InputsBuilder, rounds: u64, from_unix_ms: u64) -> String {
     let mut lines = String::new();
-    let start = situation.inputs.now;
+    let start = builder.inputs.now;
     for round in 0..rounds {
-        situation.inputs.now = start + Duration::from_secs(2 * round);
-        let decided = Round::run(&situation.inputs, &StablePromoter);
-        let record = Record { inputs: situation.inputs.clone(), step: decided.plan.step };
+        builder.inputs.now = start + Duration::from_secs(2 * round);
+        let result = Round::run(&builder.inputs, &StablePromoter);
+        let record = Record { inputs: builder.inputs.clone(), step: result.plan.step };
         let record = serde_json::to_string(&record).expect("valid JSON");
         let unix_ms = from_unix_ms + 2_000 * round;
         let _ = writeln!(lines, "{{\"unix_ms\":{unix_ms},{}", &record[1..]);
-        situation.inputs.memory = decided.memory;
+        builder.inputs.memory = result.memory;
     }
     lines
 }
 
 /// A non-voter whose last contact is always 150 ms, due for promotion in the third round.
 fn slow_nonvoter_rounds(from_unix_ms: u64) -> String {
-    let mut situation =
-        Situation::new("n1").voter("n2").nonvoter("n3").healthy_for("n3", Duration::from_secs(6));
-    let stats = situation.inputs.view.stats.get_mut(&"n3".into()).expect("a member");
+    let mut builder =
+        InputsBuilder::new("n1").voter("n2").nonvoter("n3").healthy_for("n3", Duration::from_secs(6));
+    let stats = builder.inputs.view.stats.get_mut(&"n3".into()).expect("a member");
     stats.last_contact = Some(Duration::from_millis(150));
-    consecutive_rounds(situation, 5, from_unix_ms)
+    consecutive_rounds(builder, 5, from_unix_ms)
 }
 
 #[test]
@@ -122,9 +125,9 @@ fn replay_applies_given_last_contact_threshold() {
     let file = dir.path().join("rounds.jsonl");
     std::fs::write(&file, slow_nonvoter_rounds(0)).expect("write succeeds");
     let file = file.to_str().expect("valid UTF-8");
-    assert_eq!(replayed(&[file], &[]).code, 0);
+    assert_eq!(run_replay(&[file], &[]).code, 0);
     // One slow response makes it suspect, the second makes it unhealthy.
-    let stricter = replayed(&[file], &["--last-contact-threshold", "100ms"]);
+    let stricter = run_replay(&[file], &["--last-contact-threshold", "100ms"]);
     assert!(text(&stricter).contains("recorded: promote server n3"), "{}", text(&stricter));
     assert!(text(&stricter).contains("n3 does not vote: last contact 150ms ago"), "{}", text(&stricter));
     assert!(text(&stricter).starts_with("1970-01-01T00:00:04Z: "), "{}", text(&stricter));
@@ -142,7 +145,7 @@ fn replay_reads_directory_with_truncated_files() {
     };
     std::fs::write(dir.path().join("1.jsonl.gz"), gzip(first)).expect("write succeeds");
     std::fs::write(dir.path().join("2.jsonl.gz"), gzip(rest)).expect("write succeeds");
-    let outcome = replayed(&[dir.path().to_str().expect("valid UTF-8")], &[]);
+    let outcome = run_replay(&[dir.path().to_str().expect("valid UTF-8")], &[]);
     assert_eq!(text(&outcome), "5 rounds, 0 would have acted differently\n");
 }
 
@@ -164,7 +167,7 @@ fn replay_fetches_recent_rounds_from_all_servers() {
     };
     let members = format!("[{},{}]", member("n1", &recorder.address()), member("n2", "127.0.0.1:1"));
     let seed = FakeServer::start(move |_| (200, members.clone()));
-    let outcome = replayed(&[], &["--since", "1h", "--http-addr", &seed.address()]);
+    let outcome = run_replay(&[], &["--since", "1h", "--http-addr", &seed.address()]);
     assert_eq!(text(&outcome), "5 rounds, 0 would have acted differently\n");
     assert_eq!(
         recorder.requests(),
@@ -179,7 +182,7 @@ fn replay_fetches_recent_rounds_from_all_servers() {
 fn replay_without_rounds_exits_with_1() {
     let members = r#"[{"Name":"n1","Status":1,"Tags":{"http_addr":"127.0.0.1:1"}}]"#;
     let seed = FakeServer::start(move |_| (200, members.to_owned()));
-    let outcome = replayed(&[], &["--since", "1h", "--http-addr", &seed.address()]);
+    let outcome = run_replay(&[], &["--since", "1h", "--http-addr", &seed.address()]);
     assert_eq!((text(&outcome), outcome.code), ("0 rounds, 0 would have acted differently\n", 1));
     let warning = outcome.stderr.expect("a warning that nothing was replayed");
     assert!(warning.contains("skipped the rounds of n1") && warning.contains("no rounds"), "{warning}");

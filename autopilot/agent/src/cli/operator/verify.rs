@@ -1,4 +1,4 @@
-//! `operator raft verify`: compares the servers' states.
+//! `operator raft verify`: compares the digests of the servers' state machines.
 
 use autopilot_operator::api::repair::Verification;
 

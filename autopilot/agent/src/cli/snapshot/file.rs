@@ -15,7 +15,7 @@ pub(super) fn open(path: &Path) -> Result<File, CommandError> {
     File::open(path).map_err(|error| CommandError::Input { what: path.display().to_string(), error })
 }
 
-/// Reads and verifies a whole snapshot.
+/// Reads and verifies a whole snapshot, and counts its records. `group` maps a key to the prefix to count it under.
 pub(super) fn read(
     path: &Path,
     file: File,

@@ -24,14 +24,14 @@ pub(crate) struct SaveArgs {
     file: PathBuf,
     /// Comma-separated fields to append to the file name, before the extension
     #[arg(long, value_enum, value_delimiter = ',', value_name = "WHAT")]
-    append_filename: Vec<Part>,
+    append_filename: Vec<NameSuffix>,
     #[command(flatten)]
     client: ClientArgs,
 }
 
 /// A property of the queried server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Part {
+enum NameSuffix {
     /// Server version
     Version,
     /// Datacenter
@@ -50,6 +50,7 @@ pub(super) fn run(args: &SaveArgs) -> Result<Outcome, CommandError> {
     let saved = with_progress("saving", |_| timeout, move |transferred| save(&client, &file, transferred));
     let meta = saved.unwrap_or(Err(timed_out.into()))?;
     let index = meta.index;
+    // `is_decoded`: the server's application has decoded the state, so more than the checksums were verified.
     Ok(Outcome::line(match meta.is_decoded() || meta.application() == Application::AGENT {
         true => format!("Saved and verified snapshot to index {index}"),
         false => format!(
@@ -59,19 +60,19 @@ pub(super) fn run(args: &SaveArgs) -> Result<Outcome, CommandError> {
 }
 
 /// Appends the requested fields to the file name, in Consul's order.
-fn with_suffixes(client: &Client, file: &Path, parts: &[Part]) -> Result<PathBuf, CommandError> {
-    if parts.is_empty() {
+fn with_suffixes(client: &Client, file: &Path, suffixes: &[NameSuffix]) -> Result<PathBuf, CommandError> {
+    if suffixes.is_empty() {
         return Ok(file.to_owned());
     }
     let agent: Value = client.json(&Request::new(Method::Get, "/agent/self"))?;
     let mut name = file.file_stem().unwrap_or_default().to_owned();
-    for part in Part::value_variants().iter().filter(|part| parts.contains(part)) {
-        let text = match part {
-            Part::Version => agent["Config"]["Version"].as_str(),
-            Part::Dc => agent["Config"]["Datacenter"].as_str(),
-            Part::Node => agent["Config"]["NodeName"].as_str(),
-            Part::Status if agent["Stats"]["consul"]["leader"] == "true" => Some("leader"),
-            Part::Status => Some("follower"),
+    for suffix in NameSuffix::value_variants().iter().filter(|suffix| suffixes.contains(suffix)) {
+        let text = match suffix {
+            NameSuffix::Version => agent["Config"]["Version"].as_str(),
+            NameSuffix::Dc => agent["Config"]["Datacenter"].as_str(),
+            NameSuffix::Node => agent["Config"]["NodeName"].as_str(),
+            NameSuffix::Status if agent["Stats"]["consul"]["leader"] == "true" => Some("leader"),
+            NameSuffix::Status => Some("follower"),
         };
         name.push("-");
         // Names may contain characters that are invalid in a file name.
@@ -86,24 +87,24 @@ fn with_suffixes(client: &Client, file: &Path, parts: &[Part]) -> Result<PathBuf
 
 /// Returns the snapshot's metadata.
 pub(super) fn save(client: &Client, file: &Path, transferred: &ByteCounter) -> Result<Meta, CommandError> {
-    let unverified = Unverified::new(file)?;
-    let failed = |error| CommandError::Output { what: unverified.path.display().to_string(), error };
+    let temp = TempFile::new(file)?;
+    let failed = |error| CommandError::Output { what: temp.path.display().to_string(), error };
     let request = Request::new(Method::Get, "/snapshot").flag("stale", client.is_stale());
     let mut response = CountingReader::new(client.stream(&request, None)?, transferred);
-    let mut out = &unverified.file;
+    let mut out = &temp.file;
     io::copy(&mut response, &mut out).and_then(|_| out.sync_all()).map_err(failed)?;
-    let (meta, _) = read(&unverified.path, open(&unverified.path)?, transferred, |_| None)?;
-    unverified.rename(file)?;
+    let (meta, _) = read(&temp.path, open(&temp.path)?, transferred, |_| None)?;
+    temp.rename(file)?;
     Ok(meta)
 }
 
 /// A temporary file that is deleted on drop unless it has been renamed.
-struct Unverified {
+struct TempFile {
     path: PathBuf,
     file: File,
 }
 
-impl Unverified {
+impl TempFile {
     fn new(file: &Path) -> Result<Self, CommandError> {
         let failed = |path: &Path, error| CommandError::Output { what: path.display().to_string(), error };
         if file.metadata().is_ok_and(|existing| !existing.is_file()) {
@@ -125,7 +126,7 @@ impl Unverified {
     }
 }
 
-impl Drop for Unverified {
+impl Drop for TempFile {
     fn drop(&mut self) {
         // Already gone if it was renamed.
         let _ = std::fs::remove_file(&self.path);

@@ -1,4 +1,4 @@
-//! Tests of file handling on errors. The live tests cover valid snapshots from real servers.
+//! Tests of file handling on errors. The end-to-end tests cover valid snapshots from real servers.
 
 use super::super::fake_server::FakeServer;
 use super::super::outcome::CommandError;
@@ -10,7 +10,7 @@ fn failed_save_keeps_the_previous_backup() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("backup.snap");
     std::fs::write(&file, "the last good one").expect("write succeeds");
-    let fake = FakeServer::start(|_| (200, "not what was asked for".into()));
+    let fake = FakeServer::start(|_| (200, "invalid snapshot data".into()));
     let error =
         save::save(&fake.client().stale(true), &file, &ByteCounter::default()).expect_err("invalid snapshot");
     assert!(matches!(error, CommandError::Snapshot { .. }), "{error:?}");
@@ -33,7 +33,7 @@ fn save_replaces_only_regular_files() {
 fn restore_does_not_upload_invalid_file() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("backup.snap");
-    std::fs::write(&file, "a letter").expect("write succeeds");
+    std::fs::write(&file, "garbage").expect("write succeeds");
     let fake = FakeServer::start(|_| (200, String::new()));
     let error =
         restore::restore(&fake.client(), &file, &ByteCounter::default()).expect_err("invalid snapshot");

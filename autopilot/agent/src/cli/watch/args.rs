@@ -9,13 +9,13 @@ use autopilot::Config;
 use autopilot_etcd::{Options, Settings};
 use autopilot_node::config::{AgentConfig, ApiArgs, AutopilotSection};
 use autopilot_operator::duration;
-use autopilot_operator::typed::plain;
 use clap::Args;
 
 use super::zones::ZoneArgs;
 use crate::cli::args::FormatArgs;
+use crate::cli::user_input::unquote;
 
-/// Upper limit for the request timeout: a poll must leave time to renew the lock.
+/// Upper limit for the request timeout: a poll must leave time to renew the etcd lock that elects the active process.
 const TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
 /// Hides an empty environment variable from the parser: etcdctl treats it as unset.
@@ -91,22 +91,24 @@ impl EtcdArgs {
         settings.config = Config { removal: settings.config.removal, ..agent.autopilot.config() };
         let Config { removal, health, .. } = &mut settings.config;
         (removal.voter_after, removal.nonvoter_after) = (Some(self.dead_after), Some(self.dead_after));
+        // A new member's grace period for joining must not outlast `--dead-after`.
         health.joining = health.joining.min(self.dead_after);
         settings.config.validate()?;
         let intervals = &mut settings.intervals;
         (intervals.update, intervals.query) = (agent.update_interval, agent.update_interval.max(TIMEOUT_MAX));
         intervals.reconcile = agent.reconcile_interval;
+        // `act_as` enables changes, and is the name under which this process holds the lock.
         let api = self.listen.map(|address| format!(" (API at {address})")).unwrap_or_default();
         settings.act_as =
             self.act.then(|| format!("process {} on {}{api}", std::process::id(), agent.node_name));
         settings.voters = self.voters.map(usize::from);
-        let leaders = self.prefer_leader.iter().map(|name| plain(name).to_owned());
+        let leaders = self.prefer_leader.iter().map(|name| unquote(name).to_owned());
         settings.leaders = leaders.filter(|name| !name.is_empty()).collect();
         Ok(settings)
     }
 
     pub(super) fn options(&self, settings: &Settings) -> anyhow::Result<Options> {
-        let mut options = Options::new(self.endpoints.iter().map(|endpoint| plain(endpoint)));
+        let mut options = Options::new(self.endpoints.iter().map(|endpoint| unquote(endpoint)));
         // The CA certificate, then the client certificate with its key.
         options.authority.clone_from(&self.cacert);
         options.identity = self.cert.clone().zip(self.key.clone());

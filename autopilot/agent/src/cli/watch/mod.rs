@@ -1,7 +1,7 @@
 //! `autopilot watch`: the watcher, a process that polls an external etcd cluster and runs autopilot for it.
 
 mod args;
-mod host;
+mod backend;
 mod metrics;
 mod report;
 mod screen;
@@ -18,7 +18,7 @@ use autopilot_node::ApiServer;
 use autopilot_operator::api::Reason;
 use clap::Subcommand;
 
-use self::host::WatchHost;
+use self::backend::ApiBackend;
 use crate::cli::interrupt::Interrupt;
 use args::EtcdArgs;
 use report::PollReport;
@@ -53,9 +53,9 @@ fn watch(args: &EtcdArgs) -> anyhow::Result<ExitCode> {
     let mut watcher = Watcher::new(EtcdCluster::new(args.options(&settings)?)?, settings);
     watcher.set_zones(args.zones.load()?);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    // The backend of the operator API, which follows the running autopilot.
-    let host = WatchHost::new(watcher.runs(), config);
-    let api = runtime.block_on(serve::start(args, &host))?;
+    // `runs` is a channel that holds the running autopilot.
+    let backend = ApiBackend::new(watcher.runs(), config);
+    let api = runtime.block_on(serve::start(args, &backend))?;
     let interrupt = Interrupt::listen()?;
     let mut poll = runtime.block_on(watcher.poll());
     for _ in 1..STARTUP_POLLS {
@@ -71,7 +71,7 @@ fn watch(args: &EtcdArgs) -> anyhow::Result<ExitCode> {
             let events = watcher.events();
             let mut report = PollReport::new(&poll, &events);
             report.state.notes.extend(reload(args, &watcher, api.as_ref()));
-            host.update(poll.ok(), report.state.notes.clone());
+            backend.update(poll.ok(), report.state.notes.clone());
             // With `--act`, keep running after standard output is closed.
             let output_closed = screen.show(&report).is_err() && !args.act;
             if args.once && !report.state.healthy {
@@ -88,7 +88,7 @@ fn watch(args: &EtcdArgs) -> anyhow::Result<ExitCode> {
     Ok(exit_code?)
 }
 
-/// Reads the zones, tokens and certificates again, and returns a note for each file that is rejected.
+/// Reads the zones, tokens and certificates again, and returns a warning for each file that is rejected.
 fn reload(args: &EtcdArgs, watcher: &Watcher, api: Option<&ApiServer>) -> Vec<Reason> {
     let zones = args.zones.load().map(|zones| watcher.set_zones(zones));
     let api = api.map_or(Ok(()), ApiServer::reload).map_err(anyhow::Error::from);

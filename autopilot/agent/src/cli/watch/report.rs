@@ -16,7 +16,8 @@ use crate::cli::render::{Cell, Palette, Style, Table, sanitize, truncate};
 #[serde(rename_all = "PascalCase")]
 pub(super) struct PollReport {
     /// The watcher's mode: `watching`, `acting`, `waiting` or `unreachable`.
-    duty: Reason,
+    #[serde(rename = "Duty")]
+    mode: Reason,
     #[serde(flatten)]
     pub(super) state: AutopilotState,
     steps: Vec<Step>,
@@ -42,8 +43,8 @@ pub(super) struct EventRecord {
 
 impl PollReport {
     pub(super) fn new(poll: &Result<Report, ClusterError>, events: &[Event]) -> Self {
-        // Refusals are already listed as decisions. Events about the ledger (autopilot's state that survives a
-        // failover) are omitted too: the health in a watcher's ledger is usually stale, by design.
+        // Refusals are already listed as decisions. `LedgerTaken` and `LedgerRefused` say that the previous leader's
+        // health history was restored or discarded. They are omitted too: a watcher's is usually stale, by design.
         let events = events.iter().filter(|event| {
             !matches!(event.what, EventKind::Refused | EventKind::LedgerTaken | EventKind::LedgerRefused)
         });
@@ -57,7 +58,7 @@ impl PollReport {
             Err(error) => {
                 let state = AutopilotState::new(&State::default(), &Plan::default(), autopilot::Time::ZERO);
                 return Self {
-                    duty: Reason::new("unreachable", error),
+                    mode: Reason::new("unreachable", error),
                     state,
                     steps: Vec::new(),
                     events: events.collect(),
@@ -65,9 +66,11 @@ impl PollReport {
             }
         };
         let mut state = AutopilotState::new(&report.state, &report.plan, report.state.at);
+        // Notes are warnings for the operator. Findings (conditions that need an operator) are shown as notes too.
         state.notes = report.notes.iter().map(|note| Reason::new(note.code, &note.text)).collect();
         state.notes.extend(report.findings.iter().map(|finding| Reason::new(&finding.code, &finding.text)));
-        let duty = match &report.duty {
+        // `duty` is the watcher's mode: read-only, active, or waiting to become active.
+        let mode = match &report.duty {
             WatcherMode::Watching => Reason::new("watching", &"nothing is changed without --act"),
             WatcherMode::Acting => Reason::new("acting", &"this watcher holds the lock"),
             WatcherMode::Waiting(reason) => Reason::new("waiting", reason),
@@ -79,14 +82,14 @@ impl PollReport {
             wait: GoDuration::of_millis(step.wait),
             reason: Reason::new(step.planned.reason.code(), &step.planned.reason),
         });
-        Self { duty, state, steps: steps.collect(), events: events.collect() }
+        Self { mode, state, steps: steps.collect(), events: events.collect() }
     }
 
     /// A summary without counters and timers. Non-terminal output is printed only when this changes.
     pub(super) fn summary(&self) -> Vec<String> {
         let servers = self.state.servers.values().map(|it| format!("{} {} {}", it.id, it.status, it.healthy));
         let steps = self.steps.iter().map(|step| format!("{} {}", step.action, step.server));
-        let notes = self.state.notes.iter().chain([&self.duty]).map(|note| {
+        let notes = self.state.notes.iter().chain([&self.mode]).map(|note| {
             // The reason in parentheses may hold a countdown.
             match note.text.split_once('(') {
                 Some((cause, _)) if note.code == "low-tolerance" => cause.to_owned(),
@@ -137,8 +140,8 @@ impl PollReport {
     }
 
     /// Returns the explanations and planned steps.
-    pub(super) fn remarks(&self) -> Vec<String> {
-        let mut lines = vec![format!("{}: {}", self.duty.code, self.duty.text)];
+    pub(super) fn explanations(&self) -> Vec<String> {
+        let mut lines = vec![format!("{}: {}", self.mode.code, self.mode.text)];
         let is_planned = |id: &str| self.steps.iter().any(|step| step.server == id);
         // Without a leader every member is unhealthy for the same reason, which a note reports.
         for server in self.state.servers.values().filter(|_| !self.state.leader.is_empty()) {
@@ -156,7 +159,7 @@ impl PollReport {
                     .map(|it| format!("{name} is not removed: {}", it.reason.text)),
             );
         }
-        let will = if self.duty.code == "acting" { "will" } else { "would" };
+        let will = if self.mode.code == "acting" { "will" } else { "would" };
         for Step { action, server, wait, reason } in &self.steps {
             let action = if action == "transfer" { "transfer leadership to" } else { action };
             let when = if wait.0.is_zero() { "now".to_owned() } else { format!("in {}", short(wait.0)) };

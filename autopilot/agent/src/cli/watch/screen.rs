@@ -43,14 +43,14 @@ impl Screen {
         else {
             if changed {
                 lines.extend(report.table(Palette::for_stdout(), usize::MAX));
-                lines.extend(report.remarks().into_iter().chain((!self.once).then(String::new)));
+                lines.extend(report.explanations().into_iter().chain((!self.once).then(String::new)));
             }
             return lines.iter().flat_map(|line| [line, "\n"]).collect();
         };
         // Events scroll above the frame. Wrap its lines here, because redrawing needs their exact count.
         let mut frame = report.table(Palette::for_stdout(), width);
-        for remark in report.remarks() {
-            frame.extend(remark.chars().collect::<Vec<_>>().chunks(width.max(1)).map(String::from_iter));
+        for explanation in report.explanations() {
+            frame.extend(explanation.chars().collect::<Vec<_>>().chunks(width.max(1)).map(String::from_iter));
         }
         frame.truncate(height.saturating_sub(1));
         let drawn_lines = std::mem::replace(&mut self.drawn_lines, frame.len());

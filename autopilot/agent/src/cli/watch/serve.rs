@@ -14,25 +14,25 @@ use axum::routing::get;
 use tokio::net::TcpListener;
 
 use super::args::EtcdArgs;
-use super::host::WatchHost;
+use super::backend::ApiBackend;
 
 async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
     TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))
 }
 
-/// Updates and renders the metrics. `host` is the backend ([`Host`]) from which the operator API gets its data.
-fn scrape(host: &WatchHost) -> String {
-    host.metrics.record(|| host.report_metrics());
-    host.metrics.render()
+/// Updates and renders the metrics. `report_metrics` belongs to [`Host`], the trait of operator API backends.
+fn scrape(backend: &ApiBackend) -> String {
+    backend.metrics.record(|| backend.report_metrics());
+    backend.metrics.render()
 }
 
 /// Starts the listeners that the flags ask for. Returns the API server, if any, for reloads.
-pub(super) async fn start(args: &EtcdArgs, host: &Arc<WatchHost>) -> anyhow::Result<Option<ApiServer>> {
-    let operator = Arc::new(Operator::with(Arc::clone(host), host.metrics.clone(), None));
+pub(super) async fn start(args: &EtcdArgs, backend: &Arc<ApiBackend>) -> anyhow::Result<Option<ApiServer>> {
+    let operator = Arc::new(Operator::with(Arc::clone(backend), backend.metrics.clone(), None));
     tokio::spawn(Arc::clone(&operator).run());
     if let Some(address) = args.metrics_addr {
-        let host = Arc::clone(host);
-        let text = get(async move || ([("content-type", Metrics::CONTENT_TYPE)], scrape(&host)));
+        let backend = Arc::clone(backend);
+        let text = get(async move || ([("content-type", Metrics::CONTENT_TYPE)], scrape(&backend)));
         let router = Router::new().route("/metrics", text.clone()).route("/v1/agent/metrics", text);
         tokio::spawn(axum::serve(bind(address).await?, router).into_future());
     }
@@ -44,12 +44,12 @@ pub(super) async fn start(args: &EtcdArgs, host: &Arc<WatchHost>) -> anyhow::Res
         );
     }
     // `Place::Local`: this process responds itself, without forwarding.
-    let metrics = Routes::new(Arc::clone(host)).route(
+    let metrics = Routes::new(Arc::clone(backend)).route(
         Method::GET,
         "/metrics",
         Place::Local,
         Permission::View,
-        async |host, _| Ok(Reply::new(StatusCode::OK, Metrics::CONTENT_TYPE, scrape(&host))),
+        async |backend, _| Ok(Reply::new(StatusCode::OK, Metrics::CONTENT_TYPE, scrape(&backend))),
     );
     tokio::spawn(
         server.serve(bind(address).await?, [operator.standalone_endpoints(), metrics.finish()].concat()),

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Context, anyhow};
-use autopilot_operator::typed::{plain, read_text};
 use clap::Args;
+
+use crate::cli::user_input::{read_text, unquote};
 
 #[derive(Debug, Args)]
 pub(super) struct ZoneArgs {
@@ -18,12 +19,13 @@ pub(super) struct ZoneArgs {
 }
 
 fn pair(text: &str) -> Result<(String, String), String> {
-    let pair = text.split_once('=').map(|(member, zone)| (plain(member).to_owned(), plain(zone).to_owned()));
+    let pair =
+        text.split_once('=').map(|(member, zone)| (unquote(member).to_owned(), unquote(zone).to_owned()));
     pair.filter(|(member, zone)| !member.is_empty() && !zone.is_empty())
         .ok_or_else(|| format!("{text:?} is not MEMBER=ZONE"))
 }
 
-/// Splits a line into entries at the commas, up to a comment. Quotes protect both.
+/// Splits a line into entries at the commas, and stops at a comment. Neither is recognized inside quotes.
 fn entries(line: &str) -> Vec<&str> {
     let (mut entries, mut start, mut end, mut quote) = (Vec::new(), 0, line.len(), None);
     for (at, c) in line.char_indices() {
@@ -42,7 +44,8 @@ fn entries(line: &str) -> Vec<&str> {
     entries.into_iter().map(str::trim).filter(|entry| !entry.is_empty()).collect()
 }
 
-/// Refuses what may be a remark or a typing error: two spellings of one zone would overstate the zone tolerance.
+/// Adds an entry. Rejects what may be an unmarked comment or a typo: two spellings of one zone would overstate how many
+/// zones may fail.
 fn add(zones: &mut BTreeMap<String, String>, entry: &str) -> Result<(), String> {
     let (member, zone) = pair(entry)?;
     for (raw, name) in entry.splitn(2, '=').zip([&member, &zone]) {

@@ -6,7 +6,7 @@ use crate::dev::observe::{members, removal_explanation};
 use crate::dev::view::Origin;
 
 pub(super) const PHASES: &[Phase] = &[
-    ("three servers form a cluster", 30, |scenario, timeout| scenario.form(timeout, &[None; 3])),
+    ("three servers form a cluster", 30, |scenario, timeout| scenario.bootstrap(timeout, &[None; 3])),
     ("two more join and are promoted", 40, |scenario, timeout| scenario.join(timeout, &[None; 2])),
     ("keys are written through every server", 30, Scenario::write_keys),
     ("the leader is killed and a new one is elected", 20, kill_leader),
@@ -22,16 +22,16 @@ fn kill_leader(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String,
 }
 
 fn wait_for_removal(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, PhaseError> {
-    let (dead, killed_at) = scenario.session.killed().pop().expect("the previous phase killed a server");
+    let (dead, killed_at) = scenario.cluster.killed().pop().expect("the previous phase killed a server");
     explain_removal(scenario, timeout, &dead)?;
-    scenario.wait_for(timeout, |session, observation| {
-        let name = session.name(&dead);
+    scenario.wait_for(timeout, |cluster, observation| {
+        let name = cluster.name(&dead);
         let Some(state) = &observation.state else { return Err(no_response(observation)) };
         if state.servers.contains_key(&dead) {
             return Err(format!("{name} is still a member"));
         }
         // The leader's Raft configuration is authoritative.
-        let leader = session.running().find(|process| process.id == state.leader);
+        let leader = cluster.running().find(|process| process.id == state.leader);
         let leader = leader.ok_or_else(|| "no leader".to_owned())?;
         let configuration = members(&leader.addresses.http).map_err(|error| error.to_string())?;
         if configuration.servers.iter().any(|server| server.id == dead) {
@@ -41,7 +41,7 @@ fn wait_for_removal(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<St
     })?;
     Ok(format!(
         "{} removed {:.2}s after the kill",
-        scenario.session.name(&dead),
+        scenario.cluster.name(&dead),
         killed_at.elapsed().as_secs_f64()
     ))
 }
@@ -49,12 +49,12 @@ fn wait_for_removal(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<St
 /// Waits until autopilot explains why the dead server is not removed yet, or has removed it, and logs the explanation.
 fn explain_removal(scenario: &mut Scenario, timeout: PhaseTimeout, dead: &str) -> Result<(), PhaseError> {
     let mut explanation = None;
-    scenario.wait_for(timeout, |session, observation| {
+    scenario.wait_for(timeout, |cluster, observation| {
         let Some(state) = &observation.state else { return Err(no_response(observation)) };
         if !state.servers.contains_key(dead) {
             return Ok(());
         }
-        let leader = session.running().find(|process| process.id == state.leader);
+        let leader = cluster.running().find(|process| process.id == state.leader);
         let leader = leader.ok_or_else(|| "no leader".to_owned())?;
         explanation = removal_explanation(&leader.addresses.http, dead).map_err(|error| error.to_string())?;
         if explanation.is_some() {
@@ -64,8 +64,8 @@ fn explain_removal(scenario: &mut Scenario, timeout: PhaseTimeout, dead: &str) -
         }
     })?;
     if let Some(text) = explanation {
-        let name = scenario.session.name(dead);
-        scenario.session.screen.note(Origin::Dev, format!("why is {name} not removed yet? {text}"));
+        let name = scenario.cluster.name(dead);
+        scenario.cluster.screen.log(Origin::Dev, format!("why is {name} not removed yet? {text}"));
     }
     Ok(())
 }

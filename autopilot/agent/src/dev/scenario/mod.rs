@@ -16,8 +16,8 @@ use std::time::Instant;
 use clap::ValueEnum;
 
 use self::phase::{Phase, PhaseError, Scenario};
+use super::cluster::{INTERRUPTED, LocalCluster};
 use super::report::Report;
-use super::session::{INTERRUPTED, Session};
 
 /// How many lines of each log a failure shows.
 const LOG_LINES: usize = 15;
@@ -53,12 +53,12 @@ impl ScenarioKind {
 }
 
 /// Runs the scenario and returns the exit code.
-pub(crate) fn run(session: Session, kind: ScenarioKind, json: Option<&Path>) -> ExitCode {
+pub(crate) fn run(cluster: LocalCluster, kind: ScenarioKind, json: Option<&Path>) -> ExitCode {
     let mut report = Report::default();
     let started = Instant::now();
-    let mut scenario = Scenario::new(session);
+    let mut scenario = Scenario::new(cluster);
     let result = scenario.run(kind.phases(), &mut report);
-    let Scenario { mut session, failed, .. } = scenario;
+    let Scenario { mut cluster, failed, .. } = scenario;
     let failed = failed.unwrap_or_default();
     report.total = started.elapsed();
     report.failure = result.as_ref().err().map(|error| format!("{failed}: {error}"));
@@ -67,14 +67,14 @@ pub(crate) fn run(session: Session, kind: ScenarioKind, json: Option<&Path>) -> 
         Err(PhaseError::Interrupted(_)) => ExitCode::from(INTERRUPTED),
         Err(_) => ExitCode::FAILURE,
     };
-    let palette = session.screen.palette();
-    session.screen.print(&format!("\n{}", report.text(palette)));
+    let palette = cluster.screen.palette();
+    cluster.screen.print(&format!("\n{}", report.text(palette)));
     match &result {
         Err(PhaseError::Interrupted(_)) => {}
-        Err(_) => explain(&mut session),
+        Err(_) => print_diagnostics(&mut cluster),
         Ok(()) => {
-            if let Some(path) = session.kept_data() {
-                session.screen.print(&format!("Data and logs are in {path}\n"));
+            if let Some(path) = cluster.kept_data_dir() {
+                cluster.screen.print(&format!("Data and logs are in {path}\n"));
             }
         }
     }
@@ -90,11 +90,12 @@ pub(crate) fn run(session: Session, kind: ScenarioKind, json: Option<&Path>) -> 
     code
 }
 
-fn explain(session: &mut Session) {
-    let server_infos = session.server_infos();
-    let table = super::view::table(&server_infos, session.screen.state()).text(session.screen.palette());
-    let logs = session.log_tails(LOG_LINES);
-    let kept = session.keep_data();
-    session.screen.print(&format!("\nLast known state:\n{table}\nLast log lines:\n{logs}"));
-    session.screen.print(&format!("\nData and logs are in {kept}\n"));
+/// Prints the last known state and the log tails after a failure.
+fn print_diagnostics(cluster: &mut LocalCluster) {
+    let server_infos = cluster.server_infos();
+    let table = super::view::table(&server_infos, cluster.screen.state()).text(cluster.screen.palette());
+    let logs = cluster.log_tails(LOG_LINES);
+    let kept = cluster.keep_data();
+    cluster.screen.print(&format!("\nLast known state:\n{table}\nLast log lines:\n{logs}"));
+    cluster.screen.print(&format!("\nData and logs are in {kept}\n"));
 }

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use crate::dev::cluster::{Interrupted, LocalCluster};
 use crate::dev::keys::{Acknowledged, Consistency};
 use crate::dev::process::StartError;
 use crate::dev::report::{PhaseReport, Report};
-use crate::dev::session::{Interrupted, Session};
 use crate::dev::view::Origin;
 
 /// Why a phase failed. The first failure aborts the scenario.
@@ -74,15 +74,15 @@ pub(super) type Phase = (&'static str, u64, fn(&mut Scenario, PhaseTimeout) -> R
 
 /// State shared between phases.
 pub(super) struct Scenario {
-    pub(super) session: Session,
+    pub(super) cluster: LocalCluster,
     pub(super) keys: Acknowledged,
     /// The phase that failed.
     pub(super) failed: Option<String>,
 }
 
 impl Scenario {
-    pub(super) fn new(session: Session) -> Self {
-        Self { session, keys: Acknowledged::new(), failed: None }
+    pub(super) fn new(cluster: LocalCluster) -> Self {
+        Self { cluster, keys: Acknowledged::new(), failed: None }
     }
 
     /// Runs the phases until one fails.
@@ -90,7 +90,7 @@ impl Scenario {
         for (number, &(name, seconds, body)) in phases.iter().enumerate() {
             let limit = Duration::from_secs(seconds);
             let started = Instant::now();
-            self.session.screen.note(Origin::Dev, format!("== {}. {name}", number + 1));
+            self.cluster.screen.log(Origin::Dev, format!("== {}. {name}", number + 1));
             let result = body(self, PhaseTimeout { limit, deadline: started + limit });
             report.phases.push(PhaseReport {
                 name,
@@ -104,10 +104,10 @@ impl Scenario {
             }
             result?;
             // After the last phase no server is left to show.
-            if self.session.sources().is_empty() {
+            if self.cluster.endpoints().is_empty() {
                 break;
             }
-            self.session.print_table();
+            self.cluster.print_table();
         }
         Ok(())
     }

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use super::phase::{PhaseError, PhaseTimeout, Scenario};
-use crate::dev::keys::{Acknowledged, Consistency, Writer, lost, write};
-use crate::dev::observe::{Observation, Source, nonvoter_explanation, with_names};
-use crate::dev::session::Session;
+use crate::dev::cluster::LocalCluster;
+use crate::dev::keys::{Acknowledged, Consistency, Writer, find_lost_keys, write};
+use crate::dev::observe::{Observation, ServerEndpoint, nonvoter_explanation, with_names};
 use crate::dev::view::{Label, Origin};
 
 /// Polling interval.
@@ -28,30 +28,30 @@ impl Scenario {
     pub(super) fn wait_for(
         &mut self,
         timeout: PhaseTimeout,
-        mut done: impl FnMut(&Session, &Observation) -> Result<(), String>,
+        mut done: impl FnMut(&LocalCluster, &Observation) -> Result<(), String>,
     ) -> Result<(), PhaseError> {
         loop {
-            let (observation, unexpected_exits) = self.session.tick(POLL_INTERVAL)?;
+            let (observation, unexpected_exits) = self.cluster.poll(POLL_INTERVAL)?;
             if !unexpected_exits.is_empty() {
                 return Err(PhaseError::UnexpectedExit(unexpected_exits.join(", ")));
             }
-            let Err(waiting_for) = done(&self.session, &observation) else { return Ok(()) };
+            let Err(waiting_for) = done(&self.cluster, &observation) else { return Ok(()) };
             timeout.check(|| waiting_for)?;
         }
     }
 
-    /// Starts the first servers and waits until they are a cluster.
-    pub(super) fn form(
+    /// Starts the initial voters and waits until they have formed a cluster.
+    pub(super) fn bootstrap(
         &mut self,
         timeout: PhaseTimeout,
         labels: &[Option<Label>],
     ) -> Result<String, PhaseError> {
         for label in labels {
-            self.session.start(*label)?;
+            self.cluster.start(*label)?;
         }
         self.wait_for(timeout, |_, observation| all_voters(observation, labels.len()))?;
-        let leader = self.session.screen.state().map(|state| state.leader.clone()).unwrap_or_default();
-        Ok(format!("{} leads", self.session.name(&leader)))
+        let leader = self.cluster.screen.state().map(|state| state.leader.clone()).unwrap_or_default();
+        Ok(format!("{} leads", self.cluster.name(&leader)))
     }
 
     /// Starts more servers and waits until they are voters. Each must first be seen as a non-voter in its stabilization
@@ -61,27 +61,27 @@ impl Scenario {
         timeout: PhaseTimeout,
         labels: &[Option<Label>],
     ) -> Result<String, PhaseError> {
-        let new = labels.iter().map(|label| self.session.start(*label)).collect::<Result<Vec<_>, _>>()?;
+        let new = labels.iter().map(|label| self.cluster.start(*label)).collect::<Result<Vec<_>, _>>()?;
         let mut reasons = vec![None; new.len()];
-        self.wait_for(timeout, |session, observation| {
+        self.wait_for(timeout, |cluster, observation| {
             for (id, reason) in new.iter().zip(&mut reasons) {
                 if let Some(text) = stabilization_reason(observation, id) {
                     reason.get_or_insert(text);
                 }
             }
-            all_voters(observation, session.running().count())
+            all_voters(observation, cluster.running().count())
         })?;
         let unobserved: Vec<String> = new
             .iter()
             .zip(&reasons)
             .filter(|(_, reason)| reason.is_none())
-            .map(|(id, _)| self.session.name(id))
+            .map(|(id, _)| self.cluster.name(id))
             .collect();
         if !unobserved.is_empty() {
             return Err(PhaseError::NoStabilization(unobserved.join(", ")));
         }
         let reason = reasons.into_iter().flatten().next().unwrap_or_default();
-        Ok(format!("{} waited: {reason}", self.session.names(&new)))
+        Ok(format!("{} waited: {reason}", self.cluster.names(&new)))
     }
 
     /// Runs a CLI command, and retries until it succeeds.
@@ -90,31 +90,31 @@ impl Scenario {
             .iter()
             .map(|word| if word.contains('"') { format!(" '{word}'") } else { format!(" {word}") });
         let text = format!("autopilot{}", quoted.collect::<String>());
-        self.session.screen.note(Origin::Dev, text.clone());
-        while let Err(stderr) = self.session.command(args) {
+        self.cluster.screen.log(Origin::Dev, text.clone());
+        while let Err(stderr) = self.cluster.command(args) {
             timeout.check(|| format!("{text}: {stderr}"))?;
-            self.session.tick(POLL_INTERVAL)?;
+            self.cluster.poll(POLL_INTERVAL)?;
         }
         Ok(())
     }
 
     pub(super) fn write_keys(&mut self, timeout: PhaseTimeout) -> Result<String, PhaseError> {
-        for source in self.session.sources() {
+        for endpoint in self.cluster.endpoints() {
             for number in 0..KEYS_PER_SERVER {
-                let name = format!("{}/{number:06}", source.name);
+                let name = format!("{}/{number:06}", endpoint.name);
                 let (key, value) = loop {
-                    match write(&source.http, &name) {
+                    match write(&endpoint.http, &name) {
                         Ok(written) => break written,
                         Err(error) => {
-                            timeout.check(|| format!("a write through {}: {error}", source.name))?;
+                            timeout.check(|| format!("a write through {}: {error}", endpoint.name))?;
                         }
                     }
                     // The write is idempotent, so a retry after an unknown outcome is safe.
-                    self.session.tick(FAST_POLL_INTERVAL)?;
+                    self.cluster.poll(FAST_POLL_INTERVAL)?;
                 };
                 self.keys.insert(key, value);
             }
-            self.session.tick(Duration::ZERO)?;
+            self.cluster.poll(Duration::ZERO)?;
         }
         Ok(format!("{} keys acknowledged", self.keys.len()))
     }
@@ -122,27 +122,27 @@ impl Scenario {
     /// Waits for a leader whose process is running.
     pub(super) fn leader(&mut self, timeout: PhaseTimeout) -> Result<String, PhaseError> {
         let mut leader = String::new();
-        self.wait_for(timeout, |session, observation| {
+        self.wait_for(timeout, |cluster, observation| {
             leader = observation.state.as_ref().map(|state| state.leader.clone()).unwrap_or_default();
-            let is_running = session.running().any(|process| process.id == leader);
+            let is_running = cluster.running().any(|process| process.id == leader);
             if is_running { Ok(()) } else { Err("no leader".to_owned()) }
         })?;
         Ok(leader)
     }
 
     /// Waits until the policy keeps a server as a non-voter, and logs the reason.
-    pub(super) fn explain_vote(&mut self, timeout: PhaseTimeout, id: &str) -> Result<(), PhaseError> {
+    pub(super) fn explain_nonvoter(&mut self, timeout: PhaseTimeout, id: &str) -> Result<(), PhaseError> {
         let mut explanation = String::new();
-        self.wait_for(timeout, |session, observation| {
+        self.wait_for(timeout, |cluster, observation| {
             let Some(state) = &observation.state else { return Err(no_response(observation)) };
-            let leader = session.running().find(|process| process.id == state.leader).ok_or("no leader")?;
+            let leader = cluster.running().find(|process| process.id == state.leader).ok_or("no leader")?;
             let reason =
                 nonvoter_explanation(&leader.addresses.http, id).map_err(|error| error.to_string())?;
             explanation = with_names(&reason.ok_or("no policy keeps it a non-voter")?, state);
             Ok(())
         })?;
-        let name = self.session.name(id);
-        self.session.screen.note(Origin::Dev, format!("why is {name} a non-voter? {explanation}"));
+        let name = self.cluster.name(id);
+        self.cluster.screen.log(Origin::Dev, format!("why is {name} a non-voter? {explanation}"));
         Ok(())
     }
 
@@ -164,7 +164,7 @@ impl Scenario {
         except: &[String],
         action: impl FnOnce(&mut Self, &Writer) -> Result<String, PhaseError>,
     ) -> Result<String, PhaseError> {
-        let writer = Writer::start(name, self.session.addresses(except));
+        let writer = Writer::start(name, self.cluster.addresses(except));
         // From here on the writer must be stopped whatever happens.
         let result = action(self, &writer);
         let written = writer.stop();
@@ -179,29 +179,29 @@ impl Scenario {
         victims: &[String],
         writer: &Writer,
     ) -> Result<String, PhaseError> {
-        self.session.tick(WRITES_BEFORE_KILL)?;
+        self.cluster.poll(WRITES_BEFORE_KILL)?;
         let mut killed_at = Instant::now();
         for id in victims {
-            killed_at = self.session.kill(id);
+            killed_at = self.cluster.kill(id);
         }
         writer.killed_at(killed_at);
         // Query the servers directly: autopilot's state shows the new leader slightly later.
         let mut elected = None;
         loop {
-            elected = elected.or_else(|| self.session.new_leader().map(|name| (name, killed_at.elapsed())));
+            elected = elected.or_else(|| self.cluster.new_leader().map(|name| (name, killed_at.elapsed())));
             let waiting_for = match (&elected, writer.failover_time()) {
                 (Some((name, after)), Some(first)) => {
                     let (after, first) = (after.as_secs_f64(), first.as_secs_f64());
                     let text =
                         format!("{name} leads after {after:.2}s, first write acknowledged after {first:.2}s");
-                    self.session.screen.note(Origin::Dev, text.clone());
+                    self.cluster.screen.log(Origin::Dev, text.clone());
                     return Ok(text);
                 }
                 (None, _) => "no new leader",
                 (_, None) => "no acknowledged write",
             };
             timeout.check(|| waiting_for.to_owned())?;
-            self.session.refresh(FAST_POLL_INTERVAL)?;
+            self.cluster.refresh(FAST_POLL_INTERVAL)?;
         }
     }
 
@@ -213,35 +213,35 @@ impl Scenario {
     ) -> Result<(), PhaseError> {
         let mut keys = writer.acknowledged();
         keys.extend(self.keys.clone());
-        for source in self.session.sources() {
-            self.read_all(timeout, &source, Consistency::Linearizable, &keys)?;
+        for endpoint in self.cluster.endpoints() {
+            self.read_all(timeout, &endpoint, Consistency::Linearizable, &keys)?;
         }
         Ok(())
     }
 
     pub(super) fn read_keys(&mut self, timeout: PhaseTimeout) -> Result<String, PhaseError> {
-        let sources = self.session.sources();
+        let endpoints = self.cluster.endpoints();
         let keys = self.keys.clone();
-        for source in &sources {
+        for endpoint in &endpoints {
             for read in [Consistency::Linearizable, Consistency::Stale] {
-                self.read_all(timeout, source, read, &keys)?;
+                self.read_all(timeout, endpoint, read, &keys)?;
             }
         }
-        Ok(format!("{} keys on each of {} servers", keys.len(), sources.len()))
+        Ok(format!("{} keys on each of {} servers", keys.len(), endpoints.len()))
     }
 
     /// A linearizable read must return every key immediately; a stale read may lag until the deadline.
     fn read_all(
         &mut self,
         timeout: PhaseTimeout,
-        source: &Source,
+        endpoint: &ServerEndpoint,
         read: Consistency,
         keys: &Acknowledged,
     ) -> Result<(), PhaseError> {
-        let name = &source.name;
+        let name = &endpoint.name;
         loop {
             let late = Instant::now() >= timeout.deadline;
-            match lost(&source.http, read, keys) {
+            match find_lost_keys(&endpoint.http, read, keys) {
                 Ok(lost) if lost.is_empty() => return Ok(()),
                 Ok(lost) if late || read == Consistency::Linearizable => {
                     return Err(PhaseError::Lost {
@@ -255,12 +255,12 @@ impl Scenario {
                 Ok(_) => {}
                 Err(error) => timeout.check(|| format!("a {read} read of all keys from {name}: {error}"))?,
             }
-            self.session.tick(POLL_INTERVAL)?;
+            self.cluster.poll(POLL_INTERVAL)?;
         }
     }
 
     pub(super) fn stop(&mut self, timeout: PhaseTimeout) -> Result<String, PhaseError> {
-        let count = self.session.sources().len();
+        let count = self.cluster.endpoints().len();
         self.stop_servers(timeout, |_| true)?;
         Ok(format!("{count} servers exited with code 0"))
     }
@@ -271,7 +271,7 @@ impl Scenario {
         timeout: PhaseTimeout,
         filter: impl Fn(&str) -> bool,
     ) -> Result<(), PhaseError> {
-        let failures = self.session.stop(filter, timeout.deadline);
+        let failures = self.cluster.stop(filter, timeout.deadline);
         if failures.is_empty() { Ok(()) } else { Err(PhaseError::Shutdown(failures.join(", "))) }
     }
 }

@@ -12,7 +12,7 @@ const NEW: Option<Label> = Some(Label::Version("1.4.0"));
 const NEXT: Option<Label> = Some(Label::Version("1.5.0"));
 
 pub(super) const PHASES: &[Phase] = &[
-    ("three servers on 1.3.0 form a cluster", 30, |scenario, timeout| scenario.form(timeout, &[OLD; 3])),
+    ("three servers on 1.3.0 form a cluster", 30, |scenario, timeout| scenario.bootstrap(timeout, &[OLD; 3])),
     ("keys are written through every server", 30, Scenario::write_keys),
     ("three on 1.4.0 join, are promoted and take leadership", 60, migrate),
     ("the old servers leave", 60, leave),
@@ -24,32 +24,32 @@ pub(super) const PHASES: &[Phase] = &[
 fn migrate(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, PhaseError> {
     scenario
         .command(timeout, &["operator", "autopilot", "set-config", "--upgrade-version-tag", "version"])?;
-    let old = scenario.session.server_infos().remove(0).id;
+    let old = scenario.cluster.server_infos().remove(0).id;
     scenario.while_writing("migration", &[], |scenario, writer| {
-        let new = [NEW; 3].map(|label| scenario.session.start(label));
+        let new = [NEW; 3].map(|label| scenario.cluster.start(label));
         let new = new.into_iter().collect::<Result<Vec<_>, _>>()?;
         scenario.wait_for(timeout, |_, observation| check_voters(observation, &new))?;
-        scenario.explain_vote(timeout, &old)?;
+        scenario.explain_nonvoter(timeout, &old)?;
         scenario.verify_while_writing(timeout, writer)?;
         let leader = scenario.leader(timeout)?;
-        Ok(format!("{} vote, {} leads", scenario.session.names(&new), scenario.session.name(&leader)))
+        Ok(format!("{} vote, {} leads", scenario.cluster.names(&new), scenario.cluster.name(&leader)))
     })
 }
 
 fn leave(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, PhaseError> {
-    let mut old = scenario.session.server_infos();
+    let mut old = scenario.cluster.server_infos();
     old.retain(|server| server.label == OLD);
     scenario.while_writing("departures", &[], |scenario, writer| {
         for server in &old {
-            scenario.session.screen.note(Origin::Dev, format!("{} was replaced and leaves", server.name));
+            scenario.cluster.screen.log(Origin::Dev, format!("{} was replaced and leaves", server.name));
             scenario.command(timeout, &["leave", "--http-addr", &server.http])?;
             scenario.stop_servers(timeout, |id| id == server.id)?;
-            writer.set_servers(scenario.session.addresses(&[]));
+            writer.set_servers(scenario.cluster.addresses(&[]));
             scenario.verify_while_writing(timeout, writer)?;
         }
         scenario
-            .wait_for(timeout, |session, observation| all_voters(observation, session.running().count()))?;
-        Ok(format!("{} left", scenario.session.names(old.iter().map(|server| &server.id))))
+            .wait_for(timeout, |cluster, observation| all_voters(observation, cluster.running().count()))?;
+        Ok(format!("{} left", scenario.cluster.names(old.iter().map(|server| &server.id))))
     })
 }
 
@@ -57,7 +57,7 @@ fn restart(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, Pha
     let rolling = r#"{"Policy":{"Upgrade":{"Mode":"rolling"}}}"#;
     scenario.command(timeout, &["operator", "autopilot", "set-config", "--json", rolling])?;
     scenario.while_writing("restarts", &[], |scenario, writer| {
-        let servers = scenario.session.running().count();
+        let servers = scenario.cluster.running().count();
         let mut restarted = Vec::new();
         while restarted.len() < servers {
             let mut next = String::new();
@@ -66,16 +66,16 @@ fn restart(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, Pha
                 next = next_to_restart(observation, &restarted)?;
                 Ok(())
             })?;
-            let name = scenario.session.name(&next);
-            scenario.session.screen.note(Origin::Dev, format!("restarting {name} on the next version"));
+            let name = scenario.cluster.name(&next);
+            scenario.cluster.screen.log(Origin::Dev, format!("restarting {name} on the next version"));
             scenario.stop_servers(timeout, |id| id == next)?;
-            scenario.session.restart(&next, NEXT)?;
-            writer.set_servers(scenario.session.addresses(&[]));
+            scenario.cluster.restart(&next, NEXT)?;
+            writer.set_servers(scenario.cluster.addresses(&[]));
             scenario.verify_while_writing(timeout, writer)?;
             restarted.push(next);
         }
         scenario.wait_for(timeout, |_, observation| all_voters(observation, servers))?;
-        Ok(format!("{} restarted in this order", scenario.session.names(&restarted)))
+        Ok(format!("{} restarted in this order", scenario.cluster.names(&restarted)))
     })
 }
 

@@ -10,7 +10,7 @@ const ZONES: [Option<Label>; 3] = [Some(Label::Zone("a")), Some(Label::Zone("b")
 
 pub(super) const PHASES: &[Phase] = &[
     ("a server in each of three zones forms a cluster", 30, |scenario, timeout| {
-        scenario.form(timeout, &ZONES)
+        scenario.bootstrap(timeout, &ZONES)
     }),
     ("one more joins in each zone and is promoted", 40, |scenario, timeout| scenario.join(timeout, &ZONES)),
     ("each zone has one voter and one standby", 60, use_zones),
@@ -26,9 +26,9 @@ pub(super) const PHASES: &[Phase] = &[
 fn use_zones(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, PhaseError> {
     scenario.command(timeout, &["operator", "autopilot", "set-config", "--redundancy-zone-tag", "zone"])?;
     let summary = wait_for_zone_voters(scenario, timeout)?;
-    let state = scenario.session.screen.state().expect("the state with the voters was just observed");
+    let state = scenario.cluster.screen.state().expect("the state with the voters was just observed");
     let standby = state.servers.iter().find(|(_, server)| !server.is_voter()).map(|(id, _)| id.clone());
-    scenario.explain_vote(timeout, &standby.expect("each zone has a standby"))?;
+    scenario.explain_nonvoter(timeout, &standby.expect("each zone has a standby"))?;
     Ok(summary)
 }
 
@@ -39,19 +39,19 @@ fn wait_for_zone_voters(scenario: &mut Scenario, timeout: PhaseTimeout) -> Resul
         voters = zone_voters(observation)?;
         Ok(())
     })?;
-    Ok(format!("{} vote", scenario.session.names(&voters)))
+    Ok(format!("{} vote", scenario.cluster.names(&voters)))
 }
 
 fn kill_voter(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, PhaseError> {
     let leader = scenario.leader(timeout)?;
-    let servers = scenario.session.server_infos();
-    let state = scenario.session.screen.state().expect("the state with the leader was just observed");
+    let servers = scenario.cluster.server_infos();
+    let state = scenario.cluster.screen.state().expect("the state with the leader was just observed");
     let votes = |server: &&ServerInfo| state.servers.get(&server.id).is_some_and(|server| server.is_voter());
     let voter =
         servers.iter().filter(votes).find(|server| server.id != leader).expect("there are three voters");
     let standby = servers.iter().find(|server| server.label == voter.label && server.id != voter.id);
     let standby = standby.expect("each zone has two servers");
-    let killed_at = scenario.session.kill(&voter.id);
+    let killed_at = scenario.cluster.kill(&voter.id);
     scenario.wait_for(timeout, |_, observation| {
         let Some(state) = &observation.state else { return Err(no_response(observation)) };
         let votes = state.servers.get(&standby.id).is_some_and(|server| server.is_voter());
@@ -70,8 +70,8 @@ fn kill_voter(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, 
 }
 
 fn restart_killed(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, PhaseError> {
-    for (id, _) in scenario.session.killed() {
-        scenario.session.restart(&id, None)?;
+    for (id, _) in scenario.cluster.killed() {
+        scenario.cluster.restart(&id, None)?;
     }
     wait_for_zone_voters(scenario, timeout)
 }
@@ -79,7 +79,7 @@ fn restart_killed(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<Stri
 /// Kills the leader's zone, which is the worst case.
 fn kill_zone(scenario: &mut Scenario, timeout: PhaseTimeout) -> Result<String, PhaseError> {
     let leader = scenario.leader(timeout)?;
-    let servers = scenario.session.server_infos();
+    let servers = scenario.cluster.server_infos();
     let zone = servers.iter().find(|server| server.id == leader).and_then(|server| server.label);
     let victims = servers.into_iter().filter(|server| server.label == zone).map(|server| server.id);
     let summary = scenario.fail_over(timeout, &victims.collect::<Vec<_>>())?;

@@ -1,4 +1,4 @@
-//! `operator autopilot rolling-restart`: the order of the servers, and the report. `step` handles one server.
+//! `operator autopilot rolling-restart`: orders the servers and reports the result. `step` restarts one server.
 
 mod args;
 mod step;
@@ -19,7 +19,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sorts the servers: unhealthy ones first, since the others must wait for them, then non-voters, followers and the
 /// leader. Drops those that are no longer members.
-fn in_order(state: &AutopilotState, ids: &[String]) -> Vec<ServerState> {
+fn restart_order(state: &AutopilotState, ids: &[String]) -> Vec<ServerState> {
     let mut servers: Vec<_> = ids.iter().filter_map(|id| state.servers.get(id)).cloned().collect();
     servers.sort_by_key(|server| {
         (server.id == state.leader, server.healthy, server.is_voter(), server.name.clone())
@@ -49,26 +49,27 @@ pub(super) fn run(args: &RestartArgs) -> Result<Outcome, CommandError> {
     let mut state: AutopilotState = client.json(&state_request())?;
     let selected = select(&state, &args.skip);
     let (mut done, mut pending) =
-        selected.map_err(|reason| CommandError::Stopped(format!("nothing was run: {reason}")))?;
+        selected.map_err(|reason| CommandError::Aborted(format!("nothing was run: {reason}")))?;
     let total = pending.len();
     if args.dry_run {
-        let lines = in_order(&state, &pending).into_iter().zip(1..).map(|(server, number)| {
+        let lines = restart_order(&state, &pending).into_iter().zip(1..).map(|(server, number)| {
             let health = if server.healthy { "" } else { ", unhealthy" };
             let transfer = if server.id == state.leader { ", after a leadership transfer" } else { "" };
             format!("{number}. {} ({}{health}){transfer}\n", name(&server), sanitize(&server.status))
         });
         return Ok(Outcome::text(lines.chain(["Dry run: nothing was run\n".to_owned()]).collect::<String>()));
     }
+    // The run holds a lease on the server that it restarts, and releases its leases at the end.
     let mut run = RollingRestart::new(args, Failover::new(client))?;
     let mut finished = 0;
     // The order is decided again for each server, because leadership may move.
-    while let Some(server) = in_order(&state, &pending).into_iter().next() {
+    while let Some(server) = restart_order(&state, &pending).into_iter().next() {
         let label = format!("[{}/{total}] {}", finished + 1, name(&server));
         if let Err(reason) = run.restart(&server, label) {
             let release_warning = run.release_all();
             let state = run.state().unwrap_or(state);
             let report = report(&state, &done, release_warning, run.cluster.fallback().as_deref());
-            return Err(CommandError::Stopped(format!(
+            return Err(CommandError::Aborted(format!(
                 "stopped at {}: {}\n{report}",
                 name(&server),
                 sanitize(&reason)

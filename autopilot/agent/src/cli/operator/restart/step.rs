@@ -1,4 +1,4 @@
-//! One server of a rolling restart: claim it, get approval, run the command, and wait for its recovery.
+//! Restarts one server of a rolling restart: claims it, gets approval, runs the command, and waits for its recovery.
 //!
 //! A claim is a lease on a server, which excludes other rolling restarts and keeps autopilot from replacing it. An
 //! approval is the leader's confirmation that the server is safe to stop. A restart is detected by the server's
@@ -9,7 +9,9 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use autopilot_operator::api::Reason;
-use autopilot_operator::api::autopilot::{AutopilotState, Orders, RestartStatus, ServerState, Stop};
+use autopilot_operator::api::autopilot::{
+    AutopilotState, Orders as Overrides, RestartStatus, ServerState, Stop as StopCheck,
+};
 use autopilot_operator::duration::short;
 
 use super::args::RestartArgs;
@@ -31,26 +33,26 @@ const REPORT_AFTER: Duration = Duration::from_secs(5);
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
 /// Why a phase has not finished.
-enum Pending {
+enum AttemptError {
     /// It may still finish.
-    Waiting(String),
+    Retry(String),
     Failed(String),
 }
 
-impl From<RequestError> for Pending {
+impl From<RequestError> for AttemptError {
     fn from(error: RequestError) -> Self {
         match &error {
             RequestError::Refused { status: 404, body, .. } if body.contains("endpoint") => {
                 Self::Failed(format!("{error}; the servers' version does not support rolling restarts"))
             }
             error if is_permanent(error) => Self::Failed(error.to_string()),
-            error => Self::Waiting(error.to_string()),
+            error => Self::Retry(error.to_string()),
         }
     }
 }
 
-fn waiting<T>(reasons: &[Reason]) -> Result<T, Pending> {
-    Err(Pending::Waiting(reasons.iter().map(Reason::sentence).collect::<Vec<_>>().join("; ")))
+fn retry_because<T>(reasons: &[Reason]) -> Result<T, AttemptError> {
+    Err(AttemptError::Retry(reasons.iter().map(Reason::sentence).collect::<Vec<_>>().join("; ")))
 }
 
 /// Returns the host of `HOST:PORT`, or of the first URL in a list.
@@ -80,7 +82,7 @@ pub(super) struct RollingRestart<'a> {
 impl<'a> RollingRestart<'a> {
     pub(super) fn new(args: &'a RestartArgs, cluster: Failover) -> Result<Self, CommandError> {
         let interrupt = Interrupt::listen()
-            .map_err(|error| CommandError::Stopped(format!("nothing was run: {error}")))?;
+            .map_err(|error| CommandError::Aborted(format!("nothing was run: {error}")))?;
         let (id, now) = (format!("{:016x}", rand::random::<u64>()), Instant::now());
         Ok(Self {
             args,
@@ -110,8 +112,8 @@ impl<'a> RollingRestart<'a> {
         let generation = self.wait_for("approval", |run| run.approve(id))?;
         self.log("running the command");
         self.execute(server)?;
-        let mut marker = None;
-        self.wait_for("recovery", |run| run.recovered(id, generation, &mut marker))?;
+        let mut restart_index = None;
+        self.wait_for("recovery", |run| run.check_recovered(id, generation, &mut restart_index))?;
         let verb = if self.args.no_restart { "healthy" } else { "restarted and healthy" };
         self.log(&format!("{verb} after {}", short(started.elapsed())));
         Ok(())
@@ -157,32 +159,32 @@ impl<'a> RollingRestart<'a> {
     }
 
     /// Requests approval to stop a server.
-    fn safe_to_stop(&self, server: &str) -> Result<Stop, RequestError> {
+    fn safe_to_stop(&self, server: &str) -> Result<StopCheck, RequestError> {
         let request = self.request(Method::Put, "safe-to-stop", server);
         let response = self.cluster.send(&request, Some(409))?;
         self.cluster.decode(&request, &response)
     }
 
     /// Succeeds, with the server's generation, once no other voter is down and the leader has approved the stop.
-    fn approve(&mut self, id: &str) -> Result<Option<u64>, Pending> {
+    fn approve(&mut self, id: &str) -> Result<Option<u64>, AttemptError> {
         let state = self.state()?;
-        let overrides: Orders =
+        let overrides: Overrides =
             self.cluster.json(&Request::new(Method::Get, "/operator/autopilot/orders"))?;
-        // `doubts` are failed health checks that do not make a server unhealthy yet. Among the operator overrides
-        // (`Orders`), `leaving` lists the stop approvals.
+        // `doubts` are failed health checks that do not make a server unhealthy yet, and `leaving` lists the servers
+        // that are approved to stop.
         for other in state.servers.values().filter(|other| other.is_voter() && other.id != id) {
             if let Some(problem) = other.reasons.iter().chain(&other.doubts).next() {
-                return Err(Pending::Waiting(format!("voter {}: {}", name(other), problem.sentence())));
+                return Err(AttemptError::Retry(format!("voter {}: {}", name(other), problem.sentence())));
             }
             if overrides.leaving.iter().any(|approval| approval.server == other.id) {
-                return Err(Pending::Waiting(format!("voter {} is approved to stop", name(other))));
+                return Err(AttemptError::Retry(format!("voter {} is approved to stop", name(other))));
             }
         }
         let status = self.status(id)?;
         // A server that is down has no known generation, so any generation proves its restart.
         if status.generation.is_none() && status.problems.is_empty() && !self.args.no_restart {
             let reason = "its restart could not be verified, because its start time is unknown; if the command itself waits for the restart, use --no-restart";
-            return Err(Pending::Failed(reason.to_owned()));
+            return Err(AttemptError::Failed(reason.to_owned()));
         }
         let stop = self.safe_to_stop(id)?;
         if stop.safe {
@@ -195,9 +197,9 @@ impl<'a> RollingRestart<'a> {
                 .parameter("by", Some(&self.args.by));
             self.cluster.send(&transfer, None)?;
             self.log("transferred leadership");
-            return Err(Pending::Waiting(String::new()));
+            return Err(AttemptError::Retry(String::new()));
         }
-        waiting(&stop.reasons)
+        retry_because(&stop.reasons)
     }
 
     fn execute(&mut self, server: &ServerState) -> Result<(), String> {
@@ -223,7 +225,7 @@ impl<'a> RollingRestart<'a> {
             let prompt = child
                 .wants_terminal()
                 .then(|| "the command wants terminal input, such as a password".to_owned());
-            if let Some(reason) = prompt.or_else(|| self.pause(child::POLL_INTERVAL).err()) {
+            if let Some(reason) = prompt.or_else(|| self.sleep_or_abort(child::POLL_INTERVAL).err()) {
                 child.stop(STOP_GRACE);
                 return Err(format!(
                     "{reason}; the command was stopped, so check whether the server is running"
@@ -236,60 +238,60 @@ impl<'a> RollingRestart<'a> {
         }
     }
 
-    /// Succeeds once the server is healthy and has persisted an entry that was written after its restart. `marker` is
-    /// the leader's last index when the restart was seen.
-    fn recovered(
+    /// Succeeds once the server is healthy and has persisted an entry that was written after its restart.
+    /// `restart_index` is the leader's last index when the restart was detected.
+    fn check_recovered(
         &mut self,
         id: &str,
         generation: Option<u64>,
-        marker: &mut Option<u64>,
-    ) -> Result<(), Pending> {
+        restart_index: &mut Option<u64>,
+    ) -> Result<(), AttemptError> {
         let status = self.status(id)?;
         if status.problems.iter().any(|problem| problem.code == "not-member") {
-            return Err(Pending::Failed(
+            return Err(AttemptError::Failed(
                 "it is no longer a member; if it has rejoined under a new id, skip that id".to_owned(),
             ));
         }
         if !self.args.no_restart && (status.generation == generation || status.generation.is_none()) {
             if !status.problems.is_empty() {
-                return waiting(&status.problems);
+                return retry_because(&status.problems);
             }
-            return Err(Pending::Waiting(
+            return Err(AttemptError::Retry(
                 "it has not restarted yet (use --no-restart if the command restarts nothing)".to_owned(),
             ));
         }
-        let marker = *marker.get_or_insert(status.leader_index);
+        let restart_index = *restart_index.get_or_insert(status.leader_index);
         if !status.problems.is_empty() {
-            return waiting(&status.problems);
+            return retry_because(&status.problems);
         }
-        if status.last_index > marker {
+        if status.last_index > restart_index {
             return Ok(());
         }
-        if status.leader_index <= marker {
+        if status.leader_index <= restart_index {
             // A renewal writes an entry.
             self.claim(id)?;
         }
-        Err(Pending::Waiting(String::new()))
+        Err(AttemptError::Retry(String::new()))
     }
 
     /// Repeats an attempt until it succeeds, and shows what it waits for.
     fn wait_for<T>(
         &mut self,
         what: &str,
-        mut attempt: impl FnMut(&mut Self) -> Result<T, Pending>,
+        mut attempt: impl FnMut(&mut Self) -> Result<T, AttemptError>,
     ) -> Result<T, String> {
-        // Without their numbers, so that a countdown is shown once.
+        // Compare reasons without their digits, so that a countdown is shown only once.
         let without_digits = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
         let (mut last, mut last_logged, started) = (String::new(), String::new(), Instant::now());
-        self.pause(Duration::ZERO)?;
+        self.sleep_or_abort(Duration::ZERO)?;
         loop {
             let due = self.claimed.last().cloned().filter(|_| self.renewed_at.elapsed() >= RENEW_INTERVAL);
             let renewal = due.map_or(Ok(()), |server| self.claim(&server));
-            match renewal.map_err(Pending::from).and_then(|()| attempt(self)) {
+            match renewal.map_err(AttemptError::from).and_then(|()| attempt(self)) {
                 Ok(done) => return Ok(done),
-                Err(Pending::Failed(reason)) => return Err(reason),
-                Err(Pending::Waiting(reason)) if reason.is_empty() => {}
-                Err(Pending::Waiting(reason)) => {
+                Err(AttemptError::Failed(reason)) => return Err(reason),
+                Err(AttemptError::Retry(reason)) if reason.is_empty() => {}
+                Err(AttemptError::Retry(reason)) => {
                     if without_digits(&reason) != last_logged && started.elapsed() >= REPORT_AFTER {
                         self.log(&format!("waiting for {what}: {reason}"));
                         last_logged = without_digits(&reason);
@@ -297,12 +299,13 @@ impl<'a> RollingRestart<'a> {
                     last = reason;
                 }
             }
-            self.pause(POLL_INTERVAL)
+            self.sleep_or_abort(POLL_INTERVAL)
                 .map_err(|reason| format!("{reason} while waiting for {what}: {last}"))?;
         }
     }
 
-    fn pause(&self, time: Duration) -> Result<(), String> {
+    /// Sleeps for `time`. Fails on a signal, or once the deadline has passed.
+    fn sleep_or_abort(&self, time: Duration) -> Result<(), String> {
         if self.interrupt.wait(time) {
             return Err("interrupted".to_owned());
         }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use autopilot_operator::api::autopilot::Event;
 
 use super::directory::Directory;
-use super::observe::{Observation, Observer, Source, changes, followed_leader};
+use super::observe::{Observation, Observer, ServerEndpoint, changes, followed_leader};
 use super::process::{ServerProcess, Spec, StartError};
 use super::screen::Screen;
 use super::view::{Label, Origin, ProcessStatus, ServerInfo};
@@ -65,7 +65,7 @@ impl Child {
 
 /// The running cluster. Dropping it kills the servers, then removes their data.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct LocalCluster {
     // Declared before `directory`, so that the servers are killed before their data is removed.
     children: Vec<Child>,
     directory: Directory,
@@ -75,7 +75,7 @@ pub(crate) struct Session {
     pub(crate) interrupt: Interrupt,
 }
 
-impl Session {
+impl LocalCluster {
     /// Creates a session without servers.
     pub(crate) fn new(directory: Directory, program: PathBuf, screen: Screen, interrupt: Interrupt) -> Self {
         Self { children: Vec::new(), directory, program, observer: Observer::default(), screen, interrupt }
@@ -124,7 +124,7 @@ impl Session {
             Some(Label::Zone(zone)) => format!(" in zone {zone}"),
             Some(Label::Version(version)) => format!(" on version {version}"),
         };
-        self.screen.note(Origin::Dev, format!("{name} started{labelled}: http://{}", process.addresses.http));
+        self.screen.log(Origin::Dev, format!("{name} started{labelled}: http://{}", process.addresses.http));
         Ok(Child { process, label, killed: None, stop_requested: false, exit_handled: false })
     }
 
@@ -152,7 +152,7 @@ impl Session {
         child.process.kill();
         let exited_at = Instant::now();
         child.killed = Some(exited_at);
-        self.screen.note(Origin::Dev, format!("{} killed with SIGKILL", child.process.name));
+        self.screen.log(Origin::Dev, format!("{} killed with SIGKILL", child.process.name));
         exited_at
     }
 
@@ -168,9 +168,9 @@ impl Session {
     }
 
     /// The servers that can be queried.
-    pub(crate) fn sources(&self) -> Vec<Source> {
+    pub(crate) fn endpoints(&self) -> Vec<ServerEndpoint> {
         self.running()
-            .map(|process| Source {
+            .map(|process| ServerEndpoint {
                 id: process.id.clone(),
                 name: process.name.clone(),
                 http: process.addresses.http.clone(),
@@ -219,18 +219,18 @@ impl Session {
     /// # Errors
     ///
     /// [`Interrupted`] once a termination signal has arrived.
-    pub(crate) fn tick(&mut self, pause: Duration) -> Result<(Observation, Vec<String>), Interrupted> {
+    pub(crate) fn poll(&mut self, pause: Duration) -> Result<(Observation, Vec<String>), Interrupted> {
         let unexpected_exits = self.collect_exits();
-        let observation = self.observer.poll(&self.sources());
+        let observation = self.observer.poll(&self.endpoints());
         if let Some(state) = &observation.state {
             for change in changes(self.screen.state(), state) {
                 if !change.is_covered_by(&observation.events) {
-                    self.screen.note(Origin::Dev, change.text);
+                    self.screen.log(Origin::Dev, change.text);
                 }
             }
         }
         for event in &observation.events {
-            self.screen.note(Origin::Autopilot, event_text(self, event));
+            self.screen.log(Origin::Autopilot, event_text(self, event));
         }
         self.screen.update(&observation);
         let server_infos = self.server_infos();
@@ -267,7 +267,7 @@ impl Session {
             }
         }
         for message in &unexpected_exits {
-            self.screen.note(Origin::Dev, message.clone());
+            self.screen.log(Origin::Dev, message.clone());
         }
         unexpected_exits
     }
@@ -305,7 +305,7 @@ impl Session {
     }
 
     /// Where data and logs are, if they are left in place.
-    pub(crate) fn kept_data(&self) -> Option<String> {
+    pub(crate) fn kept_data_dir(&self) -> Option<String> {
         self.directory.is_kept().then(|| self.directory.path().display().to_string())
     }
 
@@ -325,8 +325,8 @@ impl Session {
 }
 
 /// An event as a sentence, with the server's name in place of its id.
-fn event_text(session: &Session, event: &Event) -> String {
-    format!("{} {}: {}", session.name(&event.server), event.kind.replace('-', " "), event.text)
+fn event_text(cluster: &LocalCluster, event: &Event) -> String {
+    format!("{} {}: {}", cluster.name(&event.server), event.kind.replace('-', " "), event.text)
 }
 
 /// Returns the flags for a labelled server. These scenarios check who votes, so the contact threshold is raised to keep

@@ -15,20 +15,20 @@ use tokio::sync::watch;
 use super::metrics::Gauges;
 
 /// The backend ([`Host`]) from which the operator API gets its data.
-pub(super) struct WatchHost {
-    /// The running autopilot, if any.
-    runs: watch::Receiver<Option<Autopilot>>,
+pub(super) struct ApiBackend {
+    /// The running autopilot, if any. It is replaced in each term.
+    autopilot: watch::Receiver<Option<Autopilot>>,
     config: Config,
     pub(super) metrics: Metrics,
     gauges: Mutex<Gauges>,
-    /// The result of the last poll, if etcd responded, and its notes.
+    /// The result of the last poll, if etcd responded, and its notes (warnings for the operator).
     latest: Mutex<(Option<Report>, Vec<Reason>)>,
 }
 
-impl WatchHost {
-    pub(super) fn new(runs: watch::Receiver<Option<Autopilot>>, config: Config) -> Arc<Self> {
+impl ApiBackend {
+    pub(super) fn new(autopilot: watch::Receiver<Option<Autopilot>>, config: Config) -> Arc<Self> {
         Arc::new(Self {
-            runs,
+            autopilot,
             config,
             metrics: Metrics::new(),
             gauges: Mutex::default(),
@@ -42,9 +42,10 @@ impl WatchHost {
 }
 
 #[async_trait]
-impl Host for WatchHost {
+impl Host for ApiBackend {
+    /// Subscribes to the running autopilot.
     fn runs(&self) -> watch::Receiver<Option<Autopilot>> {
-        self.runs.clone()
+        self.autopilot.clone()
     }
 
     async fn configuration(
@@ -90,6 +91,7 @@ impl Host for WatchHost {
         self.latest.lock().1.clone()
     }
 
+    /// Returns nothing, because `notes` includes the findings already.
     fn findings(&self, _: &Autopilot) -> Vec<Reason> {
         Vec::new()
     }
