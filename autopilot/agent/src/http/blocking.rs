@@ -1,13 +1,14 @@
-//! Reads with a consistency mode that can block until their result changes.
+//! Consul's blocking queries: reads in the requested consistency mode that can wait until their result changes.
 
-use autopilot_node::read::{self, with_source};
+use autopilot_node::read::{self, with_source as with_consistency_headers};
 use autopilot_operator::http::{ApiError, Call, Reply};
 use rand::RngExt;
 use tokio::sync::watch;
 
 use super::service::Service;
 
-/// `query` returns the response and its index. `index_of` returns only that index, and runs whenever `changed` fires.
+/// Serves the read request `call`. `query` returns the response and its index. `index_of` returns only that index, and
+/// runs whenever `changed` fires.
 pub(super) async fn read(
     service: &Service,
     call: &Call,
@@ -18,10 +19,11 @@ pub(super) async fn read(
     let blocking = call.params.blocking()?;
     let consistency = call.params.consistency()?;
     changed.borrow_and_update();
-    let restores = service.store.restores();
-    let ((reply, index), read_by) = read::read(service.node.raft(), consistency, &query).await?;
+    // A snapshot restore can lower the indexes, so it always ends the wait.
+    let restore_count = service.store.restore_count();
+    let ((reply, index), read_method) = read::read(service.node.raft(), consistency, &query).await?;
     let Some(blocking) = blocking.filter(|blocking| index <= blocking.index) else {
-        return Ok(with_source(reply, consistency, read_by));
+        return Ok(with_consistency_headers(reply, consistency, read_method));
     };
     let _permit = service.node.operator().blocking_queries().try_acquire().map_err(|_| {
         ApiError::Busy("too many blocking queries; retry later or use another server".to_owned())
@@ -33,15 +35,15 @@ pub(super) async fn read(
         tokio::select! {
             change = changed.changed() => {
                 // Anything applied after a fresh read has a higher index than that read.
-                let restored = service.store.restores() != restores;
+                let restored = service.store.restore_count() != restore_count;
                 if change.is_err() || restored || index_of()? > blocking.index {
                     let (reply, _) = query()?;
-                    return Ok(with_source(reply, consistency, read_by));
+                    return Ok(with_consistency_headers(reply, consistency, read_method));
                 }
             }
             () = tokio::time::sleep_until(deadline) => {
-                let ((reply, _), read_by) = read::read(service.node.raft(), consistency, &query).await?;
-                return Ok(with_source(reply, consistency, read_by));
+                let ((reply, _), read_method) = read::read(service.node.raft(), consistency, &query).await?;
+                return Ok(with_consistency_headers(reply, consistency, read_method));
             }
             () = service.node.stopping() => {
                 return Err(ApiError::Unavailable("this server is shutting down".to_owned()));

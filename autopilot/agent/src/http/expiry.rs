@@ -1,4 +1,4 @@
-//! The task that ends sessions and lock delays on the leader, each by a log entry.
+//! The leader's task that expires key-value sessions and their lock delays, by proposing log entries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ const TICK: Duration = Duration::from_millis(250);
 /// How long a server must not have responded to Raft to count as dead. A restart takes less.
 const NO_CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Locks the timers of this term, or of a later one.
+/// Locks the timers, and first resets them if they belong to an earlier term or predate a snapshot restore.
 pub(super) fn timers(service: &Service, term: Term) -> MutexGuard<'_, Timers> {
     let mut timers = service.timers.lock();
-    timers.enter((term.0, service.store.restores()));
+    timers.advance_epoch((term.0, service.store.restore_count()));
     timers
 }
 
@@ -58,6 +58,7 @@ pub(super) async fn run(service: Arc<Service>) {
 fn is_dead(service: &Service, id: &str) -> bool {
     let Some(state) = service.node.autopilot().map(|autopilot| autopilot.state()) else { return false };
     let is_gossiping = service.node.members().member(id).is_some_and(|it| it.liveness == Liveness::Alive);
+    // `known` is false for a Raft member that gossip does not list.
     let is_down = |server: &ServerState| {
         (!server.known || matches!(server.node_status, NodeStatus::Failed | NodeStatus::Left))
             && server.stats.last_contact.is_none_or(|elapsed| elapsed >= NO_CONTACT_TIMEOUT)

@@ -1,8 +1,8 @@
-//! `/v1/kv`: keys and values.
+//! The handlers of `/v1/kv`, which read and write keys. Each receives the HTTP request as a [`Call`].
 
 use std::sync::Arc;
 
-use autopilot_node::read::with_freshness;
+use autopilot_node::read::with_freshness as with_staleness_headers;
 use autopilot_operator::http::{Access, ApiError, Call, Reply};
 use axum::http::StatusCode;
 
@@ -78,7 +78,7 @@ fn query(service: &Service, call: &Call) -> Result<(Reply, u64), ApiError> {
         };
         (reply, entry.index)
     };
-    Ok((with_freshness(service.node.raft(), reply.with_header("x-consul-index", index)), index))
+    Ok((with_staleness_headers(service.node.raft(), reply.with_header("x-consul-index", index)), index))
 }
 
 fn query_prefix(service: &Service, call: &Call) -> Result<(Reply, u64), ApiError> {
@@ -110,7 +110,7 @@ pub(super) async fn put(service: Arc<Service>, call: Arc<Call>) -> Result<Reply,
         (None, None, _) => Command::Put { key, value, flags, cas },
         (acquire @ Some(id), None, None) | (acquire @ None, Some(id), None) => {
             let lock_request =
-                LockRequest { acquires: acquire.is_some(), session: id.to_owned(), key, value, flags };
+                LockRequest { is_acquire: acquire.is_some(), session: id.to_owned(), key, value, flags };
             return session::lock(&service, &call, lock_request).await;
         }
         _ => {

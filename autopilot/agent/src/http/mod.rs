@@ -23,7 +23,9 @@ use crate::kv::KvStore;
 use crate::kv::command::VALUE_BYTES_MAX;
 pub use autopilot_operator::duration;
 
-/// Returns the endpoints, and starts the task that expires sessions. A route's [`Place`] says which server responds.
+/// Returns the endpoints, and starts the task that expires sessions. A route's [`Place`] says which server responds:
+/// the leader, or any server if the requested consistency allows it. `Controlled` means that the store also holds
+/// autopilot's replicated state.
 pub(crate) fn endpoints(node: Node<Controlled<KvStore>>) -> Vec<Endpoint> {
     let keys = Permission::Resources(kv::accessed_keys);
     let service = Arc::new(Service { store: node.store(), node, timers: parking_lot::Mutex::default() });

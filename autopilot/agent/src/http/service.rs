@@ -39,8 +39,8 @@ impl Service {
         self.replicate(SessionCommand::decode(&bytes).err(), bytes, command.extensions()).await
     }
 
-    /// Refuses a long key unless every server supports its data format. An earlier version would halt on such a
-    /// command.
+    /// Refuses a long key unless every server supports the data format (the version of the commands) that allows it. An
+    /// earlier version would halt on such a command.
     async fn check_key_length(&self, bytes: usize) -> Result<(), ApiError> {
         if bytes <= SHORT_KEY_BYTES_MAX || self.store.format_in_use() >= FORMAT_LONG_KEYS {
             return Ok(());

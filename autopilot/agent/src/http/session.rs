@@ -1,9 +1,10 @@
-//! `/v1/session`: Consul's sessions, which own locks, and the acquisition and release of keys.
+//! The handlers of `/v1/session`: Consul's sessions, which own locks, and the acquisition and release of keys. Each
+//! handler receives the HTTP request as a [`Call`].
 
 use std::sync::Arc;
 use std::time::Instant;
 
-use autopilot_node::read::{self, with_freshness};
+use autopilot_node::read::{self, with_freshness as with_staleness_headers};
 use autopilot_operator::http::params::Consistency;
 use autopilot_operator::http::{ApiError, Call, Reply};
 
@@ -21,7 +22,7 @@ fn new_id() -> String {
     [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
 }
 
-/// Returns the sessions as of now, which only a confirmed leader knows.
+/// Returns the current sessions, after confirming that this server is the leader.
 pub(super) async fn current(service: &Service) -> Result<Sessions, ApiError> {
     Ok(read::read(service.node.raft(), Consistency::Default, || Ok(service.store.sessions())).await?.0)
 }
@@ -57,6 +58,7 @@ pub(super) async fn create(service: Arc<Service>, call: Arc<Call>) -> Result<Rep
     let refusal = |feature: &str, hint| {
         ApiError::Conflict(format!("no session was created: {feature} need support on every server; {hint}"))
     };
+    // The first session needs every server to support a newer data format (version of the commands and snapshots).
     if current(&service).await?.index == 0 {
         service.node.check_support(FORMAT_SESSIONS).await.map_err(|hint| refusal("sessions", hint))?;
     }
@@ -143,7 +145,7 @@ pub(super) async fn list(service: Arc<Service>, call: Arc<Call>) -> Result<Reply
         };
         let index = sessions.index.max(1);
         Ok((
-            with_freshness(
+            with_staleness_headers(
                 service.node.raft(),
                 Reply::json(&call, &entries).with_header("x-consul-index", index),
             ),
@@ -162,13 +164,13 @@ pub(super) async fn lock(
     call: &Call,
     lock_request: LockRequest,
 ) -> Result<Reply, ApiError> {
-    // Patroni recognizes this status and the first two words.
+    // Patroni, a PostgreSQL failover manager, matches on this status and the first two words.
     let invalid =
         ApiError::Failed(format!("invalid session {:?}; nothing was changed", lock_request.session));
     if authorized_session(&current(service).await?, call, &lock_request.session)?.is_none() {
-        return if lock_request.acquires { Err(invalid) } else { Ok(Reply::json(call, &false)) };
+        return if lock_request.is_acquire { Err(invalid) } else { Ok(Reply::json(call, &false)) };
     }
-    if lock_request.acquires {
+    if lock_request.is_acquire {
         service.node.check_disk_space()?;
     }
     match service.propose_session(&SessionCommand::LockRequest(lock_request)).await? {

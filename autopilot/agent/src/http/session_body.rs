@@ -1,4 +1,4 @@
-//! The JSON forms of a session.
+//! The JSON request and response bodies of Consul's session API.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ impl SessionEntry {
             name: session.name + &details.name_overflow,
             node: session.node,
             lock_delay: session.lock_delay.as_nanos(),
-            behavior: if session.deletes { "delete" } else { "release" },
+            behavior: if session.delete_keys { "delete" } else { "release" },
             ttl: details.ttl_text,
             node_checks: details.has_node_check.then_some(NODE_CHECK).into_iter().collect(),
             service_checks: None,
@@ -89,7 +89,7 @@ pub(super) fn parse(body: &[u8]) -> Result<Session, ApiError> {
     // As in Consul, either list turns the default check off by being empty or null.
     let mut lists = ["Checks", "NodeChecks"].into_iter().filter_map(find);
     let has_node_check = lists.all(|list| list.as_array().is_some_and(|list| !list.is_empty()));
-    let deletes = match text("Behavior")? {
+    let delete_keys = match text("Behavior")? {
         "" | "release" => false,
         "delete" => true,
         other => return Err(invalid(format!("Behavior must be release or delete, not {other:?}"))),
@@ -111,7 +111,7 @@ pub(super) fn parse(body: &[u8]) -> Result<Session, ApiError> {
         owner: String::new(),
         ttl: ttl(ttl_text)?,
         lock_delay: lock_delay(field("LockDelay"))?,
-        deletes,
+        delete_keys,
         details: Some(details),
     })
 }
@@ -119,7 +119,7 @@ pub(super) fn parse(body: &[u8]) -> Result<Session, ApiError> {
 fn ttl(text: &str) -> Result<Duration, ApiError> {
     match if text.is_empty() { Ok(Duration::ZERO) } else { duration::parse(text) } {
         Ok(ttl) if ttl.is_zero() || (TTL_MIN..=TTL_MAX).contains(&ttl) => Ok(ttl),
-        // Patroni recognizes this status and the first three words.
+        // Patroni, a PostgreSQL failover manager, matches on this status and the first three words.
         _ => Err(ApiError::Failed(format!(
             "Invalid Session TTL {text:?}, must be between 10s and 24h; no session was created"
         ))),
@@ -155,7 +155,7 @@ mod tests {
     fn real_client_bodies_are_accepted() {
         let patroni =
             r#"{"name": "pg-p1", "checks": [], "lockdelay": "0.001s", "behavior": "delete", "ttl": "15.0s"}"#;
-        for (body, ttl, delay_ms, deletes) in [
+        for (body, ttl, delay_ms, delete_keys) in [
             (patroni, 15, 1, true),
             (r#"{"LockDelay":"5000ms","Name":"Consul API Lock","TTL":"15s"}"#, 15, 5000, false),
             (
@@ -175,8 +175,8 @@ mod tests {
         ] {
             let session = parse(body.as_bytes()).expect(body);
             assert_eq!(
-                (session.ttl.as_secs(), session.lock_delay.as_millis(), session.deletes),
-                (ttl, delay_ms, deletes),
+                (session.ttl.as_secs(), session.lock_delay.as_millis(), session.delete_keys),
+                (ttl, delay_ms, delete_keys),
                 "{body}"
             );
         }

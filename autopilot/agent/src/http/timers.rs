@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::kv::session::Sessions;
 
-/// A session lasts this many TTLs. Consul documents only one, but Patroni relies on its two.
+/// A session lasts this many TTLs. Consul documents one but waits two, and clients such as Patroni rely on that.
 const TTL_FACTOR: u32 = 2;
 
 /// The time from a server's confirmed death to the end of its sessions. If it is only partitioned, its clients'
@@ -19,7 +19,7 @@ pub(super) type Epoch = (u64, u64);
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     epoch: Epoch,
-    /// `None` once the session's end has been decided, after which it cannot be renewed.
+    /// The deadline by session id; `None` once the expiry has been decided, after which a renewal is refused.
     sessions: HashMap<String, Option<Instant>>,
     /// By key and the log index of the delay's start.
     delays: HashMap<(String, u64), Instant>,
@@ -33,21 +33,21 @@ pub(super) struct Expired {
 }
 
 impl Timers {
-    /// Drops the timers of an earlier epoch.
-    pub(super) fn enter(&mut self, epoch: Epoch) {
+    /// Drops all timers if `epoch` is newer than theirs.
+    pub(super) fn advance_epoch(&mut self, epoch: Epoch) {
         if epoch > self.epoch {
             *self = Self { epoch, ..Self::default() };
         }
     }
 
-    /// Restarts a session's timer. Returns false if its end has been decided.
+    /// Restarts a session's timer. Returns false if its expiry has been decided.
     pub(super) fn renew(&mut self, id: &str, ttl: Duration, now: Instant) -> bool {
         let deadline = now + ttl * TTL_FACTOR;
         let timer = self.sessions.entry(id.to_owned()).or_insert(Some(deadline));
         timer.as_mut().map(|timer| *timer = deadline.max(*timer)).is_some()
     }
 
-    /// Starts the missing timers, and returns those that have expired, until the state no longer has them.
+    /// Starts the missing timers, and returns those that have expired. Each is returned until it leaves `state`.
     pub(super) fn due(
         &mut self,
         state: &Sessions,
@@ -109,7 +109,7 @@ mod tests {
         assert!(!timers.renew("timed", ttl, at(39)), "the expiry may already be in the log");
         assert_eq!(timers.due(&state, at(40), |_| true).sessions, ["timed"], "a failed proposal is repeated");
 
-        timers.enter((2, 0));
+        timers.advance_epoch((2, 0));
         assert_eq!(
             (timers.due(&state, at(100), |_| true), timers.due(&state, at(119), |_| true)),
             Default::default()

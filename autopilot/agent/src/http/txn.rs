@@ -1,4 +1,4 @@
-//! `/v1/txn`: atomic transactions on keys.
+//! The handler of `/v1/txn`: atomic transactions on keys. It receives the HTTP request as a [`Call`].
 //!
 //! Unlike in Consul, read-only transactions also go through the log.
 
@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use autopilot_node::read::{READ_BY, ReadBy, with_freshness};
-use autopilot_operator::http::{Access, ApiError, Call, PIECE_BYTES, Reply};
+use autopilot_node::read::{READ_BY, ReadBy, with_freshness as with_staleness_headers};
+use autopilot_operator::http::{Access, ApiError, Call, PIECE_BYTES as CHUNK_BYTES, Reply};
 use axum::http::StatusCode;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -21,7 +21,7 @@ use super::service::Service;
 use super::session;
 use crate::kv::command::{DecodeError, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::kv::session::{Lock, Sessions};
-use crate::kv::session_command::{LockRequest, OutcomeWithLocks, SessionCommand, Step};
+use crate::kv::session_command::{LockRequest, OutcomeWithLocks, SessionCommand, TxnOp};
 use crate::kv::transaction::{Failure, Found, OPERATIONS_MAX};
 use crate::kv::{Command, Operation, TransactionOutcome};
 
@@ -42,7 +42,7 @@ struct OperationBody {
     others: BTreeMap<String, Value>,
 }
 
-/// Parsed as Go, and so Consul, does: names may be lowercase, null means absent, and unknown fields are ignored.
+/// Parsed like Consul's Go JSON decoder: names may be lowercase, null means absent, and unknown fields are ignored.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct KvBody {
@@ -115,73 +115,73 @@ impl<'de> Deserialize<'de> for Operations {
 
 /// Returns the keys that a request accesses, for authorization.
 pub(super) fn accessed_keys(call: &Call) -> Result<Vec<Access>, ApiError> {
-    let accessed_keys = parse(&call.body)?.into_iter().map(|step| match step {
-        Step::Plain(
+    let accessed_keys = parse(&call.body)?.into_iter().map(|op| match op {
+        TxnOp::Kv(
             Operation::Set { key, .. }
             | Operation::Delete { key, .. }
             | Operation::DeleteTree { prefix: key },
         )
-        | Step::LockRequest(LockRequest { key, .. }) => Access::new(true, key),
-        Step::Plain(
+        | TxnOp::LockRequest(LockRequest { key, .. }) => Access::new(true, key),
+        TxnOp::Kv(
             Operation::Get { key, .. }
             | Operation::GetTree { prefix: key }
             | Operation::CheckIndex { key, .. }
             | Operation::CheckNotExists { key },
         )
-        | Step::CheckSession { key, .. } => Access::new(false, key),
+        | TxnOp::CheckSession { key, .. } => Access::new(false, key),
     });
     Ok(accessed_keys.collect())
 }
 
 /// Applies the operations in the body atomically.
 pub(super) async fn run(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let steps = parse(&call.body)?;
-    let adds = |step: &Step| {
+    let ops = parse(&call.body)?;
+    let adds_data = |op: &TxnOp| {
         matches!(
-            step,
-            Step::Plain(Operation::Set { .. }) | Step::LockRequest(LockRequest { acquires: true, .. })
+            op,
+            TxnOp::Kv(Operation::Set { .. }) | TxnOp::LockRequest(LockRequest { is_acquire: true, .. })
         )
     };
-    if steps.iter().any(adds) {
+    if ops.iter().any(adds_data) {
         service.node.check_disk_space()?;
     }
-    let is_plain = steps.iter().all(|step| matches!(step, Step::Plain(_)));
-    let sessions = if is_plain { service.store.sessions() } else { session::current(&service).await? };
-    let failures = unknown_sessions(&sessions, &call, &steps)?;
+    let is_kv_only = ops.iter().all(|op| matches!(op, TxnOp::Kv(_)));
+    let sessions = if is_kv_only { service.store.sessions() } else { session::current(&service).await? };
+    let failures = unknown_sessions(&sessions, &call, &ops)?;
     if !failures.is_empty() {
         return reply(&call, Ok(OutcomeWithLocks(TransactionOutcome::RolledBack(failures), Vec::new())));
     }
-    // Before the first session, a member may run a version that knows only the plain command.
+    // Until the first session exists, a member may run a version that knows only `Command::Transaction`.
     let (response, decode): (_, fn(&Bytes) -> _) = if sessions.index == 0 {
-        let plain = steps
+        let operations = ops
             .into_iter()
-            .filter_map(|step| if let Step::Plain(operation) = step { Some(operation) } else { None });
-        let response = service.propose(&Command::Transaction(plain.collect())).await?;
+            .filter_map(|op| if let TxnOp::Kv(operation) = op { Some(operation) } else { None });
+        let response = service.propose(&Command::Transaction(operations.collect())).await?;
         (response, |response| Ok(OutcomeWithLocks(TransactionOutcome::decode(response)?, Vec::new())))
     } else {
-        (service.propose_session(&SessionCommand::Transaction(steps)).await?, OutcomeWithLocks::decode)
+        (service.propose_session(&SessionCommand::Transaction(ops)).await?, OutcomeWithLocks::decode)
     };
-    let reply = if response.len() < PIECE_BYTES {
+    let reply = if response.len() < CHUNK_BYTES {
         reply(&call, decode(&response))
     } else {
         // Encoding tens of thousands of keys would block an async worker thread.
         let work = move || reply(&call, decode(&response));
         tokio::task::spawn_blocking(work).await.expect("writing JSON does not panic")
     };
-    Ok(with_freshness(service.node.raft(), reply?))
+    Ok(with_staleness_headers(service.node.raft(), reply?))
 }
 
 /// Returns a failure for each operation whose session does not exist, or an error if it belongs to another token.
-fn unknown_sessions(sessions: &Sessions, call: &Call, steps: &[Step]) -> Result<Vec<Failure>, ApiError> {
+fn unknown_sessions(sessions: &Sessions, call: &Call, ops: &[TxnOp]) -> Result<Vec<Failure>, ApiError> {
     let mut failures = Vec::new();
-    for (operation, step) in steps.iter().enumerate() {
-        let (key, exists) = match step {
-            Step::Plain(_) => continue,
-            Step::LockRequest(LockRequest { key, session, .. }) => {
+    for (operation, op) in ops.iter().enumerate() {
+        let (key, exists) = match op {
+            TxnOp::Kv(_) => continue,
+            TxnOp::LockRequest(LockRequest { key, session, .. }) => {
                 (key, session::authorized_session(sessions, call, session)?.is_some())
             }
             // A third party checks a holder's session to fence its writes.
-            Step::CheckSession { key, session } => (key, sessions.exists(session)),
+            TxnOp::CheckSession { key, session } => (key, sessions.exists(session)),
         };
         failures
             .extend((!exists).then(|| Failure { operation, why: format!("key {key:?}: invalid session") }));
@@ -222,7 +222,7 @@ fn reply(call: &Call, outcome: Result<OutcomeWithLocks, DecodeError>) -> Result<
     Ok(Reply::json(call, &body).with_status(status).with_header(READ_BY, ReadBy::Log))
 }
 
-fn parse(body: &[u8]) -> Result<Vec<Step>, ApiError> {
+fn parse(body: &[u8]) -> Result<Vec<TxnOp>, ApiError> {
     let requested: Operations = serde_json::from_slice(body)
         .map_err(|error| ApiError::BadRequest(format!("Failed to parse the transaction: {error}")))?;
     if requested.0.is_empty() {
@@ -237,7 +237,7 @@ fn parse(body: &[u8]) -> Result<Vec<Step>, ApiError> {
     checked.collect()
 }
 
-fn operation(requested: OperationBody) -> Result<Step, ApiError> {
+fn operation(requested: OperationBody) -> Result<TxnOp, ApiError> {
     let bad = |text: String| Err(ApiError::BadRequest(text));
     let only_kv = |found: &str| bad(format!("only KV is supported, not {found}: there is no catalog"));
     if let Some((name, _)) = requested.others.iter().find(|(_, value)| value.is_object()) {
@@ -258,17 +258,17 @@ fn operation(requested: OperationBody) -> Result<Step, ApiError> {
     if key.is_empty() && !matches!(verb.as_str(), "get-tree" | "delete-tree") {
         return bad("Missing key name".to_owned());
     }
-    Ok(Step::Plain(match verb.as_str() {
+    Ok(TxnOp::Kv(match verb.as_str() {
         "lock" | "unlock" => {
-            return Ok(Step::LockRequest(LockRequest {
-                acquires: verb == "lock",
+            return Ok(TxnOp::LockRequest(LockRequest {
+                is_acquire: verb == "lock",
                 session,
                 key,
                 value: decode_value(value)?,
                 flags,
             }));
         }
-        "check-session" => return Ok(Step::CheckSession { key, session }),
+        "check-session" => return Ok(TxnOp::CheckSession { key, session }),
         "set" => Operation::Set { key, value: decode_value(value)?, flags, cas: None },
         "cas" => Operation::Set { key, value: decode_value(value)?, flags, cas: Some(index) },
         "delete" => Operation::Delete { key, cas: None },
@@ -324,7 +324,7 @@ mod tests {
             Operation::CheckIndex { key: key(), index: 5 },
             Operation::CheckNotExists { key: key() },
         ];
-        assert_eq!(parse(body), Ok(expected.into_iter().map(Step::Plain).collect()));
+        assert_eq!(parse(body), Ok(expected.into_iter().map(TxnOp::Kv).collect()));
     }
 
     #[test]
@@ -338,7 +338,7 @@ mod tests {
             Operation::Set { key: key(), value: "hello".into(), flags: 0, cas: None },
             Operation::Set { key: key(), value: Bytes::new(), flags: 0, cas: Some(3) },
         ];
-        assert_eq!(parse(body), Ok(expected.into_iter().map(Step::Plain).collect()));
+        assert_eq!(parse(body), Ok(expected.into_iter().map(TxnOp::Kv).collect()));
         let get = r#"{"Verb": "get", "Key": "a"}"#;
         for (operation, expected) in [
             (format!(r#"{{"KV": {get}, "kv": {get}}}"#), "duplicate field"),

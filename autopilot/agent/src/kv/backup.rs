@@ -13,7 +13,7 @@ use autopilot_node::control::{ControlState, StagedBackup, StateError};
 
 use super::limits::{FORMAT_LONG_KEYS, FORMAT_SESSIONS};
 use super::session::{RECORD_SESSION, Sessions};
-use super::snapshot::{Records, invalid, out_of_order, read_records, restore_record};
+use super::snapshot::{RecordWriter, invalid, out_of_order, read_records, restore_record};
 use super::state::State;
 
 /// Decodes one record into an otherwise empty state.
@@ -23,10 +23,12 @@ fn decode_record(record: &[u8]) -> io::Result<State> {
     Ok(state)
 }
 
-/// Copies the keys of a backup and collects its control state. Refuses a snapshot that a server could not restore.
+/// Stages a backup for a restore: copies its keys and sessions to `out`, and collects its control state. Rejects a
+/// snapshot that a server could not restore.
 pub(super) fn stage(state: &mut dyn Read, out: &mut dyn Write) -> Result<StagedBackup, StateError> {
-    let mut records = Records::begin(out).map_err(StateError::Write)?;
+    let mut records = RecordWriter::begin(out).map_err(StateError::Write)?;
     let (mut control, mut keys, mut last) = (ControlState::default(), 0, None::<String>);
+    // The data format (version of the commands and snapshots) that a server needs to read these records.
     let mut format = 0;
     let end = read_records(state, |record| {
         let decoded = decode_record(record)?;
@@ -123,7 +125,7 @@ mod tests {
         run(&mut machine, 3, &put(key, "1", None));
         let settings = AutopilotSettings { min_quorum, ..AutopilotSettings::default() };
         run(&mut machine, 4, &Command::SetAutopilot { settings: Box::new(settings), cas: None });
-        // Records that an operator removed generation 50 of the server. Each start of a process raises its generation.
+        // Excludes a server that an operator removed. `life` is its generation, which each process start raises.
         run(&mut machine, 5, &Command::KeepOut { id: server.into(), life: 50 });
         let version = LedgerVersion { term: 2, sequence: 3 };
         let ledger = Bytes::copy_from_slice(server.as_bytes());
@@ -141,11 +143,11 @@ mod tests {
 
     #[test]
     fn restore_replaces_keys_and_config_but_keeps_server_records() {
-        let (backup, _) = cluster("of the backup", 7, "old");
-        let (mut machine, store) = cluster("of today", 3, "new");
+        let (backup, _) = cluster("backup-key", 7, "old");
+        let (mut machine, store) = cluster("current-key", 3, "new");
         let state = staged_snapshot(&snapshot_bytes(&backup), &store).expect("a valid backup");
         machine.restore(&mut state.as_slice()).expect("restore the staged state");
-        assert_eq!(store.keys("", None).value, ["of the backup"]);
+        assert_eq!(store.keys("", None).value, ["backup-key"]);
         assert_eq!(store.autopilot().expect("stored settings").value.min_quorum, 7);
         assert_eq!(store.ledger().expect("a stored ledger").ledger, "new");
         // Only the current cluster's server is still marked as removed.
@@ -183,7 +185,7 @@ mod tests {
             record.get_or_insert_with(|| found.to_vec());
             io::Result::Ok(())
         });
-        let mut records = Records::begin(Vec::new()).expect("writing to memory cannot fail");
+        let mut records = RecordWriter::begin(Vec::new()).expect("writing to memory cannot fail");
         for _ in 0..2 {
             records.copy(record.as_ref().expect("the key")).expect("writing to memory cannot fail");
         }

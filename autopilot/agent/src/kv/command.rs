@@ -79,7 +79,7 @@ pub enum Command {
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const DELETE_PREFIX: u8 = 3;
-// All other tags are those of a `ControlCommand`, which changes autopilot's replicated state.
+// All other tags belong to `ControlCommand`, which changes autopilot's replicated state.
 const TRANSACTION: u8 = 8;
 
 impl Command {
@@ -158,7 +158,7 @@ impl Command {
         }
     }
 
-    /// Decodes a command. Values share the input buffer. A policy stored with the settings is ignored.
+    /// Decodes a command. Values share the input buffer. A promotion policy stored with the settings is ignored.
     ///
     /// # Errors
     /// The bytes are not exactly one valid command.
@@ -211,12 +211,12 @@ mod tests {
     use super::*;
     use crate::tests::with_fields;
 
-    const SET_AUTOPILOT_PLAIN: u8 = 4;
+    const SET_AUTOPILOT_LEGACY: u8 = 4;
     const SET_AUTOPILOT: u8 = 6;
     const SET_AUTOPILOT_AND_POLICY: u8 = 10;
 
-    /// Appends the settings as they are encoded between the tag and the groups.
-    fn put_plain_settings(out: &mut BytesMut, settings: &AutopilotSettings) {
+    /// Appends the settings of the legacy encoding, which lacks the JSON groups (`health`, `removal` and `changes`).
+    fn put_legacy_settings(out: &mut BytesMut, settings: &AutopilotSettings) {
         let encoded = set_autopilot(settings.clone(), &Policy::default(), None);
         let groups = encoded.windows(10).position(|part| part == b"{\"health\":").expect("valid JSON");
         out.put_slice(&encoded[2..groups - 4]);
@@ -272,8 +272,8 @@ mod tests {
     #[test]
     fn legacy_settings_decode_with_default_groups() {
         let settings = Box::new(AutopilotSettings { min_quorum: 3, ..AutopilotSettings::default() });
-        let mut bytes = BytesMut::from(&[FORMAT, SET_AUTOPILOT_PLAIN][..]);
-        put_plain_settings(&mut bytes, &settings);
+        let mut bytes = BytesMut::from(&[FORMAT, SET_AUTOPILOT_LEGACY][..]);
+        put_legacy_settings(&mut bytes, &settings);
         put_cas(&mut bytes, Some(7));
         assert_eq!(Command::decode(&bytes.freeze()), Ok(Command::SetAutopilot { settings, cas: Some(7) }));
     }
@@ -293,7 +293,7 @@ mod tests {
     #[test]
     fn unknown_settings_group_is_rejected() {
         let mut bytes = BytesMut::from(&[FORMAT, SET_AUTOPILOT][..]);
-        put_plain_settings(&mut bytes, &AutopilotSettings::default());
+        put_legacy_settings(&mut bytes, &AutopilotSettings::default());
         put_bytes(&mut bytes, br#"{"health":{},"removal":{},"changes":{},"later":{}}"#);
         put_cas(&mut bytes, None);
         let result = Command::decode(&bytes.freeze());

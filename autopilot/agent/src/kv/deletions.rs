@@ -1,7 +1,8 @@
-//! Remembers where keys were deleted, so that a deletion advances only the index of the prefixes that it affects.
+//! Tracks where keys were deleted, so that a deletion advances the blocking-query index only of the affected prefixes.
 //!
-//! Each tombstone is a prefix; that of a single key ends with a terminator. When there are too many, they are shortened
-//! so that neighbours merge. An index can therefore be too high, which wakes a query once, but never too low.
+//! A tombstone records a deleted prefix; for a single key, it is the key followed by a terminator. When there are too
+//! many, they are shortened so that neighbours merge. An index can therefore be too high, which wakes a query once, but
+//! never too low.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -52,7 +53,7 @@ impl Deletions {
         self.tombstones.insert(prefix, Entry { modify_index: index, ..Entry::NONE });
     }
 
-    /// Merges the half of the neighbours that have the most in common. Isolated tombstones stay exact.
+    /// Merges the half of the adjacent pairs that share the longest prefixes. Isolated tombstones stay exact.
     fn merge(&mut self) {
         let before = std::mem::take(self);
         let all: Vec<_> = before.tombstones.iter().map(|(key, entry)| (key, entry.modify_index)).collect();

@@ -6,7 +6,7 @@
 //! Each node stores the size of its subtree, for balancing, and the subtree's highest modify index. Finding the index
 //! of a prefix is therefore as fast as a key lookup, however many keys match.
 
-pub(super) mod in_order;
+pub(super) mod sorted_builder;
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -37,7 +37,7 @@ impl Entry {
 const DELTA: usize = 3;
 /// See [`DELTA`].
 const RATIO: usize = 2;
-/// [`Entries::consume`] reads a subtree of this size in place.
+/// [`Entries::consume`] iterates over a subtree up to this size without taking it apart.
 const CONSUME_IN_PLACE_MAX: usize = 32;
 
 /// All keys. Cloning is O(1).

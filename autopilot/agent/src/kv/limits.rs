@@ -1,4 +1,4 @@
-//! The size limits of keys and values, and the data formats: the versions of the commands and snapshots.
+//! The size limits of keys and values, and the data formats. A format is a version of the commands and snapshots.
 
 /// The largest value of a key, in bytes (as in Consul).
 pub const VALUE_BYTES_MAX: usize = 512 * 1024;
@@ -11,7 +11,7 @@ pub(crate) const SHORT_KEY_BYTES_MAX: usize = 1024;
 pub(crate) const FORMAT_SESSIONS: u32 = 1;
 /// The format that a server must support once a command has had a long key.
 pub(crate) const FORMAT_LONG_KEYS: u32 = 2;
-/// The first format whose servers store a session's `Details`, such as a long name. Earlier ones ignore them.
+/// The first format that stores a session's optional fields, such as a long name. Earlier versions ignore them.
 pub(crate) const FORMAT_SESSION_DETAILS: u32 = 2;
 /// The highest format that this version supports.
 pub(crate) const FORMAT_LATEST: u32 = 2;

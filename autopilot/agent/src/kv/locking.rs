@@ -1,4 +1,4 @@
-//! What each [`SessionCommand`] does to the state.
+//! Applies the commands of Consul-style sessions and locks ([`SessionCommand`]) to the state.
 
 use bytes::Bytes;
 use raft::EntryId;
@@ -23,7 +23,8 @@ pub(super) enum LockError {
 }
 
 impl State {
-    /// Like [`State::apply`].
+    /// Applies a session command of `size` encoded bytes, and returns the response. `budget` is the number of response
+    /// bytes left for this batch: a transaction that exceeds it is applied, but its results are dropped.
     pub(super) fn apply_session(
         &mut self,
         at: EntryId,
@@ -52,8 +53,8 @@ impl State {
                 Err(LockError::InvalidSession) => return INVALID_SESSION,
                 done => done.is_ok(),
             },
-            SessionCommand::Transaction(steps) => {
-                let outcome = transaction(self, index, steps, size);
+            SessionCommand::Transaction(ops) => {
+                let outcome = transaction(self, index, ops, size);
                 let response = outcome.encode();
                 let Some(rest) = budget.checked_sub(response.len()) else {
                     return OutcomeWithLocks(outcome.0.without_results(), Vec::new()).encode();
@@ -72,10 +73,10 @@ impl State {
         lock_request: LockRequest,
         size: usize,
     ) -> Result<(), LockError> {
-        let LockRequest { acquires, session, key, value, flags } = lock_request;
+        let LockRequest { is_acquire, session, key, value, flags } = lock_request;
         let (current, value) = (self.sessions.lock(&key), compact_value(value, size));
         let holds = !session.is_empty() && current.session == session;
-        let lock = match (acquires, holds) {
+        let lock = match (is_acquire, holds) {
             (true, true) => {
                 self.put(index, &key, value, flags, None);
                 return Ok(());
@@ -95,7 +96,7 @@ impl State {
     fn end_session(&mut self, index: u64, id: &str) {
         let Some((session, keys)) = self.sessions.end(index, id) else { return };
         for key in keys {
-            if session.deletes {
+            if session.delete_keys {
                 self.delete(index, &key, None);
             } else if let Some(Entry { value, flags, .. }) = self.entries.get(&key).cloned() {
                 self.write(index, &key, value, flags);

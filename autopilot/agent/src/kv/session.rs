@@ -1,4 +1,4 @@
-//! Sessions, and the tables of their locks.
+//! Consul-style sessions, which own locks on keys, and the tables that store both.
 //!
 //! Each table is the same persistent tree that holds the keys, so a clone is O(1) and a snapshot record is an entry.
 
@@ -13,8 +13,8 @@ use super::entries::{Entries, Entry};
 pub(crate) const SESSIONS_MAX: usize = 50_000;
 /// Maximum bytes in a session's id or in one of its names.
 pub(crate) const TEXT_BYTES_MAX: usize = 256;
-/// A lock delay up to this long is over once the session's end has been committed. Patroni sends it to mean none.
-const DELAY_IGNORED: Duration = Duration::from_millis(1);
+/// A lock delay up to this long is skipped. Patroni, a PostgreSQL failover manager, sends it to mean no delay.
+const IGNORED_DELAY_MAX: Duration = Duration::from_millis(1);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Session {
@@ -27,19 +27,19 @@ pub(crate) struct Session {
     pub(crate) ttl: Duration,
     pub(crate) lock_delay: Duration,
     /// Whether its keys are deleted when it ends, instead of released.
-    pub(crate) deletes: bool,
-    /// The fields that were added in a later format. `None` if a member ran an earlier version when it was created.
+    pub(crate) delete_keys: bool,
+    /// The fields that a later release added. `None` if a member ran an earlier version when the session was created.
     pub(crate) details: Option<Details>,
 }
 
-/// The session fields that were added after release 17c2dac, which ignores them.
+/// The session fields that were added after the release built from commit 17c2dac, which ignores them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Details {
     /// The part of the name beyond the length limit of [`Session::name`].
     pub(crate) name_overflow: String,
     /// The TTL as the client wrote it.
     pub(crate) ttl_text: String,
-    /// Whether the client asked for the check `serfHealth`.
+    /// Whether the client asked for Consul's node health check, `serfHealth`.
     pub(crate) has_node_check: bool,
     /// The id of the server whose death ends the session; empty for none.
     pub(crate) server: String,
@@ -85,7 +85,7 @@ impl Session {
         }
         out.put_u64_le(nanos(self.ttl));
         out.put_u64_le(nanos(self.lock_delay));
-        out.put_u8(self.deletes.into());
+        out.put_u8(self.delete_keys.into());
     }
 
     pub(super) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
@@ -95,7 +95,7 @@ impl Session {
             owner: reader.text("owner", TEXT_BYTES_MAX)?,
             ttl: Duration::from_nanos(reader.u64()?),
             lock_delay: Duration::from_nanos(reader.u64()?),
-            deletes: reader.flag("behavior")?,
+            delete_keys: reader.flag("behavior")?,
             details: None,
         })
     }
@@ -219,7 +219,7 @@ impl Sessions {
             self.held.with_prefix(&prefix).map(|(held, _)| held[prefix.len()..].to_owned()).collect();
         for key in &keys {
             self.set_lock(key, &Lock { session: String::new(), ..self.lock(key) });
-            if session.lock_delay > DELAY_IGNORED {
+            if session.lock_delay > IGNORED_DELAY_MAX {
                 self.delays.insert(
                     key,
                     Entry { flags: nanos(session.lock_delay), create_index: index, ..Entry::NONE },
@@ -248,7 +248,7 @@ impl Sessions {
         }
     }
 
-    /// Forgets the lock of a deleted key, so that the end of its holder leaves a later key of that name alone.
+    /// Removes the lock of a deleted key, so that the end of its holder does not affect a new key of that name.
     pub(super) fn remove_lock(&mut self, key: &str) {
         if self.locks.get(key).is_some() {
             self.held.remove(&format!("{}/{key}", self.lock(key).session));

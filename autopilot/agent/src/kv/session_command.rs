@@ -1,4 +1,5 @@
-//! The commands of sessions and locks. They extend [`Command`](super::Command) and [`Operation`], which are exhaustive.
+//! The commands of Consul-style sessions and locks. They are separate from [`Command`](super::Command) and
+//! [`Operation`], because those public enums are exhaustive and cannot gain variants.
 //!
 //! Earlier versions halt on them, so none is written before every member supports sessions.
 
@@ -9,7 +10,7 @@ use super::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::session::{Details, Lock, Session, TEXT_BYTES_MAX};
 use super::transaction::{self, OPERATIONS_MAX, Operation, RESULT_BYTES_MAX, TransactionOutcome};
 
-/// The format and the tag that begin each of these commands.
+/// The encoding version and the tag that begin each of these commands.
 const HEADER: [u8; 2] = [1, 32];
 /// Maximum sessions or lock delays that one command ends.
 pub(crate) const BATCH_MAX: usize = 256;
@@ -22,14 +23,14 @@ const EXPIRE: u8 = 3;
 const LOCK_REQUEST: u8 = 4;
 const TRANSACTION: u8 = 5;
 
-const STEP_PLAIN: u8 = 1;
-const STEP_LOCK_REQUEST: u8 = 2;
-const STEP_CHECK: u8 = 3;
+const OP_KV: u8 = 1;
+const OP_LOCK_REQUEST: u8 = 2;
+const OP_CHECK_SESSION: u8 = 3;
 
 /// A write that acquires or releases a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LockRequest {
-    pub(crate) acquires: bool,
+    pub(crate) is_acquire: bool,
     pub(crate) session: String,
     pub(crate) key: String,
     pub(crate) value: Bytes,
@@ -38,8 +39,9 @@ pub(crate) struct LockRequest {
 
 /// One operation of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
-    Plain(Operation),
+pub(crate) enum TxnOp {
+    /// An operation that involves no session.
+    Kv(Operation),
     LockRequest(LockRequest),
     /// Fails unless this session holds the key.
     CheckSession {
@@ -66,7 +68,7 @@ pub(crate) enum SessionCommand {
     },
     LockRequest(LockRequest),
     /// Its response is an [`OutcomeWithLocks`].
-    Transaction(Vec<Step>),
+    Transaction(Vec<TxnOp>),
 }
 
 fn put_list<T>(out: &mut BytesMut, items: &[T], put: impl Fn(&mut BytesMut, &T)) {
@@ -94,7 +96,7 @@ fn key(reader: &mut Reader) -> Result<String, DecodeError> {
 
 impl LockRequest {
     fn put(&self, out: &mut BytesMut) {
-        out.put_u8(self.acquires.into());
+        out.put_u8(self.is_acquire.into());
         for field in [self.session.as_bytes(), self.key.as_bytes(), &self.value] {
             put_bytes(out, field);
         }
@@ -102,9 +104,9 @@ impl LockRequest {
     }
 
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let (acquires, session, key) = (reader.flag("direction")?, id(reader)?, key(reader)?);
+        let (is_acquire, session, key) = (reader.flag("direction")?, id(reader)?, key(reader)?);
         Ok(Self {
-            acquires,
+            is_acquire,
             session,
             key,
             value: reader.bytes("value", VALUE_BYTES_MAX)?,
@@ -113,19 +115,19 @@ impl LockRequest {
     }
 }
 
-impl Step {
-    fn put(out: &mut BytesMut, step: &Self) {
-        match step {
-            Self::Plain(operation) => {
-                out.put_u8(STEP_PLAIN);
+impl TxnOp {
+    fn put(out: &mut BytesMut, op: &Self) {
+        match op {
+            Self::Kv(operation) => {
+                out.put_u8(OP_KV);
                 transaction::put_operation(out, operation);
             }
             Self::LockRequest(lock_request) => {
-                out.put_u8(STEP_LOCK_REQUEST);
+                out.put_u8(OP_LOCK_REQUEST);
                 lock_request.put(out);
             }
             Self::CheckSession { key, session } => {
-                out.put_u8(STEP_CHECK);
+                out.put_u8(OP_CHECK_SESSION);
                 put_bytes(out, key.as_bytes());
                 put_bytes(out, session.as_bytes());
             }
@@ -134,9 +136,9 @@ impl Step {
 
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         Ok(match reader.u8()? {
-            STEP_PLAIN => Self::Plain(transaction::operation(reader)?),
-            STEP_LOCK_REQUEST => Self::LockRequest(LockRequest::read(reader)?),
-            STEP_CHECK => Self::CheckSession { key: key(reader)?, session: id(reader)? },
+            OP_KV => Self::Kv(transaction::operation(reader)?),
+            OP_LOCK_REQUEST => Self::LockRequest(LockRequest::read(reader)?),
+            OP_CHECK_SESSION => Self::CheckSession { key: key(reader)?, session: id(reader)? },
             value => return Err(DecodeError::Unknown { what: "operation", value }),
         })
     }
@@ -150,19 +152,20 @@ impl SessionCommand {
 
     /// Returns the length of its longest key or prefix.
     pub(crate) fn longest_key(&self) -> usize {
-        let key_length = |step: &Step| match step {
-            Step::Plain(operation) => operation.key().len(),
-            Step::LockRequest(LockRequest { key, .. }) | Step::CheckSession { key, .. } => key.len(),
+        let key_length = |op: &TxnOp| match op {
+            TxnOp::Kv(operation) => operation.key().len(),
+            TxnOp::LockRequest(LockRequest { key, .. }) | TxnOp::CheckSession { key, .. } => key.len(),
         };
         match self {
             Self::LockRequest(lock_request) => lock_request.key.len(),
-            Self::Transaction(steps) => steps.iter().map(key_length).fold(0, usize::max),
+            Self::Transaction(ops) => ops.iter().map(key_length).fold(0, usize::max),
             // A key in a lock delay has been written before.
             Self::Create { .. } | Self::Destroy { .. } | Self::Expire { .. } => 0,
         }
     }
 
-    /// Returns the extensions of its log entry: the details of a new session, which earlier versions ignore there.
+    /// Returns the extensions, opaque bytes that its log entry carries beside the command. They hold the newer fields
+    /// of a created session (`details`), because earlier versions ignore extensions.
     pub(crate) fn extensions(&self) -> Bytes {
         let mut out = Vec::new();
         if let Self::Create { session: Session { details: Some(details), .. }, .. } = self {
@@ -203,9 +206,9 @@ impl SessionCommand {
                 out.put_u8(LOCK_REQUEST);
                 lock_request.put(&mut out);
             }
-            Self::Transaction(steps) => {
+            Self::Transaction(ops) => {
                 out.put_u8(TRANSACTION);
-                put_list(&mut out, steps, Step::put);
+                put_list(&mut out, ops, TxnOp::put);
             }
         }
         // The log and the state retain this buffer, so drop its excess capacity.
@@ -224,7 +227,7 @@ impl SessionCommand {
                 delays: list(reader, BATCH_MAX, |reader| Ok((key(reader)?, reader.u64()?)))?,
             },
             LOCK_REQUEST => Self::LockRequest(LockRequest::read(reader)?),
-            TRANSACTION => Self::Transaction(list(reader, OPERATIONS_MAX, Step::read)?),
+            TRANSACTION => Self::Transaction(list(reader, OPERATIONS_MAX, TxnOp::read)?),
             value => return Err(DecodeError::Unknown { what: "session command", value }),
         };
         reader.finish().map(|()| command)

@@ -9,7 +9,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::entries::Entry;
-use super::entries::in_order::InOrder;
+use super::entries::sorted_builder::SortedBuilder;
 use super::session::Sessions;
 use super::state::State;
 
@@ -18,23 +18,23 @@ const SNAPSHOT_MAGIC: &[u8; 8] = b"APKVSNP1";
 /// Maximum record size: one key with its value and metadata.
 const RECORD_BYTES_MAX: usize = KEY_BYTES_MAX + VALUE_BYTES_MAX + 256;
 const RECORD_ENTRY: u8 = 1;
-/// Has no fields. Present once a command has had a long key.
+/// Has no fields. Present once a command has had a key that is too long for earlier versions.
 const RECORD_LONG_KEYS: u8 = 36;
-// All other tags are those of `ControlState::records` and `Sessions::records`.
+// All other tags belong to the records of sessions and of autopilot's replicated state (`ControlState`).
 const RECORD_END: u8 = 3;
 
 /// The write buffer size, in bytes.
 const BLOCK_BYTES: usize = 64 << 10;
 
 /// Writes records and computes their checksum.
-pub(super) struct Records<W> {
+pub(super) struct RecordWriter<W> {
     out: W,
     /// Buffered records, each with its length prefix.
     block: BytesMut,
     checksum: crc32fast::Hasher,
 }
 
-impl<W: Write> Records<W> {
+impl<W: Write> RecordWriter<W> {
     pub(super) fn begin(mut out: W) -> io::Result<Self> {
         out.write_all(SNAPSHOT_MAGIC)?;
         let block = BytesMut::with_capacity(2 * BLOCK_BYTES);
@@ -81,9 +81,9 @@ impl<W: Write> Records<W> {
     }
 
     /// Flushes the records so far, and collects the following ones in memory.
-    pub(super) fn detach(mut self) -> io::Result<Records<Vec<u8>>> {
+    pub(super) fn detach(mut self) -> io::Result<RecordWriter<Vec<u8>>> {
         self.flush()?;
-        Ok(Records { out: Vec::new(), block: self.block, checksum: self.checksum })
+        Ok(RecordWriter { out: Vec::new(), block: self.block, checksum: self.checksum })
     }
 
     pub(super) fn end(mut self, keys: u64, kv_index: u64) -> io::Result<W> {
@@ -100,7 +100,7 @@ impl<W: Write> Records<W> {
 }
 
 pub(super) fn write(state: State, out: &mut dyn Write) -> io::Result<()> {
-    let mut records = Records::begin(out)?;
+    let mut records = RecordWriter::begin(out)?;
     let keys = state.entries.len() as u64;
     state.entries.consume(&mut |key, entry| records.entry(RECORD_ENTRY, key, entry))?;
     if state.has_long_keys {
@@ -112,7 +112,7 @@ pub(super) fn write(state: State, out: &mut dyn Write) -> io::Result<()> {
 }
 
 pub(super) fn read(input: &mut dyn Read) -> io::Result<State> {
-    let (mut state, mut entries) = (State::default(), InOrder::default());
+    let (mut state, mut entries) = (State::default(), SortedBuilder::default());
     let end = read_records(input, |record| {
         let Some((&RECORD_ENTRY, fields)) = record.split_first() else {
             return restore_record(&mut state, record).map_err(invalid);
@@ -125,13 +125,13 @@ pub(super) fn read(input: &mut dyn Read) -> io::Result<State> {
         return Err(invalid(DecodeError::Checksum));
     }
     state.kv_index = end.kv_index;
-    // Any key may have been deleted up to then.
+    // A snapshot does not record deletions, so assume that any key may have been deleted at its index.
     state.deletions.add_prefix("", end.kv_index);
     Ok(state)
 }
 
-/// The contents of the last record.
-pub(super) struct End {
+/// The contents of the last record: the key count and the index of the last change to any key.
+pub(super) struct Trailer {
     pub(super) keys: u64,
     pub(super) kv_index: u64,
 }
@@ -140,7 +140,7 @@ pub(super) struct End {
 pub(super) fn read_records<E: From<io::Error>>(
     input: &mut dyn Read,
     mut visit: impl FnMut(&[u8]) -> Result<(), E>,
-) -> Result<End, E> {
+) -> Result<Trailer, E> {
     let mut magic = [0; 8];
     input.read_exact(&mut magic)?;
     if magic != *SNAPSHOT_MAGIC {
@@ -152,7 +152,7 @@ pub(super) fn read_records<E: From<io::Error>>(
     loop {
         read_record(input, &mut record)?;
         if record.first() == Some(&RECORD_END) {
-            let end = read_end(&record, checksum).map_err(invalid)?;
+            let end = read_trailer(&record, checksum).map_err(invalid)?;
             let mut rest = [0; 1];
             if input.read(&mut rest)? != 0 {
                 return Err(invalid(DecodeError::Trailing { count: 1 }).into());
@@ -164,9 +164,9 @@ pub(super) fn read_records<E: From<io::Error>>(
     }
 }
 
-fn read_end(record: &[u8], mut checksum: crc32fast::Hasher) -> Result<End, DecodeError> {
+fn read_trailer(record: &[u8], mut checksum: crc32fast::Hasher) -> Result<Trailer, DecodeError> {
     let mut reader = Reader::new(Bytes::copy_from_slice(&record[1..]));
-    let end = End { keys: reader.u64()?, kv_index: reader.u64()? };
+    let end = Trailer { keys: reader.u64()?, kv_index: reader.u64()? };
     checksum.update(&record[..record.len().saturating_sub(4)]);
     if reader.u32()? != checksum.finalize() {
         return Err(DecodeError::Checksum);
@@ -243,7 +243,7 @@ mod tests {
     use crate::tests::with_fields;
     use autopilot_operator::settings::Policy;
 
-    const RECORD_AUTOPILOT_PLAIN: u8 = 2;
+    const RECORD_AUTOPILOT_LEGACY: u8 = 2;
 
     fn sample_machine() -> KvMachine {
         let (mut machine, _) = KvMachine::new();
@@ -252,13 +252,14 @@ mod tests {
         run(&mut machine, 5, &Command::Delete { key: "a".into(), cas: None });
         let settings = Box::new(AutopilotSettings { min_quorum: 3, ..AutopilotSettings::default() });
         run(&mut machine, 6, &Command::SetAutopilot { settings, cas: Some(0) });
-        // Excludes generation 50 of a removed server, then stores autopilot's failover state (the ledger).
+        // `KeepOut` excludes a removed server, with its process generation in `life`. `KeepLedger` stores the ledger
+        // (autopilot's state that survives a failover), with its version in `made`.
         run(&mut machine, 7, &Command::KeepOut { id: "id-1".into(), life: 50 });
         run(
             &mut machine,
             8,
             &Command::KeepLedger {
-                ledger: "what it knew".into(),
+                ledger: "ledger data".into(),
                 unix_ms: 9,
                 made: LedgerVersion { term: 2, sequence: 3 },
             },
@@ -304,13 +305,13 @@ mod tests {
 
     #[test]
     fn legacy_snapshot_is_readable() {
-        // An earlier version wrote the settings without groups, as the last record before the end record.
+        // An earlier version wrote the settings without the JSON groups (`health` and others), before the end record.
         let mut bytes = SNAPSHOT_MAGIC.to_vec();
         let mut checksum = crc32fast::Hasher::new();
         let plain = Command::SetAutopilot { settings: Box::default(), cas: None }.encode();
         let groups = plain.windows(10).position(|part| part == b"{\"health\":").expect("valid JSON");
         let mut record = BytesMut::new();
-        record.put_u8(RECORD_AUTOPILOT_PLAIN);
+        record.put_u8(RECORD_AUTOPILOT_LEGACY);
         // Between the two leading bytes of a command and the length of the groups.
         record.put_slice(&plain[2..groups - 4]);
         record.put_u64_le(4);

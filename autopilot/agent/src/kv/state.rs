@@ -8,7 +8,7 @@ use super::command::{Command, Outcome};
 use super::deletions::Deletions;
 use super::entries::{Entries, Entry};
 use super::session::{Lock, Sessions};
-use super::session_command::{OutcomeWithLocks, Step};
+use super::session_command::{OutcomeWithLocks, TxnOp};
 use super::transaction::{Failure, Found, Operation, RESULT_BYTES_MAX, RESULT_OVERHEAD, TransactionOutcome};
 
 /// Cloning is O(1) in the number of keys.
@@ -33,8 +33,9 @@ pub(super) fn compact_value(value: Bytes, size: usize) -> Bytes {
 }
 
 impl State {
-    /// Applies a command, given its encoded size, and returns the response. A large response that exceeds the budget is
-    /// shortened, but the change stands: the state must not depend on how commands are batched.
+    /// Applies a command of `size` encoded bytes, and returns the response. `budget` is the number of response bytes
+    /// left for this batch. A response that exceeds it is shortened, but the change stands: the state must not depend
+    /// on how commands are batched.
     pub(super) fn apply(
         &mut self,
         index: u64,
@@ -45,7 +46,7 @@ impl State {
         let outcome = match command {
             Command::Transaction(operations) => {
                 let OutcomeWithLocks(outcome, _) =
-                    transaction(self, index, operations.into_iter().map(Step::Plain), size);
+                    transaction(self, index, operations.into_iter().map(TxnOp::Kv), size);
                 let response = outcome.encode();
                 let Some(rest) = budget.checked_sub(response.len()) else {
                     return outcome.without_results().encode();
@@ -138,7 +139,7 @@ struct Transaction<'a> {
     index: u64,
     /// The size of its command, in bytes.
     size: usize,
-    found: Vec<Found>,
+    results: Vec<Found>,
     /// The lock state of each result.
     locks: Vec<Lock>,
     /// The remaining result budget, in bytes.
@@ -149,42 +150,44 @@ struct Transaction<'a> {
 pub(super) fn transaction(
     state: &mut State,
     index: u64,
-    steps: impl IntoIterator<Item = Step>,
+    ops: impl IntoIterator<Item = TxnOp>,
     size: usize,
 ) -> OutcomeWithLocks {
     let before = state.clone();
     let mut running =
-        Transaction { state, index, size, found: Vec::new(), locks: Vec::new(), budget: RESULT_BYTES_MAX };
+        Transaction { state, index, size, results: Vec::new(), locks: Vec::new(), budget: RESULT_BYTES_MAX };
     let mut failures = Vec::new();
     // As in Consul, continue after a failure, so that one response lists all errors.
-    for (operation, step) in steps.into_iter().enumerate() {
-        if let Err(why) = running.step(step) {
+    for (operation, op) in ops.into_iter().enumerate() {
+        if let Err(why) = running.op(op) {
             failures.push(Failure { operation, why });
         }
     }
-    let Transaction { state, found, locks, .. } = running;
+    let Transaction { state, results, locks, .. } = running;
     if failures.is_empty() {
-        return OutcomeWithLocks(TransactionOutcome::Done(found), locks);
+        return OutcomeWithLocks(TransactionOutcome::Done(results), locks);
     }
     *state = before;
     OutcomeWithLocks(TransactionOutcome::RolledBack(failures), Vec::new())
 }
 
 impl Transaction<'_> {
-    fn step(&mut self, step: Step) -> Result<(), String> {
-        match step {
-            Step::Plain(operation) => self.operation(operation),
-            Step::LockRequest(lock_request) => {
+    fn op(&mut self, op: TxnOp) -> Result<(), String> {
+        match op {
+            TxnOp::Kv(operation) => self.operation(operation),
+            TxnOp::LockRequest(lock_request) => {
                 let key = lock_request.key.clone();
                 self.state
                     .lock(self.index, lock_request, self.size)
                     .map_err(|error| format!("key {key:?}: {error}"))?;
                 self.push_metadata(key)
             }
-            Step::CheckSession { key, session } if self.state.sessions.lock(&key).session == session => {
+            TxnOp::CheckSession { key, session } if self.state.sessions.lock(&key).session == session => {
                 self.push_metadata(key)
             }
-            Step::CheckSession { key, .. } => Err(format!("key {key:?}: the session does not hold the lock")),
+            TxnOp::CheckSession { key, .. } => {
+                Err(format!("key {key:?}: the session does not hold the lock"))
+            }
         }
     }
 
@@ -213,8 +216,8 @@ impl Transaction<'_> {
             },
             Operation::GetTree { prefix } => {
                 let limit = self.budget / RESULT_OVERHEAD + 1;
-                let found = self.state.entries.with_prefix(&prefix).take(limit);
-                let all: Vec<(String, Entry)> = found.map(|(k, e)| (k.to_owned(), e.clone())).collect();
+                let results = self.state.entries.with_prefix(&prefix).take(limit);
+                let all: Vec<(String, Entry)> = results.map(|(k, e)| (k.to_owned(), e.clone())).collect();
                 all.into_iter().try_for_each(|(key, entry)| self.push_result(key, entry))
             }
             Operation::CheckIndex { key, index } => match self.state.entries.get(&key) {
@@ -242,7 +245,7 @@ impl Transaction<'_> {
             format!("the results have more than {RESULT_BYTES_MAX} bytes; read less at a time")
         })?;
         self.locks.push(self.state.sessions.lock(&key));
-        self.found.push(Found { key, entry });
+        self.results.push(Found { key, entry });
         Ok(())
     }
 }

@@ -33,7 +33,7 @@ pub(super) const RESPONSES_BYTES_MAX: usize = 64 << 20;
 pub struct Reading<T> {
     /// The result.
     pub value: T,
-    /// No change after this index is missing from the value. Never 0.
+    /// The value reflects every change up to this index. Never 0.
     pub index: u64,
 }
 
@@ -41,7 +41,7 @@ pub struct Reading<T> {
 #[derive(Clone, Debug)]
 pub struct KvStore {
     published: Arc<RwLock<State>>,
-    restores: Arc<AtomicU64>,
+    restore_count: Arc<AtomicU64>,
     changed: watch::Receiver<u64>,
     sessions_changed: watch::Receiver<u64>,
 }
@@ -110,7 +110,7 @@ impl KvStore {
         Reading { value: names, index }
     }
 
-    /// The autopilot configuration; `None` before the first leader has seeded it.
+    /// Returns the autopilot configuration; `None` until the first leader has stored it.
     #[must_use]
     pub fn autopilot(&self) -> Option<Versioned<AutopilotSettings>> {
         self.published.read().control.autopilot.as_deref().cloned()
@@ -136,8 +136,8 @@ impl KvStore {
     }
 
     /// Returns the number of snapshot restores. Indexes may decrease across a restore.
-    pub(crate) fn restores(&self) -> u64 {
-        self.restores.load(Ordering::Acquire)
+    pub(crate) fn restore_count(&self) -> u64 {
+        self.restore_count.load(Ordering::Acquire)
     }
 
     /// Watches the index of the last change to any key.
@@ -148,10 +148,12 @@ impl KvStore {
 }
 
 impl ControlStore for KvStore {
+    /// Returns autopilot's replicated state: its configuration, its ledger and the removed servers.
     fn control(&self) -> ControlState {
         self.published.read().control.clone()
     }
 
+    /// Returns the data format (version of the commands and snapshots) that a server needs to read this state.
     fn format_in_use(&self) -> u32 {
         let state = self.published.read();
         match (state.has_long_keys, state.sessions.index > 0) {
@@ -161,6 +163,7 @@ impl ControlStore for KvStore {
         }
     }
 
+    /// Validates a backup and prepares it for a restore.
     fn stage_backup(
         &self,
         snapshot: &mut dyn Read,
@@ -175,7 +178,7 @@ impl ControlStore for KvStore {
 pub struct KvMachine {
     state: State,
     published: Arc<RwLock<State>>,
-    restores: Arc<AtomicU64>,
+    restore_count: Arc<AtomicU64>,
     changed: watch::Sender<u64>,
     sessions_changed: watch::Sender<u64>,
 }
@@ -187,10 +190,10 @@ impl KvMachine {
         let published = Arc::new(RwLock::new(State::default()));
         let (sender, changed) = watch::channel(0);
         let (sessions_sender, sessions_changed) = watch::channel(0);
-        let restores = Arc::default();
+        let restore_count = Arc::default();
         let store = KvStore {
             published: Arc::clone(&published),
-            restores: Arc::clone(&restores),
+            restore_count: Arc::clone(&restore_count),
             changed,
             sessions_changed,
         };
@@ -198,7 +201,7 @@ impl KvMachine {
             Self {
                 state: State::default(),
                 published,
-                restores,
+                restore_count,
                 changed: sender,
                 sessions_changed: sessions_sender,
             },
@@ -264,7 +267,7 @@ impl StateMachine for KvMachine {
     fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
         self.state = snapshot::read(state)?;
         self.publish();
-        self.restores.fetch_add(1, Ordering::Release);
+        self.restore_count.fetch_add(1, Ordering::Release);
         // Wake blocking queries that wait for a higher index, which would otherwise miss the restore.
         self.changed.send_modify(|_| {});
         self.sessions_changed.send_modify(|_| {});
@@ -430,6 +433,7 @@ mod tests {
         assert!(!changed.has_changed().expect("the sender is alive"));
     }
 
+    /// Stores a ledger. `made` is its version.
     fn store_ledger(machine: &mut KvMachine, ledger: &'static str, (term, sequence): (u64, u64)) -> Outcome {
         let version = LedgerVersion { term, sequence };
         run(machine, 2, &Command::KeepLedger { ledger: ledger.into(), unix_ms: 1, made: version })
@@ -438,12 +442,12 @@ mod tests {
     #[test]
     fn stale_ledger_does_not_replace_a_newer_one() {
         let (mut machine, store) = KvMachine::new();
-        store_ledger(&mut machine, "with the order", (4, 2));
-        assert_eq!(store_ledger(&mut machine, "before the order", (4, 1)), Outcome::Refused);
-        assert_eq!(store_ledger(&mut machine, "of an earlier leader", (3, 9)), Outcome::Refused);
-        assert_eq!(store.ledger().expect("a stored ledger").ledger, "with the order");
-        assert_eq!(store_ledger(&mut machine, "of the next leader", (5, 0)), Outcome::Applied);
+        store_ledger(&mut machine, "current", (4, 2));
+        assert_eq!(store_ledger(&mut machine, "earlier sequence", (4, 1)), Outcome::Refused);
+        assert_eq!(store_ledger(&mut machine, "earlier term", (3, 9)), Outcome::Refused);
+        assert_eq!(store.ledger().expect("a stored ledger").ledger, "current");
+        assert_eq!(store_ledger(&mut machine, "next term", (5, 0)), Outcome::Applied);
         // A leader of an earlier release sends no ledger version.
-        assert_eq!(store_ledger(&mut machine, "plain", (0, 0)), Outcome::Applied);
+        assert_eq!(store_ledger(&mut machine, "unversioned", (0, 0)), Outcome::Applied);
     }
 }

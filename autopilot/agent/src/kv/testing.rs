@@ -32,7 +32,7 @@ pub(super) fn snapshot_bytes(machine: &KvMachine) -> Vec<u8> {
     bytes
 }
 
-/// Encodes a command that sets the configuration with a policy.
+/// Encodes a command that sets the autopilot configuration and the promotion policy.
 pub(super) fn set_autopilot(settings: AutopilotSettings, policy: &Policy, cas: Option<u64>) -> Bytes {
     ControlCommand::Configure { settings: settings.into(), policy: policy.clone().into(), cas }.encode()
 }

@@ -1,7 +1,7 @@
 //! Atomic transactions on keys.
 //!
 //! A transaction is one command, and its reads run at its position in the log. A read-only transaction therefore
-//! depends on neither a lease nor a heartbeat round. Each operation sees the effects of the previous ones.
+//! depends on neither a lease nor a round of heartbeats. Each operation sees the effects of the previous ones.
 
 use autopilot_node::control::encoding::{DecodeError, Outcome, Reader, put_bytes, put_cas};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -113,9 +113,9 @@ pub struct Failure {
 pub enum TransactionOutcome {
     /// All operations were applied.
     Done(Vec<Found>),
-    /// Nothing was changed. The list is empty if the batch exceeded its response budget.
+    /// Nothing was changed. The list is empty if the responses to one batch of log entries exceeded their size limit.
     RolledBack(Vec<Failure>),
-    /// All operations were applied, but the results were dropped because the batch exceeded its response budget.
+    /// All operations were applied, but the results were dropped because that size limit was exceeded.
     #[doc(alias = "applied without response")]
     DoneWithoutAnswer,
     /// This version cannot decode the command, so it was not replicated and nothing was changed; or the response comes
@@ -425,7 +425,7 @@ mod tests {
     fn each_condition_commits_or_rolls_back() {
         let check_index = |key: &str, index| Operation::CheckIndex { key: key.into(), index };
         let absent = |key: &str| Operation::CheckNotExists { key: key.into() };
-        for (operation, holds) in [
+        for (operation, should_commit) in [
             (set("a", "2", Some(1)), true),
             (set("a", "2", Some(0)), false),
             (set("a", "2", Some(9)), false),
@@ -447,8 +447,12 @@ mod tests {
             let mut fixture = Fixture::new();
             fixture.run(&[set("a", "1", None)]);
             let outcome = fixture.run(&[set("mark", "1", None), operation.clone()]);
-            assert_eq!(matches!(outcome, TransactionOutcome::Done(_)), holds, "{operation:?}: {outcome:?}");
-            assert_eq!(fixture.value("mark").is_some(), holds, "{operation:?}");
+            assert_eq!(
+                matches!(outcome, TransactionOutcome::Done(_)),
+                should_commit,
+                "{operation:?}: {outcome:?}"
+            );
+            assert_eq!(fixture.value("mark").is_some(), should_commit, "{operation:?}");
         }
     }
 

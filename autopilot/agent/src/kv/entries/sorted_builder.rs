@@ -6,12 +6,12 @@ use super::{Entries, Entry, Link, Node, join};
 
 /// The keys so far, as perfect trees of decreasing height, like the bits of a binary counter.
 #[derive(Default)]
-pub(in crate::kv) struct InOrder {
+pub(in crate::kv) struct SortedBuilder {
     /// Each node has a perfect left subtree of this height, and no right subtree yet.
     stack: Vec<(Node, u32)>,
 }
 
-impl InOrder {
+impl SortedBuilder {
     /// Adds a key. Returns `false` and changes nothing unless it sorts after the previous key.
     pub(in crate::kv) fn push(&mut self, key: &str, entry: Entry) -> bool {
         if self.stack.last().is_some_and(|(last, _)| *last.key >= *key) {
@@ -46,7 +46,7 @@ mod tests {
     fn tree_is_balanced_for_any_key_count() {
         let mut all = Vec::new();
         for count in 0..400 {
-            let mut keys = InOrder::default();
+            let mut keys = SortedBuilder::default();
             assert!(all.iter().all(|key: &String| keys.push(key, entry(7))));
             let tree = keys.finish();
             check(&tree.root);
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn out_of_order_key_is_rejected() {
-        let mut keys = InOrder::default();
+        let mut keys = SortedBuilder::default();
         let accepted = ["b", "b", "a", "c"].map(|key| keys.push(key, entry(1)));
         assert_eq!(accepted, [true, false, false, true]);
         assert_eq!(keys.finish().iter().map(|(key, _)| key).collect::<Vec<_>>(), ["b", "c"]);
