@@ -1,6 +1,6 @@
 //! Expiry of certificates that are configured for Raft only.
 
-use autopilot_node::security::ca::make;
+use autopilot_node::security::ca::make as issue_certificates;
 
 use super::fixtures::{bootstrap, config, wait_for, wait_for_healthy};
 use crate::Agent;
@@ -9,7 +9,8 @@ use crate::config::{AgentConfig, RaftTls};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn raft_cert_expiry_is_reported() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    make(dir.path(), &["id-a".parse().expect("a valid server id")], &[], 9).expect("create certificates");
+    issue_certificates(dir.path(), &["id-a".parse().expect("a valid server id")], &[], 9)
+        .expect("create certificates");
     let file = |name: &str| Some(dir.path().join(name));
     let raft_tls = RaftTls {
         cert: file("id-a.pem"),
@@ -21,6 +22,7 @@ async fn raft_cert_expiry_is_reported() {
     let agent = [Agent::start(config).await.expect("the agent starts")];
     bootstrap(&agent).await;
     wait_for_healthy(&agent[0], 1).await;
+    // "certificate-ends" is the code of the expiry warning.
     wait_for(&agent[0], "/v1/operator/autopilot/health", |response| {
         response.text().contains("certificate-ends")
             && response.text().contains("the certificate of a expires on")

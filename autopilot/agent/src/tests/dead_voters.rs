@@ -34,6 +34,7 @@ async fn returning_voter_restores_quorum_of_five() {
     let name = stopped.id().as_str().trim_start_matches("id-").to_owned();
     stopped.stop().await;
     wait_for_json(&agents[0], "/v1/operator/raft/configuration", |body| voters(body) == 4).await;
+    // `Notes` are the health report's warnings for the operator.
     let report = wait_for_json(&agents[0], health, |body| body["Notes"].is_array()).await;
     assert_eq!(report["Notes"][0]["Code"], "fewer-voters");
     let text = format!("the cluster has 4 voters, down from 5; restart {name}, or add a server");

@@ -19,6 +19,11 @@ use crate::config::AgentConfig;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The gossip status codes in `/v1/agent/members`, as in Consul.
+pub(super) const STATUS_ALIVE: u64 = 1;
+pub(super) const STATUS_LEFT: u64 = 3;
+pub(super) const STATUS_FAILED: u64 = 4;
+
 /// Configures a server on ephemeral ports with the id `id-NAME`. `expect` is its `bootstrap_expect`.
 pub(super) fn config(dir: &Path, name: &str, expect: u32, join: &[&Agent]) -> AgentConfig {
     let any_port = "127.0.0.1:0".parse().expect("address");
@@ -99,6 +104,7 @@ impl Response {
     }
 }
 
+/// Sends an HTTP request to a server.
 pub(super) async fn call(agent: &Agent, method: &str, path: &str, body: impl Into<Bytes>) -> Response {
     let client: Client<HttpConnector, Full<Bytes>> = Client::builder(TokioExecutor::new()).build_http();
     let request = Request::builder()

@@ -5,7 +5,8 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use super::fixtures::{
-    Response, call, get, get_json, start_single, start_three, wait_for, wait_for_healthy, wait_for_leader,
+    Response, STATUS_ALIVE, call, get, get_json, start_single, start_three, wait_for, wait_for_healthy,
+    wait_for_leader,
 };
 use crate::Agent;
 
@@ -44,6 +45,7 @@ async fn three_servers_form_a_cluster_and_serve_requests() {
 }
 
 /// Checks the consistency headers of reads, including those that a follower forwards to the leader.
+/// `x-autopilot-read-by` names the mechanism that served the read.
 async fn check_read_consistency_headers(leader: &Agent, follower: &Agent) {
     for (agent, query, consistency, read_by) in [
         (leader, "", "leader", "lease"),
@@ -143,7 +145,7 @@ async fn check_all_endpoints(agent: &Agent) {
             .as_array()
             .expect("a JSON array")
             .iter()
-            .all(|m| m["Status"] == 1 && m["Tags"]["role"] == "consul")
+            .all(|m| m["Status"] == STATUS_ALIVE && m["Tags"]["role"] == "consul")
     );
     let info = ok(get(agent, "/v1/agent/self").await).json();
     assert_eq!(info["Config"]["NodeID"], agent.id().as_str());
@@ -204,11 +206,11 @@ async fn bad_requests_return_status_and_reason() {
     check("DELETE", "/v1/operator/raft/peer?id=id-a&by=a%0Ab", none(), 400, "Invalid by").await;
     check("DELETE", "/v1/operator/raft/peer", none(), 400, "Must specify").await;
     check("DELETE", "/v1/operator/raft/peer?id=a&address=b", none(), 400, "only one").await;
-    check("DELETE", "/v1/operator/raft/peer?id=nobody", none(), 500, "\"nobody\" was not found").await;
+    check("DELETE", "/v1/operator/raft/peer?id=missing", none(), 500, "\"missing\" was not found").await;
     check("DELETE", "/v1/operator/raft/peer?id=id-a", none(), 500, "no voter").await;
-    check("POST", "/v1/operator/raft/transfer-leader?id=nobody", none(), 404, "nobody").await;
+    check("POST", "/v1/operator/raft/transfer-leader?id=missing", none(), 404, "missing").await;
     check("POST", "/v1/operator/raft/transfer-leader", none(), 500, "voter").await;
-    check("PUT", "/v1/agent/force-leave/nobody", none(), 500, "nobody").await;
+    check("PUT", "/v1/agent/force-leave/missing", none(), 500, "missing").await;
     check("PUT", "/v1/agent/join/127.0.0.1:port", none(), 400, "10.0.0.1:8301").await;
     check("PUT", "/v1/agent/join/a,b", none(), 400, "one server").await;
     check("GET", "/v1/nothing", none(), 404, "/v1/nothing").await;

@@ -7,8 +7,8 @@ use axum::http::StatusCode;
 use serde_json::Value;
 
 use super::fixtures::{
-    Response, bootstrap, call, config, get, get_json, start, start_three, wait_for, wait_for_healthy,
-    wait_for_json, wait_for_leader,
+    Response, STATUS_ALIVE, STATUS_LEFT, bootstrap, call, config, get, get_json, start, start_three,
+    wait_for, wait_for_healthy, wait_for_json, wait_for_leader,
 };
 use crate::Agent;
 
@@ -76,7 +76,7 @@ async fn leave_is_refused_when_the_quorum_needs_it() {
         assert!(body["Reasons"][1]["Text"].as_str().is_some_and(|text| text.starts_with("c: ")), "{body}");
         assert_eq!(
             gossip_status(agent, &agent.id().as_str()[3..]).await,
-            1,
+            STATUS_ALIVE,
             "the server is alive again, not leaving"
         );
     }
@@ -113,7 +113,7 @@ async fn left_server_is_removed_and_shown_as_left() {
     for agent in &agents {
         wait_for_json(agent, "/v1/agent/members", |body| {
             let mut list = body.as_array().expect("a JSON array").iter();
-            list.any(|member| member["Name"] == name.as_str() && member["Status"] == 3)
+            list.any(|member| member["Name"] == name.as_str() && member["Status"] == STATUS_LEFT)
         })
         .await;
     }
@@ -227,6 +227,7 @@ async fn cluster_continues_after_the_leader_leaves() {
     .json();
     let removal = events.as_array().and_then(|list| list.iter().find(removal)).expect("the removal event");
     assert_eq!(removal["By"], id.trim_start_matches("id-"), "the server requested its own removal");
+    // The audit event records the configuration index and the inputs on which the removal was decided.
     assert!(removal["DecidedOn"].is_u64() && removal["Inputs"].is_string(), "{removal}");
     for agent in &agents {
         assert_eq!(get(agent, "/v1/kv/k?raw").await.text(), "v");

@@ -6,8 +6,8 @@ use axum::http::StatusCode;
 use serde_json::Value;
 
 use super::fixtures::{
-    call, config, get, get_json, start, start_three, voters, wait_for, wait_for_healthy, wait_for_json,
-    wait_for_leader,
+    STATUS_FAILED, STATUS_LEFT, call, config, get, get_json, start, start_three, voters, wait_for,
+    wait_for_healthy, wait_for_json, wait_for_leader,
 };
 use crate::Agent;
 
@@ -34,7 +34,8 @@ async fn server_joins_is_promoted_and_leaves() {
     // This server may learn of the removal slightly later.
     wait_for_json(&agents[0], "/v1/status/peers", |body| body.as_array().map(Vec::len) == Some(3)).await;
     wait_for_json(&agents[2], "/v1/agent/members", |body| {
-        body.as_array().is_some_and(|list| list.iter().any(|m| m["Name"] == "d" && m["Status"] == 3))
+        body.as_array()
+            .is_some_and(|list| list.iter().any(|m| m["Name"] == "d" && m["Status"] == STATUS_LEFT))
     })
     .await;
     for agent in agents {
@@ -57,6 +58,7 @@ async fn removal_waits_for_enough_witnesses() {
     let leader = wait_for_leader(&agents).await;
     wait_for_healthy(&agents[0], 3).await;
     let failed = agents.remove((leader + 1) % 3);
+    // The leader asks a witness at this endpoint whether it still has contact with the server.
     let witness_path = format!("/v1/agent/autopilot/hears/{}", failed.id());
     assert_eq!(get(&agents[0], &witness_path).await.text(), "true");
     let id = failed.id().to_string();
@@ -67,7 +69,7 @@ async fn removal_waits_for_enough_witnesses() {
     })
     .await;
     assert_eq!(get(&agents[0], &witness_path).await.text(), "false");
-    assert_eq!(get(&agents[0], "/v1/agent/autopilot/hears/nobody").await.status, StatusCode::NOT_FOUND);
+    assert_eq!(get(&agents[0], "/v1/agent/autopilot/hears/missing").await.status, StatusCode::NOT_FOUND);
 
     let mut settings = get_json(&agents[0], "/v1/operator/autopilot/configuration").await;
     settings["Health"]["Witnesses"] = 1.into();
@@ -124,6 +126,7 @@ async fn operator_removal_lasts_until_the_server_restarts() {
     let path = format!("/v1/operator/raft/peer?address={}", removed.addresses().raft);
     assert_eq!(call(&agents[0], "DELETE", &path, "").await.status, StatusCode::OK);
     let explained = get_json(&agents[0], &format!("/v1/operator/autopilot/explain?server={id}")).await;
+    // The first statement of the explanation says that an operator requested the removal.
     assert_eq!(explained[0]["Facts"][0]["Code"], "requested", "{explained}");
     // The next leader knows of the removal only from the replicated state.
     let transfer = call(&agents[0], "POST", "/v1/operator/raft/transfer-leader", "").await;
@@ -161,10 +164,10 @@ async fn force_left_server_is_not_removed_while_paused() {
         let members = body.as_array().expect("a JSON array").iter();
         members.filter(|member| member["Name"] == "d").find_map(|member| member["Status"].as_u64())
     };
-    wait_for_json(&agents[0], "/v1/agent/members", |body| status(body) == Some(4)).await;
+    wait_for_json(&agents[0], "/v1/agent/members", |body| status(body) == Some(STATUS_FAILED)).await;
     assert_eq!(call(&agents[0], "PUT", "/v1/agent/force-leave/d", "").await.status, StatusCode::OK);
     for agent in &agents {
-        wait_for_json(agent, "/v1/agent/members", |body| status(body) == Some(3)).await;
+        wait_for_json(agent, "/v1/agent/members", |body| status(body) == Some(STATUS_LEFT)).await;
     }
     let members = |body: &Value| body["Servers"].as_array().map_or(0, |servers| servers.len());
     for _ in 0..30 {
@@ -194,7 +197,7 @@ async fn leader_removed_by_operator_stays_removed() {
     let leader = wait_for_leader(&agents).await;
     wait_for_healthy(&agents[0], 3).await;
     let removed = agents.remove(leader);
-    let path = format!("/v1/operator/raft/peer?id={}&by=night", removed.id());
+    let path = format!("/v1/operator/raft/peer?id={}&by=alice", removed.id());
     let response = call(&removed, "DELETE", &path, "").await;
     assert_eq!(response.status, StatusCode::OK, "{}", response.text());
     // A tombstone is the record of a removed server.
@@ -202,7 +205,7 @@ async fn leader_removed_by_operator_stays_removed() {
         response.status == StatusCode::OK && response.json()[0]["ID"] == removed.id().as_str()
     })
     .await;
-    assert_eq!(tombstones.json()[0]["By"], "night");
+    assert_eq!(tombstones.json()[0]["By"], "alice");
     for _ in 0..20 {
         tokio::time::sleep(Duration::from_millis(100)).await;
         let members = get_json(&agents[0], "/v1/operator/raft/configuration").await;

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use super::fixtures::{config, get, get_json, start, start_three, wait_for, wait_for_healthy};
 use crate::{Agent, Setup};
 
-const PAGES: [&str; 2] =
+const DOCUMENTS: [&str; 2] =
     [include_str!("../../../../docs/alerts.yml"), include_str!("../../../../docs/dashboard.json")];
 
-/// Returns the metric names that a page mentions.
-fn metric_names(page: &str) -> BTreeSet<&str> {
-    let words = page.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+/// Returns the metric names that a document mentions.
+fn metric_names(document: &str) -> BTreeSet<&str> {
+    let words = document.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     words.filter(|word| ["consul_", "autopilot_"].iter().any(|start| word.starts_with(start))).collect()
 }
 
@@ -24,11 +24,11 @@ async fn documented_metrics_are_exported() {
     let backup = serde_json::json!({ "interval": "1h", "dir": dir.path().join("backups") });
     let settings = serde_json::json!({ "gossip": { "keys": ["BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc="] }, "backup": backup });
     let mut secured = Setup::from_settings(&settings).expect("valid input");
-    secured.config = config(dir.path(), "locked", 0, &[&agents[0]]);
+    secured.config = config(dir.path(), "secured", 0, &[&agents[0]]);
     let secured = Agent::start_with(secured).await.expect("the agent starts");
 
-    let mut expected: BTreeSet<&str> = PAGES.into_iter().flat_map(metric_names).collect();
-    // Only a server with a certificate exports this one, and `embedded` checks it.
+    let mut expected: BTreeSet<&str> = DOCUMENTS.into_iter().flat_map(metric_names).collect();
+    // Only a server with a certificate exports this one, and the test in `embedded.rs` checks it.
     assert!(expected.remove("consul_agent_tls_cert_expiry"));
     // Only a server with a backup schedule has these.
     let scheduled = get(&secured, "/v1/agent/metrics?format=prometheus").await;

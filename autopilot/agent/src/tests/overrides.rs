@@ -1,4 +1,4 @@
-//! Operator overrides, such as cordons and drains, through the HTTP API.
+//! Operator overrides through the HTTP API, such as a cordon, which bars a server from promotion and leadership.
 
 use axum::http::StatusCode;
 
@@ -24,6 +24,7 @@ async fn ambiguous_server_name_is_rejected() {
         ("PUT", "operator/autopilot/cordon?server=twin"),
         ("PUT", "operator/autopilot/drain?server=twin"),
         ("PUT", "operator/autopilot/safe-to-stop?server=twin"),
+        // Deleting a tombstone, the record of a removed server, readmits that server.
         ("DELETE", "operator/autopilot/tombstones?server=twin"),
         ("GET", "operator/autopilot/explain?server=twin"),
         ("PUT", "agent/force-leave/twin"),
@@ -51,7 +52,7 @@ async fn cordon_wakes_event_queries_and_blocks_leadership() {
     let path = format!("/v1/operator/raft/transfer-leader?id={}", cordoned.id());
     let refused = call(&agents[0], "POST", &path, "").await;
     assert_eq!(refused.status, StatusCode::CONFLICT, "{}", refused.text());
-    assert!(refused.text().contains("night"), "{}", refused.text());
+    assert!(refused.text().contains("alice"), "{}", refused.text());
     let transfer = call(&agents[0], "POST", "/v1/operator/raft/transfer-leader", "").await;
     assert_eq!(transfer.status, StatusCode::OK, "{}", transfer.text());
     let expected_leader = format!("\"{}\"", other.addresses().raft);
@@ -68,7 +69,7 @@ async fn cordon_follower_and_check_event(agents: &[Agent], leader: usize) {
     let last =
         before.as_array().and_then(|events| events.last()).map_or(0, |e| e["Index"].as_u64().unwrap_or(0));
     let path = format!("/v1/agent/autopilot/events?audit&wait=60s&index={last}");
-    let cordon = format!("/v1/operator/autopilot/cordon?server={id}&why=noisy&by=night");
+    let cordon = format!("/v1/operator/autopilot/cordon?server={id}&why=noisy&by=alice");
     // Both requests go through a follower, which forwards them.
     let (events_response, cordon_response) =
         tokio::join!(get(follower, &path), call(follower, "PUT", &cordon, ""));
@@ -76,7 +77,7 @@ async fn cordon_follower_and_check_event(agents: &[Agent], leader: usize) {
     let event = events_response.json()[0].clone();
     assert_eq!(
         (&event["Kind"], &event["By"], &event["Server"]),
-        (&"cordoned".into(), &"night".into(), &id.into())
+        (&"cordoned".into(), &"alice".into(), &id.into())
     );
     assert_eq!(get(follower, "/v1/kv/?keys").await.text(), "[]", "an override creates no key");
 }

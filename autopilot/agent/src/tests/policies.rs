@@ -1,6 +1,7 @@
 //! Changes to the policy of a running cluster.
 //!
-//! The policy (the `Promoter`) selects the voters. A standby is a healthy non-voter that can replace one.
+//! The policy (`Promoter` in the API) selects the voters, and keeps spare servers as standbys: healthy non-voters that
+//! can replace a voter. Its warnings for the operator appear as `Notes` in the autopilot state.
 
 use std::path::Path;
 
@@ -43,14 +44,14 @@ async fn standby_replaces_zone_voter_while_zones_are_enabled() {
 
     assert_eq!(update_config(&agents[0], json!({"RedundancyZoneTag": "zone"})).await.text(), "true");
     let north = |body: &Value| body["RedundancyZones"]["north"]["Voters"].clone();
-    let settled = wait_for_json(&agents[0], STATE, |body| {
+    let zoned_state = wait_for_json(&agents[0], STATE, |body| {
         north(body).as_array().is_some_and(|voters| voters.len() == 1)
             && body["Voters"].as_array().is_some_and(|voters| voters.len() == 3)
     })
     .await;
-    let voter = north(&settled)[0].as_str().expect("an id").to_owned();
+    let voter = north(&zoned_state)[0].as_str().expect("an id").to_owned();
     let standby = if voter == "id-c" { "id-d" } else { "id-c" };
-    assert_eq!(settled["Servers"][standby]["NodeType"], "zone-standby");
+    assert_eq!(zoned_state["Servers"][standby]["NodeType"], "zone-standby");
     let path = format!("/v1/operator/autopilot/explain?server={standby}");
     let explained = get(&agents[0], &path).await;
     assert!(explained.text().contains(&format!("Standby for {voter}")), "{}", explained.text());
@@ -91,6 +92,7 @@ async fn unsatisfiable_policy_is_accepted_with_notes() {
     let response = update_config(&agent, json!({"RedundancyZoneTag": "planet", "Policy": policy})).await;
     assert_eq!(response.text(), "true");
     let stored = get_json(&agent, CONFIGURATION).await;
+    // `Settle` is the minimum time that a leader stays before a preference moves it.
     assert_eq!(
         (&stored["Policy"]["Target"], &stored["Policy"]["Leader"]["Settle"]),
         (&9.into(), &"10m0s".into())
@@ -114,7 +116,8 @@ async fn unsatisfiable_policy_is_accepted_with_notes() {
     agent.stop().await;
 }
 
-/// Configures a server whose gossip identity is too full for the cluster id, so that it looks like an earlier version.
+/// Configures a server that looks like an earlier version: its gossip metadata leaves no space for the cluster id,
+/// which earlier versions do not advertise.
 fn old_version_config(dir: &Path, name: &str, join: &[&Agent]) -> AgentConfig {
     let mut config = config(dir, name, 0, join);
     config.node_name = name.repeat(64);
@@ -176,6 +179,7 @@ async fn old_server_and_policy_exclude_each_other() {
     agent.stop().await;
 }
 
+/// The canary is the first server on the new version. Its failure halts the upgrade.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn canary_halt_survives_removal_and_failover() {

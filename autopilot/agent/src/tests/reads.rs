@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::http::StatusCode;
 
 use super::fixtures::{
-    Response, call, config, get, start, start_single, start_three, wait_for, wait_for_healthy,
+    Response, STATUS_FAILED, call, config, get, start, start_single, start_three, wait_for, wait_for_healthy,
     wait_for_leader,
 };
 use crate::Agent;
@@ -87,7 +87,8 @@ async fn quorum_loss_fails_requests_but_allows_stale_reads() {
     b.stop().await;
     c.stop().await;
     // Wait until both have failed: each request waits seconds for a leader, and the expected error names that cause.
-    wait_for(&a, "/v1/agent/members", |response| response.text().matches(r#""Status":4"#).count() == 2).await;
+    let failed = format!(r#""Status":{STATUS_FAILED}"#);
+    wait_for(&a, "/v1/agent/members", |response| response.text().matches(&failed).count() == 2).await;
     let refused = wait_for(&a, "/v1/kv/k", |response| response.text().contains("No cluster leader: ")).await;
     assert!(refused.text().contains("autopilot operator raft recover"), "{}", refused.text());
     let old = wait_for(&a, "/v1/kv/k?raw&stale", |response| {

@@ -11,8 +11,8 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 
 use super::fixtures::{
-    bootstrap, call, config, get, get_json, start, start_three, wait_for, wait_for_healthy, wait_for_json,
-    wait_for_leader,
+    STATUS_ALIVE, bootstrap, call, config, get, get_json, start, start_three, wait_for, wait_for_healthy,
+    wait_for_json, wait_for_leader,
 };
 use crate::config::AgentConfig;
 use crate::{Addresses, Agent};
@@ -51,7 +51,8 @@ async fn cluster_recovers_after_full_outage_without_join_addresses() {
     for agent in &agents {
         wait_for(agent, "/v1/kv/k?raw", |response| response.text() == "v").await;
         wait_for_json(agent, "/v1/agent/members", |body| {
-            body.as_array().is_some_and(|m| m.len() == 3 && m.iter().all(|member| member["Status"] == 1))
+            body.as_array()
+                .is_some_and(|m| m.len() == 3 && m.iter().all(|member| member["Status"] == STATUS_ALIVE))
         })
         .await;
     }
