@@ -1,4 +1,4 @@
-# Made of the package that "build" leaves beside a copy of this file. The settings say whom to join:
+# Installs the Debian package that the "build" script puts next to a copy of this file. Set the join addresses in agent.toml:
 #   docker build --tag autopilot target/package
 #   docker run --network host --volume autopilot:/var/lib/autopilot --volume "$PWD/agent.toml:/etc/autopilot/agent.toml" autopilot
 FROM debian:stable-slim

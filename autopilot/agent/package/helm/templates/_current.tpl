@@ -1,5 +1,5 @@
 {{/*
-What runs now, as JSON. Without a connection, as in "helm template", it is {}.
+The deployed state of the release, as JSON. Without a connection to Kubernetes, as in "helm template", it is {}.
   connected  true
   name       the release's StatefulSet, if it exists
   crowded    whether its pods share fewer than three hosts, and the StatefulSet permits that

@@ -6,7 +6,7 @@
 {{- else }}{{ .Release.Name }}-{{ $name }}{{ end }}
 {{- end }}
 
-{{/* Tells this release from every other one in the Kubernetes cluster, in at most 64 bytes. */}}
+{{/* Distinguishes this release from every other one in the Kubernetes cluster, in at most 64 bytes. */}}
 {{- define "autopilot.clusterName" -}}
 {{- $full := printf "%s/%s" .Release.Namespace .Release.Name }}
 {{- if le (len $full) 64 }}{{ $full }}{{ else }}{{ trunc 47 $full }}-{{ sha256sum $full | trunc 16 }}{{ end }}

@@ -23,7 +23,7 @@ spec:
   podManagementPolicy: Parallel
   updateStrategy:
     {{- if and (eq $strategy "OnDelete") $current.defaulted }}
-    # A partition above the last pod also restarts none. The next upgrade can switch to OnDelete.
+    # With a partition above the last ordinal, no pod is restarted. The next upgrade can switch to OnDelete.
     type: RollingUpdate
     rollingUpdate:
       partition: {{ int .Values.replicas }}
@@ -75,7 +75,7 @@ spec:
           # Otherwise a tainted node, such as a control plane node, counts as empty and blocks scheduling.
           nodeTaintsPolicy: Honor
           {{- if and (eq $key "kubernetes.io/hostname") (eq $action "DoNotSchedule") (not $current.crowded) }}
-          # While one of three nodes is drained, its pod waits instead of joining another voter for good.
+          # While one of three nodes is drained, its pod waits instead of sharing a node with another voter permanently.
           minDomains: 3
           {{- end }}
           labelSelector:
@@ -146,7 +146,7 @@ spec:
             - name: AUTOPILOT_AGENT_NODE_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
-            # A variable, because earlier images would refuse the flag.
+            # Set as an environment variable, because earlier images would reject the flag.
             - name: AUTOPILOT_AGENT_CLUSTER_NAME
               value: {{ include "autopilot.clusterName" . | quote }}
             - name: AUTOPILOT_AGENT_ADVERTISE
