@@ -1,4 +1,5 @@
-//! Measures what 10,000 sessions with a TTL of 15 s cost each of three servers, then lets them expire together.
+//! Measures the CPU and memory that 10,000 Consul sessions with a TTL of 15 s cost each of three servers, then lets
+//! them expire together.
 //!
 //! `cargo run --release -p live-tests --example sessions`
 
@@ -12,8 +13,8 @@ use serde_json::Value;
 const SESSIONS: u32 = 10_000;
 const CLIENTS: u32 = 20;
 /// Half the TTL, as Consul's Go client renews.
-const RENEWAL: Duration = Duration::from_millis(7500);
-const ROUNDS: u32 = 3;
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(7500);
+const RENEWALS_PER_SESSION: u32 = 3;
 
 /// Returns a server's CPU time and resident memory in KiB.
 fn usage(agent: &Agent) -> (Duration, u64) {
@@ -62,8 +63,10 @@ fn main() {
 
     let (started, created) = (Instant::now(), cluster.agents.iter().map(usage).collect::<Vec<_>>());
     clients(&cluster, |number, put| {
-        for (id, sent) in ids[number].iter().cycle().zip(0..SESSIONS / CLIENTS * ROUNDS) {
-            std::thread::sleep((RENEWAL / (SESSIONS / CLIENTS) * sent).saturating_sub(started.elapsed()));
+        for (id, sent) in ids[number].iter().cycle().zip(0..SESSIONS / CLIENTS * RENEWALS_PER_SESSION) {
+            std::thread::sleep(
+                (RENEWAL_INTERVAL / (SESSIONS / CLIENTS) * sent).saturating_sub(started.elapsed()),
+            );
             put(&format!("session/renew/{id}"), "");
         }
     });

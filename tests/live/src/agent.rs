@@ -1,4 +1,4 @@
-//! One server process.
+//! Starts, signals and queries an agent: one server process, as in Consul.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};

@@ -12,7 +12,7 @@ pub struct Cluster {
     pub agents: Vec<Agent>,
     dir: TempDir,
     /// The size of the initial configuration.
-    expect: usize,
+    bootstrap_expect: usize,
 }
 
 /// A member of the Raft configuration, as the API reports it.
@@ -43,7 +43,7 @@ impl Cluster {
     #[must_use]
     pub fn start_with(count: usize, configure: impl Fn(usize, &mut Agent)) -> Self {
         let dir = TempDir::new().expect("a temporary directory");
-        let mut cluster = Self { agents: Vec::new(), dir, expect: count };
+        let mut cluster = Self { agents: Vec::new(), dir, bootstrap_expect: count };
         for number in 1..=count {
             let mut agent = Agent::new(cluster.dir.path(), &format!("n{number}"));
             configure(number, &mut agent);
@@ -70,7 +70,7 @@ impl Cluster {
 
     /// Restarts a stopped server with the same addresses and data.
     pub fn restart(&mut self, server: usize) {
-        let expect = self.expect.to_string();
+        let expect = self.bootstrap_expect.to_string();
         self.restart_with(server, &["--bootstrap-expect", &expect]);
     }
 
@@ -198,7 +198,7 @@ impl Cluster {
     ///
     /// # Panics
     /// If it is not.
-    pub fn assert_serves(&self, label: &str) {
+    pub fn assert_writes_replicate(&self, label: &str) {
         for through in self.running() {
             let key = format!("serves/{}/{through}", label.replace(' ', "-"));
             wait_for("a write", || self.write(through, &key, label));

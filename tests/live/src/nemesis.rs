@@ -1,4 +1,4 @@
-//! Random choices for fault injection: which server, and for how long.
+//! Random choices for the nemesis (Jepsen's term for the fault injector): which server to disrupt, and for how long.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Runs `rolling-restart` with a command that delegates each restart to the test, which owns the server processes. A
-//! *run* is one invocation of `rolling-restart`.
+//! Runs the CLI command `rolling-restart` with a hook that delegates each restart to the test, which owns the server
+//! processes.
 
 use std::fs::{self, File};
 use std::process::{Child, Command, Stdio};
@@ -23,7 +23,7 @@ pub struct RollingRestart {
 }
 
 impl RollingRestart {
-    /// Starts a run against this address.
+    /// Starts `rolling-restart` against this address.
     ///
     /// # Panics
     /// If the binary does not run.
@@ -46,7 +46,7 @@ impl RollingRestart {
         Self { process: command.spawn().expect("failed to spawn the binary"), dir, network }
     }
 
-    /// Waits until [`RESTART_HOOK`] runs and returns the server's name, or `None` once the run has exited.
+    /// Waits until [`RESTART_HOOK`] runs and returns the server's name, or `None` once the process has exited.
     ///
     /// # Panics
     /// If neither happens.
@@ -89,8 +89,8 @@ impl RollingRestart {
     /// # Panics
     /// If the code differs.
     #[track_caller]
-    pub fn exits(&mut self, code: i32) -> String {
-        let status = wait_for("the run to exit", || {
+    pub fn expect_exit_code(&mut self, code: i32) -> String {
+        let status = wait_for("rolling-restart to exit", || {
             self.process.try_wait().ok().flatten().ok_or_else(|| self.output())
         });
         assert_eq!(status.code(), Some(code), "{}", self.output());

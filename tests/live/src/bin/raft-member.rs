@@ -16,7 +16,7 @@ use raft::{Config, Configuration, Raft, Role, Server, SnapshotWriter, StateMachi
 #[derive(Debug, Default)]
 struct KvState {
     values: BTreeMap<String, String>,
-    restored: u64,
+    restore_count: u64,
 }
 
 /// A command is the text `key=value`. A snapshot has all pairs, sorted, one per line.
@@ -29,8 +29,8 @@ impl KvStore {
     }
 
     fn lines(&self) -> String {
-        self.read(|content| {
-            content.values.iter().fold(String::new(), |mut text, (key, value)| {
+        self.read(|kv| {
+            kv.values.iter().fold(String::new(), |mut text, (key, value)| {
                 let _ = writeln!(text, "{key}={value}");
                 text
             })
@@ -45,8 +45,8 @@ fn pair(text: &str) -> (String, String) {
 
 impl StateMachine for KvStore {
     fn apply(&mut self, commands: &[Entry]) -> Vec<bytes::Bytes> {
-        let mut content = self.0.lock().expect("a poisoned lock");
-        content.values.extend(commands.iter().map(|entry| pair(&String::from_utf8_lossy(&entry.data))));
+        let mut kv = self.0.lock().expect("a poisoned lock");
+        kv.values.extend(commands.iter().map(|entry| pair(&String::from_utf8_lossy(&entry.data))));
         vec![bytes::Bytes::new(); commands.len()]
     }
 
@@ -57,9 +57,9 @@ impl StateMachine for KvStore {
 
     fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
         let text = io::read_to_string(state)?;
-        let mut content = self.0.lock().expect("a poisoned lock");
-        content.values = text.lines().map(pair).collect();
-        content.restored += 1;
+        let mut kv = self.0.lock().expect("a poisoned lock");
+        kv.values = text.lines().map(pair).collect();
+        kv.restore_count += 1;
         Ok(())
     }
 }
@@ -111,9 +111,9 @@ fn members(raft: &Raft) -> String {
 
 async fn execute(raft: &Raft, state: &KvStore, words: &[&str]) -> Result<String, Box<dyn Error>> {
     match *words {
-        ["leads"] => return Ok((raft.metrics().borrow().role == Role::Leader).to_string()),
-        ["content"] => return Ok(state.lines().replace('\n', " ")),
-        ["restored"] => return Ok(state.read(|content| content.restored).to_string()),
+        ["is-leader"] => return Ok((raft.metrics().borrow().role == Role::Leader).to_string()),
+        ["dump"] => return Ok(state.lines().replace('\n', " ")),
+        ["restore-count"] => return Ok(state.read(|kv| kv.restore_count).to_string()),
         ["members"] => return Ok(members(raft)),
         ["put", pair] => drop(raft.propose(pair.to_owned()).await?),
         ["add", id, address] => drop(raft.add_voter(id.into(), address.into(), None).await?),

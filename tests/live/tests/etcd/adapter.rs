@@ -1,5 +1,5 @@
-//! The etcd adapter, used as a library. A `Watcher` runs autopilot beside the cluster, and may make changes only while
-//! it holds a lock in etcd. It reports its mode as `duty`.
+//! Uses the etcd adapter as a library. Its `Watcher` runs autopilot beside the cluster, and may make changes only while
+//! it holds a lock in etcd.
 
 use std::time::Duration;
 
@@ -23,8 +23,10 @@ pub(super) fn adapter(etcd: &Etcd) -> EtcdCluster {
 fn change_is_refused_after_concurrent_membership_change() {
     let etcd = Etcd::with_three_voters();
     let (runtime, adapter) = (Runtime::new().unwrap(), adapter(&etcd));
-    let view = wait_for("a view", || runtime.block_on(adapter.view()).map_err(|error| error.to_string()));
+    let view =
+        wait_for("the cluster state", || runtime.block_on(adapter.view()).map_err(|error| error.to_string()));
     etcd.add_learner();
+    // `ConfigurationMoved` means that the membership changed since the adapter last read it.
     wait_for("a refusal", || match runtime.block_on(adapter.remove_server(view.id.clone(), None)) {
         Err(ClusterError::ConfigurationMoved { index }) if index > view.configuration_index => Ok(()),
         other => Err(format!("{other:?}")),
@@ -41,6 +43,7 @@ fn watcher_that_lost_its_lock_changes_nothing() {
     (settings.config.server_stabilization_time, settings.intervals.reconcile) =
         (Duration::ZERO, Duration::ZERO);
     let (runtime, mut watcher) = (Runtime::new().unwrap(), Watcher::new(adapter(&etcd), settings));
+    // `duty` is the mode of the watcher, which is `Acting` while it holds the lock.
     wait_for("the lock", || match runtime.block_on(watcher.poll()) {
         Ok(report) if report.duty == WatcherMode::Acting => Ok(()),
         other => Err(format!("{other:?}")),
@@ -56,7 +59,7 @@ fn watcher_that_lost_its_lock_changes_nothing() {
         let mut failed = watcher.events().into_iter().filter(|event| event.what == EventKind::Failed);
         failed
             .find(|event| event.reason.to_string().contains("does not hold the lock"))
-            .ok_or_else(|| etcd.listed_by(0))
+            .ok_or_else(|| etcd.member_list(0))
     });
-    assert_eq!(etcd.listed_by(0), "n0 n1 n2 (n3)");
+    assert_eq!(etcd.member_list(0), "n0 n1 n2 (n3)");
 }

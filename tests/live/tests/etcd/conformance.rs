@@ -1,6 +1,4 @@
-//! Both conformance suites for Raft adapters, on real etcd members.
-//!
-//! In the test traits, `cut_off` partitions a member from all others, and `newcomer` is the member to be added.
+//! Runs autopilot's conformance suites for Raft adapters, with and without fault injection, on real etcd members.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -47,6 +45,7 @@ impl TestCluster for Suite {
         vec![Arc::clone(&self.adapter)]
     }
 
+    /// Returns the new server that the suite will add.
     fn newcomer(&self) -> (ServerId, ServerAddress) {
         ("n3".into(), self.etcd.members[3].peer.as_str().into())
     }
@@ -78,6 +77,7 @@ impl FaultyCluster for Suite {
         self.etcd.hang_disk(self.member(server));
     }
 
+    /// Partitions the member from all others.
     async fn cut_off(&mut self, server: &Server) {
         for (member, peer) in self.peers.iter().enumerate() {
             peer.lock().discard.push(if self.drop_entries_only {
@@ -151,6 +151,7 @@ fn partitioned_leader_is_replaced() {
     check(FaultScenario::CutOffLeader);
 }
 
+/// Restarts the leader while a membership change is in flight.
 #[test]
 #[ignore = "slow: runs etcd"]
 fn promotion_survives_leader_restart() {

@@ -1,7 +1,6 @@
-//! A cluster or member is healthy only if it can commit, and dead only on evidence.
-//!
-//! The watcher is `autopilot watch etcd`, which runs autopilot beside the cluster and makes changes only with `--act`.
-//! A probe is a no-op write that tests which members can persist.
+//! Health checks of the watcher, `autopilot watch etcd`, which runs autopilot beside an etcd cluster and makes changes
+//! only with `--act`. A cluster or member is healthy only if it can commit, and a member is declared dead only if the
+//! leader's metrics confirm it.
 
 use autopilot::Cluster;
 use live_tests::wait_for;
@@ -30,12 +29,14 @@ fn hung_learner_of_idle_single_voter_is_not_promoted() {
     let mut watcher = Watcher::start(&etcd, "--act");
     watcher.wait_for_output("n1 is unhealthy");
     run_once(&etcd, "", 2, "n1 is unhealthy");
-    assert_eq!(etcd.listed_by(0), "n0 (n1)");
+    assert_eq!(etcd.member_list(0), "n0 (n1)");
     wait_for("a write", || try_write(&etcd.members[0].client));
+    // Stopping strace unblocks the disk.
     etcd.members[1].tracer = None;
     etcd.wait_for_members("n0 n1");
 }
 
+/// A probe is a no-op write that tests which members can persist.
 #[test]
 #[ignore = "slow: runs etcd"]
 fn only_probes_append_entries_and_create_no_revision() {

@@ -30,7 +30,8 @@ pub(super) struct Member {
     pub(super) peer: String,
     /// Passed last, so they override the defaults.
     pub(super) flags: Vec<String>,
-    /// Hangs the disk until it is dropped, which must happen before the process can be reaped.
+    /// The strace process that blocks disk syncs until it is dropped. It must be dropped before the member can be
+    /// reaped.
     pub(super) tracer: Option<Process>,
     pub(super) process: Option<Process>,
 }
@@ -144,7 +145,7 @@ impl Etcd {
     }
 
     /// Returns the member list according to `member`, with learners in parentheses.
-    pub(super) fn listed_by(&self, member: usize) -> String {
+    pub(super) fn member_list(&self, member: usize) -> String {
         let list = self.call_until_ok(member, "cluster/member/list", &json!({}));
         let label = |member: &Member| {
             let listed = list["members"].as_array()?.iter().find(|it| it["peerURLs"][0] == member.peer)?;
@@ -158,7 +159,7 @@ impl Etcd {
         for member in (0..3)
             .filter(|it| self.members[*it].process.is_some() && members.contains(&self.members[*it].name))
         {
-            wait_for(members, || match self.listed_by(member) {
+            wait_for(members, || match self.member_list(member) {
                 listed if listed == members => Ok(()),
                 listed => Err(listed),
             });

@@ -1,8 +1,5 @@
-//! `autopilot watch etcd` against real etcd members. Membership is verified by querying etcd itself.
-//!
-//! That process, the watcher, runs autopilot beside the cluster and makes changes only with `--act`; it reports its
-//! mode as `Duty`. It keeps the ledger (autopilot's state that survives a failover) in an etcd key. A standby is a
-//! learner that is kept in reserve.
+//! Tests the watcher, `autopilot watch etcd`, which runs autopilot beside an etcd cluster and makes changes only with
+//! `--act`. Membership is verified by querying etcd itself.
 
 mod access;
 mod adapter;
@@ -24,15 +21,17 @@ use watcher::{Watcher, run_once};
 fn learner_is_promoted_only_with_act() {
     let mut etcd = Etcd::with_three_voters();
     let state: Value = serde_json::from_str(&run_once(&etcd, "--format json", 0, "Healthy")).unwrap();
+    // `Duty` is the watcher's mode, which is read-only here.
     assert_eq!((&state["FailureTolerance"], &state["Duty"]["Code"]), (&json!(1), &json!("watching")));
-    let mut watching = Watcher::start(&etcd, "--format json");
+    let mut read_only = Watcher::start(&etcd, "--format json");
     etcd.join_learner();
     run_once(&etcd, "", 0, "would promote n3");
-    watching.wait_for_output("reconciliation-disabled");
-    watching.wait_for_polls();
-    assert_eq!(etcd.listed_by(0), "n0 n1 n2 (n3)");
+    read_only.wait_for_output("reconciliation-disabled");
+    read_only.wait_for_polls();
+    assert_eq!(etcd.member_list(0), "n0 n1 n2 (n3)");
     assert_eq!(etcd.status(0)["header"]["revision"], "1");
 
+    // The ledger is autopilot's state that survives a failover. The watcher must report a corrupt one.
     let ledger = BASE64_STANDARD.encode("/autopilot/ledger");
     etcd.call_until_ok(0, "kv/put", &json!({ "key": ledger, "value": BASE64_STANDARD.encode("nonsense") }));
     let metrics = url();
@@ -49,11 +48,12 @@ fn learner_is_promoted_only_with_act() {
     }
     live_tests::wait_for("an idle watcher to create no revision", || {
         let before = etcd.status(0)["header"]["revision"].clone();
-        watching.wait_for_polls();
+        read_only.wait_for_polls();
         (etcd.status(0)["header"]["revision"] == before).then_some(()).ok_or_else(String::new)
     });
 }
 
+/// With `--voters 3`, the fourth member is a standby: a learner that is kept in reserve.
 #[test]
 #[ignore = "slow: runs etcd"]
 fn standby_replaces_dead_preferred_leader() {
@@ -66,7 +66,7 @@ fn standby_replaces_dead_preferred_leader() {
         etcd.is_leader(preferred).then_some(()).ok_or_else(String::new)
     });
     watcher.wait_for_output("n3 does not vote");
-    assert_eq!(etcd.listed_by(0), "n0 n1 n2 (n3)");
+    assert_eq!(etcd.member_list(0), "n0 n1 n2 (n3)");
     etcd.kill(preferred);
     watcher.wait_for_output("n3 promoted");
     watcher.wait_for_output(" removed: ");
@@ -80,9 +80,10 @@ fn hung_voter_is_removed_only_with_lower_min_quorum() {
     let mut watcher = Watcher::start(&etcd, "--act --dead-after 1s --format json");
     watcher.wait_for_output("acting");
     etcd.members[2].process.as_ref().unwrap().signal("-STOP");
+    // No learner is available to replace the dead voter.
     watcher.wait_for_output("no-standby");
     watcher.wait_for_polls();
-    assert_eq!(etcd.listed_by(0), "n0 n1 n2");
+    assert_eq!(etcd.member_list(0), "n0 n1 n2");
     run_once(&etcd, "", 2, "n2 is not removed");
     watcher.process.signal("-TERM");
     assert!(watcher.process.0.wait().unwrap().success());
@@ -105,7 +106,7 @@ fn lost_quorum_suspends_changes_and_is_reported() {
     run_once(&etcd, "", 1, "connection refused");
     (0..3).for_each(|member| etcd.start(member, 3, "new"));
     watcher.wait_for_output("\"Severity\":\"healthy\"");
-    assert_eq!(etcd.listed_by(0), "n0 n1 n2");
+    assert_eq!(etcd.member_list(0), "n0 n1 n2");
     assert!(!watcher.output().contains("\"Kind\":\"failed\""), "no change may be attempted");
 }
 
@@ -124,8 +125,9 @@ fn unstarted_learner_is_removed_but_unreachable_voter_stays() {
     let mut watcher = Watcher::start(&etcd, "--act --dead-after 1s --autopilot-min-quorum 2 --format json");
     watcher.wait_for_output("\"Kind\":\"removed\"");
     watcher.wait_for_polls();
+    // This code means that the watcher cannot reach a member that the leader may still reach.
     watcher.wait_for_output("out-of-reach");
-    assert_eq!(etcd.listed_by(0), "n0 n1 n2");
+    assert_eq!(etcd.member_list(0), "n0 n1 n2");
 }
 
 #[test]
@@ -143,7 +145,7 @@ fn only_one_watcher_acts_even_after_a_pause() {
     first.process.signal("-CONT");
     first.wait_for_output(&format!("process {} ", second.process.0.id()));
     first.wait_for_polls();
-    assert_eq!(etcd.listed_by(0), "n0 n1 n2 (n3)");
+    assert_eq!(etcd.member_list(0), "n0 n1 n2 (n3)");
     drop(second);
     etcd.wait_for_members("n0 n1 n2 n3");
 }

@@ -1,7 +1,5 @@
-//! The operator API of the watcher (`watch etcd --listen`, which runs autopilot beside an etcd cluster).
-//!
-//! The command `orders` lists the operator overrides: cordons, pauses and maintenance windows. After `safe-to-stop`
-//! approves a stop, that member counts as down until it restarts; the refusal `stop-hold` refers to this.
+//! Tests the operator API of the watcher (`watch etcd --listen`, which runs autopilot beside an etcd cluster),
+//! including operator overrides such as a pause of automatic changes or a cordon, which blocks a member's promotion.
 
 use std::process::Command;
 
@@ -42,6 +40,7 @@ fn api_is_read_only_without_act() {
     let (_watcher, address) = listen(&etcd, "--zones-file zones");
     wait_for_cli(&address, "health", 0, "n2 has no zone");
     std::fs::write(etcd.dir.path().join("zones"), "n0=a\nn1=b\nn2=b\n").expect("failed to write the file");
+    // "On standby" counts the healthy non-voters of a zone.
     wait_for_cli(&address, "state", 0, "b: 2 of 2 voters healthy, 0 on standby; must not be lost");
 
     let index = etcd.status(0)["raftIndex"].clone();
@@ -81,26 +80,28 @@ fn overrides_and_approvals_survive_watcher_failover() {
     let mut etcd = Etcd::with_three_voters();
     let (mut first, active) = listen(&etcd, "--act");
     first.wait_for_output("acting");
-    let (mut second, standby) = listen(&etcd, "--act --format json");
+    let (mut second, backup) = listen(&etcd, "--act --format json");
     let [one, other] = followers(&etcd)[..] else { panic!("two followers") };
-    wait_for_cli(&standby, "pause", 1, &format!("(API at {active}) holds the lock"));
+    wait_for_cli(&backup, "pause", 1, &format!("(API at {active}) holds the lock"));
     wait_for_cli(&active, &format!("drain n{one}"), 1, "cannot demote voters");
     wait_for_cli(&active, "pause --why repairs", 0, "Paused");
     etcd.join_learner();
     wait_for_cli(&active, "cordon n3", 0, "Cordoned");
     wait_for_cli(&active, "events", 0, "cordoned");
-    wait_for_cli(&standby, "orders", 0, "repairs");
+    // `orders` lists the overrides.
+    wait_for_cli(&backup, "orders", 0, "repairs");
     wait_for_cli(&active, &format!("safe-to-stop n{one}"), 0, "Safe");
 
     drop(first);
     second.wait_for_output("acting");
-    wait_for_cli(&standby, &format!("safe-to-stop n{other}"), 1, "[stop-hold]");
-    wait_for_cli(&standby, "orders", 0, "repairs");
-    wait_for_cli(&standby, "resume", 0, "Resumed");
-    wait_for_cli(&standby, "explain n3", 0, "[cordoned]");
+    // The member whose stop was approved still counts as down, so a second stop is refused with `stop-hold`.
+    wait_for_cli(&backup, &format!("safe-to-stop n{other}"), 1, "[stop-hold]");
+    wait_for_cli(&backup, "orders", 0, "repairs");
+    wait_for_cli(&backup, "resume", 0, "Resumed");
+    wait_for_cli(&backup, "explain n3", 0, "[cordoned]");
     second.wait_for_polls();
-    assert_eq!(etcd.listed_by(0), "n0 n1 n2 (n3)");
-    wait_for_cli(&standby, "uncordon n3", 0, "Uncordoned");
+    assert_eq!(etcd.member_list(0), "n0 n1 n2 (n3)");
+    wait_for_cli(&backup, "uncordon n3", 0, "Uncordoned");
     etcd.wait_for_members("n0 n1 n2 n3");
 }
 
@@ -120,7 +121,7 @@ fn rolling_restart_and_defrag_visit_members_in_turn() {
         run.proceed();
         restarted.push(member);
     }
-    run.exits(0);
+    run.expect_exit_code(0);
     restarted.sort_unstable();
     assert_eq!(restarted, [0, 1, 2]);
 
@@ -131,7 +132,7 @@ fn rolling_restart_and_defrag_visit_members_in_turn() {
     let documented =
         include_str!("../../../../docs/guides/engines.md").lines().find(|line| line.ends_with(" defrag'"));
     let defrag = documented.and_then(|line| line.split('\'').nth(1)).expect("a command");
-    let output = RollingRestart::start(&address, defrag, &["--no-restart"]).exits(0);
+    let output = RollingRestart::start(&address, defrag, &["--no-restart"]).expect_exit_code(0);
     wait_for_cli(&address, "resume", 0, "Resumed");
     for member in &etcd.members[..3] {
         assert!(
@@ -150,7 +151,7 @@ fn rolling_restart_and_defrag_visit_members_in_turn() {
     wait_for_cli(&address, "health", 2, "NOSPACE");
     assert!(
         RollingRestart::start(&address, defrag, &["--no-restart"])
-            .exits(1)
+            .expect_exit_code(1)
             .contains("etcdctl defrag --cluster")
     );
 }
@@ -196,12 +197,13 @@ fn api_uses_and_reloads_tls_and_tokens() {
     assert_status("viewer", "GET", state, 403);
 }
 
+/// A cluster that was copied from another one contains the lock key of that cluster's watcher, without a lease.
 #[test]
 #[ignore = "slow: runs etcd"]
 fn copied_lock_is_taken_and_overrides_add_no_revisions() {
     let etcd = Etcd::new().bootstrap(1);
     let [key, value] =
-        ["/autopilot/lock", "a watcher of the source"].map(|text| BASE64_STANDARD.encode(text));
+        ["/autopilot/lock", "a watcher of the original cluster"].map(|text| BASE64_STANDARD.encode(text));
     etcd.call_until_ok(0, "kv/put", &serde_json::json!({ "key": key, "value": value }));
     let (mut watcher, address) = listen(&etcd, "--act --format json");
     watcher.wait_for_output("acting");

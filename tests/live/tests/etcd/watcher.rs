@@ -51,7 +51,7 @@ impl Watcher {
             wait_for(text, || self.output()[self.offset..].find(text).ok_or_else(String::new)) + text.len();
     }
 
-    /// Waits for four more polls of a watcher with `--format json`, which is time enough for a wrong action.
+    /// Waits until a watcher with `--format json` has polled four more times, so that any unexpected change would show.
     pub(super) fn wait_for_polls(&mut self) {
         self.offset = self.output().len();
         (0..4).for_each(|_| self.wait_for_output("\n"));

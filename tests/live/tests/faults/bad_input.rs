@@ -59,12 +59,12 @@ fn startup_failures_name_their_cause() {
     assert_start_fails(misconfigured.command().arg("--config").arg(&file), &["soon"]);
 
     cluster.agents[2].kill();
-    let mut foreign = agent("another");
-    foreign.data = cluster.agents[2].data.clone();
-    assert_start_fails(&mut foreign.command(), &["n3"]);
+    let mut wrong_id = agent("another");
+    wrong_id.data = cluster.agents[2].data.clone();
+    assert_start_fails(&mut wrong_id.command(), &["n3"]);
     cluster.restart(2);
     cluster.wait_until_stable();
-    cluster.assert_serves("after failed starts");
+    cluster.assert_writes_replicate("after failed starts");
 }
 
 #[test]
@@ -109,12 +109,18 @@ fn bad_requests_get_one_line_errors() {
     assert_request_fails(c, "PUT", "/v1/operator/autopilot/configuration", &vec![b' '; 1 << 17], &[413]);
     assert_request_fails(c, "PUT", "/v1/kv/large", &vec![b'x'; 1 << 20], &[413]);
     assert_request_fails(c, "PUT", &format!("/v1/kv/{}", "k".repeat(9000)), b"x", &[400, 414]);
-    assert_request_fails(c, "DELETE", "/v1/operator/raft/peer?id=nobody", b"", &[400, 404, 500]);
-    assert_request_fails(c, "POST", "/v1/operator/raft/transfer-leader?id=nobody", b"", &[400, 404, 500]);
+    assert_request_fails(c, "DELETE", "/v1/operator/raft/peer?id=no-such-server", b"", &[400, 404, 500]);
+    assert_request_fails(
+        c,
+        "POST",
+        "/v1/operator/raft/transfer-leader?id=no-such-server",
+        b"",
+        &[400, 404, 500],
+    );
     assert_request_fails(c, "GET", "/v1/kv/x?index=minus", b"", &[400]);
     assert_request_fails(c, "PUT", "/v1/kv/x?cas=minus", b"y", &[400]);
     cluster.wait_until_stable();
-    cluster.assert_serves("after bad requests");
+    cluster.assert_writes_replicate("after bad requests");
 }
 
 /// Sends bytes, and reads until the server closes the connection or goes quiet.
@@ -157,5 +163,5 @@ fn garbage_on_raft_port_is_harmless() {
         send(&agent.http, &[b"GET /".to_vec(), vec![b'a'; 200_000]].concat());
     }
     cluster.wait_until_stable();
-    cluster.assert_serves("after garbage");
+    cluster.assert_writes_replicate("after garbage");
 }

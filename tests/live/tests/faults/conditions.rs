@@ -48,6 +48,7 @@ fn wait_for_three_voters(cluster: &Cluster, without: Option<usize>) -> Vec<usize
 fn wait_until_healthy(cluster: &Cluster) {
     wait_for("four healthy servers", || {
         let state = cluster.agents[cluster.leader()].request("GET", "/v1/operator/autopilot/state", b"")?;
+        // The optimistic failure tolerance also counts the non-voter, which can replace a failed voter.
         let healthy = state.json()["Healthy"] == true && state.json()["OptimisticFailureTolerance"] == 2;
         if healthy { Ok(()) } else { Err(state.body) }
     });
@@ -64,6 +65,7 @@ fn kill_leader(cluster: &mut Cluster) {
     cluster.restart(leader);
 }
 
+/// Drains the leader, so that it gives up both leadership and its vote, and then lifts the drain.
 fn drain_leader(cluster: &Cluster) {
     let leader = cluster.leader();
     let agent = &cluster.agents[leader];
@@ -83,10 +85,10 @@ fn restart_all(cluster: &mut Cluster) {
         cluster.restart(index);
         run.proceed();
     }
-    run.exits(0);
+    run.expect_exit_code(0);
 }
 
-/// Two voters die, one after the other. Writes survive only if the standby (the non-voter) has replaced the first.
+/// Two voters die, one after the other. Writes survive only if the non-voter has replaced the first.
 fn replace_voter(cluster: &mut Cluster) {
     for _ in 0..2 {
         let (voters, leader) = (wait_for_three_voters(cluster, None), cluster.leader());
@@ -96,7 +98,7 @@ fn replace_voter(cluster: &mut Cluster) {
     }
 }
 
-fn operate(sync_ms: u32, round_trip_ms: u32) {
+fn run_operations(sync_ms: u32, round_trip_ms: u32) {
     let dir = tempfile::tempdir().unwrap();
     let mut namespaces = Namespaces::create(4).unwrap();
     namespaces.delay_links(&compile(dir.path(), "link_delay", &[]), round_trip_ms);
@@ -136,15 +138,15 @@ fn operate(sync_ms: u32, round_trip_ms: u32) {
 #[test]
 #[ignore = "slow, and needs root, ip, a TUN device and a C compiler"]
 fn operations_succeed_on_slowest_disks_and_links() {
-    operate(600, 250);
+    run_operations(600, 250);
 }
 
 #[test]
 #[ignore = "takes 15 minutes, and needs root, ip, a TUN device and a C compiler"]
-fn every_other_sync_time_and_round_trip() {
+fn operations_succeed_at_all_other_latencies() {
     let all = [0, 150, 600].into_iter().flat_map(|sync| [0, 80, 250].map(|round_trip| (sync, round_trip)));
     for (sync, round_trip) in all.filter(|conditions| *conditions != (600, 250)) {
         println!("{sync} ms per sync, {round_trip} ms per round trip");
-        operate(sync, round_trip);
+        run_operations(sync, round_trip);
     }
 }

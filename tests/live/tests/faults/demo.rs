@@ -1,4 +1,4 @@
-//! The demo scenarios of `dev --story`. `.ci/run` runs the one at the top of README.md.
+//! Runs the scripted demo scenarios, which `dev --story NAME` selects. `.ci/run` runs the one at the top of README.md.
 
 use std::process::{Command, Stdio};
 

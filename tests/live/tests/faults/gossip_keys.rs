@@ -20,6 +20,7 @@ fn write_keys(agent: &Agent, keys: &str) {
 fn member_counts(agent: &Agent) -> Result<(usize, usize), String> {
     let members = get(&agent.url("/v1/agent/members"))?.json();
     let members = members.as_array().ok_or("no members")?;
+    // As in Serf, status 1 means alive.
     let alive = members.iter().filter(|member| member["Status"] == 1).count();
     Ok((alive, members.len() - alive))
 }

@@ -44,7 +44,7 @@ fn kill_and_restart(
     random: &mut Xoshiro256PlusPlus,
     newest: &Mutex<Option<(String, String)>>,
 ) {
-    for round in 1..=KILLS {
+    for kill in 1..=KILLS {
         std::thread::sleep(Duration::from_millis(random.random_range(0..600)));
         let victim = random.random_range(0..cluster.agents.len());
         cluster.agents[victim].kill();
@@ -55,7 +55,7 @@ fn kill_and_restart(
             let found = cluster.read_local(victim, &key)?;
             if found == value { Ok(()) } else { Err(format!("{key} is {found}")) }
         });
-        println!("round {round} of {KILLS}: {} is back", cluster.agents[victim].name);
+        println!("kill {kill} of {KILLS}: {} is back", cluster.agents[victim].name);
     }
 }
 

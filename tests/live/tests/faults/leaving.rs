@@ -25,13 +25,13 @@ fn server_can_be_killed_once_leave_returns() {
     let members = wait_for("the members", || cluster.members(cluster.leader()));
     assert!(members.iter().all(|member| member.id != name), "{members:?}");
     for via in cluster.running() {
-        // 3 means left. A failed server would stay at 4.
+        // As in Serf, status 3 means left. A failed server would stay at 4.
         wait_for("gossip to report the leave", || match status(&cluster, via, &name)? {
             3 => Ok(()),
             other => Err(other.to_string()),
         });
     }
-    cluster.assert_serves("after the leave");
+    cluster.assert_writes_replicate("after the leave");
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn replacing_all_servers_in_turn_loses_no_data() {
         found if found == value => Ok(()),
         other => Err(other),
     });
-    cluster.assert_serves("on the new servers");
+    cluster.assert_writes_replicate("on the new servers");
 }
 
 #[test]

@@ -40,7 +40,7 @@ fn servers_join_get_promoted_and_replace_dead_voter() {
         let found = cluster.read_local(replacement, "kept")?;
         if found == value { Ok(()) } else { Err(found) }
     });
-    cluster.assert_serves("after the replacement");
+    cluster.assert_writes_replicate("after the replacement");
 }
 
 #[test]
@@ -50,10 +50,10 @@ fn server_stops_on_sigterm_and_rejoins() {
     let follower = cluster.follower();
     let status = cluster.agents[follower].terminate();
     assert!(status.success(), "{status}");
-    cluster.assert_serves("two of three");
+    cluster.assert_writes_replicate("two of three");
     cluster.restart(follower);
     cluster.wait_until_stable();
-    cluster.assert_serves("all three");
+    cluster.assert_writes_replicate("all three");
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn leaving_server_is_removed_and_exits() {
     let status = cluster.agents[3].wait_for_exit();
     assert!(status.success(), "{status}");
     wait_for_voters(&cluster, 3);
-    cluster.assert_serves("after the leave");
+    cluster.assert_writes_replicate("after the leave");
 }
 
 fn signal(name: &str, pid: &str) {

@@ -1,7 +1,9 @@
-//! Servers whose disk was wiped or replaced by an older copy. A server that lost acknowledged writes cannot outvote
-//! them: its vote does not count until the leader readmits it. The cluster heals without an operator.
+//! Servers whose disk was wiped or replaced by an older copy. A server that lost acknowledged writes must not help to
+//! elect a leader that lacks them, so its vote does not count until the leader readmits it by demoting it and promoting
+//! it again. The cluster heals without an operator.
 //!
-//! The prefix `d12_` refers to `tests/simulation/catalogue.md`. See also decision 13 in `docs/design/decisions.md`.
+//! The prefix `d12_` links a test to the entry for this kind of data loss in `tests/simulation/catalogue.md`. The
+//! rationale is in decision 13 of `docs/design/decisions.md`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -108,33 +110,33 @@ fn disable_cleanup(cluster: &Cluster, via: usize) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Asserts that the cluster has healed, including while every commit needs `subject`.
-fn assert_healed(cluster: &mut Cluster, subject: usize, third: usize, acknowledged: &mut Acknowledged) {
+/// Asserts that the cluster has healed, including while every commit needs `victim`.
+fn assert_healed(cluster: &mut Cluster, victim: usize, third: usize, acknowledged: &mut Acknowledged) {
     cluster.wait_until_stable();
     assert_all_replicated(cluster, acknowledged);
     cluster.agents[third].kill();
-    wait_for("a write that needs the recovered server", || cluster.write(subject, "needed", "it votes"));
+    wait_for("a write that needs the recovered server", || cluster.write(victim, "needed", "it votes"));
     acknowledged.insert("needed".to_owned(), "it votes".to_owned());
     cluster.restart(third);
     cluster.wait_until_stable();
     assert_all_replicated(cluster, acknowledged);
-    cluster.assert_serves("all-three");
+    cluster.assert_writes_replicate("all-three");
 }
 
 #[test]
 #[ignore = "slow"]
 fn d12_wiped_voter_is_readmitted_by_quorum() {
     let mut cluster = Cluster::start(3);
-    let (leader, subject, third) = roles(&cluster);
+    let (leader, victim, third) = roles(&cluster);
     let mut acknowledged = Acknowledged::new();
     write(&cluster, leader, "before", 20, &mut acknowledged);
-    let before = data_loss_reports(&cluster, subject);
-    wipe(&mut cluster, subject);
+    let before = data_loss_reports(&cluster, victim);
+    wipe(&mut cluster, victim);
     write(&cluster, leader, "meanwhile", 20, &mut acknowledged);
     wait_for("the wiped server to detect its data loss", || {
-        if data_loss_reports(&cluster, subject) > before { Ok(()) } else { Err("not logged yet".to_owned()) }
+        if data_loss_reports(&cluster, victim) > before { Ok(()) } else { Err("not logged yet".to_owned()) }
     });
-    assert_healed(&mut cluster, subject, third, &mut acknowledged);
+    assert_healed(&mut cluster, victim, third, &mut acknowledged);
 }
 
 /// Only the leader and the wiped voter had the latest writes. Without the leader, the wiped voter and the third server
@@ -143,21 +145,21 @@ fn d12_wiped_voter_is_readmitted_by_quorum() {
 #[ignore = "slow"]
 fn d12_wiped_voter_cannot_elect_before_readmission() {
     let mut cluster = Cluster::start(3);
-    let (leader, subject, third) = roles(&cluster);
+    let (leader, victim, third) = roles(&cluster);
     disable_cleanup(&cluster, leader);
     let mut acknowledged = Acknowledged::new();
     write(&cluster, leader, "before", 5, &mut acknowledged);
     cluster.agents[third].kill();
     write(&cluster, leader, "without-the-third", 20, &mut acknowledged);
-    cluster.agents[subject].kill();
+    cluster.agents[victim].kill();
     cluster.agents[leader].kill();
-    fs::remove_dir_all(&cluster.agents[subject].data).expect("the data directory");
-    cluster.restart(subject);
+    fs::remove_dir_all(&cluster.agents[victim].data).expect("the data directory");
+    cluster.restart(victim);
     cluster.restart(third);
     assert_no_leader(&cluster);
     cluster.restart(leader);
     wait_until_leader(&cluster, leader);
-    assert_healed(&mut cluster, subject, third, &mut acknowledged);
+    assert_healed(&mut cluster, victim, third, &mut acknowledged);
 }
 
 /// The server bootstrapped alone, and restarts the same way, without `--join`. By then it is still a member of a
@@ -211,28 +213,28 @@ fn copy_all(from: &Path, to: &Path) {
 #[ignore = "slow"]
 fn d12_older_disk_copy_is_detected_and_cannot_elect() {
     let mut cluster = Cluster::start(3);
-    let (leader, subject, third) = roles(&cluster);
+    let (leader, victim, third) = roles(&cluster);
     disable_cleanup(&cluster, leader);
     let mut acknowledged = Acknowledged::new();
     write(&cluster, leader, "before", 10, &mut acknowledged);
-    cluster.agents[subject].kill();
-    let (data, copy) = (cluster.agents[subject].data.clone(), cluster.dir().join("copy"));
+    cluster.agents[victim].kill();
+    let (data, copy) = (cluster.agents[victim].data.clone(), cluster.dir().join("copy"));
     copy_all(&data, &copy);
-    cluster.restart(subject);
+    cluster.restart(victim);
     cluster.wait_until_stable();
     assert_eq!(cluster.leader(), leader, "a follower's restart must not depose the leader");
     cluster.agents[third].kill();
     write(&cluster, leader, "after-the-copy", 30, &mut acknowledged);
     let last = "after-the-copy/29".to_owned();
-    wait_for("the follower to apply the last write", || cluster.read_local(subject, &last));
+    wait_for("the follower to apply the last write", || cluster.read_local(victim, &last));
 
-    let before = data_loss_reports(&cluster, subject);
-    cluster.agents[subject].kill();
+    let before = data_loss_reports(&cluster, victim);
+    cluster.agents[victim].kill();
     fs::remove_dir_all(&data).expect("the data directory");
     copy_all(&copy, &data);
-    cluster.restart(subject);
+    cluster.restart(victim);
     wait_for("the older copy to be detected", || {
-        if data_loss_reports(&cluster, subject) > before { Ok(()) } else { Err("not logged yet".to_owned()) }
+        if data_loss_reports(&cluster, victim) > before { Ok(()) } else { Err("not logged yet".to_owned()) }
     });
     // The third server lacks the same writes. The two are a majority, but one of them has lost data.
     cluster.agents[leader].kill();
@@ -240,7 +242,7 @@ fn d12_older_disk_copy_is_detected_and_cannot_elect() {
     assert_no_leader(&cluster);
     cluster.restart(leader);
     wait_until_leader(&cluster, leader);
-    assert_healed(&mut cluster, subject, third, &mut acknowledged);
+    assert_healed(&mut cluster, victim, third, &mut acknowledged);
 }
 
 /// For example a machine cloned from an image that includes the data directory.
@@ -248,8 +250,8 @@ fn d12_older_disk_copy_is_detected_and_cannot_elect() {
 #[ignore = "slow"]
 fn clone_of_running_server_exits() {
     let cluster = Cluster::start(3);
-    let subject = cluster.follower();
-    let original = &cluster.agents[subject];
+    let victim = cluster.follower();
+    let original = &cluster.agents[victim];
     let dir = cluster.dir().join("image");
     let mut copy = Agent::new(&dir, &original.name);
     copy_all(&original.data, &copy.data);
@@ -258,5 +260,5 @@ fn clone_of_running_server_exits() {
     let log = copy.log_tail();
     assert!(log.contains(&format!("{} at {} has the same id", original.name, original.http)), "{log}");
     cluster.wait_until_stable();
-    cluster.assert_serves("without the copy");
+    cluster.assert_writes_replicate("without the copy");
 }

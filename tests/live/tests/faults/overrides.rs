@@ -1,9 +1,5 @@
-//! Operator overrides on a real cluster: they survive failover, draining the leader loses no write, and a removed
-//! server is notified.
-//!
-//! An override is a cordon (no promotion), a drain (give up leadership and vote), a pause or a maintenance window. The
-//! command `orders` lists them. A tombstone records a removed server, and keeps it out until it restarts or is
-//! readmitted.
+//! Operator overrides, the manual exceptions to autopilot's decisions, on a real cluster. They survive a failover,
+//! draining the leader loses no write, and a removed server is notified.
 
 use std::collections::BTreeMap;
 use std::process::{Command, Output};
@@ -40,6 +36,7 @@ fn keep_writing(http: &str, stop: &AtomicBool) -> BTreeMap<String, String> {
     acknowledged
 }
 
+/// A drained server gives up leadership and its vote, so that it can be stopped safely.
 #[test]
 fn draining_leader_transfers_leadership_and_loses_no_write() {
     let mut cluster = Cluster::start(3);
@@ -75,9 +72,10 @@ fn draining_leader_transfers_leadership_and_loses_no_write() {
             get(&cluster.agents[via].url(&format!("/v1/kv/{key}?raw"))).and_then(|response| response.ok());
         assert_eq!(read.as_ref(), Ok(value), "{key} was acknowledged");
     }
-    cluster.assert_serves("without the drained server");
+    cluster.assert_writes_replicate("without the drained server");
 }
 
+/// A cordoned server is neither promoted nor given leadership. The command `orders` lists all overrides.
 #[test]
 #[ignore = "slow"]
 fn cordon_survives_failover_and_restart() {
@@ -142,6 +140,7 @@ fn removed_server_is_notified_and_needs_readmission() {
         let members = wait_for("the members", || cluster.members(via));
         assert!(members.iter().all(|member| member.id != "n4"), "{members:?}");
     }
+    // A tombstone records a removed server, and keeps it out until it restarts or is readmitted.
     let tombstones = operator(&cluster, via, &["tombstones"]);
     assert!(text(&tombstones.stdout).contains("night shift"), "{}", text(&tombstones.stdout));
     let readmitted = operator(&cluster, via, &["readmit", "n4"]);
@@ -164,6 +163,7 @@ fn resuming_removed_server_does_not_count_as_restart() {
     let extra = cluster.add("n4", &[]);
     cluster.wait_until_stable();
     let via = cluster.leader();
+    // As in Serf, gossip status 1 means alive and 4 means failed.
     let has_status = |status: u64| {
         let members = get(&cluster.agents[via].url("/v1/agent/members"))?.json();
         let matches = |member: &serde_json::Value| member["Name"] == "n4" && member["Status"] == status;
@@ -185,7 +185,7 @@ fn resuming_removed_server_does_not_count_as_restart() {
     }
 }
 
-/// Gossip forgets the server when all others restart, but its tombstone remains.
+/// Gossip forgets the server when all others restart, but the record of its removal remains.
 #[test]
 #[ignore = "slow"]
 fn readmitting_stopped_server_advises_starting_it() {
@@ -212,11 +212,11 @@ fn readmitting_stopped_server_advises_starting_it() {
 fn invalid_overrides_get_one_line_errors() {
     let cluster = Cluster::start(1);
     for (arguments, code, expected) in [
-        (&["cordon", "nobody"][..], 1, "no server has the id or name \"nobody\""),
-        (&["drain", "nobody"], 1, "no server has the id or name \"nobody\""),
-        (&["safe-to-stop", "nobody"], 1, "no server has the id or name \"nobody\""),
-        (&["readmit", "nobody"], 1, "no server has the id or name \"nobody\""),
-        (&["maintenance", "nobody"], 1, "no server has the id or name \"nobody\""),
+        (&["cordon", "no-such-server"][..], 1, "no server has the id or name \"no-such-server\""),
+        (&["drain", "no-such-server"], 1, "no server has the id or name \"no-such-server\""),
+        (&["safe-to-stop", "no-such-server"], 1, "no server has the id or name \"no-such-server\""),
+        (&["readmit", "no-such-server"], 1, "no server has the id or name \"no-such-server\""),
+        (&["maintenance", "no-such-server"], 1, "no server has the id or name \"no-such-server\""),
         (&["pause", "--for", "9000h"], 1, "at most 365 days"),
         (&["pause", "--for", "0s"], 1, "greater than zero"),
         (&["pause", "--for", "soon"], 2, "is not a duration"),
@@ -229,6 +229,7 @@ fn invalid_overrides_get_one_line_errors() {
         assert!(code == 2 || errors.trim().lines().count() == 1, "{arguments:?}: {errors}");
     }
     let state = get(&cluster.agents[0].url("/v1/operator/autopilot/state")).expect("a response").json();
+    // `DomainTolerance` is the number of zones that the cluster can lose.
     assert!(state["DomainTolerance"].is_null(), "no server has a zone");
 }
 
@@ -242,5 +243,6 @@ fn state_shows_zone_failure_tolerance() {
     let output = operator(&cluster, 0, &["state"]);
     let printed = text(&output.stdout);
     assert!(printed.contains("Failure Domains To Lose:      1\n"), "{printed}");
+    // "On standby" counts the healthy non-voters of a zone.
     assert!(printed.contains("   east: 1 of 1 voters healthy, 0 on standby; may be lost\n"), "{printed}");
 }

@@ -1,7 +1,4 @@
 //! Routine operations and partial failures never cost the quorum. The tests check that writes commit.
-//!
-//! A hold is an approval by `safe-to-stop`: the server counts as down until it restarts. A standby is a healthy
-//! non-voter, and a swap replaces a voter with one atomically. The removal budget is a rate limit for removals.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -68,6 +65,7 @@ fn safe_to_stop_discounts_hung_and_slow_disks() {
     operator(agent, &["safe-to-stop", &good_name]).expect_err("commits would wait for the slow disk");
 
     delay_syncs(&cluster.agents[bad], 0);
+    // An approval places a hold: the server counts as down until it restarts, so a second stop is refused.
     wait_for("approval", || operator(agent, &["safe-to-stop", &good_name]));
     wait_for_output(agent, &["safe-to-stop", &bad_name], "[stop-hold]");
     cluster.agents[good].terminate();
@@ -79,6 +77,8 @@ fn safe_to_stop_discounts_hung_and_slow_disks() {
     });
 }
 
+/// Replaces every server in turn, as a cloud autoscaling group does. The removal budget, a rate limit for removals,
+/// must not delay this.
 #[test]
 #[ignore = "slow"]
 fn instance_refresh_completes_despite_removal_budget() {
@@ -97,10 +97,11 @@ fn instance_refresh_completes_despite_removal_budget() {
             let running = cluster.agents[old + 1..].iter().map(|agent| &agent.name);
             if voters.iter().eq(running) { Ok(()) } else { Err(format!("{voters:?}")) }
         });
-        cluster.assert_serves(&format!("replacement {old}"));
+        cluster.assert_writes_replicate(&format!("replacement {old}"));
     }
 }
 
+/// The standby, a healthy non-voter, replaces the dead voter in a single configuration change.
 #[test]
 #[ignore = "slow"]
 fn standby_is_swapped_for_killed_leader() {
@@ -141,7 +142,7 @@ fn full_cpu_and_write_load_causes_no_membership_change() {
     let agent = &cluster.agents[0];
     wait_for("the policy", || operator(agent, &["set-config", "--json", r#"{"RedundancyZoneTag": "zone"}"#]));
     let configuration = || {
-        wait_for("three voters and two standbys", || {
+        wait_for("three voters and two non-voters", || {
             let json = agent.request("GET", "/v1/operator/raft/configuration", b"")?.json();
             let voters = json["Servers"].as_array().into_iter().flatten().filter(|it| it["Voter"] == true);
             json["Index"].as_u64().filter(|_| voters.count() == 3).ok_or(json.to_string())

@@ -1,7 +1,4 @@
 //! Servers that rejoin after being removed.
-//!
-//! A tombstone records a removed server, and deleting it readmits that server. `LockedOut` in the health response lists
-//! the running servers that are not members.
 
 use live_tests::http::get;
 use live_tests::{Cluster, wait_for};
@@ -22,7 +19,7 @@ fn frozen_server_rejoins_after_automatic_removal() {
     wait_for("a write", || cluster.write(via, "meanwhile", "written"));
     cluster.agents[frozen].signal("CONT");
     cluster.wait_until_stable();
-    cluster.assert_serves("all four again");
+    cluster.assert_writes_replicate("all four again");
 }
 
 #[test]
@@ -32,15 +29,17 @@ fn manually_removed_server_is_reported_until_readmitted() {
     let removed = cluster.follower();
     let (name, leader) = (&cluster.agents[removed].name, cluster.leader());
     let leader_url = |path: &str| cluster.agents[leader].url(path);
-    let peer = leader_url(&format!("/v1/operator/raft/peer?id={name}&by=night"));
+    let peer = leader_url(&format!("/v1/operator/raft/peer?id={name}&by=alice"));
     assert_eq!(live_tests::http::request("DELETE", &peer, b"").map(|response| response.status), Ok(200));
     wait_for("the report", || {
         let health = get(&leader_url("/v1/operator/autopilot/health"))?.json();
+        // `LockedOut` lists the running servers that are not members.
         let locked_out = &health["LockedOut"][0];
         let reported = locked_out["ID"] == name.as_str()
-            && locked_out["Reason"].as_str().is_some_and(|why| why.contains("removed"));
+            && locked_out["Reason"].as_str().is_some_and(|reason| reason.contains("removed"));
         if reported { Ok(()) } else { Err(health.to_string()) }
     });
+    // A tombstone is the record of a server's removal. Deleting it readmits the server.
     let tombstone = leader_url(&format!("/v1/operator/autopilot/tombstones?server={name}"));
     wait_for("the readmission", || live_tests::http::request("DELETE", &tombstone, b"")?.ok());
     cluster.wait_until_stable();

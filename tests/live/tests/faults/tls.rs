@@ -60,7 +60,7 @@ impl Certificates {
 fn tls_cluster_fails_over_and_excludes_plaintext_server() {
     let certificates = Certificates::new();
     let mut cluster = Cluster::start_with(3, |_, agent| agent.flags.extend(certificates.flags(&agent.name)));
-    cluster.assert_serves("over TLS");
+    cluster.assert_writes_replicate("over TLS");
 
     let mut plain = TcpStream::connect(&cluster.agents[0].raft).expect("failed to connect");
     plain.set_read_timeout(Some(Duration::from_secs(20))).expect("failed to set the timeout");
@@ -71,7 +71,7 @@ fn tls_cluster_fails_over_and_excludes_plaintext_server() {
 
     let killed = cluster.leader();
     cluster.agents[killed].kill();
-    cluster.assert_serves("two of three");
+    cluster.assert_writes_replicate("two of three");
     cluster.restart(killed);
     cluster.wait_until_stable();
 
@@ -83,7 +83,7 @@ fn tls_cluster_fails_over_and_excludes_plaintext_server() {
     let members = wait_for("the members", || cluster.members(cluster.leader()));
     assert!(!members.iter().any(|member| member.id == "plain" && member.voter), "{members:?}");
     cluster.agents[plaintext].kill();
-    cluster.assert_serves("as before");
+    cluster.assert_writes_replicate("as before");
 }
 
 #[test]

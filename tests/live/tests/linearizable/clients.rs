@@ -1,4 +1,4 @@
-//! Concurrent clients that record a history.
+//! Concurrent clients that record a history of key-value operations for the linearizability checker.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -81,7 +81,7 @@ struct KvResponse {
     index: u64,
     /// Milliseconds since the responding server's last contact with a leader, or 0 on the leader.
     last_contact: u64,
-    /// `x-autopilot-read-by`.
+    /// `x-autopilot-read-by`: how a read was served.
     read_by: String,
     body: String,
 }
@@ -450,7 +450,7 @@ impl<'a> Client<'a> {
         self.last_read.insert(key, (value, found.map_or(0, |(_, index)| index)));
     }
 
-    /// A stale read may be old, but must never go backwards within one generation of the server.
+    /// A stale read may be old, but must never go backwards unless the server has restarted.
     fn stale_read(&mut self, server: usize, key: Key) {
         let generation = || self.shared.generations[server].load(Ordering::SeqCst);
         let before = generation();

@@ -1,4 +1,5 @@
-//! A leader whose lease is misconfigured to outlast an election.
+//! Provokes stale reads from a leader whose lease is misconfigured to outlast an election. That server is called slow,
+//! because its election timeout is much longer than that of the others.
 
 use std::time::Duration;
 

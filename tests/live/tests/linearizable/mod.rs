@@ -23,7 +23,7 @@ use simulation::linearizable::{STEPS_MAX, Verdict, check};
 /// Runs one cluster at a time, because each test needs the whole machine.
 static EXCLUSIVE: Mutex<()> = Mutex::new(());
 
-/// One run under `kill -9` and SIGSTOP, which both our checker and porcupine verify.
+/// One run under `kill -9` and SIGSTOP, which both the simulator's checker and porcupine verify.
 static KILLS_AND_FREEZES: LazyLock<Run> = LazyLock::new(|| {
     let _exclusive = EXCLUSIVE.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let seed = seed();

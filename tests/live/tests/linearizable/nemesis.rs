@@ -1,4 +1,4 @@
-//! Fault injection: `kill -9`, freezes (SIGSTOP) and damaged logs.
+//! The nemesis (fault injector): `kill -9`, freezes (SIGSTOP) and damaged logs.
 
 use std::sync::atomic::Ordering;
 
@@ -10,7 +10,8 @@ use rand::rngs::Xoshiro256PlusPlus;
 use super::clients::Clients;
 use crate::repair::damage_log;
 
-/// Kills a server, after raising its generation (a restart counter) so that clients allow its stale reads to go back.
+/// Kills a server. Its generation (a restart counter) is raised first, so that clients accept older stale reads from
+/// it.
 pub(crate) fn kill(cluster: &mut Cluster, clients: &Clients, server: usize) {
     clients.generations[server].fetch_add(1, Ordering::SeqCst);
     cluster.agents[server].kill();

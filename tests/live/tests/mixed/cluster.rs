@@ -1,4 +1,5 @@
-//! Server processes of both implementations, driven by a line protocol: one command in, one response out.
+//! Server processes of two Raft implementations, this repository's `raft` crate and hashicorp/raft. Each is driven by a
+//! line protocol: one command in, one response out.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,24 +18,24 @@ static HASHICORP_BINARY: LazyLock<PathBuf> =
 
 /// A server's Raft implementation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    /// The `raft` crate.
-    Ours,
+pub(crate) enum Implementation {
+    /// This repository's `raft` crate.
+    Rust,
     /// The Go module hashicorp/raft.
     Hashicorp,
 }
 
-impl Kind {
+impl Implementation {
     pub(crate) const fn other(self) -> Self {
         match self {
-            Self::Ours => Self::Hashicorp,
-            Self::Hashicorp => Self::Ours,
+            Self::Rust => Self::Hashicorp,
+            Self::Hashicorp => Self::Rust,
         }
     }
 
     fn program(self) -> PathBuf {
         match self {
-            Self::Ours => env!("CARGO_BIN_EXE_raft-member").into(),
+            Self::Rust => env!("CARGO_BIN_EXE_raft-member").into(),
             Self::Hashicorp => HASHICORP_BINARY.clone(),
         }
     }
@@ -51,23 +52,23 @@ struct Process {
 #[derive(Debug)]
 pub(crate) struct Member {
     pub(crate) id: String,
-    pub(crate) kind: Kind,
+    pub(crate) implementation: Implementation,
     address: String,
     data: PathBuf,
     process: Option<Process>,
 }
 
 impl Member {
-    fn new(dir: &Path, id: String, kind: Kind) -> Self {
+    fn new(dir: &Path, id: String, implementation: Implementation) -> Self {
         let data = dir.join(&id);
-        Self { id, kind, address: format!("127.0.0.1:{}", free_port()), data, process: None }
+        Self { id, implementation, address: format!("127.0.0.1:{}", free_port()), data, process: None }
     }
 
     /// Starts the server with its existing data. With `voters`, it also bootstraps a cluster.
     fn start(&mut self, voters: Option<&str>) {
         std::fs::create_dir_all(&self.data).expect("a directory");
         let log = File::options().create(true).append(true).open(self.log()).expect("a log file");
-        let mut command = Command::new(self.kind.program());
+        let mut command = Command::new(self.implementation.program());
         command.args([&self.id, &self.address]).arg(&self.data).args(voters);
         let mut child = command
             .stdin(Stdio::piped())
@@ -130,7 +131,7 @@ impl Drop for Member {
             eprintln!(
                 "--- {} ({:?}) ---\n{}",
                 self.id,
-                self.kind,
+                self.implementation,
                 lines[lines.len().saturating_sub(30)..].join("\n")
             );
         }
@@ -148,12 +149,12 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts servers of these kinds. The first one bootstraps the cluster.
-    pub(crate) fn bootstrap(kinds: [Kind; 3]) -> Self {
+    /// Starts one server for each of these implementations. The first one bootstraps the cluster.
+    pub(crate) fn bootstrap(implementations: [Implementation; 3]) -> Self {
         let dir = TempDir::new().expect("a temporary directory");
         let mut cluster = Self { members: Vec::new(), written: BTreeMap::new(), count: 0, dir };
-        for kind in kinds {
-            cluster.create_member(kind);
+        for implementation in implementations {
+            cluster.create_member(implementation);
         }
         let voters: Vec<String> =
             cluster.members.iter().map(|member| format!("{}={}", member.id, member.address)).collect();
@@ -165,9 +166,9 @@ impl Cluster {
         cluster
     }
 
-    fn create_member(&mut self, kind: Kind) -> &mut Member {
+    fn create_member(&mut self, implementation: Implementation) -> &mut Member {
         self.count += 1;
-        self.members.push(Member::new(self.dir.path(), format!("n{}", self.count), kind));
+        self.members.push(Member::new(self.dir.path(), format!("n{}", self.count), implementation));
         self.members.last_mut().expect("the new member")
     }
 
@@ -176,19 +177,21 @@ impl Cluster {
     }
 
     fn find_leader(&self) -> Result<&Member, String> {
-        let is_leader = |member: &&Member| member.send("leads").is_ok_and(|response| response == "true");
+        let is_leader = |member: &&Member| member.send("is-leader").is_ok_and(|response| response == "true");
         self.running().find(is_leader).ok_or_else(|| "no leader".to_owned())
     }
 
-    /// Transfers leadership to a server of this kind, and returns its index.
-    pub(crate) fn transfer_to_kind(&self, kind: Kind) -> usize {
-        wait_for("a leader of the other kind", || {
+    /// Transfers leadership to a server of this implementation, and returns its index.
+    pub(crate) fn transfer_leadership_to(&self, implementation: Implementation) -> usize {
+        wait_for("a leader of the requested implementation", || {
             let leader = self.find_leader()?;
-            if leader.kind == kind {
+            if leader.implementation == implementation {
                 return Ok(self.members.iter().position(|member| member.id == leader.id).expect("a member"));
             }
-            let target =
-                self.running().find(|member| member.kind == kind).expect("a running server of this kind");
+            let target = self
+                .running()
+                .find(|member| member.implementation == implementation)
+                .expect("a running server of this implementation");
             leader.send(&format!("transfer {}", target.id))?;
             Err(format!("transferring leadership to {}", target.id))
         })
@@ -215,7 +218,7 @@ impl Cluster {
         let mut ids: Vec<String> = self.members.iter().map(|member| format!("{}:voter", member.id)).collect();
         ids.sort();
         for member in self.running() {
-            for (command, expected) in [("content", &content), ("members", &ids.join(" "))] {
+            for (command, expected) in [("dump", &content), ("members", &ids.join(" "))] {
                 wait_for(command, || {
                     let found = member.send(command)?;
                     if found == *expected {
@@ -229,8 +232,8 @@ impl Cluster {
     }
 
     /// Starts an empty server, adds it as a voter, and returns its index.
-    pub(crate) fn add(&mut self, kind: Kind) -> usize {
-        let new_server = self.create_member(kind);
+    pub(crate) fn add(&mut self, implementation: Implementation) -> usize {
+        let new_server = self.create_member(implementation);
         new_server.start(None);
         let command = format!("add {} {}", new_server.id, new_server.address);
         self.execute(&command);

@@ -4,27 +4,31 @@
 
 mod cluster;
 
-use cluster::{Cluster, Kind};
+use cluster::{Cluster, Implementation};
 
-/// Each kind leads in turn. All servers must agree on its writes, on a member that it adds from a snapshot and on that
-/// member's removal, also after the leader crashes and after all servers restart.
-fn each_kind_leads(first: Kind) {
+/// Each implementation leads in turn. All servers must agree on its writes, on a member that it adds from a snapshot
+/// and on that member's removal, also after the leader crashes and after all servers restart.
+fn check_both_implementations_lead(first: Implementation) {
     let mut cluster = Cluster::bootstrap([first, first.other(), first]);
-    for kind in [first, first.other()] {
-        cluster.transfer_to_kind(kind);
-        cluster.write(&format!("{kind:?}-leads"));
+    for implementation in [first, first.other()] {
+        cluster.transfer_leadership_to(implementation);
+        cluster.write(&format!("{implementation:?}-leads"));
         cluster.wait_for_convergence();
         cluster.execute("snapshot");
-        let new_server = cluster.add(kind.other());
+        let new_server = cluster.add(implementation.other());
         cluster.wait_for_convergence();
-        let restored = cluster.members[new_server].send("restored");
-        assert_eq!(restored.as_deref(), Ok("1"), "the new server must restore the snapshot of {kind:?}");
+        let restored = cluster.members[new_server].send("restore-count");
+        assert_eq!(
+            restored.as_deref(),
+            Ok("1"),
+            "the new server must restore the snapshot of {implementation:?}"
+        );
         cluster.remove(new_server);
         cluster.wait_for_convergence();
 
-        let leader = cluster.transfer_to_kind(kind);
+        let leader = cluster.transfer_leadership_to(implementation);
         cluster.members[leader].kill();
-        cluster.write(&format!("{kind:?}-is-gone"));
+        cluster.write(&format!("{implementation:?}-is-gone"));
         cluster.restart(leader);
         cluster.wait_for_convergence();
     }
@@ -40,32 +44,33 @@ fn each_kind_leads(first: Kind) {
 
 #[test]
 #[ignore = "needs Go"]
-fn each_kind_leads_after_our_bootstrap() {
-    each_kind_leads(Kind::Ours);
+fn both_implementations_lead_after_rust_bootstrap() {
+    check_both_implementations_lead(Implementation::Rust);
 }
 
 #[test]
 #[ignore = "needs Go"]
-fn each_kind_leads_after_hashicorp_bootstrap() {
-    each_kind_leads(Kind::Hashicorp);
+fn both_implementations_lead_after_hashicorp_bootstrap() {
+    check_both_implementations_lead(Implementation::Hashicorp);
 }
 
-/// hashicorp/raft writes configurations without our extension fields. A server of ours that has missed the latest such
-/// configuration must still work with one that has it.
+/// hashicorp/raft writes configurations without the extra fields that the `raft` crate adds to the wire format. A Rust
+/// server that has missed the latest such configuration must still work with one that has it.
 #[test]
 #[ignore = "needs Go"]
 fn server_catches_up_on_hashicorp_configuration_changes() {
-    let mut cluster = Cluster::bootstrap([Kind::Ours, Kind::Hashicorp, Kind::Ours]);
+    let mut cluster =
+        Cluster::bootstrap([Implementation::Rust, Implementation::Hashicorp, Implementation::Rust]);
     cluster.write("initial");
     cluster.wait_for_convergence();
     let absent = 2;
     cluster.members[absent].kill();
-    cluster.transfer_to_kind(Kind::Hashicorp);
-    let new_server = cluster.add(Kind::Ours);
+    cluster.transfer_leadership_to(Implementation::Hashicorp);
+    let new_server = cluster.add(Implementation::Rust);
     cluster.remove(new_server);
     cluster.write("changed");
 
-    let leader = cluster.transfer_to_kind(Kind::Ours);
+    let leader = cluster.transfer_leadership_to(Implementation::Rust);
     cluster.restart(absent);
     cluster.write("back");
     cluster.wait_for_convergence();
@@ -75,17 +80,18 @@ fn server_catches_up_on_hashicorp_configuration_changes() {
     cluster.wait_for_convergence();
 }
 
-/// The server got its whole state from a leader that drops our extension fields, and is the only one left with the
+/// The server received its whole state from a leader that drops those extra fields, and is the only one left with the
 /// latest entries.
 #[test]
 #[ignore = "needs Go"]
 fn server_added_by_hashicorp_leader_can_lead() {
-    let mut cluster = Cluster::bootstrap([Kind::Ours, Kind::Hashicorp, Kind::Hashicorp]);
+    let mut cluster =
+        Cluster::bootstrap([Implementation::Rust, Implementation::Hashicorp, Implementation::Hashicorp]);
     cluster.write("initial");
     cluster.wait_for_convergence();
-    let leader = cluster.transfer_to_kind(Kind::Hashicorp);
+    let leader = cluster.transfer_leadership_to(Implementation::Hashicorp);
     cluster.execute("snapshot");
-    cluster.add(Kind::Ours);
+    cluster.add(Implementation::Rust);
     cluster.wait_for_convergence();
     // This leaves the new server, the leader, and a server that will miss the end of the log.
     cluster.remove(if leader == 1 { 2 } else { 1 });
@@ -94,18 +100,18 @@ fn server_added_by_hashicorp_leader_can_lead() {
     cluster.write("without-the-first");
     cluster.members[1].kill();
     cluster.restart(0);
-    cluster.write("without-the-other-kind");
+    cluster.write("without-hashicorp");
     cluster.wait_for_convergence();
 }
 
 #[test]
 #[ignore = "needs Go"]
 fn hashicorp_cluster_migrates_one_server_at_a_time() {
-    let mut cluster = Cluster::bootstrap([Kind::Hashicorp; 3]);
+    let mut cluster = Cluster::bootstrap([Implementation::Hashicorp; 3]);
     for number in 0..3 {
-        cluster.write(&format!("{number}-are-ours"));
+        cluster.write(&format!("{number}-migrated"));
         cluster.execute("snapshot");
-        cluster.add(Kind::Ours);
+        cluster.add(Implementation::Rust);
         cluster.remove(0);
         cluster.wait_for_convergence();
     }

@@ -1,5 +1,4 @@
-//! Backups of real clusters, and their atomic restore. Operator overrides (pauses and cordons, which the command
-//! `orders` lists) are not restored.
+//! Backups of real clusters, and their atomic restore.
 
 use std::io::Read;
 use std::path::Path;
@@ -88,11 +87,13 @@ fn backup_restores_into_another_cluster() {
 
     let configuration = json(&new, follower, "/v1/operator/autopilot/configuration");
     assert_eq!(configuration["MinQuorum"], 3, "the configuration must be restored too");
+    // `orders` lists the operator overrides. A restore keeps this cluster's cordon (a ban on promoting n2), and does
+    // not import the old cluster's pause.
     let overrides = expect_success(&cli(&new, follower, &["operator", "autopilot", "orders"]));
     assert!(overrides.contains("noisy disk") && !overrides.contains("of the old cluster"), "{overrides}");
     assert_eq!(json(&new, leader, "/v1/agent/self")["Stats"]["consul"]["cluster"], before);
     assert_eq!(wait_for("the members", || new.members(follower)).len(), 3);
-    new.assert_serves("after the restore");
+    new.assert_writes_replicate("after the restore");
 }
 
 /// Compares the decompressed contents, because some bits of a gzip file do not affect them.
@@ -129,7 +130,7 @@ fn damaged_backup_is_refused_and_changes_nothing() {
         assert_refused(&damaged, &format!("a flipped bit at {offset}"));
     }
     assert_refused(&[&intact[..], b"\n"].concat(), "trailing data");
-    assert_refused(b"a letter", "plain text");
+    assert_refused(b"not a snapshot", "plain text");
     assert_refused(b"", "an empty body");
     std::fs::write(&file, &intact[..intact.len() / 2]).expect("failed to write the file");
     let path = file.to_str().expect("valid UTF-8");
@@ -183,7 +184,7 @@ fn kill_leader_during_restores(delays: &[u64]) {
         let result = restoring.join().expect("the restore thread panicked");
         cluster.restart(leader);
         cluster.wait_until_stable();
-        cluster.assert_serves("after the restore");
+        cluster.assert_writes_replicate("after the restore");
         let first = wait_for("one state", || match tags(&cluster, 0, KEYS)?.as_slice() {
             [tag] => Ok(tag.clone()),
             other => Err(format!("{other:?}")),

@@ -7,7 +7,7 @@ use live_tests::agent::{binary, run};
 use live_tests::{Agent, Cluster, wait_for};
 use serde_json::Value;
 
-use super::rolling_restart::under_writes;
+use super::rolling_restart::with_concurrent_writes;
 
 fn probe(agent: &Agent, path: &str, status: u16) {
     wait_for(&format!("{path} of {} to be {status}", agent.name), || {
@@ -81,12 +81,13 @@ fn settings_load_from_environment_and_mounted_secret() {
     );
 }
 
+/// With `--shutdown-wait`, a server that gets SIGTERM waits for the leader to approve its stop as safe for the quorum.
 #[test]
 #[ignore = "slow"]
 fn stopping_three_of_six_servers_keeps_quorum() {
     let mut cluster = Cluster::start_with(6, |_, agent| agent.flags = vec!["--shutdown-wait=50s".to_owned()]);
     let stopped: Vec<usize> = (0..3).map(|offset| (cluster.leader() + offset) % 6).collect();
-    under_writes(&mut cluster, |cluster| {
+    with_concurrent_writes(&mut cluster, |cluster| {
         stopped.iter().for_each(|server| cluster.agents[*server].signal("TERM"));
         for server in &stopped {
             assert!(cluster.agents[*server].wait_for_exit().success());
@@ -94,7 +95,7 @@ fn stopping_three_of_six_servers_keeps_quorum() {
         }
         cluster.wait_until_stable();
     });
-    cluster.assert_serves("after the scale-down");
+    cluster.assert_writes_replicate("after the scale-down");
 }
 
 #[test]
@@ -110,7 +111,7 @@ fn scale_down_below_min_quorum_keeps_quorum() {
         assert!(cluster.agents[server].terminate().success());
         assert!(!cluster.agents[server].log().contains("without approval"));
     }
-    cluster.assert_serves("with two of five servers");
+    cluster.assert_writes_replicate("with two of five servers");
     (2..5).for_each(|server| cluster.restart(server));
     cluster.wait_until_stable();
 }

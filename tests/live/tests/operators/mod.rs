@@ -1,4 +1,4 @@
-//! Operator workflows: backups, deployment, packaging, previews and rolling restarts.
+//! Operator workflows: backups, deployment, packaging, dry runs and rolling restarts.
 
 mod backups;
 mod deployment;

@@ -97,12 +97,12 @@ fn package_installs_a_working_server() {
     assert!(unit.contains("ExecStart=/usr/bin/autopilot agent --config /etc/autopilot/agent.toml"), "{unit}");
     assert!(unit.contains("\nStartLimitIntervalSec=0\n") && unit.contains("\nRestartSec="), "{unit}");
     // This address is reserved for documentation, so no interface has it.
-    let mut early = Command::new(&program);
-    let error = expect_failure(&run(early
+    let mut without_network = Command::new(&program);
+    let error = expect_failure(&run(without_network
         .args(["agent", "--bind=192.0.2.1", "--data-dir"])
-        .arg(dir.path().join("early"))));
+        .arg(dir.path().join("without-network"))));
     assert!(error.contains("no interface of this machine has that address"), "{error}");
-    // The demo replaces a server in a cluster of three. It has its own timeouts.
+    // `--story` runs a scripted demo that replaces a server in a cluster of three. It has its own timeouts.
     expect_success(
         &Command::new(&program).args(["dev", "--story"]).output().expect("failed to spawn the process"),
     );

@@ -1,4 +1,5 @@
-//! `set-config --dry-run`, the policy flags, and settings that the cluster does not use.
+//! `set-config --dry-run` predicts the effect of new settings, such as the target number of voters. A server warns if
+//! its local settings differ from the cluster's.
 
 use std::process::Command;
 
@@ -27,6 +28,7 @@ fn dry_run_predicts_changes_without_applying_them() {
         wait_for("the configuration", || cluster.agents[0].request("GET", path, b"")?.ok())
     };
     let (before, preferred) = (configuration(&cluster), cluster.agents[cluster.follower()].name.clone());
+    // `--leader-settle` is how long a leader must have led before leadership moves to the preferred server.
     let flags = format!("--target-voters 3 --prefer-leader {preferred} --leader-settle 1s");
 
     let text = set_config(&cluster, &format!("{flags} --dry-run"));

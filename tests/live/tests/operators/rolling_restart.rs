@@ -1,4 +1,4 @@
-//! `rolling-restart` on real servers. A *run* is one invocation of it.
+//! The CLI command `rolling-restart` on real servers.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use serde_json::json;
 
 /// Runs `work` while a client writes through any server. Checks that no acknowledged write is lost, and prints the
 /// longest time between two of them.
-pub(super) fn under_writes(cluster: &mut Cluster, work: impl FnOnce(&mut Cluster)) {
+pub(super) fn with_concurrent_writes(cluster: &mut Cluster, work: impl FnOnce(&mut Cluster)) {
     let (urls, stopped) = (
         cluster.agents.iter().map(|agent| agent.url("/v1/kv/w")).collect::<Vec<_>>(),
         AtomicBool::new(false),
@@ -47,19 +47,20 @@ fn restart(cluster: &mut Cluster, name: &str) {
     cluster.agents[server].start(&[]);
 }
 
-fn complete(run: &mut RollingRestart, cluster: &mut Cluster) -> Vec<String> {
+fn complete(rolling: &mut RollingRestart, cluster: &mut Cluster) -> Vec<String> {
     let mut order = Vec::new();
-    while let Some(name) = run.next_server() {
+    while let Some(name) = rolling.next_server() {
         restart(cluster, &name);
-        run.proceed();
+        rolling.proceed();
         order.push(name);
     }
-    run.exits(0);
+    rolling.expect_exit_code(0);
     order
 }
 
-/// Asserts that the operator overrides (`orders`) include no maintenance window and no stop approval (`Leaving`).
-fn assert_nothing_is_held(cluster: &Cluster) {
+/// Asserts that the command left no maintenance window and no server that is approved to stop (`Leaving`). The API
+/// lists these operator overrides as `orders`.
+fn assert_no_overrides_remain(cluster: &Cluster) {
     let path = "/v1/operator/autopilot/orders";
     let overrides =
         wait_for("the overrides", || cluster.agents[cluster.leader()].request("GET", path, b"")).json();
@@ -80,7 +81,7 @@ fn five_voters_and_a_replica_restart_under_writes() {
     let (leader, address) =
         (cluster.agents[cluster.leader()].name.clone(), cluster.agents[cluster.follower()].http.clone());
     let preview = wait_for("the replica in the state", || {
-        let preview = RollingRestart::start(&address, "exit 1", &["--dry-run"]).exits(0);
+        let preview = RollingRestart::start(&address, "exit 1", &["--dry-run"]).expect_exit_code(0);
         if preview.contains("6. ") { Ok(preview) } else { Err(preview) }
     });
     assert!(
@@ -89,43 +90,43 @@ fn five_voters_and_a_replica_restart_under_writes() {
         "{preview}"
     );
 
-    under_writes(&mut cluster, |cluster| {
+    with_concurrent_writes(&mut cluster, |cluster| {
         let order = complete(&mut RollingRestart::start(&address, RESTART_HOOK, &[]), cluster);
         assert_eq!((order.len(), order[0].as_str(), &order[5]), (6, replica, &leader));
     });
-    assert_nothing_is_held(&cluster);
+    assert_no_overrides_remain(&cluster);
 }
 
 #[test]
 #[ignore = "slow"]
-fn run_is_exclusive_resumable_and_cleans_up() {
+fn rolling_restart_is_exclusive_resumable_and_cleans_up() {
     let mut cluster = Cluster::start(3);
     let address = cluster.agents[0].http.clone();
-    let failed = RollingRestart::start(&address, "exit 3", &[]).exits(1);
+    let failed = RollingRestart::start(&address, "exit 3", &[]).expect_exit_code(1);
     assert!(
         failed.contains("the command failed (exit status: 3)") && failed.contains("Failure tolerance: 1"),
         "{failed}"
     );
-    let unverified = RollingRestart::start(&address, "true", &["--timeout", "5s"]).exits(1);
+    let unverified = RollingRestart::start(&address, "true", &["--timeout", "5s"]).expect_exit_code(1);
     assert!(unverified.contains("timed out") && !unverified.contains(": done"), "{unverified}");
-    assert_nothing_is_held(&cluster);
+    assert_no_overrides_remain(&cluster);
 
-    let mut run = RollingRestart::start(&address, RESTART_HOOK, &[]);
-    let first = run.next_server().expect("a server");
+    let mut rolling = RollingRestart::start(&address, RESTART_HOOK, &[]);
+    let first = rolling.next_server().expect("a server");
     restart(&mut cluster, &first);
-    run.proceed();
-    run.next_server().expect("a second server");
-    // The run's lock, which excludes other runs, survives a failover.
+    rolling.proceed();
+    rolling.next_server().expect("a second server");
+    // The lock that excludes other rolling restarts survives a failover.
     let transfer = cluster.agents[0].request("POST", "/v1/operator/raft/transfer-leader", b"");
     assert_eq!(transfer.map(|response| response.status), Ok(200));
     cluster.wait_until_stable();
-    let refused = RollingRestart::start(&address, "true", &["--no-restart"]).exits(1);
+    let refused = RollingRestart::start(&address, "true", &["--no-restart"]).expect_exit_code(1);
     assert!(refused.contains("another rolling restart by operator is in progress"), "{refused}");
 
-    run.interrupt();
-    let interrupted = run.exits(1);
+    rolling.interrupt();
+    let interrupted = rolling.expect_exit_code(1);
     assert!(interrupted.contains(&format!("--skip '{first}'")), "{interrupted}");
-    assert_nothing_is_held(&cluster);
+    assert_no_overrides_remain(&cluster);
     let rest =
         complete(&mut RollingRestart::start(&address, RESTART_HOOK, &["--skip", &first]), &mut cluster);
     assert!(rest.len() == 2 && !rest.contains(&first), "{rest:?}");
@@ -146,7 +147,7 @@ fn second_voter_is_not_stopped_despite_spare_quorum() {
             .ok_or_else(String::new)
     });
     let flags = ["--no-restart", "--timeout", "3s", "--skip", &cluster.agents[down].name];
-    let output = RollingRestart::start(&leader.http, "true", &flags).exits(1);
+    let output = RollingRestart::start(&leader.http, "true", &flags).expect_exit_code(1);
     assert!(output.contains("timed out") && !output.contains("running the command"), "{output}");
 }
 
@@ -155,25 +156,25 @@ fn second_voter_is_not_stopped_despite_spare_quorum() {
 fn resume_hint_names_a_running_server() {
     let mut cluster = Cluster::start(3);
     let first = cluster.follower();
-    let mut run = RollingRestart::start(&cluster.agents[first].http, RESTART_HOOK, &[]);
-    assert_eq!(run.next_server().as_ref(), Some(&cluster.agents[first].name));
+    let mut rolling = RollingRestart::start(&cluster.agents[first].http, RESTART_HOOK, &[]);
+    assert_eq!(rolling.next_server().as_ref(), Some(&cluster.agents[first].name));
     cluster.agents[first].kill();
-    run.interrupt();
-    assert!(run.exits(1).contains("again with: --http-addr 'http://127.0.0.1:"));
-    assert_nothing_is_held(&cluster);
+    rolling.interrupt();
+    assert!(rolling.expect_exit_code(1).contains("again with: --http-addr 'http://127.0.0.1:"));
+    assert_no_overrides_remain(&cluster);
 }
 
 #[test]
 #[ignore = "slow"]
 fn application_servers_restart() {
     let mut cluster = Cluster::start_with(3, |_, agent| agent.example = Some("counter"));
-    let mut run = RollingRestart::start(&cluster.agents[0].http, RESTART_HOOK, &[]);
-    assert_eq!(complete(&mut run, &mut cluster).len(), 3);
+    let mut rolling = RollingRestart::start(&cluster.agents[0].http, RESTART_HOOK, &[]);
+    assert_eq!(complete(&mut rolling, &mut cluster).len(), 3);
 }
 
 #[test]
 fn command_that_reads_the_terminal_fails() {
     let cluster = Cluster::start(3);
-    let output = RollingRestart::start(&cluster.agents[0].http, "kill -s TTIN $$", &[]).exits(1);
+    let output = RollingRestart::start(&cluster.agents[0].http, "kill -s TTIN $$", &[]).expect_exit_code(1);
     assert!(output.contains("wants terminal input"), "{output}");
 }

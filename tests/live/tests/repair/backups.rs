@@ -1,10 +1,10 @@
-//! Scheduled backups. The typed application is the `counter` example, whose state is a Rust value in memory.
+//! Scheduled backups, of the agent's key-value store and of the in-memory `counter` example application.
 
 use std::path::{Path, PathBuf};
 
 use live_tests::{Agent, Cluster, wait_for};
 
-use super::{App, cli, entries};
+use super::{App, cli, files_matching};
 
 fn start(app: App, directory: &Path, extra_flags: &[&str]) -> Cluster {
     Cluster::start_with(3, |_, agent| {
@@ -17,7 +17,10 @@ fn start(app: App, directory: &Path, extra_flags: &[&str]) -> Cluster {
 /// Waits for a backup that is not among `before`.
 fn next_backup(directory: &Path, before: &[PathBuf]) -> PathBuf {
     wait_for("a new backup", || {
-        entries(directory, ".snap").into_iter().rfind(|path| !before.contains(path)).ok_or(String::new())
+        files_matching(directory, ".snap")
+            .into_iter()
+            .rfind(|path| !before.contains(path))
+            .ok_or(String::new())
     })
 }
 
@@ -30,21 +33,21 @@ fn backups_survive_failovers(app: App) {
         let leader = cluster.leader();
         writes = app.write_up_to(&cluster.agents[leader], writes + 5);
         cluster.agents[leader].kill();
-        next_backup(directory, &entries(directory, ".snap"));
+        next_backup(directory, &files_matching(directory, ".snap"));
         cluster.restart(leader);
     }
-    next_backup(directory, &entries(directory, ".snap"));
+    next_backup(directory, &files_matching(directory, ".snap"));
     drop(cluster);
-    let old = entries(directory, ".snap");
+    let old = files_matching(directory, ".snap");
     assert!((2..=4).contains(&old.len()), "retention applies, except to what a kill interrupted: {old:?}");
 
     // A new, empty cluster deletes none of them.
     let cluster = start(app, directory, &flags);
-    (0..3).for_each(|_| drop(next_backup(directory, &entries(directory, ".snap"))));
+    (0..3).for_each(|_| drop(next_backup(directory, &files_matching(directory, ".snap"))));
     assert!(old.iter().all(|path| path.exists()));
     let newest = old.last().and_then(|path| path.to_str()).expect("a backup");
     wait_for("the restore", || cli(&cluster.agents[0], &["snapshot", "restore", newest]));
-    app.assert_count(&cluster, writes);
+    app.assert_write_count(&cluster, writes);
 }
 
 #[test]
@@ -55,7 +58,7 @@ fn agent_backups_survive_failovers() {
 
 #[test]
 #[ignore = "slow"]
-fn typed_application_backups_survive_failovers() {
+fn counter_example_backups_survive_failovers() {
     backups_survive_failovers(App::Counter);
 }
 
@@ -100,5 +103,5 @@ fn failovers_and_restarts_keep_the_schedule() {
         cluster.restart(leader);
         cluster.wait_until_stable();
     }
-    assert_eq!(entries(dir.path(), ".snap"), [first]);
+    assert_eq!(files_matching(dir.path(), ".snap"), [first]);
 }

@@ -1,8 +1,7 @@
-//! A flipped bit in each file, on a stopped and on a running server.
+//! A server repairs a flipped bit in any of its files, whether it was stopped or running.
 //!
-//! The typed application is the `counter` example, whose state is a Rust value in memory. The durable one is `notes`,
-//! whose state is in a database. It compacts its log with a checkpoint (the log position of that database) instead of a
-//! snapshot.
+//! The tests run the agent's key-value store and two example applications: `counter`, whose state is in memory, and
+//! `notes`, whose state is in a database on disk.
 
 use std::path::PathBuf;
 
@@ -10,16 +9,16 @@ use live_tests::agent::run;
 use live_tests::{Agent, Cluster, wait_for};
 use raft::storage::DataDirectory;
 
-use super::{App, damage_log, entries, flip, wait_for_event};
+use super::{App, damage_log, files_matching, flip_bit, wait_for_event};
 
 fn take_snapshot(agent: &Agent) -> PathBuf {
     wait_for("a snapshot", || agent.request("GET", "/v1/snapshot?stale", b"")?.ok());
     let index = |path: &PathBuf| path.file_name()?.to_str()?.split('-').nth(1)?.parse::<u64>().ok();
-    entries(&agent.data.join("snapshots"), "-").into_iter().max_by_key(index).expect("a snapshot")
+    files_matching(&agent.data.join("snapshots"), "-").into_iter().max_by_key(index).expect("a snapshot")
 }
 
-fn flip_middle(path: &std::path::Path) {
-    flip(path, std::fs::metadata(path).expect("the file").len() / 2);
+fn flip_middle_bit(path: &std::path::Path) {
+    flip_bit(path, std::fs::metadata(path).expect("the file").len() / 2);
 }
 
 fn check_stopped_server_is_repaired(app: App) {
@@ -32,25 +31,28 @@ fn check_stopped_server_is_repaired(app: App) {
         let data = cluster.agents[damaged].data.clone();
         match file {
             "log" => damage_log(&cluster.agents[damaged]),
-            "small files" => entries(&data, "")
+            "small files" => files_matching(&data, "")
                 .iter()
                 .filter(|path| path.is_file() && !path.ends_with("identity-copy"))
                 .filter(|path| path.metadata().is_ok_and(|it| it.len() > 0))
-                .for_each(|path| flip_middle(path)),
-            name => flip_middle(&snapshot.join(name)),
+                .for_each(|path| flip_middle_bit(path)),
+            name => flip_middle_bit(&snapshot.join(name)),
         }
         cluster.restart(damaged);
         cluster.wait_until_stable();
-        app.assert_count(&cluster, writes);
+        app.assert_write_count(&cluster, writes);
     }
     wait_for_event(&cluster, damaged, "rebuilt", "data-damaged");
     wait_for_event(&cluster, damaged, "repaired", "data-damaged");
-    assert!(!entries(&cluster.agents[damaged].data, "log.damaged-").is_empty(), "the evidence is kept");
+    assert!(
+        !files_matching(&cluster.agents[damaged].data, "log.damaged-").is_empty(),
+        "the damaged log must be kept"
+    );
 
     // The repaired server counts towards the quorum.
     cluster.agents[(damaged + 1) % 3].kill();
     let writes = app.write_up_to(&cluster.agents[damaged], writes + 1);
-    app.assert_count(&cluster, writes);
+    app.assert_write_count(&cluster, writes);
 }
 
 #[test]
@@ -60,13 +62,13 @@ fn stopped_agent_is_repaired() {
 
 #[test]
 #[ignore = "slow"]
-fn stopped_typed_application_is_repaired() {
+fn stopped_counter_example_is_repaired() {
     check_stopped_server_is_repaired(App::Counter);
 }
 
 #[test]
 #[ignore = "slow"]
-fn stopped_durable_application_is_repaired() {
+fn stopped_notes_example_is_repaired() {
     check_stopped_server_is_repaired(App::Notes);
 }
 
@@ -80,8 +82,8 @@ fn check_running_server_repairs_itself(app: App) {
         writes = app.write_up_to(agent, writes + 20);
         match file {
             "log" => damage_log(agent),
-            "identity" => flip_middle(&agent.data.join(file)),
-            name => flip_middle(&take_snapshot(agent).join(name)),
+            "identity" => flip_middle_bit(&agent.data.join(file)),
+            name => flip_middle_bit(&take_snapshot(agent).join(name)),
         }
         wait_for(&format!("the repair of {file}"), || {
             writes = app.write_up_to(agent, writes + 1);
@@ -90,12 +92,13 @@ fn check_running_server_repairs_itself(app: App) {
     }
     wait_for_event(&cluster, damaged, "repaired", "data-damaged");
     cluster.agents[damaged].kill();
+    // The scrubber verifies the checksums of all files.
     let scrubber = DataDirectory::open(&cluster.agents[damaged].data).expect("an intact identity").scrubber();
     for file in scrubber.files().expect("a log") {
         scrubber.check(&file, |_| Ok(())).expect("no damage is left");
     }
     cluster.restart(damaged);
-    app.assert_count(&cluster, writes);
+    app.assert_write_count(&cluster, writes);
 }
 
 #[test]
@@ -105,7 +108,7 @@ fn running_agent_repairs_itself() {
 
 #[test]
 #[ignore = "slow"]
-fn running_typed_application_repairs_itself() {
+fn running_counter_example_repairs_itself() {
     check_running_server_repairs_itself(App::Counter);
 }
 
@@ -116,7 +119,7 @@ fn failed_starts(cluster: &Cluster) -> Vec<String> {
         let mut command = agent.command();
         command.arg(format!("--bootstrap-expect={}", join.len()));
         let output = run(command.args((join.len() > 1).then(|| format!("--join={}", join.join(",")))));
-        assert!(!output.status.success() && entries(&agent.data, "damaged").is_empty());
+        assert!(!output.status.success() && files_matching(&agent.data, "damaged").is_empty());
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
     std::thread::scope(|scope| {
@@ -139,11 +142,12 @@ fn damaged_servers_never_bootstrap() {
         // Nothing was changed, so undoing the damage brings everything back.
         cluster.agents.iter().for_each(damage_log);
         (0..servers).for_each(|server| cluster.restart(server));
-        App::Agent.assert_count(&cluster, writes);
+        App::Agent.assert_write_count(&cluster, writes);
     }
 }
 
-/// Writes until every server has compacted its log without a snapshot.
+/// Writes until every server has compacted its log. `notes` takes no snapshot for that, and stores only a checkpoint:
+/// the log position of its database.
 fn write_until_checkpoints(cluster: &Cluster) {
     let has_checkpoint = |agent: &Agent| agent.data.join("snapshots/checkpoint").exists();
     for number in (0..).take_while(|_| !cluster.agents.iter().all(has_checkpoint)) {
@@ -160,14 +164,14 @@ fn lost_database_is_repaired_from_peers() {
     let (damaged, writes) = (cluster.follower(), App::Notes.write_up_to(&cluster.agents[0], 20));
     write_until_checkpoints(&cluster);
     let data = cluster.agents[damaged].data.clone();
-    assert_eq!(entries(&data.join("snapshots"), "-"), [] as [PathBuf; 0]);
-    flip_middle(&data.join("snapshots/checkpoint"));
+    assert_eq!(files_matching(&data.join("snapshots"), "-"), [] as [PathBuf; 0]);
+    flip_middle_bit(&data.join("snapshots/checkpoint"));
     wait_for_event(&cluster, damaged, "repaired", "data-damaged");
     let writes = App::Notes.write_up_to(&cluster.agents[damaged], writes + 1);
     cluster.agents[damaged].kill();
-    flip(&data.join("notes.redb"), 0);
+    flip_bit(&data.join("notes.redb"), 0);
     cluster.restart(damaged);
     wait_for_event(&cluster, damaged, "rebuilt", "data-damaged");
     cluster.wait_until_stable();
-    App::Notes.assert_count(&cluster, writes);
+    App::Notes.assert_write_count(&cluster, writes);
 }

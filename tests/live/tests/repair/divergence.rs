@@ -1,7 +1,7 @@
 //! A server whose log has a wrong command with a valid checksum, as after a fault in its memory. It is quarantined (it
 //! votes, but neither leads nor serves) until its state is rebuilt.
 //!
-//! The typed application is the `counter` example, whose state is a Rust value in memory.
+//! The tests run the agent's key-value store and the `counter` example application.
 
 use std::process::Command;
 
@@ -9,7 +9,7 @@ use live_tests::agent::{binary, run};
 use live_tests::{Agent, wait_for};
 use raft::storage::{DataDirectory, LogOptions, LogStore};
 
-use super::{App, cli, entries, wait_for_event};
+use super::{App, cli, files_matching, wait_for_event};
 
 /// Changes the last write in the log of a stopped server.
 fn alter_last_write(app: App, agent: &Agent) {
@@ -33,22 +33,23 @@ fn check_diverged_server_is_rebuilt(app: App) {
     let mut cluster = app.start(3);
     let diverged = cluster.leader();
     let writes = app.write_up_to(&cluster.agents[diverged], 10);
-    let verify = |agent: &Agent| wait_for("agreement", || cli(agent, &["operator", "raft", "verify"]));
+    let verify =
+        |agent: &Agent| wait_for("all states to match", || cli(agent, &["operator", "raft", "verify"]));
     assert!(verify(&cluster.agents[diverged]).contains("[agree]"));
     cluster.agents[diverged].kill();
     alter_last_write(app, &cluster.agents[diverged]);
     cluster.restart(diverged);
 
-    // The restart leads to a verification without a request.
+    // After a restart, the servers compare their states automatically.
     wait_for_event(&cluster, diverged, "quarantined", "state-diverged");
     wait_for_event(&cluster, diverged, "rebuilt", "state-diverged");
     cluster.wait_until_stable();
-    let [evidence] = &entries(&cluster.agents[diverged].data, "state.replaced-")[..] else {
+    let [diverged_state] = &files_matching(&cluster.agents[diverged].data, "state.replaced-")[..] else {
         panic!("one rebuild")
     };
-    assert!(run(Command::new(binary()).args(["snapshot", "inspect"]).arg(evidence)).status.success());
+    assert!(run(Command::new(binary()).args(["snapshot", "inspect"]).arg(diverged_state)).status.success());
     for _ in 0..2 {
-        app.assert_count(&cluster, writes);
+        app.assert_write_count(&cluster, writes);
         if app == App::Agent {
             assert_eq!(cluster.read_local(diverged, "w/9").as_deref(), Ok("value"));
         }
@@ -56,7 +57,8 @@ fn check_diverged_server_is_rebuilt(app: App) {
         cluster.agents[diverged].kill();
         cluster.restart(diverged);
     }
-    let intact = cluster.agents.iter().filter(|agent| entries(&agent.data, "state.replaced-").is_empty());
+    let intact =
+        cluster.agents.iter().filter(|agent| files_matching(&agent.data, "state.replaced-").is_empty());
     assert_eq!(intact.count(), 2, "only the diverged server may be rebuilt");
 }
 
@@ -67,6 +69,6 @@ fn diverged_agent_is_rebuilt() {
 
 #[test]
 #[ignore = "slow"]
-fn diverged_typed_application_is_rebuilt() {
+fn diverged_counter_example_is_rebuilt() {
     check_diverged_server_is_rebuilt(App::Counter);
 }

@@ -11,14 +11,14 @@ use std::process::Command;
 use live_tests::agent::{binary, run};
 use live_tests::{Agent, Cluster, wait_for};
 
-/// A program whose writes can be counted.
+/// The server program under test. The writes of each can be counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum App {
     /// The key-value store of `autopilot agent`.
     Agent,
-    /// The `counter` example: a typed application, whose state is a Rust value in memory.
+    /// The `counter` example application, whose state is in memory.
     Counter,
-    /// The `notes` example: a durable application, whose state is in a database.
+    /// The `notes` example application, whose state is in a database on disk.
     Notes,
 }
 
@@ -36,7 +36,7 @@ impl App {
         Cluster::start_with(servers, |_, agent| self.configure(agent))
     }
 
-    fn try_count(self, agent: &Agent) -> Result<usize, String> {
+    fn try_count_writes(self, agent: &Agent) -> Result<usize, String> {
         let path = match self {
             Self::Agent => "/v1/kv/w/?keys&consistent",
             Self::Counter => "/counter",
@@ -53,7 +53,7 @@ impl App {
     /// Writes until there have been this many writes. A write with an unknown outcome may overshoot that.
     fn write_up_to(self, agent: &Agent, writes: usize) -> usize {
         wait_for("the writes", || {
-            for number in self.try_count(agent)?..writes {
+            for number in self.try_count_writes(agent)?..writes {
                 match self {
                     Self::Agent => agent.request("PUT", &format!("/v1/kv/w/{number}"), b"value"),
                     Self::Counter => agent.request("POST", "/counter", b""),
@@ -61,14 +61,14 @@ impl App {
                 }?
                 .ok()?;
             }
-            self.try_count(agent)
+            self.try_count_writes(agent)
         })
     }
 
     /// Waits until a linearizable read on each running server finds exactly this many writes.
-    fn assert_count(self, cluster: &Cluster, writes: usize) {
+    fn assert_write_count(self, cluster: &Cluster, writes: usize) {
         for server in cluster.running() {
-            let count = wait_for("a read", || self.try_count(&cluster.agents[server]));
+            let count = wait_for("a read", || self.try_count_writes(&cluster.agents[server]));
             assert_eq!(count, writes, "{self:?} on {}", cluster.agents[server].name);
         }
     }
@@ -97,7 +97,7 @@ fn wait_for_event(cluster: &Cluster, server: usize, kind: &str, reason: &str) {
 }
 
 /// Returns the entries of a directory whose names contain `part`, sorted.
-fn entries(directory: &Path, part: &str) -> Vec<PathBuf> {
+fn files_matching(directory: &Path, part: &str) -> Vec<PathBuf> {
     let found = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let mut paths: Vec<_> = found
         .filter(|entry| entry.file_name().to_string_lossy().contains(part))
@@ -108,7 +108,7 @@ fn entries(directory: &Path, part: &str) -> Vec<PathBuf> {
 }
 
 /// Flips one bit in place.
-pub(crate) fn flip(path: &Path, offset: u64) {
+pub(crate) fn flip_bit(path: &Path, offset: u64) {
     use std::os::unix::fs::FileExt;
     let (file, mut byte) =
         (std::fs::File::options().read(true).write(true).open(path).expect("the file"), [0]);
@@ -119,5 +119,5 @@ pub(crate) fn flip(path: &Path, offset: u64) {
 
 /// Damages the first frame of the newest log segment, which is always durable.
 pub(crate) fn damage_log(agent: &Agent) {
-    flip(&entries(&agent.data.join("log"), ".log").pop().expect("a segment"), 60);
+    flip_bit(&files_matching(&agent.data.join("log"), ".log").pop().expect("a segment"), 60);
 }

@@ -1,6 +1,6 @@
 //! Recovery from quorum loss: `operator raft recover`, and `peers.json` when another survivor has a longer log.
 //!
-//! The typed application is the `counter` example, whose state is a Rust value in memory.
+//! The tests run the agent's key-value store and the example applications `counter` and `notes`.
 
 use live_tests::agent::run;
 use live_tests::nemesis::disable_dead_server_cleanup;
@@ -34,7 +34,7 @@ fn one_of_three_recovers(app: App) {
     let process = cluster.agents[0].pid();
     let output = recover(&cluster.agents[0], &["--yes", "--lost=n2,n3"]).expect("the recovery to succeed");
     assert!(output.contains("keep its log") && output.contains("are lost"), "{output}");
-    app.assert_count(&cluster, writes);
+    app.assert_write_count(&cluster, writes);
     let writes = app.write_up_to(&cluster.agents[0], writes + 5);
     wait_for_event(&cluster, 0, "recovered", "quorum-lost");
     assert_eq!(cluster.agents[0].pid(), process);
@@ -47,7 +47,7 @@ fn one_of_three_recovers(app: App) {
     cluster.restart(1);
     cluster.agents[0].kill();
     cluster.restart(0);
-    app.assert_count(&cluster, writes);
+    app.assert_write_count(&cluster, writes);
 }
 
 #[test]
@@ -57,12 +57,12 @@ fn one_of_three_agents_recovers() {
 
 #[test]
 #[ignore = "slow"]
-fn one_of_three_typed_applications_recovers() {
+fn one_of_three_counter_servers_recovers() {
     one_of_three_recovers(App::Counter);
 }
 
 /// Three of five voters are lost. The first server lags, and the second has every write.
-fn lagging_and_current(app: App) -> (Cluster, usize) {
+fn cluster_with_two_survivors(app: App) -> (Cluster, usize) {
     let mut cluster = Cluster::start_with(5, |_, agent| {
         app.configure(agent);
         disable_dead_server_cleanup(agent);
@@ -81,22 +81,22 @@ fn lagging_and_current(app: App) -> (Cluster, usize) {
 #[ignore = "slow"]
 fn most_complete_log_is_kept() {
     for app in [App::Agent, App::Notes] {
-        let (mut cluster, writes) = lagging_and_current(app);
+        let (mut cluster, writes) = cluster_with_two_survivors(app);
         cluster.restart(0);
         recover(&cluster.agents[0], &["--yes"]).expect("the recovery to succeed");
-        app.assert_count(&cluster, writes);
+        app.assert_write_count(&cluster, writes);
         let writes = app.write_up_to(&cluster.agents[0], writes + 5);
         cluster.wait_until_stable();
         cluster.agents[..2].iter_mut().for_each(Agent::kill);
         (0..2).for_each(|server| cluster.restart(server));
-        app.assert_count(&cluster, writes);
+        app.assert_write_count(&cluster, writes);
     }
 }
 
 #[test]
 #[ignore = "slow"]
 fn recovery_resumes_after_crash_between_steps() {
-    let (mut cluster, writes) = lagging_and_current(App::Agent);
+    let (mut cluster, writes) = cluster_with_two_survivors(App::Agent);
     cluster.restart(0);
     let source = &cluster.agents[1];
     let last = source.request("GET", "/v1/agent/recovery", b"").expect("a report").json()["Last"].clone();
@@ -104,7 +104,7 @@ fn recovery_resumes_after_crash_between_steps() {
         .iter()
         .map(|it| json!({"id": it.name, "address": it.raft, "suffrage": "Voter"}))
         .collect();
-    // Performs only the first step: `Found` bootstraps a new cluster from this server's log.
+    // Performs only the first step. The action `Found` (as in "to found") bootstraps a new cluster from this log.
     let step =
         json!({"Id": source.name, "Expected": last, "By": "test", "Action": {"Found": {"servers": servers}}});
     source
@@ -115,14 +115,14 @@ fn recovery_resumes_after_crash_between_steps() {
     (0..2).for_each(|server| cluster.restart(server));
 
     recover(&cluster.agents[0], &["--yes", "--lost=n3,n4,n5"]).expect("the recovery to resume");
-    App::Agent.assert_count(&cluster, writes);
+    App::Agent.assert_write_count(&cluster, writes);
     cluster.wait_until_stable();
 }
 
 #[test]
 #[ignore = "slow"]
 fn peers_json_drops_a_survivors_writes_only_if_forced() {
-    let (mut cluster, writes) = lagging_and_current(App::Agent);
+    let (mut cluster, writes) = cluster_with_two_survivors(App::Agent);
     let lagging = &cluster.agents[0];
     std::fs::write(
         lagging.data.join("peers.json"),
@@ -134,6 +134,6 @@ fn peers_json_drops_a_survivors_writes_only_if_forced() {
 
     std::fs::write(lagging.data.join("peers.force"), "").expect("failed to write the file");
     cluster.restart(0);
-    assert!(wait_for("a read", || App::Agent.try_count(&cluster.agents[0])) < writes);
+    assert!(wait_for("a read", || App::Agent.try_count_writes(&cluster.agents[0])) < writes);
     assert!(!cluster.agents[0].data.join("peers.force").exists());
 }

@@ -1,7 +1,5 @@
-//! The examples of `autopilot-node` as processes, with TLS and tokens, operated with the stock command line.
-//!
-//! A standby is a healthy non-voter. A cordon is an operator override that blocks a promotion; the API lists overrides
-//! as `orders`.
+//! Runs two example applications of `autopilot-node`, `counter` and `notes`, as processes with TLS and tokens, and
+//! operates them with the standard CLI.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -10,11 +8,11 @@ use live_tests::agent::run;
 use live_tests::http::request_with;
 use live_tests::{Agent, Cluster, StopOnDrop, wait_for};
 
-use super::{Keys, command};
+use super::{Credentials, command};
 
 /// Runs the command line against a server. Returns its output, or its error output.
-fn cli(keys: &Keys, agent: &Agent, arguments: &[&str]) -> Result<String, String> {
-    let output = run(command(keys, agent, "ops").args(arguments));
+fn cli(credentials: &Credentials, agent: &Agent, arguments: &[&str]) -> Result<String, String> {
+    let output = run(command(credentials, agent, "ops").args(arguments));
     let text = |bytes| String::from_utf8(bytes).expect("valid UTF-8");
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }
@@ -44,10 +42,10 @@ fn kill_leader_under_writes(cluster: &mut Cluster) -> (usize, Vec<u64>) {
         values
     };
     let wait_for_writes = || {
-        let goal = count.load(Ordering::Relaxed) + 40;
+        let target = count.load(Ordering::Relaxed) + 40;
         wait_for("more writes", || match count.load(Ordering::Relaxed) {
-            written if written >= goal => Ok(()),
-            written => Err(format!("{written} of {goal}")),
+            written if written >= target => Ok(()),
+            written => Err(format!("{written} of {target}")),
         });
     };
     std::thread::scope(|scope| {
@@ -67,10 +65,10 @@ fn kill_leader_under_writes(cluster: &mut Cluster) -> (usize, Vec<u64>) {
 #[test]
 #[ignore = "slow"]
 fn counter_fails_over_and_counts_each_increment_once() {
-    let keys = Keys::new(&["n1", "n2", "n3", "sa", "sb", "sc"]);
-    keys.append_config("[autopilot]\nredundancy_zone_tag = 'zone'");
+    let credentials = Credentials::new(&["n1", "n2", "n3", "sa", "sb", "sc"]);
+    credentials.append_config("[autopilot]\nredundancy_zone_tag = 'zone'");
     let configure = |agent: &mut Agent, zone: &str| {
-        keys.secure(agent);
+        credentials.secure(agent);
         agent.example = Some("counter");
         agent.flags.extend(["--zone".to_owned(), zone.to_owned()]);
     };
@@ -79,16 +77,21 @@ fn counter_fails_over_and_counts_each_increment_once() {
     for zone in zones {
         cluster.add_with(&format!("s{zone}"), &[], |agent| configure(agent, zone));
     }
-    wait_for("three standbys", || {
+    wait_for("three healthy non-voters", || {
         let health = cluster.agents[0].request("GET", "/v1/operator/autopilot/health", b"")?.json();
         (health["Healthy"] == true && health["Servers"].as_array().map(Vec::len) == Some(6))
             .then_some(())
             .ok_or(health.to_string())
     });
     assert_eq!(voters(&cluster), Ok(["n1", "n2", "n3"].map(String::from).into()));
+    // A cordon is an operator override that blocks a server's promotion. The API lists the overrides as `orders`.
     let cordoned = format!("s{}", zones[(cluster.leader() + 1) % 3]);
-    cli(&keys, &cluster.agents[4], &["operator", "autopilot", "cordon", &cordoned, "--why", "noisy disk"])
-        .expect("failed to cordon");
+    cli(
+        &credentials,
+        &cluster.agents[4],
+        &["operator", "autopilot", "cordon", &cordoned, "--why", "noisy disk"],
+    )
+    .expect("failed to cordon");
 
     let (dead, mut values) = kill_leader_under_writes(&mut cluster);
     values.sort_unstable();
@@ -104,36 +107,38 @@ fn counter_fails_over_and_counts_each_increment_once() {
         overrides.contains(&cordoned) && overrides.contains("noisy disk"),
         "the cordon survives the failover: {overrides}"
     );
-    wait_for("the standby of that zone to replace the dead server", || {
-        let peers = cli(&keys, &cluster.agents[alive], &["operator", "raft", "list-peers"])?;
+    wait_for("the non-voter of that zone to replace the dead server", || {
+        let peers = cli(&credentials, &cluster.agents[alive], &["operator", "raft", "list-peers"])?;
         let replaced = voters(&cluster)?.contains(&format!("s{}", zones[dead]));
         (replaced && !peers.contains(&cluster.agents[dead].raft)).then_some(()).ok_or(peers)
     });
 
-    let (follower, backup) = (&cluster.agents[cluster.follower()], keys.file("counter.snap"));
-    cli(&keys, follower, &["snapshot", "save", &backup]).expect("failed to save the snapshot");
+    let (follower, backup) = (&cluster.agents[cluster.follower()], credentials.file("counter.snap"));
+    cli(&credentials, follower, &["snapshot", "save", &backup]).expect("failed to save the snapshot");
     assert!(
-        cli(&keys, follower, &["snapshot", "inspect", &backup])
+        cli(&credentials, follower, &["snapshot", "inspect", &backup])
             .expect("a valid snapshot")
             .contains("Application  counter")
     );
     assert_eq!(counter(follower, "POST"), total + 1);
-    wait_for("the restore", || cli(&keys, follower, &["snapshot", "restore", &backup]));
+    wait_for("the restore", || cli(&credentials, follower, &["snapshot", "restore", &backup]));
     assert_eq!([counter(follower, "GET"), counter(follower, "POST")], [total, total + 1]);
-    assert!(cli(&keys, follower, &["members"]).expect("members").contains("alive"));
-    let standby =
+    assert!(cli(&credentials, follower, &["members"]).expect("members").contains("alive"));
+    let leaving =
         cluster.agents.iter().position(|agent| agent.name == cordoned).expect("the cordoned server");
-    cli(&keys, &cluster.agents[standby], &["leave"]).expect("failed to leave");
-    assert!(cluster.agents[standby].wait_for_exit().success());
+    cli(&credentials, &cluster.agents[leaving], &["leave"]).expect("failed to leave");
+    assert!(cluster.agents[leaving].wait_for_exit().success());
 }
 
+/// `notes` keeps its state in the redb database, and its promoter (the policy that selects voters) allows one voter per
+/// rack.
 #[test]
 #[ignore = "slow"]
-fn notes_use_redb_and_a_custom_promoter() {
-    let keys = Keys::new(&["n1", "n2", "n3", "same", "new"]);
-    keys.grant(&["reader", "--read", "notes/public"]);
+fn notes_example_uses_redb_and_custom_promoter() {
+    let credentials = Credentials::new(&["n1", "n2", "n3", "same", "new"]);
+    credentials.add_token(&["reader", "--read", "notes/public"]);
     let configure = |agent: &mut Agent, rack: usize| {
-        keys.secure(agent);
+        credentials.secure(agent);
         agent.example = Some("notes");
         agent.flags.extend(["--meta".to_owned(), format!("rack={rack}")]);
     };
@@ -151,9 +156,10 @@ fn notes_use_redb_and_a_custom_promoter() {
             .ok()
             .expect("failed to append");
     }
-    cli(&keys, &cluster.agents[0], &["operator", "autopilot", "cordon", "same"]).expect("failed to cordon");
+    cli(&credentials, &cluster.agents[0], &["operator", "autopilot", "cordon", "same"])
+        .expect("failed to cordon");
     // Takes a snapshot, so that the leader cannot recover the cordon from its log.
-    cli(&keys, &cluster.agents[0], &["snapshot", "save", &keys.file("notes.snap")])
+    cli(&credentials, &cluster.agents[0], &["snapshot", "save", &credentials.file("notes.snap")])
         .expect("failed to save the snapshot");
     cluster.agents.iter_mut().for_each(Agent::kill);
     (0..5).for_each(|server| cluster.restart(server));
@@ -167,14 +173,14 @@ fn notes_use_redb_and_a_custom_promoter() {
         .contains("same")
     );
 
-    let (reader, mut anonymous) = (keys.access("reader"), keys.access("reader"));
+    let (reader, mut anonymous) = (credentials.access("reader"), credentials.access("reader"));
     anonymous.token = None;
     for (access, method, path, status) in [
         (&reader, "GET", "/notes/public", 200),
         (&reader, "POST", "/notes/public", 403),
         (&reader, "GET", "/notes/private", 403),
         (&anonymous, "GET", "/notes/public", 403),
-        (&keys.access("ops"), "POST", "/v1/agent/propose", 403),
+        (&credentials.access("ops"), "POST", "/v1/agent/propose", 403),
         (&reader, "GET", "/v1/agent/metrics?format=prometheus", 200),
         (&anonymous, "GET", "/ui/", 200),
     ] {
@@ -186,10 +192,10 @@ fn notes_use_redb_and_a_custom_promoter() {
 #[test]
 #[ignore = "slow"]
 fn agent_and_application_refuse_each_others_data() {
-    let keys = Keys::new(&["n1"]);
+    let credentials = Credentials::new(&["n1"]);
     let start = |example| {
         Cluster::start_with(1, |_, agent| {
-            keys.secure(agent);
+            credentials.secure(agent);
             agent.example = example;
         })
     };
@@ -202,10 +208,11 @@ fn agent_and_application_refuse_each_others_data() {
     let version = run(service.agents[0].command().arg("--version")).stdout;
     assert_eq!(version, concat!("counter ", env!("CARGO_PKG_VERSION"), "\n").as_bytes());
     for (from, to, owner) in [(&store, &service, "autopilot"), (&service, &store, "counter")] {
-        cli(&keys, &from.agents[0], &["snapshot", "save", &keys.file("backup.snap")])
+        cli(&credentials, &from.agents[0], &["snapshot", "save", &credentials.file("backup.snap")])
             .expect("failed to save the snapshot");
-        let refused = cli(&keys, &to.agents[0], &["snapshot", "restore", &keys.file("backup.snap")])
-            .expect_err("refused");
+        let refused =
+            cli(&credentials, &to.agents[0], &["snapshot", "restore", &credentials.file("backup.snap")])
+                .expect_err("refused");
         assert!(refused.contains(&format!("a snapshot of the application {owner:?}")), "{refused}");
     }
     for (cluster, other) in [(&mut store, Some("counter")), (&mut service, None)] {
@@ -217,5 +224,5 @@ fn agent_and_application_refuse_each_others_data() {
         cluster.restart(0);
     }
     assert_eq!(counter(&service.agents[0], "GET"), 1);
-    store.assert_serves("unchanged");
+    store.assert_writes_replicate("unchanged");
 }

@@ -63,8 +63,8 @@ assert operator.update_autopilot_configuration(max_trailing_logs=300, cas=modifi
 assert operator.update_autopilot_configuration(max_trailing_logs=400, cas=modified) is False
 assert operator.autopilot_configuration()["MaxTrailingLogs"] == 300
 assert len(operator.autopilot_health()["Servers"]) == 3
-assert "nobody" in refused(consul.ConsulException, operator.raft_remove_peer, peer_id="nobody")
-assert "nobody" in refused(consul.ConsulException, client.agent.force_leave, "nobody")
+assert "no-such-server" in refused(consul.ConsulException, operator.raft_remove_peer, peer_id="no-such-server")
+assert "no-such-server" in refused(consul.ConsulException, client.agent.force_leave, "no-such-server")
 assert operator.raft_transfer_leader() is True
 assert client.agent.reload() is True
 assert client.agent.metrics()["Gauges"]

@@ -7,7 +7,7 @@ use live_tests::Cluster;
 use live_tests::agent::run;
 use tempfile::TempDir;
 
-use super::Keys;
+use super::Credentials;
 
 const CLIENT: &str = "py-consul==1.8.0";
 
@@ -29,15 +29,15 @@ fn python(dir: &Path) -> Result<PathBuf, String> {
 #[ignore = "needs Python and its package index"]
 fn python_client_works_only_with_its_token() {
     let dir = TempDir::new().expect("a temporary directory");
-    let python = python(dir.path()).unwrap_or_else(|why| panic!("cannot install {CLIENT}: {why}"));
-    let keys = Keys::new(&["n1", "n2", "n3"]);
-    keys.append_config("[[token]]\nname = \"anonymous\"");
-    let cluster = keys.cluster(3);
+    let python = python(dir.path()).unwrap_or_else(|error| panic!("cannot install {CLIENT}: {error}"));
+    let credentials = Credentials::new(&["n1", "n2", "n3"]);
+    credentials.append_config("[[token]]\nname = \"anonymous\"");
+    let cluster = credentials.start_cluster(3);
     let (_, port) = cluster.agents[cluster.follower()].http.rsplit_once(':').expect("an address");
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/security/consul_client.py");
     // With a clean environment, only the arguments tell the client where to connect.
     let mut command = Command::new(python);
-    command.env_clear().args([script, port, &keys.file("ca.pem"), &keys.token("ops")]);
+    command.env_clear().args([script, port, &credentials.file("ca.pem"), &credentials.token("ops")]);
     let output = run(&mut command);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
@@ -46,7 +46,7 @@ fn python_client_works_only_with_its_token() {
 #[ignore = "needs Python and its package index"]
 fn python_client_acquires_releases_and_watches_lock() {
     let dir = TempDir::new().expect("a temporary directory");
-    let python = python(dir.path()).unwrap_or_else(|why| panic!("cannot install {CLIENT}: {why}"));
+    let python = python(dir.path()).unwrap_or_else(|error| panic!("cannot install {CLIENT}: {error}"));
     let cluster = Cluster::start(3);
     let ports = [cluster.follower(), cluster.leader()]
         .map(|server| cluster.agents[server].http.rsplit_once(':').expect("an address").1);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use live_tests::wait_for;
 
-use super::{Keys, without_tls};
+use super::{Credentials, start_cluster_without_tls};
 
 /// Pipelines 300 requests on one connection, and returns the responses.
 fn send_burst(server: &str) -> String {
@@ -30,10 +30,10 @@ fn send_burst(server: &str) -> String {
 
 #[test]
 fn rate_limit_throttles_clients_but_not_servers() {
-    let keys = Keys::new(&["n1"]);
-    keys.grant(&["servers", "--servers"]);
-    keys.append_config("[limits]\nrequests_per_second = 100");
-    let cluster = without_tls(&keys);
+    let credentials = Credentials::new(&["n1"]);
+    credentials.add_token(&["servers", "--servers"]);
+    credentials.append_config("[limits]\nrequests_per_second = 100");
+    let cluster = start_cluster_without_tls(&credentials);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let responses = wait_for("a refusal", || {
         let responses = send_burst(&cluster.agents[leader].http);

@@ -8,7 +8,7 @@ use live_tests::http::{Access, request_with};
 use live_tests::{Cluster, StopOnDrop, wait_for};
 use parking_lot::RwLock;
 
-use super::Keys;
+use super::Credentials;
 
 /// The writers' servers and credentials.
 struct Client {
@@ -38,7 +38,7 @@ impl Client {
 #[test]
 #[ignore = "slow"]
 fn securing_cluster_under_load_loses_no_write() {
-    let keys = Keys::new(&["n1", "n2", "n3"]);
+    let credentials = Credentials::new(&["n1", "n2", "n3"]);
     let mut cluster = Cluster::start_with(3, |_, agent| relax_timeouts(agent));
     let servers = cluster.agents.iter().map(|agent| agent.http.clone()).collect();
     let client = RwLock::new(Client { servers, access: Access::default() });
@@ -72,7 +72,7 @@ fn securing_cluster_under_load_loses_no_write() {
         // First, use TLS wherever both sides support it.
         for server in 0..3 {
             cluster.agents[server].terminate();
-            let flags = keys.tls(&cluster.agents[server].name);
+            let flags = credentials.tls_flags(&cluster.agents[server].name);
             cluster.agents[server].flags.extend(flags);
             cluster.agents[server].flags.push("--tls-optional".to_owned());
             cluster.restart(server);
@@ -80,15 +80,15 @@ fn securing_cluster_under_load_loses_no_write() {
             wait_for_writes();
         }
         // Then move the clients to TLS and tokens.
-        client.write().access = keys.access("ops");
+        client.write().access = credentials.access("ops");
         wait_for_writes();
         // Finally, require both.
         for server in 0..3 {
             cluster.agents[server].terminate();
             cluster.agents[server].flags.clear();
-            keys.secure(&mut cluster.agents[server]);
+            credentials.secure(&mut cluster.agents[server]);
             cluster.restart(server);
-            cluster.agents.iter_mut().for_each(|agent| agent.access = keys.access("ops"));
+            cluster.agents.iter_mut().for_each(|agent| agent.access = credentials.access("ops"));
             cluster.wait_until_stable();
             wait_for_writes();
         }
@@ -102,7 +102,7 @@ fn securing_cluster_under_load_loses_no_write() {
         assert_eq!(response.ok().as_ref(), Ok(&number.to_string()), "{number} was acknowledged");
     }
     for agent in &cluster.agents {
-        let no_token = Access { token: None, ..keys.access("ops") };
+        let no_token = Access { token: None, ..credentials.access("ops") };
         let anonymous =
             request_with(&no_token, "GET", &agent.url("/v1/kv/load/?recurse"), b"").expect("a response");
         assert_eq!(anonymous.status, 403, "{}", agent.name);

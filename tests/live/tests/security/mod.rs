@@ -21,15 +21,15 @@ use live_tests::{Agent, Cluster};
 use tempfile::TempDir;
 
 /// Certificates, tokens and the settings that name them.
-struct Keys(TempDir);
+struct Credentials(TempDir);
 
-impl Keys {
+impl Credentials {
     /// Creates a CA, a certificate for each server, and the token `ops` with all permissions.
     fn new(servers: &[&str]) -> Self {
-        let keys = Self(TempDir::new().expect("a temporary directory"));
-        keys.cli(&[&["tls", "init"], servers].concat());
-        keys.grant(&["ops", "--write", "", "--operate"]);
-        keys
+        let credentials = Self(TempDir::new().expect("a temporary directory"));
+        credentials.cli(&[&["tls", "init"], servers].concat());
+        credentials.add_token(&["ops", "--write", "", "--operate"]);
+        credentials
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -48,7 +48,7 @@ impl Keys {
     }
 
     /// Creates a token and adds it to the configuration file.
-    fn grant(&self, arguments: &[&str]) {
+    fn add_token(&self, arguments: &[&str]) {
         let entry = self.cli(&[&["token", "new"], arguments].concat());
         self.append_config(&entry);
     }
@@ -71,7 +71,7 @@ impl Keys {
     }
 
     /// Returns the flags that enable TLS, without tokens.
-    fn tls(&self, id: &str) -> Vec<String> {
+    fn tls_flags(&self, id: &str) -> Vec<String> {
         let file = |name: String| self.file(&name);
         let flags = [
             ("--tls-ca", file("ca.pem".to_owned())),
@@ -84,31 +84,31 @@ impl Keys {
     /// Enables TLS and tokens on a server that has not started yet.
     fn secure(&self, agent: &mut Agent) {
         relax_timeouts(agent);
-        agent.flags.extend(self.tls(&agent.name));
+        agent.flags.extend(self.tls_flags(&agent.name));
         agent.flags.extend(["--config".to_owned(), self.file("agent.toml")]);
         agent.access = self.access("ops");
     }
 
     /// Starts a secured cluster.
-    fn cluster(&self, count: usize) -> Cluster {
+    fn start_cluster(&self, count: usize) -> Cluster {
         Cluster::start_with(count, |_, agent| self.secure(agent))
     }
 }
 
 /// Starts three servers with tokens but without TLS.
-fn without_tls(keys: &Keys) -> Cluster {
+fn start_cluster_without_tls(credentials: &Credentials) -> Cluster {
     Cluster::start_with(3, |_, agent| {
         relax_timeouts(agent);
-        agent.flags.extend(["--config".to_owned(), keys.file("agent.toml")]);
-        agent.access.token = Some(keys.token("ops"));
+        agent.flags.extend(["--config".to_owned(), credentials.file("agent.toml")]);
+        agent.access.token = Some(credentials.token("ops"));
     })
 }
 
 /// Returns a CLI command that uses this token.
-fn command(keys: &Keys, agent: &Agent, token: &str) -> Command {
+fn command(credentials: &Credentials, agent: &Agent, token: &str) -> Command {
     let mut command = Command::new(binary());
-    command.env("AUTOPILOT_HTTP_ADDR", &agent.http).env("AUTOPILOT_CACERT", keys.path("ca.pem"));
-    command.env("AUTOPILOT_HTTP_TOKEN_FILE", keys.path(&format!("{token}.token")));
+    command.env("AUTOPILOT_HTTP_ADDR", &agent.http).env("AUTOPILOT_CACERT", credentials.path("ca.pem"));
+    command.env("AUTOPILOT_HTTP_TOKEN_FILE", credentials.path(&format!("{token}.token")));
     command
 }
 
@@ -129,7 +129,8 @@ fn paths() -> Vec<String> {
     let source = tables
         .map(|file| std::fs::read_to_string(root.join(file)).expect("a source file with routes"))
         .concat();
-    // This one is only a prefix: that of the internal endpoint which reports whether a server can reach another.
+    // Skips one string that is only the prefix of a path: `hears` is the internal endpoint that reports whether a
+    // server can reach another.
     let paths = source.split('"').filter(|it| *it != "/v1/agent/autopilot/hears/" && it.starts_with("/v1/"));
     let filled =
         |path: String| path.replace("{*key}", "secret").replace("{*what}", "create").replace(['{', '}'], "");

@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 use live_tests::agent::{binary, run};
 use live_tests::{Agent, wait_for};
 
-use super::Keys;
+use super::Credentials;
 
 /// `issue NAME SIGNER EXTENSIONS [DAYS [KEY-OPTIONS]]` writes NAME.pem and NAME-key.pem.
 const FUNCTIONS: &str = r#"
@@ -21,29 +21,30 @@ issue() {
 }
 "#;
 
-fn shell(keys: &Keys, script: &str) -> Output {
-    let output =
-        run(Command::new("sh").current_dir(keys.path("")).args(["-ec", &format!("{FUNCTIONS}{script}")]));
+fn shell(credentials: &Credentials, script: &str) -> Output {
+    let output = run(Command::new("sh")
+        .current_dir(credentials.path(""))
+        .args(["-ec", &format!("{FUNCTIONS}{script}")]));
     assert!(output.status.success(), "{script}: {output:?}");
     output
 }
 
-fn generate(script: &str) -> Keys {
-    let keys = Keys(tempfile::tempdir().expect("a temporary directory"));
-    shell(&keys, script);
-    keys
+fn generate(script: &str) -> Credentials {
+    let credentials = Credentials(tempfile::tempdir().expect("a temporary directory"));
+    shell(&credentials, script);
+    credentials
 }
 
-fn autopilot(keys: &Keys, arguments: &[&str]) -> Result<(), String> {
-    let output = run(Command::new(binary()).current_dir(keys.path("")).args(arguments));
+fn autopilot(credentials: &Credentials, arguments: &[&str]) -> Result<(), String> {
+    let output = run(Command::new(binary()).current_dir(credentials.path("")).args(arguments));
     if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
 }
 
-fn validate(keys: &Keys, section: &str, prefix: &str) -> Result<(), String> {
+fn validate(credentials: &Credentials, section: &str, prefix: &str) -> Result<(), String> {
     let files = format!("{prefix}cert = 'n1.pem'\n{prefix}key = 'n1-key.pem'\n{prefix}ca = 'ca.pem'");
-    std::fs::write(keys.path("agent.toml"), format!("node_id = 'n1'\n[{section}]\n{files}"))
+    std::fs::write(credentials.path("agent.toml"), format!("node_id = 'n1'\n[{section}]\n{files}"))
         .expect("failed to write the file");
-    autopilot(keys, &["validate", "agent.toml"])
+    autopilot(credentials, &["validate", "agent.toml"])
 }
 
 #[test]
@@ -51,7 +52,7 @@ fn validate(keys: &Keys, section: &str, prefix: &str) -> Result<(), String> {
 fn unusable_certificates_are_refused_with_a_remedy() {
     let p521 = "'-algorithm EC -pkeyopt ec_paramgen_curve:P-521'";
     let encrypted = "issue n1 ca $NAMES; mv n1-key.pem k; openssl pkey -in k -out n1-key.pem -aes128 -passout pass:secret";
-    for (script, why) in [
+    for (script, reason) in [
         ("issue n1 ca \"$NAMES\\nextendedKeyUsage=serverAuth\"", "serverAuth, clientAuth"),
         ("issue n1 ca \"$NAMES\\nextendedKeyUsage=clientAuth\"", "serverAuth, clientAuth"),
         ("issue n1 ca ''", "v3 certificate"),
@@ -62,12 +63,13 @@ fn unusable_certificates_are_refused_with_a_remedy() {
         ("issue mid ca $CA; issue n1 mid $NAMES; cat mid.pem n1.pem > c; mv c n1.pem", "wrong order"),
         ("issue mid ca $CA; issue n1 mid $NAMES", "missing intermediate"),
     ] {
-        let keys = generate(&format!("issue ca ca $CA; {script}"));
+        let credentials = generate(&format!("issue ca ca $CA; {script}"));
         for (section, prefix) in [("tls", ""), ("raft", "tls_")] {
-            let error = validate(&keys, section, prefix).expect_err(script);
+            let error = validate(&credentials, section, prefix).expect_err(script);
             // OpenSSL 3.2 and later make a v3 certificate without names instead of a v1 one.
             assert!(
-                error.contains(why) || (why.starts_with("v3") && error.contains("does not contain the name")),
+                error.contains(reason)
+                    || (reason.starts_with("v3") && error.contains("does not contain the name")),
                 "{script}: {error}"
             );
         }
@@ -78,14 +80,14 @@ fn unusable_certificates_are_refused_with_a_remedy() {
 #[ignore = "needs OpenSSL"]
 fn tls_init_uses_existing_ca_or_writes_nothing() {
     for key in ["", "365 '-algorithm RSA'", "365 '-algorithm ED25519'"] {
-        let keys = generate(&format!(
+        let credentials = generate(&format!(
             "issue other other $CA; issue ca ca $CA {key}; cat other.pem ca.pem > c; mv c ca.pem"
         ));
-        assert_eq!(autopilot(&keys, &["tls", "init", "n1"]), Ok(()), "{key}");
-        assert_eq!(validate(&keys, "tls", ""), Ok(()), "{key}");
-        shell(&keys, "openssl verify -CAfile ca.pem n1.pem");
+        assert_eq!(autopilot(&credentials, &["tls", "init", "n1"]), Ok(()), "{key}");
+        assert_eq!(validate(&credentials, "tls", ""), Ok(()), "{key}");
+        shell(&credentials, "openssl verify -CAfile ca.pem n1.pem");
     }
-    for (script, why) in [
+    for (script, reason) in [
         (
             "issue ca ca $CA; issue other other $CA; mv other-key.pem ca-key.pem",
             "is not the key of any certificate",
@@ -93,9 +95,9 @@ fn tls_init_uses_existing_ca_or_writes_nothing() {
         ("issue ca ca $NAMES", "lacks CA:TRUE"),
         ("issue ca ca $CA; openssl ec -in ca-key.pem -out k; mv k ca-key.pem", "PKCS #8"),
     ] {
-        let keys = generate(script);
-        let error = autopilot(&keys, &["tls", "init", "n1"]).expect_err(script);
-        assert!(error.contains(why) && !keys.path("n1-key.pem").exists(), "{script}: {error}");
+        let credentials = generate(script);
+        let error = autopilot(&credentials, &["tls", "init", "n1"]).expect_err(script);
+        assert!(error.contains(reason) && !credentials.path("n1-key.pem").exists(), "{script}: {error}");
     }
 }
 
@@ -103,12 +105,12 @@ fn tls_init_uses_existing_ca_or_writes_nothing() {
 #[ignore = "needs OpenSSL"]
 fn earliest_chain_expiry_is_reported_and_tls12_is_served() {
     for (ca, mid) in [(365, 2), (2, 365)] {
-        let keys = generate(&format!(
+        let credentials = generate(&format!(
             "issue ca ca $CA {ca}; issue mid ca $CA {mid}; issue n1 mid $NAMES; cat mid.pem >> n1.pem
              issue unrelated unrelated $CA 1; cat unrelated.pem >> ca.pem"
         ));
-        let mut agent = Agent::new(&keys.path(""), "n1");
-        (agent.flags, agent.access.ca) = (keys.tls("n1"), Some(keys.path("ca.pem")));
+        let mut agent = Agent::new(&credentials.path(""), "n1");
+        (agent.flags, agent.access.ca) = (credentials.tls_flags("n1"), Some(credentials.path("ca.pem")));
         agent.start(&["--bootstrap-expect", "1"]);
         let seconds: f64 = wait_for("the metric", || {
             let text = agent.request("GET", "/v1/agent/metrics?format=prometheus", b"")?.ok()?;
@@ -118,7 +120,7 @@ fn earliest_chain_expiry_is_reported_and_tls12_is_served() {
         });
         assert!((1.9..=2.0).contains(&(seconds / 86_400.0)), "{seconds}");
         shell(
-            &keys,
+            &credentials,
             &format!("openssl s_client -tls1_2 -verify_return_error -CAfile ca.pem -connect {}", agent.http),
         );
     }

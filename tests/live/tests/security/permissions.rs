@@ -7,7 +7,7 @@ use live_tests::http::{Access, request_with};
 use live_tests::{Agent, wait_for};
 use serde_json::json;
 
-use super::{Keys, command, without_tls};
+use super::{Credentials, command, start_cluster_without_tls};
 
 fn send(agent: &Agent, access: &Access, method: &str, path: &str, body: &str) -> (u16, String) {
     let response = request_with(access, method, &agent.url(path), body.as_bytes()).expect("a response");
@@ -16,14 +16,14 @@ fn send(agent: &Agent, access: &Access, method: &str, path: &str, body: &str) ->
 
 #[test]
 fn token_permissions_apply_on_every_server() {
-    let keys = Keys::new(&["n1", "n2", "n3"]);
-    keys.grant(&["app", "--write", "app/", "--read", "shared/"]);
-    keys.append_config("[[token]]\nname = \"anonymous\"\nread = [\"public/\"]");
-    let cluster = keys.cluster(3);
+    let credentials = Credentials::new(&["n1", "n2", "n3"]);
+    credentials.add_token(&["app", "--write", "app/", "--read", "shared/"]);
+    credentials.append_config("[[token]]\nname = \"anonymous\"\nread = [\"public/\"]");
+    let cluster = credentials.start_cluster(3);
     for key in ["app/1", "shared/1", "public/1", "other"] {
-        cluster.write(0, key, "v").expect("ops may write all");
+        cluster.write(0, key, "v").expect("the token ops may write any key");
     }
-    let (app, anonymous) = (keys.access("app"), Access { token: None, ..keys.access("ops") });
+    let (app, anonymous) = (credentials.access("app"), Access { token: None, ..credentials.access("ops") });
     let txn = |verb: &str, key: &str| {
         json!([{"KV": {"Verb": "get", "Key": "app/1"}}, {"KV": {"Verb": verb, "Key": key}}]).to_string()
     };
@@ -77,7 +77,7 @@ fn token_permissions_apply_on_every_server() {
                 "{}: {method} {path}: {actual} {text}",
                 agent.name
             );
-            assert!(!text.contains(&keys.token("app")) && !text.contains("guessed"), "{text}");
+            assert!(!text.contains(&credentials.token("app")) && !text.contains("guessed"), "{text}");
         }
     }
     assert_eq!(cluster.read_local(0, "shared/1").as_deref(), Ok("v"));
@@ -85,12 +85,12 @@ fn token_permissions_apply_on_every_server() {
 
 #[test]
 fn audit_names_token_and_token_precedence_matches_consul() {
-    let keys = Keys::new(&["n1"]);
-    keys.grant(&["night-shift", "--operate"]);
-    let cluster = keys.cluster(1);
+    let credentials = Credentials::new(&["n1"]);
+    credentials.add_token(&["night-shift", "--operate"]);
+    let cluster = credentials.start_cluster(1);
     let agent = &cluster.agents[0];
     let operator = |arguments: &[&str]| {
-        let output = run(command(&keys, agent, "night-shift").args(arguments));
+        let output = run(command(&credentials, agent, "night-shift").args(arguments));
         assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).expect("valid UTF-8")
     };
@@ -100,9 +100,9 @@ fn audit_names_token_and_token_precedence_matches_consul() {
         if events.contains("ann (token night-shift)") { Ok(()) } else { Err(events) }
     });
 
-    let (ops, night_shift) = (keys.token("ops"), keys.token("night-shift"));
+    let (ops, night_shift) = (credentials.token("ops"), credentials.token("night-shift"));
     let put_status = |query: &str, headers: &[(&'static str, String)]| {
-        let access = Access { token: None, headers: headers.to_vec(), ..keys.access("ops") };
+        let access = Access { token: None, headers: headers.to_vec(), ..credentials.access("ops") };
         request_with(&access, "PUT", &agent.url(&format!("/v1/kv/a{query}")), b"v")
             .expect("a response")
             .status
@@ -126,10 +126,10 @@ fn audit_names_token_and_token_precedence_matches_consul() {
 
 #[test]
 fn cli_errors_suggest_the_missing_credential() {
-    let keys = Keys::new(&["n1"]);
-    let cluster = keys.cluster(1);
+    let credentials = Credentials::new(&["n1"]);
+    let cluster = credentials.start_cluster(1);
     let agent = &cluster.agents[0];
-    let ca = keys.file("ca.pem");
+    let ca = credentials.file("ca.pem");
     let assert_refused = |arguments: &[&str], expected: &str| {
         let output = run(Command::new(binary()).args(["kv", "get", "a", "--http-addr"]).args(arguments));
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -140,22 +140,32 @@ fn cli_errors_suggest_the_missing_credential() {
     assert_refused(&[&https], "--ca-file");
     assert_refused(&[&agent.http, "--ca-file", &ca], "--token-file");
     assert_refused(&[&agent.http, "--ca-file", &ca, "--tls-server-name", "n2"], "--tls-server-name");
-    assert_refused(&[&agent.http, "--ca-file", &keys.file("n1-key.pem")], "no PEM certificate");
+    assert_refused(&[&agent.http, "--ca-file", &credentials.file("n1-key.pem")], "no PEM certificate");
     assert_refused(&[&https, "--ca-file", &ca, "--client-cert", &ca], "--client-key");
-    let other = Keys::new(&["n1"]);
+    let other = Credentials::new(&["n1"]);
     assert_refused(&[&agent.http, "--ca-file", &other.file("ca.pem")], "--ca-file");
-    let arguments =
-        ["kv", "put", "a", "b", "--tls-server-name", "n1", "--ca-file", &ca, "--token", &keys.token("ops")];
+    let arguments = [
+        "kv",
+        "put",
+        "a",
+        "b",
+        "--tls-server-name",
+        "n1",
+        "--ca-file",
+        &ca,
+        "--token",
+        &credentials.token("ops"),
+    ];
     let output = run(Command::new(binary()).args(arguments).args(["--http-addr", &agent.http]));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]
 fn servers_without_tls_authenticate_by_token() {
-    let keys = Keys::new(&["n1"]);
-    keys.grant(&["servers", "--servers"]);
-    let mut cluster = without_tls(&keys);
-    cluster.assert_serves("without TLS");
+    let credentials = Credentials::new(&["n1"]);
+    credentials.add_token(&["servers", "--servers"]);
+    let mut cluster = start_cluster_without_tls(&credentials);
+    cluster.assert_writes_replicate("without TLS");
     // A leaving server requests its own removal, which a client without a token may not do.
     let leaver = cluster.follower();
     let response = request_with(

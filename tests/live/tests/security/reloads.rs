@@ -1,5 +1,4 @@
-//! Reloads and restarts fail closed, and revocation applies to open connections. A *note* is a warning in the health
-//! response.
+//! Reloads and restarts fail closed, and revocation applies to open connections.
 
 use std::fs::{copy, read_to_string, write};
 
@@ -7,13 +6,13 @@ use live_tests::agent::run;
 use live_tests::http::{Access, request_with};
 use live_tests::{Agent, Cluster, wait_for};
 
-use super::{Keys, command};
+use super::{Credentials, command};
 
 const GOSSIP: &str = "[gossip]\nkeys = [\"BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc=\"]\n";
 
 /// Runs `autopilot reload` and returns its error, if it fails.
-pub(super) fn reload(keys: &Keys, agent: &Agent) -> Result<(), String> {
-    let output = run(command(keys, agent, "ops").arg("reload"));
+pub(super) fn reload(credentials: &Credentials, agent: &Agent) -> Result<(), String> {
+    let output = run(command(credentials, agent, "ops").arg("reload"));
     if output.status.success() {
         return Ok(());
     }
@@ -29,8 +28,8 @@ fn wait_for_log(agent: &Agent, text: &str) {
     wait_for("a log line", || if agent.log().contains(text) { Ok(()) } else { Err(agent.log_tail()) });
 }
 
-fn wait_for_note(cluster: &Cluster, via: usize, text: &str) {
-    wait_for("a note", || {
+fn wait_for_warning(cluster: &Cluster, via: usize, text: &str) {
+    wait_for("a warning in the health response", || {
         let health = cluster.agents[via].request("GET", "/v1/operator/autopilot/health", b"")?;
         if health.body.contains(text) { Ok(()) } else { Err(health.body) }
     });
@@ -39,19 +38,20 @@ fn wait_for_note(cluster: &Cluster, via: usize, text: &str) {
 #[test]
 #[ignore = "slow"]
 fn reload_is_atomic_and_never_weakens_security() {
-    let keys = Keys::new(&["n1", "n2"]);
-    let tokens = read_to_string(keys.path("agent.toml")).expect("settings");
-    let [cert, key, ca] = ["n1.pem", "n1-key.pem", "ca.pem"].map(|name| keys.path(name));
+    let credentials = Credentials::new(&["n1", "n2"]);
+    let tokens = read_to_string(credentials.path("agent.toml")).expect("settings");
+    let [cert, key, ca] = ["n1.pem", "n1-key.pem", "ca.pem"].map(|name| credentials.path(name));
     let tls = format!("[tls]\ncert = {cert:?}\nkey = {key:?}\nca = {ca:?}\n");
-    let set =
-        |parts: &[&str]| write(keys.path("agent.toml"), parts.concat()).expect("failed to write the file");
+    let set = |parts: &[&str]| {
+        write(credentials.path("agent.toml"), parts.concat()).expect("failed to write the file")
+    };
     set(&["\u{feff}", &tokens, GOSSIP, &tls]);
     let cluster = Cluster::start_with(1, |_, agent| {
-        agent.flags = vec!["--config".to_owned(), keys.file("agent.toml")];
-        agent.access = keys.access("ops");
+        agent.flags = vec!["--config".to_owned(), credentials.file("agent.toml")];
+        agent.access = credentials.access("ops");
     });
     let agent = &cluster.agents[0];
-    let app = keys.cli(&["token", "new", "app", "--read", ""]);
+    let app = credentials.cli(&["token", "new", "app", "--read", ""]);
     let open = "[[token]]\nname = \"anonymous\"\nwrite = [\"\"]\noperate = true\n";
     let cases: [(&[&str], &str); 7] = [
         (&[], "token authentication is off"),
@@ -62,28 +62,28 @@ fn reload_is_atomic_and_never_weakens_security() {
         (&[&tokens, &app, GOSSIP], "TLS is off"),
         (&[&tokens, &app, GOSSIP, &tls.replace("n1-key", "n2-key")], "does not match the certificate"),
     ];
-    for (parts, why) in cases {
+    for (parts, reason) in cases {
         set(parts);
-        let error = reload(&keys, agent).expect_err(why);
-        assert!(error.contains(why) && error.contains("nothing was changed"), "{error}");
-        assert_eq!(status(agent, &Access { token: None, ..keys.access("ops") }), 403, "{why}");
-        assert_eq!(status(agent, &keys.access("app")), 403, "{why}: the new token was applied");
+        let error = reload(&credentials, agent).expect_err(reason);
+        assert!(error.contains(reason) && error.contains("nothing was changed"), "{error}");
+        assert_eq!(status(agent, &Access { token: None, ..credentials.access("ops") }), 403, "{reason}");
+        assert_eq!(status(agent, &credentials.access("app")), 403, "{reason}: the new token was applied");
     }
     set(&[]);
     agent.signal("HUP");
     wait_for_log(agent, "TLS is off, TLS for Raft is off, token authentication is off");
     set(&[&tokens, &app, GOSSIP, &tls]);
-    assert_eq!(reload(&keys, agent), Ok(()));
-    assert_eq!(status(agent, &keys.access("app")), 404);
+    assert_eq!(reload(&credentials, agent), Ok(()));
+    assert_eq!(status(agent, &credentials.access("app")), 404);
 }
 
 #[test]
 fn revoked_token_ends_its_blocking_queries() {
-    let keys = Keys::new(&["n1"]);
-    let before = read_to_string(keys.path("agent.toml")).expect("settings");
-    keys.grant(&["app", "--read", ""]);
-    let cluster = keys.cluster(1);
-    let (agent, app) = (&cluster.agents[0], keys.access("app"));
+    let credentials = Credentials::new(&["n1"]);
+    let before = read_to_string(credentials.path("agent.toml")).expect("settings");
+    credentials.add_token(&["app", "--read", ""]);
+    let cluster = credentials.start_cluster(1);
+    let (agent, app) = (&cluster.agents[0], credentials.access("app"));
     cluster.write(0, "password", "old").expect("a leader");
     let index = agent.request("GET", "/v1/kv/password", b"").expect("a response").index;
     let paths = [
@@ -97,8 +97,8 @@ fn revoked_token_ends_its_blocking_queries() {
         });
         // Long enough for the queries to be waiting; they are refused either way.
         std::thread::sleep(std::time::Duration::from_secs(1));
-        write(keys.path("agent.toml"), before).expect("failed to write the file");
-        assert_eq!(reload(&keys, agent), Ok(()));
+        write(credentials.path("agent.toml"), before).expect("failed to write the file");
+        assert_eq!(reload(&credentials, agent), Ok(()));
         for query in waiting {
             assert_eq!(query.join().expect("no panic").map(|response| response.status), Ok(403));
         }
@@ -108,15 +108,15 @@ fn revoked_token_ends_its_blocking_queries() {
 #[test]
 #[ignore = "slow"]
 fn removed_ca_closes_open_connections() {
-    let keys = Keys::new(&["n1", "n2", "n3"]);
-    let cluster = keys.cluster(3);
-    let new = Keys::new(&["n1", "n2", "n3"]);
+    let credentials = Credentials::new(&["n1", "n2", "n3"]);
+    let cluster = credentials.start_cluster(3);
+    let new = Credentials::new(&["n1", "n2", "n3"]);
     let excluded = cluster.follower();
     let kept: Vec<&Agent> =
         (0..3).filter(|index| *index != excluded).map(|index| &cluster.agents[index]).collect();
     let renew = |agent: &Agent| {
         for file in [format!("{}.pem", agent.name), format!("{}-key.pem", agent.name)] {
-            copy(new.path(&file), keys.path(&file)).expect("failed to copy the file");
+            copy(new.path(&file), credentials.path(&file)).expect("failed to copy the file");
         }
     };
     let wait_for_reloads = |count: usize| {
@@ -127,19 +127,20 @@ fn removed_ca_closes_open_connections() {
             });
         }
     };
-    let [old_ca, new_ca] = [&keys, &new].map(|keys| read_to_string(keys.path("ca.pem")).expect("a CA"));
-    write(keys.path("ca.pem"), format!("\u{feff}{old_ca}\u{feff}{new_ca}"))
+    let [old_ca, new_ca] =
+        [&credentials, &new].map(|credentials| read_to_string(credentials.path("ca.pem")).expect("a CA"));
+    write(credentials.path("ca.pem"), format!("\u{feff}{old_ca}\u{feff}{new_ca}"))
         .expect("failed to write the file");
     wait_for_reloads(1);
     kept.iter().for_each(|agent| renew(agent));
     wait_for_reloads(2);
     // The excluded server refuses this file, so it still trusts the others and keeps its connections.
-    write(keys.path("ca.pem"), &new_ca).expect("failed to write the file");
+    write(credentials.path("ca.pem"), &new_ca).expect("failed to write the file");
     wait_for_reloads(3);
     wait_for_log(&cluster.agents[excluded], "the changed TLS files were rejected");
 
     write(new.path("both.pem"), format!("{old_ca}{new_ca}")).expect("failed to write the file");
-    let both = Access { ca: Some(new.path("both.pem")), ..keys.access("ops") };
+    let both = Access { ca: Some(new.path("both.pem")), ..credentials.access("ops") };
     wait_for("a write", || kept[0].request("PUT", "/v1/kv/missing", b"secret")?.ok());
     wait_for("the server to be disconnected", || {
         let state = kept[0].request("GET", "/v1/operator/autopilot/health", b"")?.json();
@@ -150,40 +151,43 @@ fn removed_ca_closes_open_connections() {
 
 #[test]
 fn certificate_from_untrusted_ca_is_refused() {
-    let keys = Keys::new(&["n1", "n2"]);
-    let cluster = keys.cluster(2);
-    let new = Keys::new(&["n1"]);
-    let [old_ca, new_ca] = [&keys, &new].map(|keys| read_to_string(keys.path("ca.pem")).expect("a CA"));
+    let credentials = Credentials::new(&["n1", "n2"]);
+    let cluster = credentials.start_cluster(2);
+    let new = Credentials::new(&["n1"]);
+    let [old_ca, new_ca] =
+        [&credentials, &new].map(|credentials| read_to_string(credentials.path("ca.pem")).expect("a CA"));
     for file in ["n1.pem", "n1-key.pem"] {
-        copy(new.path(file), keys.path(file)).expect("failed to copy the file");
+        copy(new.path(file), credentials.path(file)).expect("failed to copy the file");
     }
-    write(keys.path("ca.pem"), format!("{old_ca}{new_ca}")).expect("failed to write the file");
-    let error = reload(&keys, &cluster.agents[0]).expect_err("peers may not trust it yet");
+    write(credentials.path("ca.pem"), format!("{old_ca}{new_ca}")).expect("failed to write the file");
+    let error = reload(&credentials, &cluster.agents[0]).expect_err("peers may not trust it yet");
     assert!(error.contains("first add the new CA"), "{error}");
 }
 
 #[test]
 #[ignore = "slow"]
 fn restart_with_weaker_security_is_reported() {
-    let keys = Keys::new(&["n1", "n2", "n3"]);
-    let mut cluster = keys.cluster(3);
+    let credentials = Credentials::new(&["n1", "n2", "n3"]);
+    let mut cluster = credentials.start_cluster(3);
     let (leader, weak) = (cluster.leader(), cluster.follower());
     let name = cluster.agents[weak].name.clone();
-    for (flags, what) in [(keys.tls(&name), "token authentication is off"), (Vec::new(), "TLS is off")] {
+    for (flags, what) in
+        [(credentials.tls_flags(&name), "token authentication is off"), (Vec::new(), "TLS is off")]
+    {
         cluster.agents[weak].kill();
         cluster.agents[weak].flags = flags;
         cluster.restart(weak);
         wait_for_log(&cluster.agents[weak], &format!("less secured than in its previous run: {what}"));
-        wait_for_note(&cluster, leader, &format!("{name} is less secured than other servers: {what}"));
+        wait_for_warning(&cluster, leader, &format!("{name} is less secured than other servers: {what}"));
     }
 }
 
 #[test]
 fn tokens_need_tls_or_a_server_token() {
-    let keys = Keys::new(&["n1"]);
-    let mut agent = Agent::new(&keys.path(""), "n1");
+    let credentials = Credentials::new(&["n1"]);
+    let mut agent = Agent::new(&credentials.path(""), "n1");
     agent.flags =
-        ["--config", &keys.file("agent.toml"), "--bootstrap-expect", "3"].map(str::to_owned).to_vec();
+        ["--config", &credentials.file("agent.toml"), "--bootstrap-expect", "3"].map(str::to_owned).to_vec();
     let error = String::from_utf8_lossy(&run(&mut agent.command()).stderr).into_owned();
     assert!(error.contains("autopilot token new servers --servers"), "{error}");
 }

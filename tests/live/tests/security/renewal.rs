@@ -2,10 +2,10 @@
 
 use live_tests::{Agent, Cluster, wait_for};
 
-use super::Keys;
+use super::Credentials;
 
 /// Returns the warning about certificate expiry from the `Notes` of the health response.
-fn expiry_note(cluster: &Cluster) -> Option<String> {
+fn expiry_warning(cluster: &Cluster) -> Option<String> {
     let health = cluster.agents[0].request("GET", "/v1/operator/autopilot/health", b"").ok()?.json();
     let notes = health["Notes"].as_array()?.iter();
     notes
@@ -25,10 +25,10 @@ fn reload(agent: &Agent) {
 #[test]
 #[ignore = "slow"]
 fn ca_is_rotated_without_restart() {
-    let keys = Keys::new(&["n4"]);
-    keys.cli(&["tls", "init", "n1", "n2", "n3", "--days", "20"]);
-    let mut cluster = keys.cluster(3);
-    wait_for("the expiry warning", || expiry_note(&cluster).ok_or_else(|| "no note".to_owned()));
+    let credentials = Credentials::new(&["n4"]);
+    credentials.cli(&["tls", "init", "n1", "n2", "n3", "--days", "20"]);
+    let mut cluster = credentials.start_cluster(3);
+    wait_for("the expiry warning", || expiry_warning(&cluster).ok_or_else(|| "no warning".to_owned()));
     let log = cluster.agents[0].log_tail();
     assert!(
         log.contains("the certificate of n1 expires on") && log.contains("autopilot tls init n1"),
@@ -36,27 +36,29 @@ fn ca_is_rotated_without_restart() {
     );
 
     // Trust both CAs, then move each server to a certificate from the new one, then trust only the new one.
-    let new_keys = Keys::new(&["n1", "n2", "n3"]);
-    let (old, new) =
-        (std::fs::read_to_string(keys.path("ca.pem")), std::fs::read_to_string(new_keys.path("ca.pem")));
+    let new_keys = Credentials::new(&["n1", "n2", "n3"]);
+    let (old, new) = (
+        std::fs::read_to_string(credentials.path("ca.pem")),
+        std::fs::read_to_string(new_keys.path("ca.pem")),
+    );
     let (old, new) = (old.expect("valid UTF-8"), new.expect("valid UTF-8"));
-    std::fs::write(keys.path("ca.pem"), format!("{old}{new}")).expect("failed to write the file");
+    std::fs::write(credentials.path("ca.pem"), format!("{old}{new}")).expect("failed to write the file");
     cluster.agents.iter().for_each(reload);
     for name in ["n1", "n2", "n3"] {
         for file in [format!("{name}.pem"), format!("{name}-key.pem")] {
-            std::fs::copy(new_keys.path(&file), keys.path(&file)).expect("failed to copy the file");
+            std::fs::copy(new_keys.path(&file), credentials.path(&file)).expect("failed to copy the file");
         }
     }
     cluster.agents.iter().for_each(reload);
-    std::fs::write(keys.path("ca.pem"), &new).expect("failed to write the file");
+    std::fs::write(credentials.path("ca.pem"), &new).expect("failed to write the file");
     cluster.agents.iter().for_each(reload);
-    wait_for("the warning to clear", || expiry_note(&cluster).map_or(Ok(()), Err));
+    wait_for("the warning to clear", || expiry_warning(&cluster).map_or(Ok(()), Err));
 
     // New Raft, peer and client connections now rely on the new CA alone.
     let killed = cluster.leader();
     cluster.agents[killed].kill();
-    cluster.assert_serves("two of three");
+    cluster.assert_writes_replicate("two of three");
     cluster.restart(killed);
     cluster.wait_until_stable();
-    cluster.assert_serves("with the new CA");
+    cluster.assert_writes_replicate("with the new CA");
 }

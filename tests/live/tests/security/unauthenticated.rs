@@ -6,23 +6,23 @@ use std::time::Duration;
 
 use live_tests::http::{Access, request, request_with};
 
-use super::{Keys, paths};
+use super::{Credentials, paths};
 
 const METHODS: [&str; 4] = ["GET", "PUT", "POST", "DELETE"];
 
 #[test]
 #[ignore = "slow"]
 fn unauthenticated_client_can_neither_read_nor_write() {
-    let keys = Keys::new(&["n1", "n2", "n3"]);
-    let cluster = keys.cluster(3);
-    cluster.write(0, "secret", "treasure").expect("a write with a token");
+    let credentials = Credentials::new(&["n1", "n2", "n3"]);
+    let cluster = credentials.start_cluster(3);
+    cluster.write(0, "secret", "confidential").expect("a write with a token");
     let members = cluster.members(0);
     let assert_no_leak = |text: &str| {
-        for word in ["treasure", "secret\"", "127.0.0.1:", "n1", "n2", "n3"] {
+        for word in ["confidential", "secret\"", "127.0.0.1:", "n1", "n2", "n3"] {
             assert!(!text.contains(word), "{word:?} was leaked: {text}");
         }
     };
-    let (paths, no_token) = (paths(), Access { token: None, ..keys.access("ops") });
+    let (paths, no_token) = (paths(), Access { token: None, ..credentials.access("ops") });
     assert!(paths.len() > 30, "{paths:?}");
     for agent in &cluster.agents {
         for (path, method) in paths.iter().flat_map(|path| METHODS.map(|method| (path, method))) {
@@ -45,8 +45,8 @@ fn unauthenticated_client_can_neither_read_nor_write() {
         assert_no_leak(&plaintext_vote(&agent.raft));
     }
     assert_eq!(cluster.members(0), members);
-    assert_eq!(cluster.read_local(0, "secret").as_deref(), Ok("treasure"));
-    cluster.assert_serves("after unauthenticated requests");
+    assert_eq!(cluster.read_local(0, "secret").as_deref(), Ok("confidential"));
+    cluster.assert_writes_replicate("after unauthenticated requests");
 }
 
 /// Sends a plaintext vote request to the Raft port, and returns the response.

@@ -6,7 +6,7 @@ use live_tests::agent::{binary, run};
 use live_tests::{Agent, Cluster, wait_for};
 use serde_json::json;
 
-use super::{acquire, create, entry, request};
+use super::{acquire, create_session, kv_entry, request};
 
 #[test]
 fn locks_work_through_a_follower() {
@@ -17,8 +17,8 @@ fn locks_work_through_a_follower() {
     assert!(refused.status == 500 && refused.body.starts_with("Invalid Session TTL"), "{refused:?}");
 
     let (first, second) = (
-        create(agent, r#"{"Name":"first","TTL":"90s","LockDelay":"60s"}"#),
-        create(agent, r#"{"Behavior":"delete","LockDelay":"1s"}"#),
+        create_session(agent, r#"{"Name":"first","TTL":"90s","LockDelay":"60s"}"#),
+        create_session(agent, r#"{"Behavior":"delete","LockDelay":"1s"}"#),
     );
     let renewed = request(agent, "PUT", &format!("session/renew/{first}"), "").json();
     assert_eq!(
@@ -58,7 +58,7 @@ fn locks_work_through_a_follower() {
         );
     });
     assert!(
-        entry(agent, "a/lock")["Session"].is_null() && !acquire(agent, "a/lock", &second),
+        kv_entry(agent, "a/lock")["Session"].is_null() && !acquire(agent, "a/lock", &second),
         "the lock delay"
     );
     assert_eq!(request(agent, "PUT", "txn", &fenced).status, 409);
@@ -66,8 +66,8 @@ fn locks_work_through_a_follower() {
     assert!(late.status == 500 && late.body.starts_with("invalid session"), "{late:?}");
 
     request(agent, "PUT", &format!("session/destroy/{second}"), "");
-    assert!(entry(agent, "b").is_null());
-    let third = create(agent, "");
+    assert!(kv_entry(agent, "b").is_null());
+    let third = create_session(agent, "");
     wait_for("the end of the lock delay", || {
         acquire(agent, "b", &third).then_some(()).ok_or_else(String::new)
     });
@@ -82,7 +82,7 @@ fn locks_work_through_a_follower() {
 fn blocking_query_moves_from_frozen_leader_to_next() {
     let cluster = Cluster::start(3);
     let (leader, agent) = (&cluster.agents[cluster.leader()], &cluster.agents[cluster.follower()]);
-    let session = create(agent, "");
+    let session = create_session(agent, "");
     let path = format!("/v1/kv/lock?index={}&wait=5m", request(agent, "GET", "kv/lock", "").index);
     leader.signal("STOP");
     let mut query = live_tests::http::send_get(&agent.http, &path).expect("failed to send");
@@ -113,7 +113,7 @@ fn token_uses_only_its_own_sessions_and_keys() {
     });
     let follower = cluster.follower();
     let agent = &mut cluster.agents[follower];
-    let session = create(agent, r#"{"TTL":"1h"}"#);
+    let session = create_session(agent, r#"{"TTL":"1h"}"#);
     assert!(acquire(agent, "one/lock", &session));
     let txn = |verb: &str| json!([{"KV": {"Verb": verb, "Key": "one/lock", "Session": session}}]).to_string();
     for (name, path, body, status) in [
@@ -135,7 +135,7 @@ fn token_uses_only_its_own_sessions_and_keys() {
 #[test]
 fn sessions_survive_backup_restore_and_restart() {
     let mut cluster = Cluster::start(1);
-    let session = create(&cluster.agents[0], r#"{"LockDelay":"0s"}"#);
+    let session = create_session(&cluster.agents[0], r#"{"LockDelay":"0s"}"#);
     assert!(acquire(&cluster.agents[0], "lock", &session));
     let (backup, address) = (cluster.dir().join("backup.snap"), cluster.agents[0].http.clone());
     let snapshot = |verb: &str| {
@@ -151,16 +151,17 @@ fn sessions_survive_backup_restore_and_restart() {
     cluster.agents[0].kill();
     cluster.restart(0);
     let agent = &cluster.agents[0];
-    assert_eq!(entry(agent, "lock")["Session"], session);
+    assert_eq!(kv_entry(agent, "lock")["Session"], session);
     request(agent, "PUT", &format!("session/destroy/{session}"), "");
-    assert!(entry(agent, "lock")["Session"].is_null());
+    assert!(kv_entry(agent, "lock")["Session"].is_null());
 }
 
 #[test]
 fn first_session_is_granted_with_a_server_down() {
     let mut cluster = Cluster::start(3);
-    // Sessions need command format 2 on all servers. Each server stores the versions that its peers support.
-    wait_for("the formats to be stored", || {
+    // Sessions need version 2 of the command encoding (`Format`) on all servers. Each server stores the versions that
+    // its peers support.
+    wait_for("the supported versions to be stored", || {
         let stored = |agent: &Agent| {
             std::fs::read_to_string(agent.data.join("known-servers.json")).unwrap_or_default()
         };
@@ -174,7 +175,7 @@ fn first_session_is_granted_with_a_server_down() {
     cluster.agents.iter_mut().for_each(Agent::kill);
     (0..2).for_each(|server| cluster.restart(server));
     let (agent, name) = (&cluster.agents[cluster.leader()], "n".repeat(1000));
-    let session = create(agent, &json!({ "Name": name }).to_string());
+    let session = create_session(agent, &json!({ "Name": name }).to_string());
     assert!(acquire(agent, &"deep/".repeat(1000), &session));
 
     cluster.restart(2);

@@ -8,7 +8,7 @@ use live_tests::{Cluster, go};
 use tempfile::TempDir;
 
 /// Runs a command that must succeed, and returns its trimmed output.
-pub(super) fn succeeds(command: &mut Command) -> String {
+pub(super) fn expect_success(command: &mut Command) -> String {
     let output = run(command);
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
@@ -27,7 +27,7 @@ fn contend(kind: &str) {
     let mut child = command.spawn().expect("failed to spawn the program");
     let line = BufReader::new(child.stdout.take().expect("a pipe")).lines().next().and_then(Result::ok);
     cluster.agents[leader].kill();
-    cluster.assert_serves("after the election");
+    cluster.assert_writes_replicate("after the election");
     // This closes its standard input.
     let output = child.wait_with_output().expect("the output");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

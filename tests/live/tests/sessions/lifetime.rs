@@ -1,10 +1,10 @@
-//! A session may expire late, but never early.
+//! A Consul session may expire late, but never early.
 
 use std::time::{Duration, Instant};
 
 use live_tests::{Cluster, wait_for};
 
-use super::{acquire, create, entry, request};
+use super::{acquire, create_session, kv_entry, request};
 use crate::linearizable::namespaces::Namespaces;
 
 const TTL: Duration = Duration::from_secs(10);
@@ -14,7 +14,7 @@ const TTL: Duration = Duration::from_secs(10);
 fn session_survives_failover_and_expires_after_two_ttls() {
     let mut cluster = Cluster::start(3);
     let first = cluster.leader();
-    let session = create(&cluster.agents[first], r#"{"TTL":"10s","Behavior":"delete"}"#);
+    let session = create_session(&cluster.agents[first], r#"{"TTL":"10s","Behavior":"delete"}"#);
     assert!(acquire(&cluster.agents[first], "lock", &session));
     let renew = format!("session/renew/{session}");
     let last_index = |cluster: &Cluster| {
@@ -45,7 +45,7 @@ fn session_survives_failover_and_expires_after_two_ttls() {
 
     let agent = &cluster.agents[(leader + 1) % 3];
     wait_for("the end of the session", || {
-        entry(agent, "lock").is_null().then_some(()).ok_or_else(String::new)
+        kv_entry(agent, "lock").is_null().then_some(()).ok_or_else(String::new)
     });
     assert!(renewed.elapsed() >= TTL * 2, "the session expired early");
     assert_eq!(request(agent, "PUT", &renew, "").status, 404);
@@ -55,7 +55,7 @@ fn session_survives_failover_and_expires_after_two_ttls() {
 fn leader_without_quorum_refuses_renewals() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
-    let path = format!("/v1/session/renew/{}", create(&cluster.agents[leader], r#"{"TTL":"1h"}"#));
+    let path = format!("/v1/session/renew/{}", create_session(&cluster.agents[leader], r#"{"TTL":"1h"}"#));
     (1..3).for_each(|offset| cluster.agents[(leader + offset) % 3].kill());
     wait_for("a refusal", || match cluster.agents[leader].request("PUT", &path, b"")? {
         response if response.status == 200 => Err("its lease is still valid".to_owned()),
@@ -70,12 +70,17 @@ fn leader_without_quorum_refuses_renewals() {
 #[ignore = "slow"]
 fn only_sessions_tied_to_a_dead_server_end() {
     let mut cluster = Cluster::start(3);
-    let (leader, home) = (cluster.leader(), cluster.follower());
-    let named = format!(r#"{{"Node":"{}"}}"#, cluster.agents[home].name);
-    let sessions =
-        [(home, ""), (leader, &named), (home, r#"{"Checks":[]}"#), (home, r#"{"TTL":"1h"}"#), (leader, "")]
-            .map(|(server, body)| create(&cluster.agents[server], body));
-    cluster.agents[home].kill();
+    let (leader, owner) = (cluster.leader(), cluster.follower());
+    let named = format!(r#"{{"Node":"{}"}}"#, cluster.agents[owner].name);
+    let sessions = [
+        (owner, ""),
+        (leader, &named),
+        (owner, r#"{"Checks":[]}"#),
+        (owner, r#"{"TTL":"1h"}"#),
+        (leader, ""),
+    ]
+    .map(|(server, body)| create_session(&cluster.agents[server], body));
+    cluster.agents[owner].kill();
     wait_for("the tied sessions to end", || {
         let list = request(&cluster.agents[leader], "GET", "session/list", "").body;
         let exist = sessions.each_ref().map(|id| list.contains(id));

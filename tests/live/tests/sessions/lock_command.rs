@@ -1,4 +1,4 @@
-//! `autopilot lock`.
+//! `autopilot lock`, which runs a command while it holds a distributed lock, like `consul lock`.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -6,10 +6,11 @@ use std::process::{Child, Command, Stdio};
 use live_tests::agent::{binary, free_port, run, run_with_stdin};
 use live_tests::{Cluster, wait_for};
 
-use super::{create, entry, request};
+use super::{create_session, kv_entry, request};
 
 /// Starts a process that leaves both its parent and its session, writes its id to `pid`, and waits.
-const ESCAPING: &str = "(setsid sleep 300 & echo $! > new); mv new pid; sleep 300";
+const DAEMONIZING_SCRIPT: &str = "(setsid sleep 300 & echo $! > new); mv new pid; sleep 300";
+/// The flags with which Consul marks a key as a lock.
 const LOCK_FLAGS: u64 = 0x2ddc_cbc0_58a5_0c18;
 
 fn lock(address: &str, flags: &[&str], command: &[&str]) -> Command {
@@ -19,11 +20,11 @@ fn lock(address: &str, flags: &[&str], command: &[&str]) -> Command {
 }
 
 /// A `lock` process, and the process id of a grandchild.
-struct Holder(Child, String);
+struct LockProcess(Child, String);
 
-impl Holder {
+impl LockProcess {
     fn start(address: &str, dir: &Path) -> Self {
-        Self::run(&mut lock(address, &["--ttl", "10s"], &[ESCAPING]), dir)
+        Self::run(&mut lock(address, &["--ttl", "10s"], &[DAEMONIZING_SCRIPT]), dir)
     }
 
     fn run(command: &mut Command, dir: &Path) -> Self {
@@ -57,7 +58,7 @@ impl Holder {
     }
 }
 
-impl Drop for Holder {
+impl Drop for LockProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -81,7 +82,7 @@ fn command_gets_arguments_and_lock_index() {
 fn command_survives_failover_but_not_lock_loss() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
-    let mut holder = Holder::start(&cluster.agents[leader].http, cluster.dir());
+    let mut holder = LockProcess::start(&cluster.agents[leader].http, cluster.dir());
     cluster.agents[leader].kill();
     let agent = &cluster.agents[cluster.leader()];
     let refused = run(&mut lock(&agent.http, &["--timeout", "1s"], &["echo ran"]));
@@ -95,17 +96,17 @@ fn command_survives_failover_but_not_lock_loss() {
     request(agent, "DELETE", "kv/job/.lock", "");
     assert_eq!(holder.wait_until_stopped(), Some(1));
 
-    let mut holder = Holder::start(&agent.http, cluster.dir());
+    let mut holder = LockProcess::start(&agent.http, cluster.dir());
     holder.0.kill().expect("failed to kill");
     assert_eq!(holder.wait_until_stopped(), None);
-    assert!(entry(agent, "job/.lock")["Session"].is_string());
+    assert!(kv_entry(agent, "job/.lock")["Session"].is_string());
 }
 
 #[test]
 #[ignore = "slow"]
 fn command_stops_when_renewals_fail() {
     let cluster = Cluster::start(1);
-    let mut holder = Holder::start(&cluster.agents[0].http, cluster.dir());
+    let mut holder = LockProcess::start(&cluster.agents[0].http, cluster.dir());
     cluster.agents[0].signal("STOP");
     assert_eq!(holder.wait_until_stopped(), Some(1));
 }
@@ -118,14 +119,14 @@ fn waiter_survives_outage_and_session_loss() {
     cluster.agents[0].kill();
     let mut first = lock(&address, &["--name", "first"], &["touch held; sleep 300"]);
     let mut first =
-        Holder(first.current_dir(&dir).spawn().expect("failed to spawn the binary"), String::new());
+        LockProcess(first.current_dir(&dir).spawn().expect("failed to spawn the binary"), String::new());
     std::thread::sleep(std::time::Duration::from_millis(500));
     cluster.restart(0);
     wait_for("the first command", || dir.join("held").exists().then_some(()).ok_or_else(String::new));
 
     let waiter =
         lock(&address, &["--name", "waiter"], &["exit 7"]).spawn().expect("failed to spawn the binary");
-    let mut waiter = Holder(waiter, String::new());
+    let mut waiter = LockProcess(waiter, String::new());
     let session = wait_for("the waiter's session", || {
         let list = request(&cluster.agents[0], "GET", "session/list", "").body;
         let sessions: Vec<serde_json::Value> = serde_json::from_str(&list).map_err(|_| list.clone())?;
@@ -147,11 +148,11 @@ fn commands_never_overlap_after_suspend_or_key_deletion() {
     let (agent, dir) = (&cluster.agents[0], cluster.dir());
     let slow_to_stop = "trap 'sleep 2; rm busy; exit' TERM; touch busy; sleep 300 & wait";
     let holder = lock(&agent.http, &[], &[slow_to_stop]).current_dir(dir).spawn();
-    let mut holder = Holder(holder.expect("failed to spawn the binary"), String::new());
+    let mut holder = LockProcess(holder.expect("failed to spawn the binary"), String::new());
     wait_for("the command", || dir.join("busy").exists().then_some(()).ok_or_else(String::new));
     holder.signal("TSTP");
     let waiter = lock(&agent.http, &[], &["test ! -e busy"]).current_dir(dir).spawn();
-    let mut waiter = Holder(waiter.expect("failed to spawn the binary"), String::new());
+    let mut waiter = LockProcess(waiter.expect("failed to spawn the binary"), String::new());
     wait_for("the waiter's session", || {
         let list = request(agent, "GET", "session/list", "").body;
         if list.matches("\"ID\"").count() == 2 { Ok(()) } else { Err(list) }
@@ -163,20 +164,16 @@ fn commands_never_overlap_after_suspend_or_key_deletion() {
     assert_eq!(holder.exit_code(), Some(1));
 }
 
-/// Starts `lock`, and waits until it reports `obstacle` as the reason why it cannot acquire the lock.
-fn waiter(address: &str, dir: &Path, obstacle: &str) -> Holder {
+/// Starts `lock`, and waits until it reports `reason` as the reason why it cannot acquire the lock.
+fn waiter(address: &str, dir: &Path, reason: &str) -> LockProcess {
     let log = dir.join("waiter.log");
     let child = lock(address, &["--ttl=1h"], &["exit 7"])
         .stderr(std::fs::File::create(&log).expect("a file"))
         .spawn();
-    let waiter = Holder(child.expect("failed to spawn the binary"), String::new());
-    wait_for(obstacle, || {
+    let waiter = LockProcess(child.expect("failed to spawn the binary"), String::new());
+    wait_for(reason, || {
         let text = std::fs::read_to_string(&log).expect("a log");
-        if text.starts_with("Waiting for job/.lock: ") && text.contains(obstacle) {
-            Ok(())
-        } else {
-            Err(text)
-        }
+        if text.starts_with("Waiting for job/.lock: ") && text.contains(reason) { Ok(()) } else { Err(text) }
     });
     waiter
 }
@@ -193,9 +190,9 @@ fn mistakes_are_reported_and_change_nothing() {
     assert!(refusal(&["--ttl=5s"]).contains("Invalid Session TTL"));
     for (flags, problem) in [(0xe0f6_9a2b_aa41_4de0_u64, "semaphore"), (0, "not a lock")] {
         request(agent, "PUT", &format!("kv/job/.lock?flags={flags}"), "data");
-        let before = entry(agent, "job/.lock");
+        let before = kv_entry(agent, "job/.lock");
         assert!(refusal(&[]).contains(problem));
-        assert_eq!(entry(agent, "job/.lock"), before);
+        assert_eq!(kv_entry(agent, "job/.lock"), before);
     }
     let mut waiter = waiter(&format!("127.0.0.1:{}", free_port()), cluster.dir(), "cannot reach");
     waiter.signal("INT");
@@ -206,12 +203,12 @@ fn mistakes_are_reported_and_change_nothing() {
 #[ignore = "slow"]
 fn waiter_follows_new_servers_and_takes_released_key() {
     let mut cluster = Cluster::start(1);
-    let service = create(&cluster.agents[0], r#"{"Name":"service","TTL":"1h"}"#);
+    let service = create_session(&cluster.agents[0], r#"{"Name":"service","TTL":"1h"}"#);
     request(&cluster.agents[0], "PUT", &format!("kv/job/.lock?acquire={service}&flags={LOCK_FLAGS}"), "");
     let mut waiter = waiter(&cluster.agents[0].http, cluster.dir(), "\"service\"");
     let successor = cluster.add("n2", &[]);
     cluster.wait_until_stable();
-    // The list is refreshed every five seconds, and before the first server leaves.
+    // The waiter refreshes its list of servers every five seconds. That must happen before the first server leaves.
     std::thread::sleep(std::time::Duration::from_secs(8));
     assert_eq!(request(&cluster.agents[0], "PUT", "agent/leave", "").status, 200);
     cluster.agents[0].wait_for_exit();
@@ -230,7 +227,7 @@ fn daemon_outlives_exit_and_nohup_ignores_sighup() {
     let script = "sleep 300 >/dev/null 2>&1 & echo $! > new; mv new pid; until [ -e go ]; do sleep 0.1; done";
     let mut nohup = Command::new("nohup");
     nohup.arg(binary()).args(lock(&cluster.agents[0].http, &[], &[script]).get_args()).stdout(Stdio::null());
-    let mut holder = Holder::run(&mut nohup, cluster.dir());
+    let mut holder = LockProcess::run(&mut nohup, cluster.dir());
     holder.signal("HUP");
     std::fs::write(cluster.dir().join("go"), "").expect("failed to write the file");
     assert_eq!(holder.exit_code(), Some(0));
@@ -243,7 +240,7 @@ fn signals_to_lock_stop_all_descendants() {
     let cluster = Cluster::start(1);
     let agent = &cluster.agents[0];
     for signal in ["TERM", "HUP", "USR1", "STOP"] {
-        let mut holder = Holder::start(&agent.http, cluster.dir());
+        let mut holder = LockProcess::start(&agent.http, cluster.dir());
         holder.signal(signal);
         wait_for(signal, || (!holder.is_running()).then_some(()).ok_or_else(String::new));
         holder.signal("CONT");
@@ -258,13 +255,13 @@ fn command_reads_password_from_terminal() {
     let (binary, address) = (binary().display(), &cluster.agents[0].http);
     let prompt =
         format!("'{binary}' lock --http-addr {address} job 'read word < /dev/tty; test $word = secret'");
-    let typed = cluster.dir().join("typed");
-    std::fs::write(&typed, "secret\n").expect("failed to write the file");
+    let input = cluster.dir().join("input");
+    std::fs::write(&input, "secret\n").expect("failed to write the file");
     // `script` provides a terminal. With job control, a background job cannot read it.
     for (line, code) in [(prompt.clone(), 0), (format!("set -m; {prompt} & wait $!"), 1)] {
         let mut script = Command::new("script");
         script.env("SHELL", "/bin/sh").args(["--quiet", "--return", "--command", &line, "/dev/null"]);
-        let output = run_with_stdin(script.stdin(std::fs::File::open(&typed).expect("a file")));
+        let output = run_with_stdin(script.stdin(std::fs::File::open(&input).expect("a file")));
         assert_eq!(output.status.code(), Some(code), "{output:?}");
         assert_eq!(String::from_utf8_lossy(&output.stdout).contains("needs the terminal"), code == 1);
     }

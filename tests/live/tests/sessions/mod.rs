@@ -1,4 +1,4 @@
-//! Sessions and locks on real servers.
+//! Consul-compatible sessions and locks on real servers.
 
 mod api;
 mod clients;
@@ -19,7 +19,7 @@ fn request(agent: &Agent, method: &str, path: &str, body: &str) -> Response {
     })
 }
 
-fn create(agent: &Agent, body: &str) -> String {
+fn create_session(agent: &Agent, body: &str) -> String {
     let response = request(agent, "PUT", "session/create", body);
     response.json()["ID"].as_str().unwrap_or_else(|| panic!("{response:?}")).to_owned()
 }
@@ -30,6 +30,6 @@ fn acquire(agent: &Agent, key: &str, session: &str) -> bool {
 }
 
 /// Returns a key's entry, or null.
-fn entry(agent: &Agent, key: &str) -> Value {
+fn kv_entry(agent: &Agent, key: &str) -> Value {
     request(agent, "GET", &format!("kv/{key}"), "").json()[0].clone()
 }

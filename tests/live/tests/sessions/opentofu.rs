@@ -8,8 +8,8 @@ use live_tests::{Cluster, wait_for};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::clients::succeeds;
-use super::{entry, request};
+use super::clients::expect_success;
+use super::{kv_entry, request};
 
 const CONFIGURATION: &str = r#"
 terraform {
@@ -45,10 +45,10 @@ fn locked_state_refuses_second_apply_until_force_unlock() {
         let state = request(agent, "GET", "kv/tofu/state?raw", "").json();
         state["resources"][0]["instances"][0]["attributes"]["input"]["value"].clone()
     };
-    let holder = || entry(agent, "tofu/state/.lock")["Session"].as_str().map(str::to_owned);
+    let holder = || kv_entry(agent, "tofu/state/.lock")["Session"].as_str().map(str::to_owned);
 
-    succeeds(&mut tofu("init"));
-    succeeds(&mut tofu("apply -auto-approve -var text=first"));
+    expect_success(&mut tofu("init"));
+    expect_success(&mut tofu("apply -auto-approve -var text=first"));
     assert_eq!((stored(), holder()), (Value::from("first"), None));
 
     // This one holds the lock while it waits for approval. It exits if the test fails and the pipe closes.
@@ -67,7 +67,7 @@ fn locked_state_refuses_second_apply_until_force_unlock() {
 
     waiting.kill().expect("failed to kill");
     waiting.wait().expect("the exit status");
-    succeeds(tofu("force-unlock -force").arg(&session));
+    expect_success(tofu("force-unlock -force").arg(&session));
     assert_eq!(holder(), None);
     // An apply fails during the lock delay of 5 s. Without a holder to report, it ignores `-lock-timeout`.
     wait_for("an apply", || {

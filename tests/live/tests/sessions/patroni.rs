@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::clients::succeeds;
-use super::entry;
+use super::clients::expect_success;
+use super::kv_entry;
 
 const PACKAGES: [&str; 3] = ["patroni[consul]==4.1.5", "py-consul==1.8.0", "psycopg2-binary==2.9.13"];
 /// Patroni's smallest `ttl`.
@@ -58,14 +58,14 @@ struct Installation {
 impl Installation {
     fn new() -> Self {
         let dir = TempDir::new().expect("a temporary directory");
-        let id = |flag| succeeds(Command::new("id").args([flag, "nobody"])).parse().expect("a number");
+        let id = |flag| expect_success(Command::new("id").args([flag, "nobody"])).parse().expect("a number");
         let is_root = dir.path().metadata().expect("a directory").uid() == 0;
         let user = is_root.then(|| (id("-u"), id("-g")));
         chown(dir.path(), user.map(|user| user.0), None).expect("a new owner");
-        let bin = succeeds(Command::new("pg_config").arg("--bindir")).into();
+        let bin = expect_success(Command::new("pg_config").arg("--bindir")).into();
         let installation = Self { dir, bin, user };
         // The search of the path finds a Python that this user may run.
-        succeeds(installation.command("python3").args(["-m", "venv", "python"]));
+        expect_success(installation.command("python3").args(["-m", "venv", "python"]));
         let mut pip = Command::new(installation.path("python/bin/pip"));
         let output = pip.args(["install", "--quiet", "--retries", "1"]).args(PACKAGES).output().expect("pip");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -177,7 +177,7 @@ fn primary_survives_server_replacement_and_fails_over() {
 
     // A demotion restarts PostgreSQL, so even a short one changes the start time.
     let state = |cluster: &Cluster| {
-        let key = entry(&cluster.agents[cluster.leader()], LEADER_KEY);
+        let key = kv_entry(&cluster.agents[cluster.leader()], LEADER_KEY);
         assert!(key["Session"].is_string(), "{key}");
         (
             key["Session"].clone(),
@@ -226,6 +226,6 @@ fn primary_survives_server_replacement_and_fails_over() {
     println!("the replica accepted a write {:.1?} after the kill", killed.elapsed());
     assert_eq!(replica.query(TIMELINE).as_deref(), Ok("2"));
     assert_eq!(replica.query(&format!("{count} where mark = 'before'")), Ok(rows));
-    let key = entry(&cluster.agents[cluster.leader()], LEADER_KEY);
+    let key = kv_entry(&cluster.agents[cluster.leader()], LEADER_KEY);
     assert!(key["Session"].is_string() && key["Session"] != before.0, "{key}");
 }

@@ -45,16 +45,18 @@ pub(crate) enum Consistency {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct KnownWrite {
     number: u64,
-    by: Option<(&'static str, Source)>,
+    proof: Option<(&'static str, Source)>,
 }
 
 #[derive(Debug, Default)]
 struct Register {
+    /// The number of writes started so far.
     started: u64,
-    known: KnownWrite,
+    /// The newest write that was acknowledged or returned by a linearizable read.
+    committed: KnownWrite,
     refused: BTreeMap<u64, Source>,
     /// The newest write that any read returned.
-    found: KnownWrite,
+    newest_read: KnownWrite,
     /// The newest write that each server returned locally, with the generation of its process.
     local: BTreeMap<usize, (u64, KnownWrite)>,
 }
@@ -84,12 +86,12 @@ impl Checker {
         let register = self.registers.entry(key.to_owned()).or_default();
         match outcome {
             Outcome::Acknowledged => {
-                register.known = KnownWrite { number, by: Some(("acknowledged", source)) };
+                register.committed = KnownWrite { number, proof: Some(("acknowledged", source)) };
                 key.clone_into(&mut self.newest);
             }
             Outcome::Refused => {
                 register.refused.insert(number, source);
-                if let KnownWrite { number: found, by: Some((_, reader)) } = register.found
+                if let KnownWrite { number: found, proof: Some((_, reader)) } = register.newest_read
                     && found == number
                 {
                     self.report_violation(format!(
@@ -105,7 +107,7 @@ impl Checker {
     pub(crate) fn begin_read(&self, key: &str, consistency: Consistency, server: usize) -> KnownWrite {
         let Some(register) = self.registers.get(key) else { return KnownWrite::default() };
         match consistency {
-            Consistency::Linearizable => register.known,
+            Consistency::Linearizable => register.committed,
             Consistency::Local { generation } => match register.local.get(&server) {
                 Some((local_generation, known)) if *local_generation == generation => *known,
                 _ => KnownWrite::default(),
@@ -124,12 +126,12 @@ impl Checker {
     ) {
         let Some(number) = self.number(key, found, source) else { return };
         let register = self.registers.entry(key.to_owned()).or_default();
-        let known = KnownWrite { number, by: Some(("read", source)) };
-        if number > register.found.number {
-            register.found = known;
+        let known = KnownWrite { number, proof: Some(("read", source)) };
+        if number > register.newest_read.number {
+            register.newest_read = known;
         }
         match consistency {
-            Consistency::Linearizable if number > register.known.number => register.known = known,
+            Consistency::Linearizable if number > register.committed.number => register.committed = known,
             Consistency::Linearizable => {}
             Consistency::Local { generation } => {
                 let (local_generation, local) = register.local.entry(source.server).or_default();
@@ -138,7 +140,7 @@ impl Checker {
                 }
             }
         }
-        if let KnownWrite { number: expected, by: Some((operation, before)) } = minimum
+        if let KnownWrite { number: expected, proof: Some((operation, before)) } = minimum
             && number < expected
         {
             self.report_violation(format!(
@@ -151,11 +153,11 @@ impl Checker {
     /// acknowledged write of each key.
     pub(crate) fn check_final_state(&mut self, state: &BTreeMap<String, String>, source: Source) {
         let last: Vec<(String, KnownWrite)> =
-            self.registers.iter().map(|(key, register)| (key.clone(), register.known)).collect();
+            self.registers.iter().map(|(key, register)| (key.clone(), register.committed)).collect();
         for (key, known) in last {
             let found = state.get(&key).map(String::as_str);
             let Some(number) = self.number(&key, found, source) else { continue };
-            if let Some((operation, by)) = known.by.filter(|_| number != known.number) {
+            if let Some((operation, by)) = known.proof.filter(|_| number != known.number) {
                 let expected = known.number;
                 self.report_violation(format!(
                     "{key} = {expected}, {operation} by {by}, is {number} in the end by {source}"
@@ -175,7 +177,7 @@ impl Checker {
         let register = self.registers.get(key);
         let number = text.strip_prefix(key).and_then(|rest| rest.strip_prefix(' ')?.parse().ok());
         let Some(number) =
-            number.filter(|number| register.is_some_and(|local| (1..=local.started).contains(number)))
+            number.filter(|number| register.is_some_and(|register| (1..=register.started).contains(number)))
         else {
             self.report_violation(format!("{key} = {text:?} was never written, but read from {source}"));
             return None;

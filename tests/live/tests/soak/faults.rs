@@ -1,4 +1,4 @@
-//! Kills and freezes (SIGSTOP), separated by quiet periods with only the load. A server's generation counts its kills.
+//! Injects kills and freezes (SIGSTOP), separated by quiet periods with only the client load.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -12,7 +12,7 @@ use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
 use serde_json::Value;
 
-use crate::growth::Usages;
+use crate::growth::UsageSamples;
 use crate::load::Load;
 
 /// The interval between resource samples.
@@ -34,8 +34,8 @@ pub(crate) struct FaultReport {
     pub(crate) freezes: usize,
     leaderships: BTreeSet<Leadership>,
     /// Leader changes that a scheduling stall may explain.
-    pub(crate) excused: usize,
-    pub(crate) usages: Usages,
+    pub(crate) changes_during_stalls: usize,
+    pub(crate) usages: UsageSamples,
 }
 
 impl FaultReport {
@@ -110,13 +110,13 @@ pub(crate) fn inject(
     let deadline = Instant::now() + duration;
     let mut report = FaultReport::default();
     // This server is never killed, so its resource usage shows a trend.
-    let spared = random.random_range(0..cluster.agents.len());
+    let never_killed = random.random_range(0..cluster.agents.len());
     let mut kind = random.random_range(0..2);
     quiet_period(cluster, load, random, &mut report);
     while Instant::now() < deadline || report.kills == 0 || report.freezes == 0 {
         let server = pick_victim(cluster, random);
         let others = [1, 2].map(|step| (server + step) % cluster.agents.len());
-        let killed = if server == spared { others[random.random_range(0..2)] } else { server };
+        let killed = if server == never_killed { others[random.random_range(0..2)] } else { server };
         match kind % 5 {
             0 | 2 => {
                 kill(cluster, load, killed, &mut report);
@@ -150,6 +150,7 @@ fn kill(cluster: &mut Cluster, load: &Load, server: usize, report: &mut FaultRep
         humantime::format_rfc3339_millis(SystemTime::now()),
         cluster.agents[server].name
     );
+    // The generation counts how often a server was killed.
     load.generations[server].fetch_add(1, Ordering::SeqCst);
     cluster.agents[server].kill();
     report.kills += 1;
@@ -168,6 +169,7 @@ fn quiet_period(cluster: &Cluster, load: &Load, random: &mut Xoshiro256PlusPlus,
     load.take_max_stall();
     for _ in 0..random.random_range(5..30) {
         sleep(SAMPLE_INTERVAL);
+        // Samples are grouped by generation, the number of times that the server was killed.
         report.usages.sample(cluster, |server| load.generation(server));
     }
     let after = wait_for_stable_leader(cluster);
@@ -186,7 +188,7 @@ fn quiet_period(cluster: &Cluster, load: &Load, random: &mut Xoshiro256PlusPlus,
             load.checker().report_violation(change);
         } else {
             println!("{change}; but the machine stalled for {stall:?}");
-            report.excused += 1;
+            report.changes_during_stalls += 1;
         }
     }
     report.leaderships.extend([before, after]);

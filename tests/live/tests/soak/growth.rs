@@ -26,11 +26,11 @@ const LIMITS: [Limit; 3] = [
 
 /// Resource samples in order, by server and process generation (the number of kills so far).
 #[derive(Debug, Default)]
-pub(crate) struct Usages {
+pub(crate) struct UsageSamples {
     generations: BTreeMap<(String, u64), Vec<Usage>>,
 }
 
-impl Usages {
+impl UsageSamples {
     /// Samples every running server. `generations` returns how often a server was killed.
     pub(crate) fn sample(&mut self, cluster: &Cluster, generations: impl Fn(usize) -> u64) {
         for (number, agent) in cluster.agents.iter().enumerate() {
@@ -94,8 +94,10 @@ mod tests {
     /// Checks one process with this many samples, whose memory at each is given by `memory`.
     fn check(samples: u64, memory: impl Fn(u64) -> u64) -> Vec<String> {
         let usage = |sample| Usage { memory: memory(sample), peak: 0, files: 50, threads: 20 };
-        Usages { generations: BTreeMap::from([(("n2".to_owned(), 3), (0..samples).map(usage).collect())]) }
-            .violations()
+        UsageSamples {
+            generations: BTreeMap::from([(("n2".to_owned(), 3), (0..samples).map(usage).collect())]),
+        }
+        .violations()
     }
 
     #[test]

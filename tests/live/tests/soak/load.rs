@@ -1,4 +1,5 @@
-//! The constant load: clients that write and read, request long lists that they may not read, or hold connections open.
+//! The constant load: clients that write and read keys, request large key listings and leave some of them unread, or
+//! hold idle connections open.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{Read, Write};

@@ -71,12 +71,12 @@ fn soak(cluster: &mut Cluster, seed: u64, duration: Duration) -> String {
     let (acknowledged, lists) =
         (load.acknowledged.load(Ordering::Relaxed), load.lists.load(Ordering::Relaxed));
     let summary = format!(
-        "soak: {acknowledged} writes acknowledged, {lists} long lists read, {} kills, {} freezes, {} leaders ({} changes excused), \
-         {} MiB of memory at most",
+        "soak: {acknowledged} writes acknowledged, {lists} long lists read, {} kills, {} freezes, \
+         {} leaders ({} changes during scheduling stalls), {} MiB of memory at most",
         report.kills,
         report.freezes,
         report.leaders(),
-        report.excused,
+        report.changes_during_stalls,
         report.usages.peak() >> 10,
     );
     let mut violations = std::mem::take(&mut *load.checker()).violations();

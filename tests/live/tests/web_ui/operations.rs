@@ -1,5 +1,4 @@
-//! The web UI during a failure and an upgrade, and behind a reverse proxy. A standby is a healthy non-voter that can
-//! replace the voter of its zone.
+//! The web UI during a failure and an upgrade, and behind a reverse proxy.
 
 use std::process::{Child, Command, Stdio};
 
@@ -47,6 +46,7 @@ fn failed_server_is_shown_before_and_after_removal() {
     check_layout(&mut browser, "replaced");
 }
 
+/// A standby is a healthy non-voter that can replace the voter of its zone.
 #[test]
 #[ignore = "needs Chromium"]
 fn standbys_and_upgrade_progress_are_shown() {
@@ -115,6 +115,7 @@ fn page_works_behind_nginx_under_sub_path() {
 
     let mut browser = open(&url.replace("://", "://user:password@"));
     wait_for_text(&mut browser, &["All is well: "]);
+    // A drained server gives up leadership and its vote.
     press_and_confirm(&mut browser, "Drain");
     wait_for_text(&mut browser, &["Draining n1.", "Drained by "]);
     let overrides = get_overrides(&cluster);

@@ -1,5 +1,5 @@
-//! What the web UI reports during outages, without a valid token, and after failed actions. `Notes` are the warnings in
-//! autopilot's state.
+//! What the web UI reports during outages, without a valid token, and after failed actions. The action under test is a
+//! cordon, which blocks the promotion of a server.
 
 use std::process::Command;
 
@@ -78,9 +78,10 @@ fn outages_are_headlined_and_data_marked_stale() {
     assert_stale(&mut browser);
 }
 
+/// Edits the state that the page receives. Its `Notes` are warnings for the operator.
 #[test]
 #[ignore = "needs Chromium"]
-fn healthy_banner_needs_current_state_without_notes() {
+fn healthy_banner_needs_current_state_without_warnings() {
     let cluster = Cluster::start(1);
     let mut browser = open(&cluster.agents[0]);
     wait_for_headline(&mut browser, HEALTHY);

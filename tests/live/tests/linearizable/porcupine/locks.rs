@@ -1,4 +1,5 @@
-//! Clients compete for one lock while servers are killed and frozen. `locks.go` has the model.
+//! Clients compete for one Consul lock while servers are killed and frozen. The linearizability checker porcupine
+//! verifies their history against the model in `locks.go`.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,8 +36,8 @@ impl Client<'_> {
         request(method, &format!("{server}{path}"), body.as_bytes())
     }
 
-    fn record(&mut self, session: u64, kind: &str, result: &str, call: u128) {
-        let operation = json!({ "Client": self.number, "Session": session, "Kind": kind, "Result": result, "Call": call, "Return": self.now() });
+    fn record(&mut self, session: u64, kind: &str, result: &str, invoked: u128) {
+        let operation = json!({ "Client": self.number, "Session": session, "Kind": kind, "Result": result, "Call": invoked, "Return": self.now() });
         self.history.push(operation);
     }
 
@@ -49,14 +50,15 @@ impl Client<'_> {
             serde_json::from_str::<Value>(&created).expect("JSON")["ID"].as_str().expect("an id").to_owned();
         let mut unknown = None;
         for _ in 0..20 {
-            let (kind, call) = (["acquire", "release", "read"][self.random.random_range(0..3)], self.now());
+            let (kind, invoked) =
+                (["acquire", "release", "read"][self.random.random_range(0..3)], self.now());
             if kind == "read" {
-                self.read(call);
+                self.read(invoked);
                 continue;
             }
             match self.send("PUT", &format!("kv/lock?{kind}={id}"), &format!("{}/{number}", self.number)) {
                 Ok(response) if response.status == 200 => {
-                    self.record(number, kind, response.body.trim(), call);
+                    self.record(number, kind, response.body.trim(), invoked);
                 }
                 Ok(response) if response.not_applied => {}
                 response => {
@@ -64,21 +66,21 @@ impl Client<'_> {
                         response.as_ref().map_or(true, |response| response.outcome_unknown),
                         "{response:?}"
                     );
-                    unknown = Some((kind, call));
+                    unknown = Some((kind, invoked));
                     break;
                 }
             }
             std::thread::sleep(Duration::from_millis(5));
         }
-        let call = self.now();
+        let invoked = self.now();
         wait_for("the session's end", || self.send("PUT", &format!("session/destroy/{id}"), "")?.ok());
-        self.record(number, "destroy", "true", call);
-        if let Some((kind, call)) = unknown {
-            self.record(number, kind, "unknown", call);
+        self.record(number, "destroy", "true", invoked);
+        if let Some((kind, invoked)) = unknown {
+            self.record(number, kind, "unknown", invoked);
         }
     }
 
-    fn read(&mut self, call: u128) {
+    fn read(&mut self, invoked: u128) {
         let path = if self.random.random() { "kv/lock" } else { "kv/lock?consistent" };
         let Some(response) =
             self.send("GET", path, "").ok().filter(|response| [200, 404].contains(&response.status))
@@ -89,7 +91,7 @@ impl Client<'_> {
         // The holder has written its name as the value.
         let holder = entry["Session"].as_str().and(entry["Value"].as_str()).unwrap_or_default();
         let holder = String::from_utf8(BASE64_STANDARD.decode(holder).expect("base64")).expect("valid UTF-8");
-        self.record(0, "read", &format!("{holder} {}", entry["LockIndex"].as_u64().unwrap_or(0)), call);
+        self.record(0, "read", &format!("{holder} {}", entry["LockIndex"].as_u64().unwrap_or(0)), invoked);
     }
 }
 

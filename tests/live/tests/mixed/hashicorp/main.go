@@ -1,5 +1,5 @@
 // One server of hashicorp/raft, driven by commands on its standard input. src/bin/raft-member.rs is the same program on
-// our library.
+// this repository's `raft` crate.
 package main
 
 import (
@@ -24,7 +24,7 @@ const timeout = 10 * time.Second
 type kvStore struct {
 	sync.Mutex
 	values   map[string]string
-	restored int
+	restores int
 }
 
 func (c *kvStore) Apply(entry *raft.Log) any {
@@ -58,7 +58,7 @@ func (c *kvStore) Restore(state io.ReadCloser) error {
 		key, value, _ := strings.Cut(strings.TrimSuffix(line, "\n"), "=")
 		c.values[key] = value
 	}
-	c.restored++
+	c.restores++
 	return nil
 }
 
@@ -144,14 +144,14 @@ func transfer(server *raft.Raft, id string) error {
 
 func execute(server *raft.Raft, state *kvStore, words []string) (string, error) {
 	switch words[0] {
-	case "leads":
+	case "is-leader":
 		return fmt.Sprint(server.State() == raft.Leader), nil
-	case "content":
+	case "dump":
 		return strings.ReplaceAll(state.lines(), "\n", " "), nil
-	case "restored":
+	case "restore-count":
 		state.Lock()
 		defer state.Unlock()
-		return fmt.Sprint(state.restored), nil
+		return fmt.Sprint(state.restores), nil
 	case "members":
 		return members(server)
 	case "put":
