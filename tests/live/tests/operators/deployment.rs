@@ -86,7 +86,8 @@ fn settings_load_from_environment_and_mounted_secret() {
 #[ignore = "slow"]
 fn stopping_three_of_six_servers_keeps_quorum() {
     let mut cluster = Cluster::start_with(6, |_, agent| agent.flags = vec!["--shutdown-wait=50s".to_owned()]);
-    let stopped: Vec<usize> = (0..3).map(|offset| (cluster.leader() + offset) % 6).collect();
+    let leader = cluster.leader();
+    let stopped: Vec<usize> = (0..3).map(|offset| (leader + offset) % 6).collect();
     with_concurrent_writes(&mut cluster, |cluster| {
         stopped.iter().for_each(|server| cluster.agents[*server].signal("TERM"));
         for server in &stopped {
