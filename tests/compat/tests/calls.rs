@@ -1,9 +1,5 @@
-//! How released programs call the handles: the argument and result types. This code is only compiled.
-//!
-//! It must keep the released names. `Hand` is now `Overrides`, `Instruction` is `OverrideRequest`, `order` is
-//! `apply_override`, `Proposal` is `DryRunPlan`, `epoch` is the cluster id, `settled` is `leave_joint`, and a founder
-//! is an initial voter. An incarnation is a random number that identifies a server's disk, the ledger is autopilot's
-//! state that survives a failover, and a tombstone records a removed server.
+//! Calls the `Raft` and `Autopilot` handles as released programs do, to pin the argument and result types. This code is
+//! only compiled. It must keep the released names, so comments give the current ones.
 #![allow(dead_code, reason = "only compiled, never run")]
 
 use std::collections::BTreeMap;
@@ -94,9 +90,12 @@ async fn change_members(raft: &Raft, id: ServerId, address: ServerAddress) -> Te
     let next: Configuration = configuration.apply_all(&changes)?.apply(&changes[0])?;
     let _: (usize, usize, bool, bool) =
         (next.quorum(), next.voters_count(), next.is_voter(&id), next.is_joint());
+    // `outgoing` is the old half of a joint configuration, and `epoch` is the cluster id.
     let _: (&[Server], &[Server], u64) = (next.servers(), next.outgoing(), next.epoch());
     let joint = Configuration::joint(next.servers().to_vec(), next.outgoing().to_vec()).in_epoch(1);
+    // Now `leave_joint` and `for_bootstrap`.
     let _: (Configuration, Configuration) = (joint.settled(), joint.as_founders());
+    // An incarnation identifies a server's disk. `is_founder`, now `is_bootstrap`, marks that of an initial voter.
     let first_incarnation: Option<Incarnation> = joint.server(&id).map(|server| server.incarnation);
     assert!(first_incarnation.is_none_or(|incarnation| incarnation.is_founder()));
     Ok(())
@@ -117,37 +116,45 @@ async fn observe(raft: &Raft) -> TestResult {
     Ok(())
 }
 
-async fn operate(run: &Autopilot) -> TestResult {
-    let state: Arc<State> = run.state();
-    let (_, _): (Arc<Plan>, Arc<Hand>) = (run.last_plan(), run.hand());
+async fn operate(handle: &Autopilot) -> TestResult {
+    let state: Arc<State> = handle.state();
+    // `Hand` is now `Overrides`: the manual exceptions that operators have set.
+    let (_, _): (Arc<Plan>, Arc<Hand>) = (handle.last_plan(), handle.hand());
     let _: (Status, Term, Time, bool) =
-        (run.status(), run.term(), run.now(), run.is_reconciliation_enabled());
+        (handle.status(), handle.term(), handle.now(), handle.is_reconciliation_enabled());
     let _: (Option<ServerHealth>, Option<Explanation>) =
-        (run.server_health(&"n1".into()), run.explain(&"n1".into()));
-    run.disable_reconciliation();
-    run.enable_reconciliation();
-    let _: Event = run.events().recv().await?;
-    let _: AddServerOutcome = run.add_server("n4", "127.0.0.1:4").await?;
-    let _: LogIndex = run.remove_server("n4").await?;
-    let _: ServerId = run.transfer_leadership(None).await?;
-    let _: PruneReport = run.remove_dead_servers().await?;
-    let _: (Arc<State>, usize) = (run.compute_state().await?, run.voters_count().await?);
-    let proposal: Proposal = run.plan().await?;
-    let _: ApplyReport = run.apply(proposal).await?;
-    let records: Vec<Arc<Record>> = run.records().await?;
+        (handle.server_health(&"n1".into()), handle.explain(&"n1".into()));
+    handle.disable_reconciliation();
+    handle.enable_reconciliation();
+    let _: Event = handle.events().recv().await?;
+    let _: AddServerOutcome = handle.add_server("n4", "127.0.0.1:4").await?;
+    let _: LogIndex = handle.remove_server("n4").await?;
+    let _: ServerId = handle.transfer_leadership(None).await?;
+    let _: PruneReport = handle.remove_dead_servers().await?;
+    let _: (Arc<State>, usize) = (handle.compute_state().await?, handle.voters_count().await?);
+    // `Proposal` is now `DryRunPlan`.
+    let proposal: Proposal = handle.plan().await?;
+    let _: ApplyReport = handle.apply(proposal).await?;
+    // Each record holds the inputs of one round (control loop iteration), which can be replayed under another policy.
+    let records: Vec<Arc<Record>> = handle.records().await?;
     let _: Vec<ReplayedRound> = autopilot::core::replay(records, Clone::clone, &ReadReplicas::default());
-    let (_, _): (Vec<Arc<Event>>, Vec<Tombstone>) = (run.audit().await?, run.tombstones().await?);
-    let _: Ledger = Ledger::decode(&run.ledger().await?.encode())?;
+    // A tombstone is the record of a server's removal.
+    let (_, _): (Vec<Arc<Event>>, Vec<Tombstone>) = (handle.audit().await?, handle.tombstones().await?);
+    // The ledger is autopilot's state that survives a failover.
+    let _: Ledger = Ledger::decode(&handle.ledger().await?.encode())?;
 
-    let run = run.acting_as(Actor::named("the operator"));
-    run.cordon("n1", "why").await?;
-    run.uncordon("n1").await?;
-    run.drain("n1", "why").await?;
-    run.undrain("n1").await?;
-    run.pause(Duration::from_secs(1), "why").await?;
-    run.resume().await?;
-    let _: Arc<Hand> = run.order(Instruction::Unschedule { server: None }).await?;
-    let _: StopAnswer = run.safe_to_stop(state.voters[0].clone()).await?;
-    run.stop().await;
+    let handle = handle.acting_as(Actor::named("the operator"));
+    // A cordon blocks the promotion of a server. A drain also takes away its leadership and its vote.
+    handle.cordon("n1", "why").await?;
+    handle.uncordon("n1").await?;
+    handle.drain("n1", "why").await?;
+    handle.undrain("n1").await?;
+    handle.pause(Duration::from_secs(1), "why").await?;
+    handle.resume().await?;
+    // Now `apply_override` and `OverrideRequest`. This one cancels the cluster-wide maintenance windows.
+    let _: Arc<Hand> = handle.order(Instruction::Unschedule { server: None }).await?;
+    // `StopAnswer` is now `StopResponse`.
+    let _: StopAnswer = handle.safe_to_stop(state.voters[0].clone()).await?;
+    handle.stop().await;
     Ok(())
 }

@@ -1,6 +1,5 @@
-//! The data directories of releases open without loss. `make-data` wrote them, along with that release's API responses.
-//!
-//! In the API, `orders` are the operator overrides, and `tombstones` are the records of removed servers.
+//! The data directories of earlier releases open without loss. The script `make-data` wrote them, and recorded that
+//! release's API responses. Releases are named after their commits.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -61,7 +60,9 @@ fn check_release_data(release: &str) {
     for (name, path) in [
         ("keys", "/v1/kv/?recurse&stale"),
         ("configuration", "/v1/operator/autopilot/configuration"),
+        // The operator overrides.
         ("orders", "/v1/operator/autopilot/orders"),
+        // The records of removed servers.
         ("tombstones", "/v1/operator/autopilot/tombstones"),
         ("members", "/v1/operator/raft/configuration"),
     ] {
@@ -99,10 +100,10 @@ fn data_of_1dd91e5_opens_without_loss() {
     check_release_data("1dd91e5");
 }
 
-/// Typed state is an application's Rust value, which `autopilot-node` serializes for it. The counter example of that
-/// release wrote the directory and the backup: 70 increments, the backup, 30 more and SIGKILL.
+/// The `counter` example application of that release wrote the directory and the backup: 70 increments, the backup, 30
+/// more and SIGKILL. This covers the way in which `autopilot-node` serializes an application's state.
 #[test]
-fn typed_state_and_backup_of_17c2dac_open() {
+fn counter_data_and_backup_of_17c2dac_open() {
     let release = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/17c2dac-counter");
     let dir = tempfile::TempDir::new().expect("a temporary directory");
     copy(&release, dir.path());

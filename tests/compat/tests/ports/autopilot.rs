@@ -1,8 +1,4 @@
-//! Custom implementations of autopilot's ports (the traits that a program implements), under their released names.
-//!
-//! The ledger is autopilot's state that survives a failover, and witnesses are servers that are asked to confirm
-//! another's failure. `hand` holds the operator overrides, and `holds_back` is now `is_blocked`. `Config::reference()`
-//! selects the rules of hashicorp/raft-autopilot.
+//! Custom implementations of the traits that autopilot needs from a program, written against the released names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -20,9 +16,9 @@ use autopilot::{
 use raft::core::Role;
 use raft::{ChangeError, ConfigurationChange, LeadershipWatch, LogIndex, Raft, ServerAddress, ServerId};
 
-/// An engine adapter that does not use the one in `autopilot`.
+/// Adapts `Raft` to autopilot, without using the built-in adapter.
 #[derive(Debug)]
-pub(super) struct Engine(pub(super) Raft);
+pub(super) struct RaftAdapter(pub(super) Raft);
 
 fn to_cluster_error(error: ChangeError) -> ClusterError {
     match error {
@@ -37,7 +33,7 @@ fn to_cluster_error(error: ChangeError) -> ClusterError {
 }
 
 #[async_trait]
-impl Cluster for Engine {
+impl Cluster for RaftAdapter {
     fn capabilities(&self) -> Capabilities {
         Capabilities { nonvoters: true, demotion: true, transfer: true, compare_and_set: true, atomic: true }
     }
@@ -70,6 +66,7 @@ impl Cluster for Engine {
             configuration_committed: metrics.configuration_committed,
             last: metrics.last,
             stats: peers.chain([(self.0.id().clone(), local_stats)]).collect(),
+            // The servers that are installing a snapshot.
             installing: BTreeSet::new(),
         })
     }
@@ -132,7 +129,7 @@ impl LeadershipSource for LeadershipFeed {
     }
 }
 
-/// A fixed list of live servers, and an in-memory ledger.
+/// A fixed list of live servers, and in-memory storage for the ledger: autopilot's state that survives a failover.
 #[derive(Debug)]
 pub(super) struct Registry {
     servers: Vec<KnownServer>,
@@ -148,6 +145,7 @@ impl Registry {
             version: "1.0.0".into(),
             node_status: NodeStatus::Alive,
             meta: BTreeMap::new().into(),
+            // The restart counter of the server's process, which this application does not track.
             incarnation: None,
         };
         Self { servers: servers.iter().map(known).collect(), ledger: Mutex::default() }
@@ -157,6 +155,7 @@ impl Registry {
 #[async_trait]
 impl ApplicationIntegration for Registry {
     async fn config(&self) -> Option<Config> {
+        // The rules of hashicorp/raft-autopilot.
         let mut config = Config::reference();
         config.last_contact_threshold = Duration::from_secs(2);
         config.server_stabilization_time = Duration::from_millis(100);
@@ -179,8 +178,9 @@ impl ApplicationIntegration for Registry {
         assert!(!events.is_empty());
     }
 
-    async fn witnesses(&self, silent: &[ServerId]) -> BTreeMap<ServerId, Witnesses> {
-        silent.iter().map(|id| (id.clone(), Witnesses { dead: 0, alive: 1 })).collect()
+    /// Reports how many other servers consider each unresponsive server dead or alive.
+    async fn witnesses(&self, unresponsive: &[ServerId]) -> BTreeMap<ServerId, Witnesses> {
+        unresponsive.iter().map(|id| (id.clone(), Witnesses { dead: 0, alive: 1 })).collect()
     }
 
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
@@ -198,7 +198,7 @@ impl ApplicationIntegration for Registry {
     }
 }
 
-/// Promotes every healthy server.
+/// A promoter, or policy that selects voters, which promotes every healthy server.
 #[derive(Debug)]
 pub(super) struct PromoteAll;
 
@@ -208,9 +208,11 @@ impl Promoter for PromoteAll {
     }
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
-        let PromoterInput { now, config: _, state, hand } = *input;
+        // `hand` holds the operator overrides, and `holds_back` (now `is_blocked`) tells if they forbid a promotion.
+        let PromoterInput { now, config: _, state, hand: overrides } = *input;
         let mut changes = Changes::default();
-        let eligible = |server: &&ServerState| server.is_promotable(now) && !hand.holds_back(&server.id, now);
+        let eligible =
+            |server: &&ServerState| server.is_promotable(now) && !overrides.holds_back(&server.id, now);
         for server in state.servers.values().filter(eligible) {
             changes.promote(&server.id, "it is healthy");
         }

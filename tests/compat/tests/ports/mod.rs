@@ -1,5 +1,6 @@
-//! Runs a cluster with custom ports (implementations of the libraries' traits): stores, transport, engine adapter,
-//! application and promoter. Each is written against a release, without the implementations that the crates provide.
+//! Runs a cluster on custom implementations of the libraries' traits: the stores, the transport, the Raft adapter, the
+//! application and the policy that selects voters. Each is written against a release, without the implementations that
+//! the crates provide.
 
 mod autopilot;
 mod raft;
@@ -10,7 +11,7 @@ use ::autopilot::{Autopilot, Intervals, supervise};
 use ::raft::core::Role;
 use ::raft::{Config, Configuration, Raft, Server};
 
-use self::autopilot::{Engine, LeadershipFeed, PromoteAll, Registry};
+use self::autopilot::{LeadershipFeed, PromoteAll, RaftAdapter, Registry};
 use self::raft::{MapSnapshots, Network, Sum, VecLog};
 
 async fn start(id: &str, network: &Network) -> Raft {
@@ -41,16 +42,22 @@ async fn scenario() {
     assert_eq!(first.propose("2").await.expect("a quorum").response, "42");
 
     let registry = Registry::of(&[&first, &second, &third]);
-    let builder = Autopilot::builder(Engine(first.clone()), registry).promoter(PromoteAll);
+    let builder = Autopilot::builder(RaftAdapter(first.clone()), registry).promoter(PromoteAll);
     let (interval, timeout) = (Duration::from_millis(50), Duration::from_secs(10));
     let builder = builder.update_interval(interval).reconcile_interval(interval);
     // `update_interval` also sets the query timeout to half of it, which a busy machine exceeds.
     let intervals = Intervals { update: interval, reconcile: interval, query: timeout, change: timeout };
+    // The supervisor starts an autopilot instance whenever this server becomes the leader.
     let supervisor = supervise(LeadershipFeed(first.leadership()), builder.intervals(intervals));
-    let mut runs = supervisor.changes();
-    let run = runs.wait_for(Option::is_some).await.expect("a running supervisor").clone().expect("a run");
-    run.add_server(third.id().clone(), third.address().clone()).await.expect("failed to add the server");
-    let mut states = run.state_changes();
+    let mut instances = supervisor.changes();
+    let instance = instances
+        .wait_for(Option::is_some)
+        .await
+        .expect("a running supervisor")
+        .clone()
+        .expect("an instance");
+    instance.add_server(third.id().clone(), third.address().clone()).await.expect("failed to add the server");
+    let mut states = instance.state_changes();
     states.wait_for(|state| state.voters.len() == 3).await.expect("the new server to be promoted");
     supervisor.stop().await;
     assert_eq!(first.propose("1").await.expect("a quorum").response, "43");
@@ -67,7 +74,7 @@ async fn scenario() {
 }
 
 #[test]
-fn program_with_custom_ports_runs() {
+fn program_with_custom_trait_implementations_runs() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
         tokio::time::timeout(live_tests::TIMEOUT, scenario()).await.expect("the scenario timed out");

@@ -1,7 +1,5 @@
-//! Custom implementations of the Raft library's ports (its storage, transport and state machine traits).
-//!
-//! They use the released names. `Regard` is now `ExpectedPeer`: the sender's view of the receiver, which a transport
-//! only passes on. `wanted` is the offset at which to resume a snapshot transfer.
+//! Custom implementations of the Raft library's storage, transport and state machine traits, written against the
+//! released names.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -57,6 +55,7 @@ impl LogStore for VecLog {
     }
 
     fn write(&mut self, writes: &[Write]) -> Result<(), StorageError> {
+        // `base` is the entry just before the first one in the log.
         let Recovered { hard_state, base, entries, commit } = &mut self.0;
         for write in writes {
             let Write {
@@ -190,6 +189,8 @@ impl Transport for ChannelTransport {
         self.address.clone()
     }
 
+    /// `Regard`, now `ExpectedPeer`, is the identity that the sender expects the receiver to have. A transport only
+    /// passes it on, and returns the `sequence` number of the request with its response.
     fn send(&self, to: &Peer, sequence: Sequence, request: Request, regard: Regard) {
         let regard = Some(regard);
         self.deliver(to, sequence, |from, responder| Incoming::Request { from, request, regard, responder });
@@ -217,6 +218,7 @@ impl Transport for ChannelTransport {
             regard: Some(regard),
             meta,
             state: received,
+            // Asks for the offset at which to resume an interrupted transfer, which this transport does not support.
             wanted: None,
             responder,
         });

@@ -1,6 +1,6 @@
-//! The public types that released programs may construct or destructure. Adding, removing or retyping a field or
-//! variant breaks those programs, and stops this module from compiling. Only `#[non_exhaustive]` types may grow, so
-//! they are not listed here.
+//! Pins the shapes (fields and variants) of the public types that released programs may construct or destructure.
+//! Adding, removing or retyping a field or variant breaks those programs, and stops this module from compiling. Only
+//! `#[non_exhaustive]` types may grow, so they are not listed here.
 #![allow(dead_code, clippy::too_many_arguments, reason = "only compiled, never run")]
 
 /// Tuple and unit structs.
