@@ -1,10 +1,10 @@
-//! A test that cannot run is marked as ignored, with a reason. It must not use a guard (an early return that depends on
-//! its environment) and count as passed.
+//! Finds skip guards: early returns that depend on the environment, and make a test count as passed although it did not
+//! run. Such a test must instead be marked as ignored, with a reason.
 
 use crate::rust_sources;
 
-/// Substrings of a condition that depends on the environment, the build or an installed tool. `PLANTED` is the
-/// simulator's flag for a build with deliberately injected bugs (mutation testing).
+/// Substrings of a condition that depends on the environment, the build or an installed tool. `is_thorough()` selects
+/// the longer test runs, and `PLANTED` marks a simulator build with deliberately injected bugs.
 const ENVIRONMENT_MARKERS: [&str; 6] =
     ["env::var", "is_thorough()", "full()", "PLANTED", "cfg!(", "Command::new"];
 

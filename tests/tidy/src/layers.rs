@@ -1,4 +1,4 @@
-//! Checks the dependency rules between layers.
+//! Checks the dependency rules between layers: each directory may use only the listed crates and modules.
 
 use crate::source::{files, repository, words};
 
@@ -43,7 +43,7 @@ const LAYERS: &[Layer] = &[
             "raft_types",
             "bytes",
             "crc32fast",
-            // The module of rustls.
+            // Matches rustls's module `ring`.
             "ring",
             "serde",
             "serde_json",
@@ -63,6 +63,7 @@ const LAYERS: &[Layer] = &[
         modules: &["model", "config", "Config"],
     },
     Layer {
+        // The policies that select voters.
         path: "autopilot/src/promoter",
         crates: &["raft_types", "serde", "serde_ignored", "serde_json", "thiserror"],
         modules: &["model", "promoter", "config", "Config"],
@@ -73,6 +74,7 @@ const LAYERS: &[Layer] = &[
         modules: &["model", "promoter", "config", "core", "Config"],
     },
     Layer {
+        // The traits through which autopilot reaches the Raft implementation and the application.
         path: "autopilot/src/ports.rs",
         crates: &["raft_types", "async_trait", "thiserror", "serde"],
         modules: &["model", "promoter", "error", "ports", "config"],
@@ -197,8 +199,10 @@ fn layers_import_only_lower_layers() {
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
+/// The deterministic cores must do no I/O. That rules out `Cluster` and `ApplicationIntegration`, the traits through
+/// which autopilot calls the outside world.
 #[test]
-fn pure_cores_use_no_async_clocks_or_ports() {
+fn pure_cores_use_no_async_clocks_or_io() {
     let mut violations = Vec::new();
     for dir in ["raft/src/core", "autopilot/src/core", "autopilot/src/promoter", "promoter-plugins/src"] {
         for source in files(dir, ".rs").iter().filter(|source| !source.is_test()) {
