@@ -1,1 +1,1 @@
-"""The benchmark harness. Each table is a module with `PROGRAMS` and `run`."""
+"""The benchmark harness. Each table of results has a module, which lists the `PROGRAMS` it needs and defines `run`."""

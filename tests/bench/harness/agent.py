@@ -1,4 +1,4 @@
-"""Key-value requests: our agent over HTTP against etcd over gRPC."""
+"""Key-value requests: the autopilot agent over HTTP against etcd over gRPC."""
 
 from functools import partial
 
@@ -27,9 +27,9 @@ def run(programs: Programs, rounds: int, seconds: float | None) -> str:
         for operation, label in OPERATIONS.items():
             for clients in CLIENTS:
                 systems = {each.kind: partial(measure, each, operation, clients, seconds) for each in clusters}
-                ours, peer = alternate(rounds, systems).values()
-                throughput = [ours.rate(), peer.rate(), ours.ratio(peer)]
-                rows.append([label, str(clients), *throughput, ours.p99(), peer.p99(), errors(ours, peer)])
+                agent, etcd = alternate(rounds, systems).values()
+                throughput = [agent.rate(), etcd.rate(), agent.ratio(etcd)]
+                rows.append([label, str(clients), *throughput, agent.p99(), etcd.p99(), errors(agent, etcd)])
     version = output([programs["etcd"], "--version"], 10).splitlines()[0].split()[-1]
     caption = (
         f"Three agents over HTTP/1.1 against three members of etcd {version} over gRPC: "

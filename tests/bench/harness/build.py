@@ -1,4 +1,4 @@
-"""Builds or locates the programs that the tables run."""
+"""Builds or locates the programs that the benchmarks run."""
 
 import os
 import shutil
@@ -47,6 +47,7 @@ def build(name: str) -> Path:
     elif name == "kvload":
         cargo(SOURCES, name, PROTOC=os.environ.get("PROTOC") or output([build("protoc")], 10).strip())
     else:
+        # The package `memory` has one binary per library. `ours` is that of the `raft` crate.
         cargo(SOURCES, "memory" if name in ("ours", "openraft09", "openraft10") else name)
     return RELEASE / name
 

@@ -1,4 +1,4 @@
-"""Clusters of our agent and of etcd, with default settings."""
+"""Clusters of the autopilot agent and of etcd, with default settings."""
 
 import json
 from base64 import b64encode
@@ -34,8 +34,8 @@ class Agents:
         self.gossip = [free_address() for _ in range(size)]
 
     def start(self, server: int, *options: str) -> None:
-        founders = self.gossip[:3]
-        seeds = [address for address in founders if address != self.gossip[server]]
+        initial_voters = self.gossip[:3]
+        seeds = [address for address in initial_voters if address != self.gossip[server]]
         command = [
             self.program,
             "agent",
@@ -47,7 +47,7 @@ class Agents:
             f"--gossip-addr={self.gossip[server]}",
             *(f"--join={seed}" for seed in seeds),
             "--exit-on-stdin-close",
-            *([f"--bootstrap-expect={len(founders)}"] if server < len(founders) else []),
+            *([f"--bootstrap-expect={len(initial_voters)}"] if server < len(initial_voters) else []),
         ]
         self.servers.start(server, [*command, *options])
 

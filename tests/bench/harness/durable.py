@@ -1,4 +1,7 @@
-"""Three processes over TCP: our Raft library against hashicorp/raft with raft-wal."""
+"""Three processes over TCP: the `raft` crate against hashicorp/raft with raft-wal.
+
+In the "inline" variant, the state machine declares that it never blocks, so commands are applied on the Raft task.
+"""
 
 from functools import partial
 
@@ -40,9 +43,10 @@ def run(programs: Programs, rounds: int, seconds: float | None) -> str:
         for clients in counts:
             on_disk = log == "on disk"
             systems = {name: partial(measure, command, on_disk, clients, seconds) for name, command in commands.items()}
-            ours, peer, inline = alternate(rounds, systems).values()
-            throughput = [ours.rate(), ours.ratio(peer), inline.rate(), inline.ratio(peer), peer.rate()]
-            rows.append([log, f"{clients:,}", *throughput, ours.p99(), peer.p99(), errors(ours, inline, peer)])
+            default, hashicorp, inline = alternate(rounds, systems).values()
+            throughput = [default.rate(), default.ratio(hashicorp), inline.rate(), inline.ratio(hashicorp)]
+            comparison = [*throughput, hashicorp.rate(), default.p99(), hashicorp.p99()]
+            rows.append([log, f"{clients:,}", *comparison, errors(default, inline, hashicorp)])
     caption = (
         f"Commits per second against hashicorp/raft 1.7.2 with raft-wal: {method(rounds, seconds)}. Each client "
         "proposes sequentially in the leader's process, to a no-op state machine. Errors are default / inline / theirs."

@@ -64,17 +64,17 @@ def run(programs: Programs, rounds: int, _seconds: float | None) -> str:
         raise BenchError("strace is not in PATH")
     rows = []
     for milliseconds in SYNC_MILLISECONDS:
-        ours: list[float] = []
-        theirs: list[float] = []
-        for kind, program, times in [(Agents, "autopilot", ours), (Etcd, "etcd", theirs)] * rounds:
+        agent_times: list[float] = []
+        etcd_times: list[float] = []
+        for kind, program, times in [(Agents, "autopilot", agent_times), (Etcd, "etcd", etcd_times)] * rounds:
             with Servers() as servers:
                 try:
                     times.append(run_round(kind(servers, programs[program]), milliseconds))
                 except BenchError as error:
                     print(f"{program} at {milliseconds} ms per sync: round failed: {error}", file=sys.stderr)
-        ratio = f"{median(theirs) / median(ours):.2f}" if ours and theirs else MISSING
-        failed = f"{rounds - len(ours)} / {rounds - len(theirs)}"
-        rows.append([f"{milliseconds:,} ms", spread(ours), spread(theirs), ratio, failed])
+        ratio = f"{median(etcd_times) / median(agent_times):.2f}" if agent_times and etcd_times else MISSING
+        failed = f"{rounds - len(agent_times)} / {rounds - len(etcd_times)}"
+        rows.append([f"{milliseconds:,} ms", spread(agent_times), spread(etcd_times), ratio, failed])
     caption = (
         "Seconds from the SIGKILL of the leader until a write through a follower commits: median and range of "
         f"{rounds} rounds, each with a new cluster of three. strace delays every sync on all servers. A round fails "

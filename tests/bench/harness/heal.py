@@ -1,4 +1,4 @@
-"""The time from the SIGKILL of a voter until a standby holds its vote."""
+"""The time from the SIGKILL of a voter until a standby (a healthy non-voter in its zone) is promoted in its place."""
 
 import random
 import sys
@@ -16,7 +16,7 @@ from .process import BenchError, Servers, output
 PROGRAMS = ["autopilot"]
 ROLES = ["follower", "leader"]
 # Longer than the default server stabilization time, so that the standbys can be promoted.
-SETTLE_SECONDS = 13
+STABILIZATION_SECONDS = 13
 # Kills are spread uniformly over this period, so that they are not aligned with the agent's timers.
 PERIOD_SECONDS = 10
 PARALLEL_CLUSTERS = 6
@@ -52,7 +52,7 @@ def start_standbys(trial: Trial) -> None:
 
 def schedule_kill(trial: Trial) -> None:
     trial.cluster.wait_until_healthy()
-    trial.kill_at = time.monotonic() + SETTLE_SECONDS + random.uniform(0, PERIOD_SECONDS)
+    trial.kill_at = time.monotonic() + STABILIZATION_SECONDS + random.uniform(0, PERIOD_SECONDS)
 
 
 def time_to_heal(trial: Trial) -> float:
@@ -72,7 +72,7 @@ def time_to_heal(trial: Trial) -> float:
 
 
 def run_batch(programs: Programs, roles: list[str], times: dict[str, list[float]]) -> None:
-    """Lets several clusters settle in parallel, then kills in one cluster at a time."""
+    """Lets several clusters stabilize in parallel, then kills a voter in one cluster at a time."""
 
     @contextmanager
     def dropped_on_failure(trial: Trial) -> Iterator[None]:

@@ -1,4 +1,4 @@
-"""Writes with 1 GB of state: our agent against etcd."""
+"""Writes with 1 GB of state: the autopilot agent against etcd."""
 
 from functools import partial
 
@@ -25,12 +25,12 @@ def run(programs: Programs, rounds: int, seconds: float | None) -> str:
             kvload.fill(programs["kvload"], cluster, MEGABYTES)
         measure = partial(kvload.measure, programs["kvload"])
         systems = {each.kind: partial(measure, each, "put", CLIENTS, seconds) for each in clusters}
-        ours, peer = alternate(rounds, systems).values()
+        agent, etcd = alternate(rounds, systems).values()
     caption = (
         f"Three servers hold {MEGABYTES:,} MB in values of 16 KiB, and {CLIENTS} clients write other keys: "
         f"{method(rounds, seconds)}. Errors are ours / etcd's."
     )
     header = ["PUT/s", "etcd", "ratio", "p99", "etcd p99", "max latency", "etcd max latency", "errors"]
-    latencies = [ours.p99(), peer.p99(), ours.max_latency(), peer.max_latency()]
-    row = [ours.rate(), peer.rate(), ours.ratio(peer), *latencies, errors(ours, peer)]
+    latencies = [agent.p99(), etcd.p99(), agent.max_latency(), etcd.max_latency()]
+    row = [agent.rate(), etcd.rate(), agent.ratio(etcd), *latencies, errors(agent, etcd)]
     return section("Writes with 1 GB of state", caption, header, [row])

@@ -1,4 +1,7 @@
-"""Three servers in one process: our Raft library against openraft."""
+"""Three servers in one process: the `raft` crate (the program `ours`) against openraft.
+
+In the "inline" variant, the state machine declares that it never blocks, so commands are applied on the Raft task.
+"""
 
 from dataclasses import replace
 from functools import partial
@@ -29,12 +32,12 @@ def row(programs: Programs, rounds: int, seconds: float, workers: int, clients: 
     if batch == 1:  # openraft 0.9 has no batch API.
         commands["0.9"] = [programs["openraft09"]]
     systems = {name: partial(measure, command, workers, clients, batch, seconds) for name, command in commands.items()}
-    peers = alternate(rounds, systems)
-    default, inline = peers.pop("default"), peers.pop("inline")
-    version, best = max(peers.items(), key=lambda peer: peer[1].median_rate())
+    baselines = alternate(rounds, systems)
+    default, inline = baselines.pop("default"), baselines.pop("inline")
+    version, best = max(baselines.items(), key=lambda baseline: baseline[1].median_rate())
     load = f"{clients:,}" if batch == 1 else f"{clients:,}, batches of {batch}"
-    ours = [default.rate(), default.ratio(best), inline.rate(), inline.ratio(best)]
-    return [str(workers), load, *ours, best.rate(), version, errors(default, inline, *peers.values())]
+    rates = [default.rate(), default.ratio(best), inline.rate(), inline.ratio(best)]
+    return [str(workers), load, *rates, best.rate(), version, errors(default, inline, *baselines.values())]
 
 
 def run(programs: Programs, rounds: int, seconds: float | None) -> str:

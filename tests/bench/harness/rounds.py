@@ -1,4 +1,4 @@
-"""Runs alternating rounds and summarizes their results."""
+"""Repeats a measurement in rounds, alternating between the compared systems, and summarizes the results."""
 
 import json
 import sys
@@ -53,9 +53,9 @@ class Series:
         failed = self.rounds.count(None)
         return f"{requests:,}" + (f" (failed rounds: {failed})" if failed else "")
 
-    def ratio(self, peer: "Series") -> str:
+    def ratio(self, baseline: "Series") -> str:
         """Returns the median of the per-round throughput ratios."""
-        ratios = [a.rate / b.rate for a, b in zip(self.rounds, peer.rounds) if a and b and b.rate]
+        ratios = [a.rate / b.rate for a, b in zip(self.rounds, baseline.rounds) if a and b and b.rate]
         return f"{median(ratios):.2f}" if ratios else MISSING
 
 

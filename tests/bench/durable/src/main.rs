@@ -1,7 +1,7 @@
-//! One server of our Raft library over TCP. If it becomes the leader, it runs the load and prints the result.
+//! One server of the `raft` crate over TCP. If it becomes the leader, it runs the load and prints the result.
 //!
 //! It takes the same options as the program in `hashicorp/` and runs until it is killed. With `--inline 1` the state
-//! machine declares that it never blocks.
+//! machine declares that it never blocks, so commands are applied on the Raft task.
 
 use std::io::{self, Read};
 

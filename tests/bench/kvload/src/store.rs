@@ -1,4 +1,4 @@
-//! A connection to a key-value store: HTTP/1.1 to our agent, gRPC to etcd.
+//! A connection to a key-value store: HTTP/1.1 to the autopilot agent, gRPC to etcd.
 
 use etcd_client::GetOptions;
 use load::Error;

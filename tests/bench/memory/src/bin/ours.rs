@@ -1,6 +1,7 @@
-//! Three servers of our Raft library with an in-memory log and network.
+//! Three servers of this repository's `raft` crate with an in-memory log and network.
 //!
-//! `--batch N` proposes N commands per request. With `--inline 1` the state machine declares that it never blocks.
+//! `--batch N` proposes N commands per request. With `--inline 1` the state machine declares that it never blocks, so
+//! commands are applied on the Raft task.
 
 use std::io::{self, Read};
 use std::time::Duration;
