@@ -1,4 +1,5 @@
-//! [`Cluster`] for `raft::Raft`, and its leadership as a [`LeadershipSource`].
+//! Connects autopilot to this workspace's Raft implementation: implements [`Cluster`] for `raft::Raft`, and
+//! [`LeadershipSource`] for its leadership notifications.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -230,6 +231,7 @@ impl From<ChangeError> for ClusterError {
             ChangeError::ChangeInProgress { index } => Self::ChangeInProgress { index },
             ChangeError::ConfigurationMoved { index } => Self::ConfigurationMoved { index },
             ChangeError::Invalid(error) => Self::Invalid(error),
+            // A member has not advertised support for joint consensus.
             ChangeError::NotSpoken { .. } => Self::Unsupported {
                 what: "change several members in one step, because a member has not advertised support",
             },
@@ -291,6 +293,7 @@ mod tests {
             ChangeError::ConfigurationMoved { index },
             ChangeError::Invalid(ConfigurationError::EmptyId { address: ServerAddress::from("n2:1") }),
             ChangeError::NotSpoken { server: "n2".into() },
+            // No quorum of the new configuration has responded to the leader.
             ChangeError::VotersUnheard,
             ChangeError::NotCaughtUp { server: "n2".into(), behind: 9 },
             ChangeError::OutcomeUnknown,

@@ -1,4 +1,5 @@
-//! The names of earlier releases. They keep compiling, and rustdoc does not show them.
+//! Deprecated aliases for the names of earlier releases. They keep old code compiling and are hidden from rustdoc. Each
+//! deprecation note gives the current name, which documents the item.
 
 #[cfg(feature = "tokio")]
 use std::sync::Arc;

@@ -9,12 +9,14 @@
 //!      └─────── one step, on the configuration it was decided on ◀── plan: at most one step, and why
 //! ```
 //!
-//! * [`core`] computes one round as a pure function from its inputs to a [`State`] and a [`plan::Plan`].
+//! * [`core`] computes one round (an iteration of the control loop) as a pure function from its inputs to a [`State`]
+//!   and a [`plan::Plan`].
 //! * A [`Promoter`] is the policy that selects the voters. [`StablePromoter`] is the default.
-//! * [`Cluster`] connects the consensus engine, and [`ApplicationIntegration`] connects the application.
+//! * [`Cluster`] connects the engine (the Raft implementation), and [`ApplicationIntegration`] the application.
 //! * `Autopilot` (feature `tokio`) runs the rounds. `supervise` runs it while this server is the leader.
 //!
-//! `docs/guides/library.md` in the repository is the guide. Read the source in this order: model, promoter, core, ports, driver.
+//! `docs/guides/library.md` in the repository is the guide. Read the source in this order: model, promoter, core,
+//! ports, driver.
 //!
 //! # Start when this server leads
 //!
@@ -25,7 +27,7 @@
 //! use autopilot::testing::{FakeApplication, FakeCluster};
 //! use autopilot::{Autopilot, Leadership, Server, Term, WatchedLeadership, supervise};
 //!
-//! // An engine and an application of yours; with the feature `raft`, a `raft::Raft` is an engine.
+//! // Fakes for your Raft implementation, and for an application that reports n1 as alive.
 //! let cluster = FakeCluster::new(vec![Server::voter("n1", "10.0.0.1:8300")]);
 //! let application = FakeApplication::knowing(&["n1"]);
 //! let (leadership, watched) = tokio::sync::watch::channel(Leadership::Follower);
@@ -37,7 +39,7 @@
 //! changes.wait_for(Option::is_some).await.unwrap();
 //! assert!(supervisor.current().unwrap().state().healthy);
 //!
-//! leadership.send_replace(Leadership::Follower); // stops, and waits until it has
+//! leadership.send_replace(Leadership::Follower); // stops autopilot
 //! changes.wait_for(Option::is_none).await.unwrap();
 //! supervisor.stop().await;
 //! # }
@@ -46,6 +48,8 @@
 //! ```
 //!
 //! # Write a custom policy
+//!
+//! [`testing::Situation`] is a fixture that describes a cluster, and runs a round on it.
 //!
 //! ```
 //! use autopilot::testing::{Conformance, Situation};
@@ -262,7 +266,7 @@ pub mod health {
     };
 }
 
-/// What one leader passes to the next through the application.
+/// The autopilot state that one leader passes to the next through the application.
 pub mod ledger {
     pub use crate::model::{AuditEntry, Ledger, LedgerError};
     pub use crate::ports::StoredLedger;

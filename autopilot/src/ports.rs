@@ -1,11 +1,10 @@
-//! The traits that autopilot calls: the consensus engine and the embedding application.
+//! The traits through which autopilot calls the Raft implementation (the engine) and the embedding application.
+//!
+//! Autopilot polls both in every round, or iteration, of its control loop. It has the application store the ledger, the
+//! autopilot state that must survive a failover.
 //!
 //! Every call has a timeout and runs isolated from the autopilot task. An implementation that hangs or panics
 //! is reported and delays autopilot, but never stops it. A call may be cancelled at any await point.
-//!
-//! A round is one iteration of the control loop, and a run lasts from a start of autopilot until it stops. The ledger
-//! is autopilot's state that survives a failover. A probe writes a no-op entry to find out which servers can persist
-//! it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -63,7 +62,7 @@ pub trait Cluster: Send + Sync + 'static {
 
     /// Waits until this server has applied everything that was committed before it became the leader.
     ///
-    /// Called on the leader when a run starts, and retried until it succeeds. Only then does autopilot load the
+    /// Called on the leader when autopilot starts, and retried until it succeeds. Only then does it load the
     /// ledger and the configuration, which the application may keep in its replicated state. The default
     /// returns immediately, which suits an engine that reports leadership only once it has caught up.
     ///
@@ -86,7 +85,7 @@ pub trait Cluster: Send + Sync + 'static {
     }
 
     /// Returns whether a no-op would interrupt other work right now, such as a snapshot transfer. Autopilot
-    /// then skips its periodic probe, but still writes a no-op before it acts. Default: false.
+    /// then skips its periodic no-op, but still writes one before it acts. Default: false.
     fn noop_is_disruptive(&self) -> bool {
         false
     }
@@ -102,7 +101,7 @@ pub trait Cluster: Send + Sync + 'static {
     }
 
     /// Returns the members' sync times and round trips. Called in each round, right after [`Cluster::view`]. Default:
-    /// none, and autopilot uses the time that each member needs for a write probe.
+    /// none, and autopilot uses the time that each member needs to persist a no-op.
     async fn latencies(&self) -> BTreeMap<ServerId, Latency> {
         BTreeMap::new()
     }
@@ -224,7 +223,7 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
     }
 
     /// Returns whether other servers can reach these servers, which the leader considers dead. Called only if
-    /// [`HealthPolicy::witnesses`](crate::config::HealthPolicy::witnesses) is not 0. The default returns no witnesses,
+    /// [`HealthPolicy::witnesses`](crate::config::HealthPolicy::witnesses) is not 0. The default returns no reports,
     /// so no dead server is removed under that setting.
     async fn witnesses(&self, suspects: &[ServerId]) -> BTreeMap<ServerId, Witnesses> {
         let _ = suspects;
@@ -247,13 +246,13 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
 
     /// Loads the last ledger that any leader saved with [`ApplicationIntegration::store_ledger`].
     ///
-    /// Called when a run starts on the leader, after [`Cluster::caught_up`] has succeeded, so the application
-    /// can read it from its replicated state. Default: `None`, and the run starts without history.
+    /// Called when autopilot starts on the leader, after [`Cluster::caught_up`] has succeeded, so the application
+    /// can read it from its replicated state. Default: `None`, and autopilot starts without history.
     ///
     /// # Errors
     /// If the ledger is currently unavailable. The call is retried in every round. Until it succeeds, autopilot
-    /// stores no ledger and makes no automatic changes. Operator overrides, `safe_to_stop`, `plan`, `admit` and
-    /// `tombstones` fail with a retryable error.
+    /// stores no ledger and makes no automatic changes. Operator overrides, `safe_to_stop`, `plan`, `admit` (a join)
+    /// and `tombstones` (the list of removed servers) fail with a retryable error.
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
         Ok(None)
     }
@@ -261,12 +260,12 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
     /// Stores the ledger where the next leader can load it, for example in the replicated state machine, and
     /// returns once it is stored.
     ///
-    /// Called after every reconcile, when a standby becomes stable, and before autopilot acknowledges an operator
+    /// Called after every reconcile, when a non-voter becomes stable, and before autopilot acknowledges an operator
     /// override, a positive safe-to-stop check or a requested removal.
     ///
     /// Calls are made one at a time. A cancelled call that completes
     /// late must not overwrite a later one. The default stores nothing, so overrides and the promoter's memory
-    /// are lost on failover. The first of them raises the finding `ledger-not-stored`.
+    /// are lost on failover. As soon as there are any, autopilot raises the warning `ledger-not-stored`.
     ///
     /// # Errors
     /// If the ledger was not stored, or the outcome is unknown. The caller of an override gets the error, and
@@ -280,7 +279,7 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
     /// is used only for servers that the engine has not measured, so it may be an applied index. For an omitted server,
     /// or if the call times out, the engine's statistics apply. Default: `None`, which keeps the engine's.
     ///
-    /// Under [`Config::reference`] they replace the engine's entirely.
+    /// Under [`Config::reference`] (the rules of hashicorp/raft-autopilot) they replace the engine's entirely.
     async fn fetch_server_stats(&self, servers: &[KnownServer]) -> Option<BTreeMap<ServerId, ServerStats>> {
         let _ = servers;
         None

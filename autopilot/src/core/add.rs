@@ -1,9 +1,9 @@
-//! Plans the addition of a server, including the eviction of members that have its address.
+//! Plans the addition of a server. Members that have the same address under another id are evicted (removed) first.
 
 use raft_types::{Configuration, ServerAddress, ServerId, Suffrage};
 
 use super::inputs::Inputs;
-use super::removal::silent_for;
+use super::removal::time_since_contact;
 use super::safety::Safety;
 use crate::model::{Reason, State};
 
@@ -91,7 +91,7 @@ pub fn may_evict(
     for id in evicted {
         let refused = |reason| (id.clone(), reason);
         let Some(server) = state.server(id) else { continue };
-        let last_contact = silent_for(inputs, server);
+        let last_contact = time_since_contact(inputs, server);
         if is_automatic && last_contact <= config.contact_limit(server.latency()) {
             return Err(refused(Reason::StillAnswers { last_contact }));
         }

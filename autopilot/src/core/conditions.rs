@@ -1,20 +1,18 @@
-//! Tracks conditions that the per-server health rules do not cover: alarms, an unfinished joint
-//! configuration, and slow disks.
-//!
-//! A finding is a condition that needs an operator's attention. A probe writes a no-op entry to find out which servers
-//! can persist it.
+//! Tracks problems that the per-server health checks do not cover, and reports them to the operator as [`Finding`]s:
+//! alarms of the Raft implementation, an unfinished joint configuration, and slow disks. A disk counts as slow if it is
+//! late to persist the no-op entry that a [`Probe`] writes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use raft_types::{LogIndex, ServerId, Time};
 
+use super::low_tolerance;
 use super::probe::Probe;
-use super::shortfall;
 use crate::model::duration_text::short;
 use crate::model::{ClusterView, Config, Finding, HealthReason, Plan, Reason, ServerState, Severity, State};
 
-/// The alarms and slow disks that one run knows of. The driver updates it in each round and after each probe.
+/// The known alarms and slow disks. The driver updates it in each control loop iteration and after each probe.
 #[derive(Clone, Debug, Default)]
 pub struct Conditions {
     alarms: Vec<Finding>,
@@ -24,7 +22,7 @@ pub struct Conditions {
 }
 
 impl Conditions {
-    /// Records the view and the engine's alarms of one round.
+    /// Records the latest view and alarms of the Raft implementation.
     pub fn observe(&mut self, now: Time, view: &ClusterView, alarms: Vec<Finding>) {
         self.alarms = alarms;
         self.slow.retain(|id| view.configuration.server(id).is_some());
@@ -72,6 +70,7 @@ impl Conditions {
         (state.failure_tolerance, state.optimistic_failure_tolerance) = (0, 0);
         if let Some(tolerance) = &mut state.domain_tolerance {
             (tolerance.worst, tolerance.best) = (0, 0);
+            // The cluster cannot afford to lose any failure domain.
             tolerance.domains.values_mut().for_each(|domain| domain.expendable = false);
         }
     }
@@ -81,7 +80,7 @@ impl Conditions {
     #[must_use]
     pub fn findings(&self, state: &State, plan: &Plan) -> Vec<Finding> {
         let mut findings = match self.alarms.is_empty() {
-            true => shortfall::findings(state, plan),
+            true => low_tolerance::findings(state, plan),
             false => self.alarms.clone(),
         };
         let is_follower = |it: &ServerState| it.health.reasons.contains(&HealthReason::OnFollower);

@@ -1,4 +1,4 @@
-//! Drains servers: transfers leadership away from them and demotes them.
+//! Drains servers at an operator's request: transfers leadership away from them, and then demotes them.
 
 use raft_types::ServerId;
 

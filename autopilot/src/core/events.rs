@@ -1,6 +1,5 @@
-//! Derives events from the difference between two rounds.
-//!
-//! A round is one iteration of the control loop. A suspension is a period without removals or demotions.
+//! Derives events by comparing a round (one iteration of the control loop) with the previous one: health changes,
+//! completed drains, refused steps, and the start of a suspension of removals and demotions.
 
 use raft_types::ServerId;
 

@@ -1,7 +1,4 @@
-//! Human-readable explanations of a server's health, role and pending changes.
-//!
-//! A round is one iteration of the control loop. A swap replaces a voter with a non-voter in one atomic change. A stale
-//! server is a member that the application does not know.
+//! Explains a server's health, role and pending changes in sentences, from the latest state and plan.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,9 +12,9 @@ use crate::model::{
     Action, Decision, HealthReason, NodeStatus, Plan, Reason, ServerState, State, Step, Verdict,
 };
 
-/// The server detail in which a promoter explains why a server is a non-voter.
+/// The key in [`ServerState::details`] under which the promotion policy explains why a server is a non-voter.
 const NO_VOTE: &str = "no-vote";
-/// The server detail in which a promoter names a server's zone.
+/// The key under which it names the server's zone.
 const ZONE: &str = "zone";
 
 /// The explanation of one server's status.
@@ -79,7 +76,7 @@ impl fmt::Display for Explanation {
     }
 }
 
-/// Explains a server from the state and plan of one round. Returns `None` if it is not a member.
+/// Explains a server from a state and the plan made for it. Returns `None` if it is not a member.
 #[must_use]
 pub fn explain(state: &State, plan: &Plan, server: &ServerId) -> Option<Explanation> {
     let server = state.server(server)?;
@@ -105,6 +102,7 @@ fn health(state: &State, server: &ServerState) -> Vec<Fact> {
                 (HealthReason::NotAlive { status: NodeStatus::Failed }, Some(time_since_contact)) => {
                     format!("Failed: no response for {}.", short(time_since_contact))
                 }
+                // A member that the application does not know is stale.
                 (HealthReason::NotAlive { .. }, _) if !server.known => {
                     format!("Unhealthy for {since}: {}.", Reason::Stale)
                 }
@@ -138,6 +136,7 @@ fn vote(state: &State, server: &ServerState) -> Fact {
         None => fact(Reason::AlreadyVoter, String::from("Voter."), None),
         Some(blocked) => {
             let text = match (&blocked.reason, server.details.get(NO_VOTE)) {
+                // The policy did not select the server, or never lets it vote.
                 (Reason::NotWanted { .. } | Reason::NeverVotes { .. }, Some(why)) => sentence(why),
                 (reason, _) => {
                     format!("Non-voter: {reason}{}.", earliest_suffix(reason, blocked.earliest, state.at))
@@ -163,7 +162,8 @@ fn removal(plan: &Plan, decision: Option<&Decision>) -> Fact {
     fact(reason, text, earliest)
 }
 
-/// Explains a proposed demotion, swap or leadership transfer. [`vote`] covers promotions.
+/// Explains a proposed demotion, swap (atomic replacement of a voter) or leadership transfer. [`vote`] covers
+/// promotions.
 fn other_change(state: &State, plan: &Plan, decision: &Decision) -> Option<Fact> {
     let (topic, what) = match decision.action {
         Action::Demote => (Topic::Vote, "Demotion"),

@@ -1,15 +1,10 @@
-//! The gate: the last check of every membership change, whichever rule or caller asked for it.
+//! The gate: the last safety check of every membership change, automatic or requested.
 //!
-//! It goes by the engine's evidence, because the application's reports may be wrong:
-//! * a quorum of the resulting configuration persists a new entry;
-//! * a server that still replicates is not removed as dead;
-//! * a member that still responds keeps its address.
+//! The application's liveness reports may be wrong, so the gate relies on a [`Probe`], which appends a no-op entry and
+//! observes which servers persist it. It checks that a quorum of the resulting configuration persists the entry, that a
+//! server that still replicates is not removed as dead, and that a member that still responds keeps its address.
 //!
-//! An engine that cannot write a no-op proves neither of the last two, so the application's reports are trusted there.
-//!
-//! A probe writes a no-op entry to find out which servers can persist it. A stop hold is an approval to stop a server,
-//! which counts as down until it has restarted. A server with `doubts` is suspect: it failed its latest health check,
-//! but is not unhealthy yet.
+//! If the Raft implementation cannot write a no-op, the last two checks trust the application's reports instead.
 
 use raft_types::{ServerId, Time};
 
@@ -36,8 +31,8 @@ impl Purpose {
     /// Returns whether the answer depends on a probe.
     #[must_use]
     pub fn needs_probe(&self, state: &State) -> bool {
-        let suspect = self.presumed_absent(state).and_then(|id| state.server(id));
-        suspect.is_some_and(|server| Probe::is_in_contact(&server.stats))
+        let absent = self.presumed_absent(state).and_then(|id| state.server(id));
+        absent.is_some_and(|server| Probe::is_in_contact(&server.stats))
             || match self {
                 Self::Periodic | Self::Stop(_) => true,
                 Self::Step(step) => Probe::is_required(step),
@@ -76,8 +71,9 @@ impl Purpose {
     /// Returns the server that the change assumes to be dead, or gone from its address.
     pub(super) fn presumed_absent<'a>(&'a self, state: &State) -> Option<&'a ServerId> {
         match self {
+            // An atomic replacement with a `class` removes the outgoing voter as dead.
             Self::Step(Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. }) => Some(id),
-            // The leader knows where it is.
+            // The leader knows its own address.
             Self::Move(id) => Some(id).filter(|id| state.leader.as_ref() != Some(id)),
             _ => None,
         }
@@ -92,7 +88,7 @@ fn quorum_without(
     probe: Option<&Probe>,
     now: Time,
 ) -> Result<(), Reason> {
-    // The engine refuses to remove the last voter.
+    // The Raft implementation refuses to remove the last voter.
     let Some(server) = state.server(id).filter(|it| it.is_voter() && state.voters.len() > 1) else {
         return Ok(());
     };
@@ -100,7 +96,7 @@ fn quorum_without(
         Some(probe) if probe.has_noop() => probe.has_persisted(&voter.id),
         _ => appears_alive(voter) && probe.is_none_or(|probe| probe.has_persisted(&voter.id)),
     };
-    // A voter that is about to stop is no reason to keep a dead one.
+    // Voters that were approved to stop do not count, unless the server to remove is dead anyway.
     let remains =
         |voter: &ServerState| !appears_alive(server) || overrides.hold_remaining(&voter.id, now).is_none();
     let others = state.voters.iter().filter(|other| *other != id).filter_map(|other| state.server(other));
@@ -111,7 +107,7 @@ fn quorum_without(
 
 /// Returns whether the server responds, and the application does not report it as failed.
 fn appears_alive(server: &ServerState) -> bool {
-    let mut problems = server.health.reasons.iter().chain(&server.health.doubts);
+    let mut problems = server.health.failed_checks();
     server.node_status != NodeStatus::Failed
         && !problems.any(|problem| problem.is_unresponsive() || problem.is_stall())
 }

@@ -1,4 +1,4 @@
-//! Hashes of round inputs and stored bytes that are stable across machines and runs.
+//! Hashes that are stable across machines and restarts, for stored bytes and for the inputs of the control loop.
 
 use std::hash::{Hash, Hasher};
 
@@ -61,7 +61,7 @@ fn stable_hash(value: &impl Hash) -> u64 {
 }
 
 impl Inputs {
-    /// Returns the hash by which an [`Event`](crate::Event) refers to the recorded round that produced it.
+    /// Returns the hash by which an [`Event`](crate::Event) refers to the recorded inputs that produced it.
     #[must_use]
     pub fn hash_of_all(&self) -> InputsHash {
         InputsHash(stable_hash(self))

@@ -1,12 +1,8 @@
 //! Per-server health checks, and the time from which a server counts as stable.
 //!
-//! A status from the application takes effect immediately. A failed measurement takes effect once enough recent
-//! samples agree, and recovery uses stricter limits. `HealthPolicy::reference` gives the rules of
-//! hashicorp/raft-autopilot.
-//!
-//! A server with `doubts` is suspect: its latest sample failed, but it is not unhealthy yet. In its history, `proven`
-//! means that it has ever been healthy, and `credit` is the healthy time that an earlier leader observed (or, while it
-//! is unhealthy, the time until the application reported it dead).
+//! A status that the application reports takes effect immediately. A failed measurement first makes the server suspect
+//! (it is listed in `doubts`), and unhealthy only once enough recent samples agree. Recovery uses stricter limits.
+//! `HealthPolicy::reference` gives the rules of hashicorp/raft-autopilot.
 
 use std::time::Duration;
 
@@ -28,7 +24,7 @@ pub(super) struct Sample {
     allowance: Limits,
 }
 
-/// The thresholds for all servers, computed once per round.
+/// The thresholds for all servers, computed once per round (iteration of the control loop).
 pub(super) struct Thresholds<'a> {
     inputs: &'a Inputs,
     policy: &'a HealthPolicy,
@@ -97,8 +93,8 @@ fn leader_log(inputs: &Inputs) -> Option<EntryId> {
     (last.term != Term(0) && last.index != LogIndex::ZERO).then_some(last)
 }
 
-/// Combines the engine's statistics of a server with the application's. The engine knows what is durable, whereas an
-/// application may report applied entries, or nothing in time.
+/// Combines the Raft engine's statistics of a server with the application's. The engine knows what is durable, whereas
+/// an application may report applied entries, or nothing in time.
 pub(super) fn combined(
     config: &Config,
     engine: Option<&ServerStats>,
@@ -177,6 +173,8 @@ pub(super) fn evaluate(
     }
     let healthy = reasons.is_empty();
     if was_healthy != Some(healthy) {
+        // `credit` offsets `since`: by the healthy time that an earlier leader observed or, for an unhealthy server, by
+        // the time until the application reported it dead.
         (history.since, history.credit) = (now, Duration::ZERO);
     }
     if !healthy && matches!(status, NodeStatus::Alive | NodeStatus::Unknown) {
@@ -188,12 +186,14 @@ pub(super) fn evaluate(
     let became_unhealthy = was_healthy == Some(true) && !healthy && !is_external;
     flaps::update(history, policy, now, became_unhealthy);
     history.healthy = healthy;
+    // `proven` records that the server has ever been healthy.
     history.proven |= healthy;
     (health.healthy, health.stable_since) = (healthy, history.since);
 }
 
 /// Returns the reason if this is the leader and most followers cannot connect to it.
 pub(super) fn unreachable(inputs: &Inputs, id: &ServerId, status: NodeStatus) -> Option<HealthReason> {
+    // The followers that failed and succeeded to connect.
     let Witnesses { dead, alive } = *inputs.witnesses.get(id)?;
     let leads = inputs.view.is_leader && inputs.view.id == *id && status == NodeStatus::Alive;
     (leads && dead > alive)
@@ -318,8 +318,8 @@ pub(super) fn joining_until(
 /// Returns when the server becomes stable.
 ///
 /// A new leader has no health history. Existing voters are stable immediately if they are healthy within the first
-/// stabilization time of the run, so that a failover alone changes nothing. A non-voter must be observed for the
-/// full time, by this leader or by one whose ledger it imported.
+/// stabilization time of its term, so that a failover alone changes nothing. A non-voter must be observed for the
+/// full time, by this leader or by an earlier one whose history it imported.
 pub(super) fn stable_at(
     history: &ServerHistory,
     policy: &HealthPolicy,

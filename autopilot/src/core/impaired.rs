@@ -1,8 +1,8 @@
 //! Demotes or replaces voters that are running but hung or slow, and transfers leadership away from a slow leader.
 //!
-//! These rules apply under every promoter (the policy that selects the voters). A slow server is an outlier: much
-//! slower than most voters, or unable to reach a member that they reach. A standby is a healthy non-voter that is
-//! eligible for promotion. A voter with a stop hold (an approval to stop it) is exempt.
+//! These rules apply under every promoter (the policy that selects the voters). A slow server, or outlier, is much
+//! slower than most voters, or cannot reach a member that they reach. It is swapped atomically with a standby, a
+//! healthy non-voter that is ready for promotion.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::promoter::PromoterInput;
 /// How long a running voter must be unhealthy to count as hung. By then a crashed one is reported as failed.
 const HUNG_AFTER: Duration = Duration::from_secs(10);
 
-/// The rules for one round.
+/// The rules, for one iteration of the control loop.
 pub(super) struct ImpairedRules<'a, 'p> {
     pub(super) inputs: &'a Inputs,
     pub(super) input: &'a PromoterInput<'a>,
@@ -30,10 +30,12 @@ pub(super) struct ImpairedRules<'a, 'p> {
 impl ImpairedRules<'_, '_> {
     /// Returns the candidate steps. `proposed` are the promoter's own, which take precedence.
     pub(super) fn candidates(&mut self, proposed: &[Candidate]) -> Vec<Candidate> {
-        let PromoterInput { now, config, state, hand: overrides } = *self.input;
+        let PromoterInput { now, config, state, .. } = *self.input;
+        let overrides = self.input.overrides();
         if config.uses_hashicorp_health_rules() {
             return Vec::new();
         }
+        // Voters that are drained, in maintenance or approved to stop are exempt.
         let is_unaffected = |voter: &&ServerState| {
             let has_override = overrides.drained.contains_key(&voter.id)
                 || overrides.maintenance(Some(&voter.id), now).is_some();
@@ -102,7 +104,7 @@ impl ImpairedRules<'_, '_> {
         let failure = voter.health.reasons.first();
         // A broken link has two ends, so it does not show which voter to replace.
         let faster =
-            |it: &ServerState| voter.measured().unreachable.unwrap_or(0) == 0 && is_faster(it, voter);
+            |it: &ServerState| voter.latency_stats().unreachable.unwrap_or(0) == 0 && is_faster(it, voter);
         let standby =
             what_if::replacement(self.input, self.policy, voter, |it| failure.is_some() || faster(it))?;
         let why = failure.map_or_else(|| slowness_text(voter, standby), ToString::to_string);
@@ -118,10 +120,10 @@ impl ImpairedRules<'_, '_> {
 
     /// Moves leadership to the fastest voter that is better than the leader.
     fn transfer(&mut self, leader: &ServerState) -> Candidate {
-        let PromoterInput { now, state, hand: overrides, .. } = *self.input;
-        let unreachable = leader.measured().unreachable.filter(|count| *count > 0);
+        let (now, state, overrides) = (self.input.now, self.input.state, self.input.overrides());
+        let unreachable = leader.latency_stats().unreachable.filter(|count| *count > 0);
         let better = |it: &ServerState| match unreachable {
-            Some(_) => !it.is_outlier() && it.measured().unreachable == Some(0),
+            Some(_) => !it.is_outlier() && it.latency_stats().unreachable == Some(0),
             None => is_faster(it, leader),
         };
         let eligible = |it: &&ServerState| {
@@ -131,8 +133,9 @@ impl ImpairedRules<'_, '_> {
                 && better(it)
         };
         let mut targets: Vec<_> = state.servers.values().filter(eligible).collect();
-        targets
-            .sort_by(|a, b| a.measured().commit_time.cmp(&b.measured().commit_time).then(server_order(a, b)));
+        targets.sort_by(|a, b| {
+            a.latency_stats().commit_time.cmp(&b.latency_stats().commit_time).then(server_order(a, b))
+        });
         let Some(target) = targets.iter().find(|it| what_if::accepts_leader(self.input, self.policy, &it.id))
         else {
             let (promoter, text) =
@@ -155,16 +158,16 @@ impl ImpairedRules<'_, '_> {
 }
 
 fn is_persistent_outlier(server: &ServerState) -> bool {
-    server.health.healthy && server.measured().outlier_for >= Some(OUTLIER_GRACE)
+    server.health.healthy && server.latency_stats().outlier_for >= Some(OUTLIER_GRACE)
 }
 
 /// Returns whether `server` is no outlier and at least twice as fast as `other`, so that the move will not be reversed.
 fn is_faster(server: &ServerState, other: &ServerState) -> bool {
-    let times = server.measured().commit_time.zip(other.measured().commit_time);
+    let times = server.latency_stats().commit_time.zip(other.latency_stats().commit_time);
     !server.is_outlier() && times.is_some_and(|(time, other)| time.saturating_mul(2) < other)
 }
 
 fn slowness_text(slow: &ServerState, fast: &ServerState) -> String {
-    let time = |server: &ServerState| short(server.measured().commit_time.unwrap_or_default());
+    let time = |server: &ServerState| short(server.latency_stats().commit_time.unwrap_or_default());
     format!("a sync and a round trip to a quorum take {}, and {} on {}", time(slow), time(fast), fast.id)
 }

@@ -1,6 +1,5 @@
-//! The inputs and outputs of a round. The inputs are complete, so a recorded round can be replayed.
-//!
-//! A round is one iteration of the control loop, and a run lasts from a start of autopilot until it stops.
+//! The inputs and outputs of a round, which is one iteration of the control loop. The inputs are complete, so a
+//! recorded round can be replayed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,17 +11,18 @@ use crate::model::{
     Capabilities, ClusterView, Config, EventKind, History, KnownServer, Overrides, Plan, Reason, ServerStats,
     State, Step, Witnesses, duration_text,
 };
+use crate::promoter::PromoterInput;
 
 /// All inputs of a round.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Inputs {
     /// The current time.
     pub now: Time,
-    /// The term in which this run was started. In any other term nothing is changed.
+    /// The term in which autopilot was started. In any other term nothing is changed.
     pub term: Term,
     /// The configuration. Without one, health uses the defaults and no changes are made.
     pub config: Option<Config>,
-    /// The engine's capabilities.
+    /// The capabilities of the Raft implementation (the engine).
     pub capabilities: Capabilities,
     /// The engine's view of the cluster.
     pub view: ClusterView,
@@ -48,15 +48,15 @@ pub struct Inputs {
     /// Why the previous leader's overrides have not been read yet, if so. No changes are made until they are.
     #[serde(default)]
     pub orders_unread: Option<String>,
-    /// Witness reports about servers that the leader cannot reach, if any were requested. The leader's own entry
+    /// What other servers report about those that the leader cannot reach, if requested. The leader's own entry
     /// counts the followers that can and cannot connect to it.
     #[serde(default)]
     pub witnesses: BTreeMap<ServerId, Witnesses>,
-    /// Set if the promoter is unresponsive. It is then not called. Health is still evaluated, but it proposes no
-    /// promotions, and no server is removed, because the promoter might have kept it.
+    /// Set if the promoter (the promotion policy) is unresponsive. It is then not called. Health is still evaluated,
+    /// but no server is promoted, and none is removed, because the promoter might have vetoed that.
     #[serde(default)]
     pub silent_promoter: Option<UnresponsivePromoter>,
-    /// The history from the previous round; the default value in the first round of a run.
+    /// The history from the previous round; the default value in the first round.
     pub memory: History,
 }
 
@@ -71,6 +71,28 @@ impl Inputs {
     #[must_use]
     pub const fn history(&self) -> &History {
         &self.memory
+    }
+
+    /// Returns why the previous leader's overrides are not loaded yet, or `None` once they are.
+    pub(crate) const fn overrides_load_error(&self) -> Option<&String> {
+        self.orders_unread.as_ref()
+    }
+
+    /// Returns the input to the promoter for this state.
+    pub(crate) const fn promoter_input<'a>(
+        &'a self,
+        config: &'a Config,
+        state: &'a State,
+    ) -> PromoterInput<'a> {
+        PromoterInput { now: self.now, config, state, hand: self.overrides() }
+    }
+
+    pub(crate) const fn overrides_mut(&mut self) -> &mut Overrides {
+        &mut self.hand
+    }
+
+    pub(crate) const fn history_mut(&mut self) -> &mut History {
+        &mut self.memory
     }
 }
 
@@ -122,7 +144,7 @@ pub struct CoolDown {
 }
 
 impl CoolDown {
-    /// The error of a removal that the gate refused because the server replicates. It lasts while the server responds.
+    /// The error of a removal that was refused because the server still replicates. It lasts while the server responds.
     pub(super) const STILL_RESPONDS: &str = "still-answers";
 
     /// Returns the server that was found alive, if that is the cause.
@@ -151,6 +173,10 @@ impl Round {
     #[must_use]
     pub const fn history(&self) -> &History {
         &self.memory
+    }
+
+    pub(crate) fn take_history(&mut self) -> History {
+        std::mem::take(&mut self.memory)
     }
 }
 

@@ -1,7 +1,5 @@
-//! Decides what must happen before a server can leave gracefully.
-//!
-//! A standby is a healthy non-voter that is eligible for promotion. A suspect voter failed its latest health check, but
-//! is not unhealthy yet. A stop hold is an approval to stop a server, which counts as down until it has restarted.
+//! Decides what must happen before a server can leave gracefully. If its vote is needed, a standby (a healthy
+//! non-voter) is promoted first.
 
 use raft_types::{ServerAddress, ServerId};
 
@@ -31,8 +29,9 @@ pub enum Leave {
 }
 
 /// Checks a server's request to leave. The remaining healthy voters must form a quorum of the new configuration;
-/// voters that are suspect or approved to stop do not count. A non-voter only needs the cluster to have a quorum. If
-/// the departure would leave an even number of voters or fewer than three, a standby is promoted first.
+/// voters that failed their latest health check or were approved to stop do not count. A non-voter only needs the
+/// cluster to have a quorum. If the departure would leave an even number of voters or fewer than three, a standby is
+/// promoted first.
 ///
 /// `min_quorum` does not apply: it guards against failures, and leaving is intentional.
 #[must_use]
@@ -64,6 +63,7 @@ const fn is_available(server: &ServerState) -> bool {
 
 /// Returns whether a live server is about to become a member.
 fn has_pending_join(inputs: &Inputs, state: &State) -> bool {
+    // A tombstone records a removal. It bars the server until that restarts with a higher incarnation number.
     let tombstones = &inputs.history().tombstones;
     inputs.known.servers.values().any(|known| {
         known.node_status == NodeStatus::Alive
@@ -74,6 +74,7 @@ fn has_pending_join(inputs: &Inputs, state: &State) -> bool {
 
 /// Returns whether only its health or stabilization time keeps a non-voter from being promoted.
 fn may_vote(inputs: &Inputs, server: &ServerState) -> bool {
+    // The promotion policy bars it, did not select it or has failed; or Raft itself is about to promote it.
     let is_barred = server.blocked_by.as_ref().is_some_and(|blocked| {
         let reason = &blocked.reason;
         matches!(reason, Reason::NeverVotes { .. } | Reason::NotWanted { .. } | Reason::PromoterFault { .. })
@@ -84,8 +85,10 @@ fn may_vote(inputs: &Inputs, server: &ServerState) -> bool {
 
 /// Returns whether the server may soon count towards the quorum, or soon be gone.
 fn recovers(inputs: &Inputs, server: &ServerState) -> bool {
+    // A server that was approved to stop has a hold.
     let is_leaving = inputs.overrides().hold_remaining(&server.id, inputs.now).is_some();
-    let may_count = if server.is_voter() { !server.is_undoubted_voter() } else { may_vote(inputs, server) };
+    let is_failing = !server.health.healthy || server.health.is_suspect();
+    let may_count = if server.is_voter() { is_failing } else { may_vote(inputs, server) };
     is_available(server) && (is_leaving || may_count)
 }
 
@@ -100,6 +103,7 @@ mod tests {
     use crate::promoter::StablePromoter;
     use crate::testing::Situation;
 
+    /// Decides on a request of `server` to leave the cluster that the fixture describes.
     fn check(situation: &Situation, server: &str) -> Leave {
         leave(&situation.inputs, &situation.state(&StablePromoter), &server.into())
     }
@@ -128,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn needed_voter_is_replaced_without_probation() {
+    fn needed_voter_is_replaced_without_stabilization() {
         let seconds = Duration::from_secs;
         let joined = Situation::new("n1").nonvoter("n2").healthy_for("n2", seconds(1));
         assert_eq!(check(&joined, "n1"), replace("n2"));
@@ -139,14 +143,15 @@ mod tests {
         let behind = joined.with(|inputs| {
             let id = ServerId::from("n2");
             inputs.view.stats.get_mut(&id).expect("n2 has statistics").last_index = LogIndex(1);
-            let history = inputs.memory.servers.get_mut(&id).expect("n2 has a history");
+            let history = inputs.history_mut().servers.get_mut(&id).expect("n2 has a history");
+            // It has never been healthy.
             (history.healthy, history.proven) = (false, false);
         });
         assert_eq!(check(&behind, "n1"), needed(0, 1, true), "n2 is catching up");
     }
 
     #[test]
-    fn standby_in_probation_preserves_failure_tolerance() {
+    fn new_standby_preserves_failure_tolerance() {
         let standby =
             |situation: Situation| situation.nonvoter("n9").healthy_for("n9", Duration::from_secs(1));
         let three = || Situation::new("n1").voter("n2").voter("n3");
@@ -175,7 +180,8 @@ mod tests {
     #[test]
     fn second_leave_waits_for_first() {
         let both = Situation::new("n1").voter("n2").with(|inputs| {
-            inputs.hand.leaving.insert("n2".into(), inputs.now + Overrides::LEAVING);
+            let until = inputs.now + Overrides::LEAVING;
+            inputs.overrides_mut().leaving.insert("n2".into(), until);
         });
         assert_eq!(check(&both, "n1"), needed(0, 1, true));
         assert_eq!(check(&both, "n2"), Leave::Free);

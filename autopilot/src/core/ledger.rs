@@ -1,12 +1,9 @@
-//! Exports and imports the ledger, which the application stores for the next leader.
+//! Exports and imports the ledger, the autopilot state that survives a failover. The application stores it for the next
+//! leader. It holds the operator overrides, and the history of health, changes and removed servers (tombstones).
 //!
 //! Leaders share no clock, so all times in a ledger are relative to its creation. The importing leader treats that
-//! moment as now, and gives no health credit for the time in between. Only the application knows the ledger's age;
-//! health history older than [`Ledger::AGE_MAX`] is rejected.
-//!
-//! The ledger is autopilot's state that survives a failover: the history (field `memory`), which includes tombstones
-//! (records of removed servers), and the operator overrides (field `hand`). Health credit is the time for which an
-//! earlier leader observed a server healthy; it counts towards the stabilization time.
+//! moment as now. It credits each server with the healthy time that was observed before, but not with the time in
+//! between. Only the application knows the ledger's age; health history older than [`Ledger::AGE_MAX`] is rejected.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +26,7 @@ const HEADER: &str = "autopilot ledger 1 ";
 /// The state that a new leader imports from a ledger.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Takeover {
-    /// The history for the first round.
+    /// The history for the first iteration of the control loop.
     pub memory: History,
     /// The active operator overrides.
     pub hand: Overrides,
@@ -44,7 +41,7 @@ impl Takeover {
         &self.hand
     }
 
-    /// Returns the history for the first round.
+    /// Returns the history for the first iteration of the control loop.
     #[must_use]
     pub const fn history(&self) -> &History {
         &self.memory
@@ -56,29 +53,30 @@ impl Ledger {
     #[must_use]
     pub fn export(
         state: &State,
-        memory: &History,
+        history: &History,
         overrides: &Overrides,
         config: &Config,
         now: Time,
     ) -> Self {
-        let mut memory = memory.clone();
-        for history in memory.servers.values_mut() {
-            flaps::update(history, &config.health, now, false);
-            flaps::apply_decay(history, &config.health, now);
+        let mut history = history.clone();
+        for server in history.servers.values_mut() {
+            flaps::update(server, &config.health, now, false);
+            flaps::apply_decay(server, &config.health, now);
         }
-        expire_limits(&mut memory, config, now);
-        memory.refused.retain(|refusal| refusal.server.as_str().is_empty());
-        memory.drained = CopyOnWrite::default();
+        expire_limits(&mut history, config, now);
+        // Keep only the entry with an empty id, which holds the promotion policy's own state.
+        history.refused.retain(|refusal| refusal.server.as_str().is_empty());
+        history.drained = CopyOnWrite::default();
         let mut overrides = overrides.clone();
         overrides.leaving.retain(|_, until| now < *until);
-        shift_history(&mut memory, now, ORIGIN);
+        shift_history(&mut history, now, ORIGIN);
         shift_overrides(&mut overrides, now, ORIGIN);
         Self {
             term: state.term,
             configuration_index: state.configuration_index,
             voters: state.voters.clone(),
-            memory: StoredHistory { history: memory, audit: Vec::new() },
-            hand: overrides,
+            stored: StoredHistory { history, audit: Vec::new() },
+            overrides,
             local: ExportInfo { exported_at: now, ..ExportInfo::default() },
         }
     }
@@ -86,7 +84,7 @@ impl Ledger {
     /// Adds the end of the audit log, with times on the exporting leader's clock.
     #[must_use]
     pub fn with_audit(mut self, entries: impl IntoIterator<Item = AuditEntry>) -> Self {
-        let audit = &mut self.memory.audit;
+        let audit = &mut self.stored.audit;
         *audit = entries.into_iter().collect();
         audit.drain(..audit.len().saturating_sub(AuditEntry::KEPT_MAX));
         audit.iter_mut().for_each(|entry| shift(&mut entry.at, self.local.exported_at, ORIGIN));
@@ -96,12 +94,12 @@ impl Ledger {
     /// Returns the end of the audit log, oldest first, for a leader that loads a ledger of this age at `now`.
     #[must_use]
     pub fn audit(&self, now: Time, age: Duration) -> Vec<AuditEntry> {
-        let mut audit = self.memory.audit.clone();
+        let mut audit = self.stored.audit.clone();
         audit.iter_mut().for_each(|entry| shift(&mut entry.at, ORIGIN + age, now));
         audit
     }
 
-    /// Returns whether this ledger differs from an earlier one of the same run only in health history. If writes
+    /// Returns whether this ledger differs from an earlier one of the same leader only in health history. If writes
     /// are expensive, it then need not be stored.
     #[must_use]
     pub fn adds_only_health_to(&self, earlier: &Self) -> bool {
@@ -109,22 +107,22 @@ impl Ledger {
             (
                 it.term,
                 it.configuration_index,
-                it.memory.history.stable_size,
-                it.memory.history.tombstones.len(),
+                it.stored.history.stable_size,
+                it.stored.history.tombstones.len(),
             )
         };
         // The times in a ledger are relative to its export.
-        let mut overrides = self.hand.clone();
+        let mut overrides = self.overrides.clone();
         shift_overrides(&mut overrides, earlier.local.exported_at, self.local.exported_at);
-        let mut history = self.memory.history.clone();
+        let mut history = self.stored.history.clone();
         shift_history(&mut history, earlier.local.exported_at, self.local.exported_at);
         let last_audit_entry =
-            |it: &Self| it.memory.audit.last().map(|entry| (entry.term, entry.sequence, entry.text.clone()));
+            |it: &Self| it.stored.audit.last().map(|entry| (entry.term, entry.sequence, entry.text.clone()));
         summary(self) == summary(earlier)
-            && history.encoded_memory() == earlier.memory.history.encoded_memory()
+            && history.encoded_memory() == earlier.stored.history.encoded_memory()
             && last_audit_entry(self) == last_audit_entry(earlier)
-            && overrides == earlier.hand
-            && self.memory.history.changes.len() <= earlier.memory.history.changes.len()
+            && overrides == earlier.overrides
+            && self.stored.history.changes.len() <= earlier.stored.history.changes.len()
     }
 
     /// Encodes the ledger as a header line with a checksum, followed by JSON.
@@ -157,14 +155,14 @@ impl Ledger {
         serde_json::from_slice(body).map_err(|error| unreadable(error.to_string()))
     }
 
-    /// Imports the ledger for a run that starts with these inputs. `age` is the application's upper bound on its
+    /// Imports the ledger for a leader that starts with these inputs. `age` is the application's upper bound on its
     /// age.
     ///
-    /// If the run has already observed the cluster, its observations take precedence and get no health credit.
+    /// If this leader has already observed the cluster, its observations take precedence and get no health credit.
     ///
     /// If the ledger is too old, is not from an earlier term, or fewer than half of its voters are members, only
-    /// its health history is dropped. Overrides, tombstones, the stable size, rate limit usage and the promoter's
-    /// memory are still imported.
+    /// its health history is dropped. Overrides, tombstones, the usual number of voters, rate limit usage and the
+    /// promotion policy's own state are still imported.
     ///
     /// # Errors
     /// Fails if the ledger is corrupt, or belongs to another cluster (none of its voters is a member). See
@@ -186,59 +184,59 @@ impl Ledger {
     ) -> Result<Takeover, LedgerError> {
         self.check_identity(inputs)?;
         let now = inputs.now;
-        let mut overrides = self.hand.clone();
+        let mut overrides = self.overrides.clone();
         let present = ORIGIN + age_min.min(age);
         shift_overrides(&mut overrides, present, now);
         overrides.expire(now);
         let refused = self.check_history(inputs, age).err();
-        let memory = match &refused {
+        let history = match &refused {
             None => self.history(now),
             Some(_) => self.without_health(inputs, present),
         };
-        let mut memory = match inputs.history().last_state_at {
-            None => memory,
-            Some(_) => merge_history(inputs, memory),
+        let mut history = match inputs.history().last_state_at {
+            None => history,
+            Some(_) => merge_history(inputs, history),
         };
         // An earlier leader already reported the drains of servers that are no longer members.
         let is_removed = |id: &&ServerId| inputs.view.configuration.server(id).is_none();
-        memory.drained = overrides.drained.keys().filter(is_removed).cloned().collect::<Vec<_>>().into();
-        Ok(Takeover { memory, hand: overrides, refused })
+        history.drained = overrides.drained.keys().filter(is_removed).cloned().collect::<Vec<_>>().into();
+        Ok(Takeover { memory: history, hand: overrides, refused })
     }
 
     fn history(&self, now: Time) -> History {
-        let mut memory = self.memory.history.clone();
-        for history in memory.servers.values_mut() {
+        let mut history = self.stored.history.clone();
+        for server in history.servers.values_mut() {
             // This leader must measure for itself how long a server has been dead.
-            history.credit = match history.healthy {
-                true => history.credit.saturating_add(ORIGIN.since(history.since)),
+            server.credit = match server.healthy {
+                true => server.credit.saturating_add(ORIGIN.since(server.since)),
                 false => Duration::ZERO,
             };
-            (history.since, history.stats_at, history.sampled_at) = (ORIGIN, None, None);
-            progress::reset(history);
+            (server.since, server.stats_at, server.sampled_at) = (ORIGIN, None, None);
+            progress::reset(server);
         }
-        // The previous leader's suspension does not apply to this one.
-        (memory.first_state_at, memory.last_state_at, memory.suspended) = (None, None, None);
-        shift_history(&mut memory, ORIGIN, now);
-        memory
+        // The previous leader's suspension of removals does not apply to this one.
+        (history.first_state_at, history.last_state_at, history.suspended) = (None, None, None);
+        shift_history(&mut history, ORIGIN, now);
+        history
     }
 
     /// Returns the history without its health data. `present` is a lower bound on the current time, on the ledger's
     /// clock.
     fn without_health(&self, inputs: &Inputs, present: Time) -> History {
-        let mut memory = History {
-            changes: self.memory.history.changes.clone(),
-            removals: self.memory.history.removals.clone(),
-            voter_removed_at: self.memory.history.voter_removed_at,
-            tombstones: self.memory.history.tombstones.clone(),
-            stable_size: self.memory.history.stable_size,
-            voters: self.memory.history.voters,
+        let mut history = History {
+            changes: self.stored.history.changes.clone(),
+            removals: self.stored.history.removals.clone(),
+            voter_removed_at: self.stored.history.voter_removed_at,
+            tombstones: self.stored.history.tombstones.clone(),
+            stable_size: self.stored.history.stable_size,
+            voters: self.stored.history.voters,
             ..History::default()
         };
-        memory.set_encoded_memory(self.memory.history.encoded_memory());
+        history.set_encoded_memory(self.stored.history.encoded_memory());
         // Do this before shifting: a clock that has just started cannot represent earlier times.
-        expire_limits(&mut memory, &inputs.config.clone().unwrap_or_default(), present);
-        shift_history(&mut memory, present, inputs.now);
-        memory
+        expire_limits(&mut history, &inputs.config.clone().unwrap_or_default(), present);
+        shift_history(&mut history, present, inputs.now);
+        history
     }
 
     fn check_identity(&self, inputs: &Inputs) -> Result<(), LedgerError> {
@@ -277,8 +275,8 @@ impl Ledger {
 
     fn check_bounds(&self) -> Result<(), LedgerError> {
         let corrupt = |what| Err(LedgerError::Corrupt { what });
-        let (memory, overrides) = (&self.memory.history, &self.hand);
-        if memory.servers.len() > Self::SERVERS_MAX || memory.tombstones.len() > History::TOMBSTONES_MAX {
+        let (history, overrides) = (&self.stored.history, &self.overrides);
+        if history.servers.len() > Self::SERVERS_MAX || history.tombstones.len() > History::TOMBSTONES_MAX {
             return corrupt("too many servers");
         }
         let counts = [
@@ -290,11 +288,11 @@ impl Ledger {
         if counts.iter().any(|count| *count > Overrides::OVERRIDES_MAX) {
             return corrupt("too many overrides");
         }
-        if memory.changes.len().max(memory.removals.len()) > CHANGES_REMEMBERED_MAX {
+        if history.changes.len().max(history.removals.len()) > CHANGES_REMEMBERED_MAX {
             return corrupt("too many changes");
         }
-        let past = memory.servers.values().map(|history| history.since).chain(memory.changes.iter().copied());
-        let mut past = past.chain(memory.removals.iter().copied());
+        let past = history.servers.values().map(|server| server.since).chain(history.changes.iter().copied());
+        let mut past = past.chain(history.removals.iter().copied());
         if past.any(|at| at > ORIGIN) {
             return corrupt("a recorded event is later than the ledger itself");
         }
@@ -309,23 +307,25 @@ impl Ledger {
 }
 
 /// Forgets the steps that no limit counts any more.
-fn expire_limits(memory: &mut History, config: &Config, now: Time) {
+fn expire_limits(history: &mut History, config: &Config, now: Time) {
     let retain_within = |times: &mut Vec<Time>, window| times.retain(|at| now.since(*at) < window);
-    retain_within(&mut memory.removals, config.removal.window);
-    retain_within(&mut memory.changes, config.changes.window);
-    memory.voter_removed_at = memory.voter_removed_at.filter(|at| now.since(*at) < config.removal.cool_down);
+    retain_within(&mut history.removals, config.removal.window);
+    retain_within(&mut history.changes, config.changes.window);
+    history.voter_removed_at =
+        history.voter_removed_at.filter(|at| now.since(*at) < config.removal.cool_down);
 }
 
-/// Merges into the run's history the parts of the ledger that cannot be observed.
+/// Merges into this leader's history the parts of the ledger that cannot be observed.
 fn merge_history(inputs: &Inputs, imported: History) -> History {
-    let mut memory = inputs.history().clone();
-    memory.set_encoded_memory(imported.encoded_memory());
-    for (id, history) in imported.servers {
-        let Some(existing) = memory.servers.get_mut(&id) else { continue };
-        existing.proven |= history.proven;
-        if history.flaps > existing.flaps {
+    let mut history = inputs.history().clone();
+    history.set_encoded_memory(imported.encoded_memory());
+    for (id, server) in imported.servers {
+        let Some(existing) = history.servers.get_mut(&id) else { continue };
+        // Whether it has ever been healthy.
+        existing.proven |= server.proven;
+        if server.flaps > existing.flaps {
             (existing.flaps, existing.flaps_at, existing.flapping) =
-                (history.flaps, history.flaps_at, history.flapping);
+                (server.flaps, server.flaps_at, server.flapping);
         }
     }
     let merge_times = |existing: &mut Vec<Time>, imported: Vec<Time>| {
@@ -333,18 +333,18 @@ fn merge_history(inputs: &Inputs, imported: History) -> History {
         existing.sort_unstable();
         existing.drain(..existing.len().saturating_sub(CHANGES_REMEMBERED_MAX));
     };
-    merge_times(&mut memory.changes, imported.changes);
-    merge_times(&mut memory.removals, imported.removals);
-    memory.voter_removed_at = memory.voter_removed_at.max(imported.voter_removed_at);
-    memory.stable_size = memory.stable_size.max(imported.stable_size);
+    merge_times(&mut history.changes, imported.changes);
+    merge_times(&mut history.removals, imported.removals);
+    history.voter_removed_at = history.voter_removed_at.max(imported.voter_removed_at);
+    history.stable_size = history.stable_size.max(imported.stable_size);
     for (id, tombstone) in &imported.tombstones {
         // Skip servers that have rejoined since.
-        let has_capacity = memory.tombstones.len() < History::TOMBSTONES_MAX;
+        let has_capacity = history.tombstones.len() < History::TOMBSTONES_MAX;
         if has_capacity && inputs.view.configuration.server(id).is_none() {
-            memory.tombstones.entry(id.clone()).or_insert_with(|| tombstone.clone());
+            history.tombstones.entry(id.clone()).or_insert_with(|| tombstone.clone());
         }
     }
-    memory
+    history
 }
 
 /// Converts a time to another clock, on which `from` corresponds to `to`.
@@ -352,26 +352,27 @@ fn shift(at: &mut Time, from: Time, to: Time) {
     *at = if *at >= from { to + at.since(from) } else { to - from.since(*at) };
 }
 
-fn shift_history(memory: &mut History, from: Time, to: Time) {
+fn shift_history(history: &mut History, from: Time, to: Time) {
     let shift_time = |at: &mut Time| shift(at, from, to);
-    memory.servers.values_mut().for_each(|history| shift_server(history, from, to));
-    memory.first_state_at.iter_mut().for_each(shift_time);
-    memory.last_state_at.iter_mut().for_each(shift_time);
-    memory.changes.iter_mut().for_each(shift_time);
-    memory.removals.iter_mut().for_each(shift_time);
-    memory.voter_removed_at.iter_mut().for_each(shift_time);
-    memory.suspended.iter_mut().for_each(|suspension| shift(&mut suspension.until, from, to));
-    memory.tombstones.values_mut().for_each(|tombstone| shift(&mut tombstone.at, from, to));
-    let mut promoter_memory = PromoterMemory::decode(memory.encoded_memory(), from);
+    history.servers.values_mut().for_each(|server| shift_server(server, from, to));
+    history.first_state_at.iter_mut().for_each(shift_time);
+    history.last_state_at.iter_mut().for_each(shift_time);
+    history.changes.iter_mut().for_each(shift_time);
+    history.removals.iter_mut().for_each(shift_time);
+    history.voter_removed_at.iter_mut().for_each(shift_time);
+    history.suspended.iter_mut().for_each(|suspension| shift(&mut suspension.until, from, to));
+    history.tombstones.values_mut().for_each(|tombstone| shift(&mut tombstone.at, from, to));
+    let mut promoter_memory = PromoterMemory::decode(history.encoded_memory(), from);
     promoter_memory.times_mut().for_each(shift_time);
-    memory.set_encoded_memory(promoter_memory.encode().as_deref());
+    history.set_encoded_memory(promoter_memory.encode().as_deref());
 }
 
 impl Inputs {
     /// Moves the inputs to another clock, on which the present is `now`.
     pub(crate) fn change_clock(&mut self, now: Time) {
-        shift_history(&mut self.memory, self.now, now);
-        shift_overrides(&mut self.hand, self.now, now);
+        let before = self.now;
+        shift_history(self.history_mut(), before, now);
+        shift_overrides(self.overrides_mut(), before, now);
         self.now = now;
     }
 }
@@ -395,6 +396,7 @@ fn shift_overrides(overrides: &mut Overrides, from: Time, to: Time) {
     overrides.leaving.values_mut().for_each(shift_time);
     if let Some(pause) = &mut overrides.paused {
         shift_time(&mut pause.until);
+        // `order` records who set the override, and when.
         shift_time(&mut pause.order.at);
     }
     for window in overrides.windows.iter_mut() {

@@ -1,15 +1,12 @@
-//! The minimum number of voters, and rate limits.
+//! Enforces the minimum number of voters, and the rate limits on membership changes.
 //!
-//! `min_quorum` applies to every demotion and removal of a voter. In addition, autopilot keeps a dead voter if
-//! removing it would leave fewer voters than the stable size (the largest number observed all stable). If it is
-//! configured to remove the voter anyway, the stable size is unchanged. The stable size drops when an operator, a
-//! promoter or a graceful leave reduces the number of voters.
+//! `min_quorum` applies to every demotion and removal of a voter. In addition, autopilot tracks the stable size: the
+//! largest number of voters that were all stable at once. That size is the floor for removals, so a dead voter stays
+//! until it is replaced. If autopilot is configured to remove the voter anyway, the stable size is unchanged. It drops
+//! when an operator, the promotion policy or a graceful leave reduces the number of voters.
 //!
-//! All steps share a rate limit. Removals, whatever their cause, also have a budget and a cool-down. Repairs are
-//! exempt from all three.
-//!
-//! The floor is the number of voters that a removal must leave. A repair replaces an unhealthy or lost voter, or an
-//! unhealthy leader. The field `memory` holds the history carried between rounds.
+//! All steps share a rate limit. Removals, whatever their cause, also have a budget and a cool-down. Repairs, which
+//! replace an unhealthy or lost voter or an unhealthy leader, are exempt from all three.
 
 use std::time::Duration;
 
@@ -24,16 +21,16 @@ pub(super) fn min_quorum(config: &Config, voters: usize) -> Result<(), Reason> {
     if voters < min_quorum { Err(Reason::MinQuorum { voters, min_quorum }) } else { Ok(()) }
 }
 
-/// Returns the stable size after this round.
+/// Returns the updated stable size.
 pub(super) fn stable_size(inputs: &Inputs, state: &State) -> Option<usize> {
-    let previous = inputs.memory.stable_size;
+    let previous = inputs.history().stable_size;
     if !inputs.view.is_leader {
         return previous;
     }
     let voters = state.voters.len();
     // An uncommitted removal may be autopilot's own, which has not been recorded yet.
     let reduction = match state.configuration_committed {
-        true => inputs.memory.voters.saturating_sub(voters),
+        true => inputs.history().voters.saturating_sub(voters),
         false => 0,
     };
     let reduced = previous.map(|size| size.saturating_sub(reduction).max(size.min(voters)));
@@ -114,7 +111,7 @@ fn wait_time(times: &[Time], max: usize, window: Duration, now: Time) -> Option<
 /// Returns the reason if the rate limit blocks all steps.
 pub(super) fn rate(inputs: &Inputs, config: &Config) -> Option<Reason> {
     let policy = &config.changes;
-    let left = wait_time(&inputs.memory.changes, policy.max, policy.window, inputs.now)?;
+    let left = wait_time(&inputs.history().changes, policy.max, policy.window, inputs.now)?;
     Some(Reason::RateLimit { left, max: policy.max, window: policy.window })
 }
 
@@ -129,13 +126,13 @@ pub(super) fn check_removal_rate(
         return Ok(());
     }
     let is_voter = server.is_voter();
-    let (policy, memory, now) = (&config.removal, &inputs.memory, inputs.now);
-    if let Some(left) = wait_time(&memory.removals, policy.budget, policy.window, now)
+    let (policy, history, now) = (&config.removal, inputs.history(), inputs.now);
+    if let Some(left) = wait_time(&history.removals, policy.budget, policy.window, now)
         && !is_surplus(state, server)
     {
         return Err(Reason::RemovalBudget { left, max: policy.budget, window: policy.window });
     }
-    let left = memory.voter_removed_at.map_or(Duration::ZERO, |at| (at + policy.cool_down).since(now));
+    let left = history.voter_removed_at.map_or(Duration::ZERO, |at| (at + policy.cool_down).since(now));
     if is_voter && !left.is_zero() {
         return Err(Reason::RemovalCoolDown { left, required: policy.cool_down });
     }

@@ -1,10 +1,9 @@
-//! Collects the members' sync times and round trips, compares them, and adds the result to the inputs of a round.
+//! Collects the members' disk sync times and network round trips, compares them, and adds the result to the inputs of
+//! the control loop. If the Raft implementation measures neither, a server's sync time is how long it took to persist
+//! the no-op entry of the last [`Probe`].
 //!
 //! A server is an *outlier* if a write would take much longer under it than under most voters, or if it cannot reach a
 //! member that another voter reaches. If all servers are slow, none is.
-//!
-//! A probe writes a no-op entry to find out which servers can persist it. The ledger, autopilot's state that survives a
-//! failover, tells the next leader who stepped down as an outlier.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,14 +22,14 @@ const OUTLIER_MARGIN: Duration = Duration::from_millis(50);
 pub(super) const OUTLIER_GRACE: Duration = Duration::from_secs(25);
 /// How long a new leader observes itself and its predecessor, which includes a periodic probe.
 const PREDECESSOR_CHECK: Duration = Duration::from_secs(15);
-/// How long a leader stays if the slowness came to it with leadership.
+/// How long a leader stays if it became slow only when it became the leader.
 const TRANSFER_BACKOFF: Duration = Duration::from_secs(3_600);
-/// In a ledger, marks the server that gave up leadership as an outlier.
+/// In the history that the next leader imports, marks the server that gave up leadership as an outlier.
 const STEPPED_DOWN_KEY: &str = "autopilot.abdicated";
 /// The write rate is measured over at least this long.
 const RATE_SPAN: Duration = Duration::from_secs(1);
 
-/// The measurements of one run.
+/// The measurements of one leader.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Measurements {
     pub(super) reported: BTreeMap<ServerId, Latency>,
@@ -38,7 +37,7 @@ pub(super) struct Measurements {
     /// How long each server needed for its last probe.
     probed: BTreeMap<ServerId, Duration>,
     outlier_since: BTreeMap<ServerId, Time>,
-    /// The server that gave up leadership as an outlier, and when this run learned of it. It is kept only if this
+    /// The server that gave up leadership as an outlier, and when this leader learned of it. It is kept only if this
     /// server has become the outlier in its place: leadership itself is then the cause, and a transfer is futile.
     predecessor: Option<(ServerId, Time)>,
     /// The start of the current span of the write rate, and the entries per second in the previous one.
@@ -51,15 +50,15 @@ impl Measurements {
         self.probed.extend(probe.durations().map(|(id, duration)| (id.clone(), duration)));
     }
 
-    /// Marks the leader in the history from which the next ledger is made. The next round clears the mark.
-    pub(super) fn mark_stepped_down(memory: &mut History, leader: &ServerId) {
-        if let Some(history) = memory.servers.get_mut(leader) {
-            Arc::make_mut(&mut history.meta).insert(STEPPED_DOWN_KEY.to_owned(), String::new());
+    /// Marks the leader in the history that is exported for the next leader. The next iteration clears the mark.
+    pub(super) fn mark_stepped_down(history: &mut History, leader: &ServerId) {
+        if let Some(server) = history.servers.get_mut(leader) {
+            Arc::make_mut(&mut server.meta).insert(STEPPED_DOWN_KEY.to_owned(), String::new());
         }
     }
 
-    pub(super) fn imported(&mut self, memory: &History, now: Time) {
-        let marked = memory.servers.iter().find(|(_, history)| history.meta.contains_key(STEPPED_DOWN_KEY));
+    pub(super) fn imported(&mut self, history: &History, now: Time) {
+        let marked = history.servers.iter().find(|(_, server)| server.meta.contains_key(STEPPED_DOWN_KEY));
         self.predecessor = marked.map(|(id, _)| (id.clone(), now));
     }
 
@@ -99,18 +98,18 @@ impl Measurements {
             return BTreeMap::new();
         }
         let rate = self.write_rate(now, view.last.index);
-        let own_distance = quorum_round_trip(view, &view.id, |id| {
+        let leader_quorum_rtt = quorum_round_trip(view, &view.id, |id| {
             self.latency(id).round_trip.filter(|_| responds(view, id))
         });
         let measure = |id: &ServerId| {
             let latency = self.latency(id);
             let (sync, round_trip) =
                 (latency.sync_time.unwrap_or_default(), latency.round_trip.unwrap_or_default());
-            let distance = match self.links.get(id) {
-                _ if *id == view.id => own_distance,
+            let quorum_rtt = match self.links.get(id) {
+                _ if *id == view.id => leader_quorum_rtt,
                 Some(row) => quorum_round_trip(view, id, |other| *row.get(other)?),
-                // The way through the leader is an upper bound.
-                None => Some(round_trip + own_distance.unwrap_or_default()),
+                // The path through the leader is an upper bound.
+                None => Some(round_trip + leader_quorum_rtt.unwrap_or_default()),
             };
             // An entry may wait for the request before it.
             let in_flight_time =
@@ -118,7 +117,7 @@ impl Measurements {
             let commit_time = latency.sync_time.filter(|_| responds(view, id));
             LatencyStats {
                 latency,
-                commit_time: commit_time.map(|sync| sync + distance.unwrap_or(round_trip)),
+                commit_time: commit_time.map(|sync| sync + quorum_rtt.unwrap_or(round_trip)),
                 in_flight: u64::try_from(rate * in_flight_time.as_millis() / 1_000).unwrap_or(u64::MAX),
                 unreachable: self.unreachable(view, id),
                 outlier_for: None,
@@ -139,7 +138,7 @@ impl Measurements {
         rate
     }
 
-    /// Counts the members that `id` cannot reach although another voter can. For the leader, the engine must agree.
+    /// Counts the members that `id` cannot reach although another voter can. For the leader, Raft must agree.
     fn unreachable(&self, view: &ClusterView, id: &ServerId) -> Option<u64> {
         let reached = |member| self.links.values().any(|row| matches!(row.get(member), Some(Some(_))));
         let failed = self.links.get(id)?.iter().filter(|(member, round_trip)| {

@@ -1,34 +1,34 @@
-//! The pure decision logic: each round maps [`Inputs`] to a [`Round`].
+//! The pure decision logic of the control loop. Each iteration, or round, maps [`Inputs`] to a [`Round`]. This module
+//! reads no clock and does no I/O.
 //!
-//! Stages of a round: health → state → returning (rejoined voters) → last resort (flapping standbys) → suspension
-//! (whether the leader's observations are reliable) → proposed changes, drain, removal, swap and impaired (candidate
-//! steps, checked by safety and limits) → plan (at most one step) → the reason why each non-voter is not promoted →
-//! events. This module reads no clock and does no I/O.
+//! A round first evaluates each server's health and builds the state. It exempts rejoined and flapping servers from
+//! their wait if their votes are needed, and suspends removals if the leader's own observations are unreliable. It then
+//! collects candidate steps from the promoter (the policy that selects the voters) and from the rules for drained,
+//! dead, hung and slow servers. After the safety checks and rate limits it chooses at most one, records why each
+//! non-voter is not promoted, and derives the events.
 //!
-//! [`Run`] carries state between rounds. A [`Sequence`] orders the operations of an update: before a step, it checks
-//! [`Conditions`] for alarms and confirms the step with a [`Probe`]. The driver carries those operations out.
-//!
-//! A round is one iteration of the control loop, and a probe a no-op entry that shows which servers can persist. The
-//! ledger is autopilot's state that survives a failover. The public fields `hand` and `memory` hold the operator
-//! overrides and the history carried between rounds.
+//! [`Run`] carries state between rounds. A [`Sequence`] orders the operations around a round: before a step, it checks
+//! [`Conditions`] for alarms, and confirms the step with a [`Probe`], a no-op entry that a quorum must persist. The
+//! driver carries those operations out.
 
 mod add;
 mod conditions;
 mod drain;
-mod evacuate;
+mod dry_run;
 mod events;
 mod explain;
+mod faulty_leader;
+mod flap_exemption;
 mod flaps;
-mod forecast;
 mod gate;
 mod hash;
 mod health;
 mod impaired;
 mod inputs;
-mod last_resort;
 mod leave;
 mod ledger;
 mod limits;
+mod low_tolerance;
 mod measurements;
 mod plan;
 mod policy;
@@ -45,7 +45,6 @@ mod run;
 mod safe_to_stop;
 mod safety;
 mod sequence;
-mod shortfall;
 mod state;
 mod stop_holds;
 mod suspension;
@@ -56,8 +55,8 @@ mod what_if;
 pub use add::{AddPlan, AddRefusal, may_evict, plan_add};
 pub use conditions::Conditions;
 pub use drain::successor;
+pub use dry_run::{DryRunPlan, Preview, ProposedStep};
 pub use explain::{Explanation, Fact, Topic, explain};
-pub use forecast::{DryRunPlan, Preview, ProposedStep};
 pub use gate::Purpose;
 pub use inputs::{CoolDown, Inputs, KnownServers, Mode, Round, RoundEvent, UnresponsivePromoter};
 pub use leave::{Leave, leave};
@@ -95,22 +94,22 @@ impl Round {
     pub fn run_with(inputs: &Inputs, promoter: &dyn Promoter, buffers: &mut RoundBuffers) -> Self {
         let mut policy = Policy::of(inputs, promoter);
         let config = inputs.config.clone().unwrap_or_default();
-        let (mut state, mut memory) = observe(inputs, &config, &mut policy, buffers);
-        memory.suspended = suspension::evaluate(inputs, &config, &state);
-        let suspended = suspension::reason(memory.suspended, inputs.now);
+        let (mut state, mut history) = observe(inputs, &config, &mut policy, buffers);
+        history.suspended = suspension::evaluate(inputs, &config, &state);
+        let suspended = suspension::reason(history.suspended, inputs.now);
         let safety = Safety::new(inputs, &config, &state);
         let plan = {
-            let input =
-                PromoterInput { now: inputs.now, config: &config, state: &state, hand: inputs.overrides() };
+            let input = inputs.promoter_input(&config, &state);
             let candidates = consider(inputs, &input, &safety, &mut policy);
             plan::plan(inputs, &config, &state, candidates, suspended.as_ref(), &policy)
         };
-        let vote_at = plan::blocked(inputs, &mut state.servers, &safety, &plan, &mut policy);
+        let promotion_at = plan::blocked(inputs, &mut state.servers, &safety, &plan, &mut policy);
         let waits = plan.decisions.iter().filter_map(|decision| Some(inputs.now + decision.reason.left()?));
-        let next_wake = waits.chain(vote_at).filter(|at| *at > inputs.now).min();
-        let events = events::events(inputs, &state, &plan, &mut memory);
-        memory.set_encoded_memory(state.encoded_memory());
-        Self { state, plan, events, memory, next_wake }
+        let next_wake = waits.chain(promotion_at).filter(|at| *at > inputs.now).min();
+        let events = events::events(inputs, &state, &plan, &mut history);
+        // The promoter's own state, or memory, passes to the next round in the history.
+        history.set_encoded_memory(state.encoded_memory());
+        Self { state, plan, events, memory: history, next_wake }
     }
 
     /// Returns the state as the promoter sees it, before any decision.
@@ -128,15 +127,15 @@ fn observe(
     buffers: &mut RoundBuffers,
 ) -> (State, History) {
     let (mut state, servers) = state::state(inputs, config, policy, buffers);
-    let history = state::memory(inputs, &state, servers);
-    // Until the ledger is loaded, the promoter's memory is unknown.
-    if inputs.orders_unread.is_none() {
-        let input = PromoterInput { now: inputs.now, config, state: &state, hand: inputs.overrides() };
+    let history = state::next_history(inputs, &state, servers);
+    // Until the previous leader's state is loaded, the promoter's memory is unknown.
+    if inputs.overrides_load_error().is_none() {
+        let input = inputs.promoter_input(config, &state);
         if let Some(memory) = policy.remember(&input) {
             state.set_encoded_memory(memory.as_deref());
         }
     }
-    last_resort::lift_damping(inputs, config, &history, &mut state, policy);
+    flap_exemption::lift_damping(inputs, config, &history, &mut state, policy);
     (state, history)
 }
 
@@ -151,7 +150,7 @@ fn consider(
     let proposed = proposed_changes::candidates(inputs, input, safety, policy);
     let removals = removal::removals(inputs, input, safety, policy);
     let swap = swap::swap(inputs, input.config, state, safety, &proposed, &removals);
-    let mut changes: Vec<_> = evacuate::transfer(inputs, state).into_iter().chain(swap).collect();
+    let mut changes: Vec<_> = faulty_leader::transfer(inputs, state).into_iter().chain(swap).collect();
     changes.extend(drain::drains(inputs, state, safety));
     let impaired = ImpairedRules { inputs, input, safety, policy }.candidates(&proposed);
     changes.extend(proposed);

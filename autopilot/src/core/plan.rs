@@ -1,7 +1,5 @@
-//! Chooses at most one candidate step and records a decision for each of the others.
-//!
-//! A step is a membership change or a leadership transfer. A gate is a condition that defers every step.
-//! `orders_unread` is set while the operator overrides of the previous leader are not loaded.
+//! Chooses at most one of the candidate steps (membership changes and leadership transfers), and records why each of
+//! the others is deferred or refused.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +31,8 @@ impl Candidate {
 
 /// The candidate steps, in order of priority.
 pub(super) struct Candidates {
-    /// Leadership transfer off a faulty leader, voter replacements, drains and the promoter's proposals.
+    /// Leadership transfer off a faulty leader, voter replacements, drains and the proposals of the promoter (the
+    /// policy that selects the voters).
     pub(super) changes: Vec<Candidate>,
     /// Dead members.
     pub(super) removals: Vec<Candidate>,
@@ -60,20 +59,22 @@ pub(super) fn plan(
         let (server, action) = (leader.clone(), Action::Promote);
         plan.decisions.push(Decision { server, action, verdict: Verdict::Refused, reason });
     }
-    let gate = gate(inputs);
-    let automatic = gate.clone().or_else(|| automatic_gate(inputs));
+    let blocking_reason = blocking_reason(inputs);
+    let automatic = blocking_reason.clone().or_else(|| automatic_blocking_reason(inputs));
     let rate = limits::rate(inputs, config);
+    // Steps are taken only in those rounds (iterations) of the control loop that reconcile.
     let not_due = (inputs.mode != Mode::Reconcile).then_some(Reason::NextRound);
     let mut retry = None;
     for candidate in candidates.changes.into_iter().chain(candidates.removals) {
+        // A repair replaces an unhealthy or lost voter, or an unhealthy leader. It is exempt from the rate limit.
         let repair =
             candidate.result.as_ref().ok().filter(|(step, _)| limits::is_repair(state, step)).cloned();
-        let gate = match (inputs.mode, candidate.action) {
-            (Mode::Prune, Action::Remove) => gate.as_ref(),
+        let blocking_reason = match (inputs.mode, candidate.action) {
+            (Mode::Prune, Action::Remove) => blocking_reason.as_ref(),
             _ => automatic.as_ref().or(rate.as_ref().filter(|_| repair.is_none())).or(not_due.as_ref()),
         };
         let at = plan.decisions.len();
-        consider(inputs, &mut plan, candidate, gate, suspended);
+        consider(inputs, &mut plan, candidate, blocking_reason, suspended);
         if matches!(plan.decisions[at].reason, Reason::CoolDown { .. }) {
             retry = repair.map(|repair| (at, repair)).or(retry);
         }
@@ -88,7 +89,7 @@ pub(super) fn plan(
 }
 
 /// Returns the reason if automatic changes are blocked.
-fn automatic_gate(inputs: &Inputs) -> Option<Reason> {
+fn automatic_blocking_reason(inputs: &Inputs) -> Option<Reason> {
     if !inputs.reconciliation_enabled {
         return Some(Reason::ReconciliationDisabled);
     }
@@ -97,12 +98,13 @@ fn automatic_gate(inputs: &Inputs) -> Option<Reason> {
 }
 
 /// Returns the reason if all changes are blocked, including requested ones.
-fn gate(inputs: &Inputs) -> Option<Reason> {
+fn blocking_reason(inputs: &Inputs) -> Option<Reason> {
     let view = &inputs.view;
     if !view.is_leader || view.term != inputs.term {
         return Some(Reason::NotLeader);
     }
-    if let Some(error) = &inputs.orders_unread {
+    if let Some(error) = inputs.overrides_load_error() {
+        // The previous leader's operator overrides ("orders") may forbid the step.
         return Some(Reason::OrdersUnread { error: error.clone() });
     }
     if inputs.config.is_none() {
@@ -121,7 +123,7 @@ fn consider(
     inputs: &Inputs,
     plan: &mut Plan,
     candidate: Candidate,
-    gate: Option<&Reason>,
+    blocking_reason: Option<&Reason>,
     suspended: Option<&Reason>,
 ) {
     let Candidate { server, action, result } = candidate;
@@ -130,13 +132,14 @@ fn consider(
         Err(reason) if reason.left().is_some() => (Verdict::Deferred, reason),
         Err(reason) => (Verdict::Refused, reason),
         Ok((step, reason)) => {
-            let gate = gate.or(suspended.filter(|_| step.demoted_or_removed().is_some()));
+            let blocking_reason =
+                blocking_reason.or(suspended.filter(|_| step.demoted_or_removed().is_some()));
             let active_cool_down = inputs
                 .cool_downs
                 .iter()
                 .find(|cool_down| cool_down.step == step && cool_down.until > inputs.now);
-            match (gate, &plan.step, active_cool_down) {
-                (Some(gate), _, _) => (Verdict::Deferred, gate.clone()),
+            match (blocking_reason, &plan.step, active_cool_down) {
+                (Some(blocking_reason), _, _) => (Verdict::Deferred, blocking_reason.clone()),
                 (None, Some(first), _) => {
                     (Verdict::Deferred, Reason::OneStepAtATime { first: first.step.id().clone() })
                 }
@@ -200,6 +203,7 @@ fn blocked_by(
         return without_time(Reason::Health(reason.clone()));
     }
     if !server.is_stable(inputs.now) {
+        // The rest of its stabilization time.
         let reason = safety.probation(server);
         return Some(BlockedBy { reason, earliest: Some(server.stable_at) });
     }
@@ -207,7 +211,7 @@ fn blocked_by(
         None => (inputs.overrides().blocked_by(&server.id, inputs.now))
             .unwrap_or_else(|| Reason::NotWanted { promoter: policy.name().clone() }),
         Some((Verdict::Chosen, _)) => Reason::NextRound,
-        // The chosen step is a swap that promotes this server.
+        // The chosen step replaces a voter with this server.
         Some((_, Reason::OneStepAtATime { first })) if *first == server.id => Reason::NextRound,
         Some((Verdict::Deferred | Verdict::Refused, reason)) => reason.clone(),
     };

@@ -1,7 +1,5 @@
-//! Isolates promoter faults: a panic or an unresponsive promoter is reported, and default results are used.
-//!
-//! The promoter is the policy that selects the voters. Its memory is the data that it keeps between rounds (iterations
-//! of the control loop).
+//! Wraps the promoter, the user-supplied policy that selects the voters. If it panics or is unresponsive, the fault is
+//! reported and default results are used.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,7 +15,7 @@ pub(super) struct Policy<'a> {
     /// `None` if the promoter is unresponsive.
     promoter: Option<&'a dyn Promoter>,
     name: Arc<str>,
-    /// The first panic of the round, or why the promoter is unresponsive.
+    /// The first panic, or why the promoter is unresponsive.
     fault: Option<String>,
 }
 
@@ -55,7 +53,8 @@ impl<'a> Policy<'a> {
         self.call(|promoter| promoter.changes(input)).unwrap_or_default()
     }
 
-    /// Returns the promoter's new memory in encoded form, or `None` if the previous one stays.
+    /// Lets the promoter update its memory, the state that it keeps between calls. Returns the new memory in encoded
+    /// form, or `None` if the previous one stays.
     pub(super) fn remember(&mut self, input: &PromoterInput<'_>) -> Option<Option<String>> {
         let mut memory = input.memory();
         self.call(|promoter| promoter.remember(input, &mut memory))?;
@@ -87,8 +86,8 @@ impl<'a> Policy<'a> {
         }
     }
 
-    /// Returns `None` if the promoter fails. No server may be removed then, because the promoter might have kept
-    /// it.
+    /// Returns the dead servers whose removal the promoter vetoes, with the reasons. Returns `None` if the promoter
+    /// fails; no server may be removed then.
     pub(super) fn keep_failed(
         &mut self,
         input: &PromoterInput<'_>,

@@ -3,8 +3,8 @@
 //! Health describes the past, and in an idle cluster it says nothing about disks. The driver therefore writes
 //! a no-op right before it acts, and records here which servers persist it.
 //!
-//! Voters with a stop hold (an approval to stop them) do not count, nor, for a stop, do suspect ones, which failed
-//! their latest health check.
+//! A failed probe is reported as [`Reason::Unproven`], with the servers that did not persist the entry. Voters with a
+//! stop hold (an approval to stop them) do not count towards a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -64,7 +64,7 @@ impl Probe {
         }
     }
 
-    /// For an engine that cannot write a no-op: servers only have to persist the log as it was at the start.
+    /// For a Raft implementation that cannot write a no-op: servers only have to persist the existing log.
     pub const fn without_noop(&mut self) {
         self.target = self.last;
     }
@@ -106,7 +106,7 @@ impl Probe {
         self.persisted.contains_key(id)
     }
 
-    /// Returns whether the engine writes no-ops. Otherwise a dead server may hold the whole log too.
+    /// Returns whether the probe wrote a no-op. Otherwise a dead server may hold the whole log too.
     pub(super) fn has_noop(&self) -> bool {
         self.target > self.last
     }
@@ -157,7 +157,7 @@ impl Probe {
     }
 
     /// Checks that the server that gains a vote or leadership has persisted the entry, and that a quorum of
-    /// the resulting configuration has. A swap also needs a quorum of the current one.
+    /// the resulting configuration has. An atomic swap of two servers also needs a quorum of the current one.
     ///
     /// # Errors
     /// The reason why the step must not be taken now.
@@ -195,6 +195,7 @@ impl Probe {
         let mut response = safe_to_stop(state, overrides, server, now);
         let Some(member) = state.server(server).filter(|_| response.safe) else { return response };
         let remains = |id: &ServerId| id != server && overrides.hold_remaining(id, now).is_none();
+        // An undoubted voter is healthy and passed its latest health check.
         let remaining = state.servers.values().filter(|it| it.is_undoubted_voter() && remains(&it.id));
         let (confirmed, unproven): (Vec<_>, Vec<_>) =
             remaining.map(|it| it.id.clone()).partition(|id| self.has_persisted(id));
@@ -232,6 +233,7 @@ impl Probe {
         } else if self.joint {
             Err(Reason::ChangeInProgress { index })
         } else if index != state.configuration_index {
+            // The configuration changed during the probe.
             Err(Reason::Overtaken { index })
         } else {
             Ok(())

@@ -1,6 +1,5 @@
-//! Runs a write probe to its end: when to poll the engine, and when the result is known.
-//!
-//! A probe writes a no-op entry to find out which servers can persist it.
+//! Drives a write probe, which appends a no-op entry and observes which servers persist it. Decides when to poll the
+//! Raft implementation, and when the result is known.
 
 use std::time::Duration;
 
@@ -57,6 +56,7 @@ impl Probing {
             Purpose::Periodic => false,
             Purpose::Step(_) | Purpose::Removal(_) | Purpose::Move(_) => {
                 let verdict = self.purpose.check(state, overrides, Some(probe), now);
+                // These two refusals mean that more servers must persist the entry, which may still happen.
                 !matches!(verdict, Err(Reason::Unproven { .. } | Reason::QuorumAfter { .. }))
             }
             // The result includes the remaining tolerance, so voters beyond the quorum get time to respond too.

@@ -1,10 +1,8 @@
 //! Detects servers that are behind the leader's log and persist nothing.
 //!
 //! A server with a hung disk still responds to heartbeats, and under light load it trails by only a few entries.
-//! [`ServerHistory::progress_at`] is the timer: it starts when a round finds the server behind, restarts when
+//! [`ServerHistory::progress_at`] is the timer: it starts when a poll finds the server behind, restarts when
 //! its durable index moves, and stops when it has caught up.
-//!
-//! `ServerHistory::proven` means that the server has ever been healthy.
 
 use std::time::Duration;
 
@@ -69,6 +67,7 @@ impl Progress {
 
 /// Discards the timer after a period in which the server was not observed.
 pub(super) fn reset(history: &mut ServerHistory) {
+    // A server that has never been healthy is still joining, and the same timestamp protects it from removal.
     if history.proven {
         history.progress_at = None;
     }

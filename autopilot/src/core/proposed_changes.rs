@@ -1,6 +1,4 @@
-//! Checks the promoter's proposed changes and orders them by priority.
-//!
-//! The promoter is the policy that selects the voters. A swap replaces a voter with a non-voter in one atomic change.
+//! Checks the changes that the promoter (the policy that selects the voters) proposes, and orders them by priority.
 
 use std::collections::BTreeSet;
 
@@ -17,8 +15,8 @@ use crate::promoter::{Changes, PromoterInput, ProposedChange};
 /// Returns the promoter's promotions, demotions and leadership transfer, in that order, so that the number of
 /// voters does not fall during a replacement.
 ///
-/// Without `removal.swap` the order is that of hashicorp/raft-autopilot: with an odd number of voters, one
-/// unhealthy voter is demoted first.
+/// Without `removal.swap` (atomic replacement of voters) the order is that of hashicorp/raft-autopilot: with an odd
+/// number of voters, one unhealthy voter is demoted first.
 pub(super) fn candidates(
     inputs: &Inputs,
     input: &PromoterInput<'_>,
@@ -46,11 +44,12 @@ pub(super) fn candidates(
         removal::check_vote_loss(inputs, input, server)?;
         Ok(Step::Demote { id: server.id.clone() })
     });
-    hold_paired_demotions(inputs, input, &promotions, &mut demotions);
+    defer_paired_demotions(inputs, input, &promotions, &mut demotions);
     let transfer = check_changes(input.state, policy, Action::Transfer, leader.as_slice(), |_, server| {
         check_overrides(inputs, server)?;
         safety.transfer(server)?;
-        // A preferred leader that keeps failing would otherwise get leadership back every time.
+        // A preferred leader that keeps failing would otherwise get leadership back every time, so it must
+        // wait until it is stable.
         if server.flapping_until.is_some_and(|until| until > inputs.now) {
             return Err(safety.probation(server));
         }
@@ -81,7 +80,7 @@ pub(super) fn candidates(
     ordered
 }
 
-/// Turns a proposal to demote the leader into a transfer to a voter that the promoter keeps. The next leader demotes it.
+/// Turns a proposal to demote the leader into a transfer to a voter that stays. The next leader makes the demotion.
 fn transfer_before_demotion(
     inputs: &Inputs,
     input: &PromoterInput<'_>,
@@ -105,9 +104,9 @@ fn transfer_before_demotion(
     Some(drain::transfer_leadership(inputs, input.state, safety, why, |it| successors.contains(&it.id)))
 }
 
-/// Holds one demotion back for each promotion that cannot be made now, so that the voters never become fewer than the
+/// Defers one demotion for each promotion that cannot be made now, so that the voters never become fewer than the
 /// promoter intends. The promoter's last demotions wait first.
-fn hold_paired_demotions(
+fn defer_paired_demotions(
     inputs: &Inputs,
     input: &PromoterInput<'_>,
     promotions: &[Candidate],
@@ -133,7 +132,7 @@ fn hold_paired_demotions(
     }
 }
 
-/// Replaces the reason for the promotion of a returning server, to explain why it is early.
+/// Replaces the reason for the promotion of a server that rejoined after its removal, to explain why it is early.
 fn with_return_reason(inputs: &Inputs, input: &PromoterInput<'_>, mut candidate: Candidate) -> Candidate {
     let server = input.state.server(&candidate.server);
     if let (Ok((_, why)), Some(server)) = (&mut candidate.result, server)

@@ -1,7 +1,5 @@
-//! Decides which dead members can be removed, and why the others stay.
-//!
-//! A witness is another server that is asked to confirm a failure. A probe writes a no-op entry to find out which
-//! servers can persist it.
+//! Decides which dead members can be removed, and why the others stay. If so configured, other servers (witnesses) must
+//! confirm a failure first.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,7 +20,7 @@ use crate::promoter::{DeadServers, PromoterInput};
 #[derive(Clone, Debug)]
 pub(super) struct Removal {
     pub(super) candidate: Candidate,
-    /// Its class and the cause, if another server may replace it in a swap.
+    /// Its class and the cause, if another server may replace it in one atomic change.
     pub(super) replaceable: Option<(DeadClass, Reason)>,
 }
 
@@ -49,7 +47,7 @@ pub(super) fn removals(
     let state = input.state;
     let dead = dead(state);
     let context = RemovalContext {
-        distrust: application_distrust(inputs, state),
+        list_error: server_list_error(inputs, state),
         cleanup_disabled: inputs.mode != Mode::Prune && !input.config.cleanup_dead_servers,
         keep: policy.keep_failed(input, &dead),
     };
@@ -60,7 +58,7 @@ pub(super) fn removals(
         }
     }
     for server in state.servers.values().filter(|s| s.node_status == NodeStatus::Unknown) {
-        let failure = context.distrust.clone().filter(|_| inputs.known.error.is_some());
+        let failure = context.list_error.clone().filter(|_| inputs.known.error.is_some());
         removals.push(refused(&server.id, failure.unwrap_or(Reason::StatusUnknown)));
     }
     let is_dead = |id: &ServerId| dead.values().any(|ids| ids.contains(id));
@@ -77,11 +75,12 @@ fn refused(server: &ServerId, reason: Reason) -> Removal {
     Removal { candidate: Candidate::refused(server, Action::Remove, reason), replaceable: None }
 }
 
-/// The conditions shared by all removals of a round.
+/// The conditions shared by all removal candidates.
 struct RemovalContext {
-    distrust: Option<Reason>,
+    /// Why the application's server list cannot be trusted, if it cannot.
+    list_error: Option<Reason>,
     cleanup_disabled: bool,
-    /// `None` if the promoter failed.
+    /// The servers whose removal the promoter (the promotion policy) vetoes; `None` if it failed.
     keep: Option<BTreeMap<ServerId, String>>,
 }
 
@@ -95,7 +94,7 @@ fn evaluate(
     class: DeadClass,
 ) -> Removal {
     let is_requested = inputs.mode == Mode::Prune;
-    // A requested removal or a graceful leave needs no grace period. The gate checks that the server is gone.
+    // A requested removal or a graceful leave needs no grace period. A test write later shows that it is gone.
     let skips_grace = is_requested || left_gracefully(server);
     let may_remove =
         may_remove(inputs, context, server, policy).and_then(|()| not_found_alive(inputs, server));
@@ -158,7 +157,7 @@ fn may_remove(
     if server.is_leader() {
         return Err(Reason::IsLeader);
     }
-    if let Some(reason) = &context.distrust {
+    if let Some(reason) = &context.list_error {
         return Err(reason.clone());
     }
     if context.cleanup_disabled {
@@ -174,10 +173,10 @@ fn may_remove(
     inputs.overrides().maintenance(Some(&server.id), inputs.now).map_or(Ok(()), Err)
 }
 
-/// Checks that no probe has shown the server to replicate.
+/// Checks that no test write has shown the server to replicate.
 fn not_found_alive(inputs: &Inputs, server: &ServerState) -> Result<(), Reason> {
     match inputs.cool_downs.iter().any(|cool_down| cool_down.found_alive() == Some(&server.id)) {
-        true => Err(Reason::StillAnswers { last_contact: silent_for(inputs, server) }),
+        true => Err(Reason::StillAnswers { last_contact: time_since_contact(inputs, server) }),
         false => Ok(()),
     }
 }
@@ -213,13 +212,13 @@ fn grace(
         false => removal.nonvoter_after,
     };
     let required = after.unwrap_or_else(|| input.stabilization());
-    let silent_for = silent_for(inputs, server);
-    if silent_for <= input.config.contact_limit(server.latency()) {
-        return Err(Reason::StillAnswers { last_contact: silent_for });
+    let time_since_contact = time_since_contact(inputs, server);
+    if time_since_contact <= input.config.contact_limit(server.latency()) {
+        return Err(Reason::StillAnswers { last_contact: time_since_contact });
     }
     let previous = inputs.history().servers.get(&server.id).filter(|history| !history.healthy);
     let down_for = inputs.now.since(previous.map_or(server.health.stable_since, ServerHistory::dead_since));
-    match required.saturating_sub(down_for.min(silent_for)) {
+    match required.saturating_sub(down_for.min(time_since_contact)) {
         Duration::ZERO => Ok(()),
         left => Err(Reason::Grace { left, required }),
     }
@@ -227,7 +226,7 @@ fn grace(
 
 /// Returns the time since the server last responded to the leader, the shorter of the engine's value and the
 /// measured one; `Duration::MAX` if it never did.
-pub(super) fn silent_for(inputs: &Inputs, server: &ServerState) -> Duration {
+pub(super) fn time_since_contact(inputs: &Inputs, server: &ServerState) -> Duration {
     let engine = inputs.view.stats.get(&server.id).and_then(|stats| stats.last_contact);
     let age = |at| inputs.now.since(at);
     let measured =
@@ -237,7 +236,7 @@ pub(super) fn silent_for(inputs: &Inputs, server: &ServerState) -> Duration {
 
 /// Returns why the application's server list is too unreliable for removals, if it is: the call failed, or the list
 /// is empty or lacks the leader.
-fn application_distrust(inputs: &Inputs, state: &State) -> Option<Reason> {
+fn server_list_error(inputs: &Inputs, state: &State) -> Option<Reason> {
     if let Some(error) = &inputs.known.error {
         return Some(Reason::ApplicationError { error: error.clone() });
     }

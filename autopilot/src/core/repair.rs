@@ -1,12 +1,9 @@
-//! Fast repair: replaces a failed voter with a standby without waiting for the reconcile interval.
+//! Fast repair: replaces a failed voter with a standby (a healthy non-voter) without waiting for the reconcile
+//! interval.
 //!
-//! Only a swap is expedited, because it keeps the number of voters and can be undone. This module decides when a
-//! round runs; the round applies every rule as usual.
-//!
-//! A round is one iteration of the control loop. A standby is a healthy non-voter that is eligible for promotion. A
-//! swap replaces a voter with a non-voter in one atomic change. A stop hold is an approval to stop a server, which
-//! counts as down until it has restarted. A server with `doubts` is suspect: it failed its latest health check, but is
-//! not unhealthy yet.
+//! Only a swap, which makes the replacement in one atomic change, is expedited, because it keeps the number of voters
+//! and can be undone. This module only decides when to run an extra update (an iteration of the control loop); that
+//! update applies every rule as usual.
 
 use std::time::Duration;
 
@@ -17,10 +14,10 @@ use crate::model::{Action, HealthReason, History, Overrides, Plan, Reason, Serve
 /// The shortest time without contact after which a voter counts as down. A one-second pause stays well below it.
 const DOWN_AFTER_MIN: Duration = Duration::from_secs(2);
 
-/// Schedules the extra rounds of one run.
+/// Schedules the extra updates.
 #[derive(Clone, Debug)]
 pub(super) struct Repair {
-    /// The start of the run, from which the downtime of a server that never responded is counted.
+    /// When autopilot started, from which the downtime of a server that never responded is counted.
     started: Time,
     update: Duration,
     /// When the last update began.
@@ -29,7 +26,7 @@ pub(super) struct Repair {
     expedited_at: Option<Time>,
 }
 
-/// The results of the latest round.
+/// The results of the latest update.
 #[derive(Clone, Copy)]
 pub(super) struct Latest<'a> {
     pub(super) state: &'a State,
@@ -71,15 +68,16 @@ impl Repair {
     /// Returns whether a voter whose stop was approved may still be restarting. Reconciliation then waits, so that
     /// the restart moves no vote.
     pub(super) fn awaits_restart(Latest { state, overrides, .. }: Latest<'_>, limit: Duration) -> bool {
+        // An approval to stop places a hold on the server.
         let approved =
             |it: &&ServerState| it.is_voter() && overrides.hold_remaining(&it.id, state.at).is_some();
         state.servers.values().filter(approved).any(|voter| match voter.health.healthy {
-            true => !voter.health.doubts.is_empty(),
+            true => voter.health.is_suspect(),
             false => state.at.since(voter.health.stable_since) < limit,
         })
     }
 
-    /// Returns whether a swap only awaits reconciliation, and every unhealthy voter is down without a stop hold.
+    /// Returns whether a swap only awaits reconciliation, and every unhealthy voter is down without approval to stop.
     fn is_due(&self, Latest { state, plan, overrides, history }: Latest<'_>) -> bool {
         let mut decisions = plan.decisions.iter();
         let swap_pending = decisions.any(|it| it.action == Action::Swap && it.reason == Reason::NextRound);
@@ -97,7 +95,7 @@ impl Repair {
     /// Returns the earliest time at which another measurement can show that an unresponsive voter is down.
     fn confirm_at(&self, Latest { state, history, .. }: Latest<'_>, voter: &ServerState) -> Option<Time> {
         let health = &voter.health;
-        let is_unresponsive = health.reasons.iter().chain(&health.doubts).any(HealthReason::is_unresponsive);
+        let is_unresponsive = health.failed_checks().any(HealthReason::is_unresponsive);
         let time_since_contact = self.time_since_contact(voter, state.at);
         let down_at = state.at + self.limit().saturating_sub(time_since_contact);
         if !health.healthy {

@@ -1,7 +1,5 @@
-//! Replays recorded rounds, to show whether another configuration or promoter would have decided differently.
-//!
-//! A round is one iteration of the control loop, and a run lasts from a start of autopilot until it stops. The ledger
-//! is autopilot's state that survives a failover. The field `memory` holds the history carried between rounds.
+//! Replays recorded rounds (iterations of the control loop), to show whether another configuration or promotion policy
+//! would have decided differently.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -64,8 +62,8 @@ impl ReplayedRound {
 ///
 /// Each round sees the cluster as recorded, even after the replay chose a different step, because the effect of
 /// that step is unknown. The original steps therefore count, including against the rate limits. The replay computes
-/// its own health history, so records must be consecutive. The history restarts where a new run begins or a ledger
-/// is imported.
+/// its own health history, so records must be consecutive. The history restarts where autopilot restarted or
+/// imported the previous leader's state.
 #[must_use]
 pub fn replay<R: Borrow<Record>>(
     records: impl IntoIterator<Item = R>,
@@ -92,15 +90,15 @@ impl Replay {
         promoter: &dyn Promoter,
     ) -> ReplayedRound {
         let mut inputs = record.inputs.clone();
-        if let Some(history) = self.history.take().filter(|history| history.continues_in(&inputs.memory)) {
-            inputs.memory = history.merge_with(&inputs.memory);
+        if let Some(history) = self.history.take().filter(|history| history.continues_in(inputs.history())) {
+            *inputs.history_mut() = history.merge_with(inputs.history());
         }
         inputs.config = inputs.config.as_ref().map(map_config);
         let mut round = Round::run(&inputs, promoter);
         self.history = Some(Previous {
-            recorded: Round::run(&record.inputs, promoter).memory,
-            replayed: std::mem::take(&mut round.memory),
-            before_ledger: inputs.orders_unread.is_some(),
+            recorded: Round::run(&record.inputs, promoter).take_history(),
+            replayed: round.take_history(),
+            before_import: inputs.overrides_load_error().is_some(),
         });
         let (then, replayed) = (record.step.clone(), round.plan.step.take());
         let ids: Vec<_> = then.iter().chain(&replayed).map(|planned| planned.step.id().clone()).collect();
@@ -119,17 +117,17 @@ struct Previous {
     recorded: History,
     /// Under the replay's configuration.
     replayed: History,
-    /// Whether the ledger, and with it the promoter's memory, was yet to be loaded.
-    before_ledger: bool,
+    /// Whether the previous leader's state, which includes the promoter's own (its memory), was yet to be loaded.
+    before_import: bool,
 }
 
 impl Previous {
-    /// Returns whether the next record continues from this one: the same run, with no ledger imported in between.
+    /// Returns whether the next record continues from this one: with no restart or import in between.
     fn continues_in(&self, next: &History) -> bool {
-        let health_summary = |memory: &History| (memory.first_state_at, memory.stable_size);
-        // A probe moves the stall timer between two rounds.
-        let servers = |memory: &History| {
-            let mut servers = memory.servers.clone();
+        let health_summary = |history: &History| (history.first_state_at, history.stable_size);
+        // Ignore the stall timer, which a test write may start between two rounds.
+        let servers = |history: &History| {
+            let mut servers = history.servers.clone();
             servers.values_mut().for_each(|history| history.progress_at = None);
             servers
         };
@@ -142,17 +140,18 @@ impl Previous {
         if self.replayed == self.recorded {
             return next.clone();
         }
-        if self.before_ledger {
+        if self.before_import {
             self.replayed.set_encoded_memory(next.encoded_memory());
         }
         History {
-            // Includes the time for which the run was busy after the last round.
+            // Includes the time for which autopilot was busy after the last round.
             last_state_at: next.last_state_at,
             // Without those that were removed since.
             voters: next.voters,
             changes: next.changes.clone(),
             removals: next.removals.clone(),
             voter_removed_at: next.voter_removed_at,
+            // The records of removed servers.
             tombstones: next.tombstones.clone(),
             ..self.replayed
         }

@@ -1,4 +1,5 @@
-//! Fast promotion of non-voters that rejoined after autopilot removed them as unresponsive.
+//! Fast promotion of returning servers: non-voters that rejoined after autopilot removed them as unresponsive. Each is
+//! recognized by its tombstone, the record of its removal.
 //!
 //! A new server must wait out the stabilization time. A returning server already has its data, so it is promoted
 //! immediately if that raises the failure tolerance. With an even number of voters this is free of risk: if it
@@ -6,8 +7,6 @@
 //!
 //! Flap counts survive removal, and a flapping server waits like any other. If flap damping is disabled, so is fast
 //! promotion.
-//!
-//! Such a server is recognized by its tombstone, the record of its removal.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,10 +1,7 @@
-//! Makes steady-state rounds cheap: refills the maps of earlier rounds instead of allocating, and iterates the
-//! inputs in step instead of looking up each server.
+//! Makes a round (one iteration of the control loop) cheap in the steady state: refills the maps of earlier rounds
+//! instead of allocating, and iterates the inputs in step instead of looking up each server.
 //!
 //! This takes a round of 100 servers from 62 µs to 25 µs. It never affects the result.
-//!
-//! A round is one iteration of the control loop. [`ServerHistory`] documents the fields that are copied, such as
-//! `credit` (inherited healthy time) and `proven` (has ever been healthy).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, btree_map};
@@ -88,10 +85,12 @@ pub(super) fn copy(to: &mut ServerHistory, from: &ServerHistory) {
     share(&mut to.name, &from.name);
     share(&mut to.version, &from.version);
     share(&mut to.meta, &from.meta);
+    // `credit` is the healthy time that an earlier leader observed.
     (to.healthy, to.since, to.credit) = (from.healthy, from.since, from.credit);
     (to.stats, to.stats_at) = (from.stats, from.stats_at);
     (to.samples, to.sampled_at) = (from.samples, from.sampled_at);
     (to.flaps, to.flaps_at, to.flapping) = (from.flaps, from.flaps_at, from.flapping);
+    // `proven` is whether the server has ever been healthy.
     (to.proven, to.progress_at) = (from.proven, from.progress_at);
     debug_assert_eq!(to, from, "a field was not copied");
 }

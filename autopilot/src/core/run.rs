@@ -1,11 +1,9 @@
 //! The state of one autopilot run, from its start in a term until it stops. It reads no clock and does no I/O: the
 //! caller (the tokio driver or a simulator) gathers inputs, performs steps and supplies the time.
 //!
-//! An update is one tick of the control loop. It runs a round, which computes a state and at most one step. A probe
-//! writes a no-op entry to find out which servers can persist it. The ledger is autopilot's state that survives a
-//! failover. A standby is a healthy non-voter that is eligible for promotion. The public fields `hand` and `memory`
-//! hold the operator overrides and the history carried between rounds. A server with `doubts` is suspect: it failed its
-//! latest health check, but is not unhealthy yet.
+//! Each tick of the control loop is an update. It runs a round, which computes the cluster state and chooses at most
+//! one step. Between rounds, the run schedules probes (no-op entries that show which servers can persist) and tracks
+//! when it last stored the ledger, the autopilot state that survives a failover.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,8 +14,8 @@ use super::inputs::{CoolDown, Inputs, KnownServers, Mode};
 use super::measurements::Measurements;
 use super::probe::Probe;
 use super::repair::{Latest, Repair};
-use super::stop_holds::Holds;
-use super::{evacuate, progress, returning};
+use super::stop_holds::StopHolds;
+use super::{faulty_leader, progress, returning};
 use crate::model::{
     Capabilities, ClusterError, ClusterView, Config, HealthReason, History, KnownServer, Latency, Links,
     NodeStatus, Overrides, Performed, Plan, ServerState, ServerStats, State, Step, Witnesses,
@@ -34,7 +32,7 @@ const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// How long a new leader waits for the first responses from the other servers.
 const FIRST_CONTACT_WAIT: Duration = Duration::from_millis(400);
-/// The poll interval while a server that has returned is awaiting promotion.
+/// The poll interval while a server that rejoined after its removal is awaiting promotion.
 const RETURN_PAUSE: Duration = Duration::from_millis(100);
 /// The shortest pause before an extra update.
 const EXTRA_PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -45,9 +43,9 @@ const EXTRA_PAUSE_MIN: Duration = Duration::from_millis(5);
 pub enum Trigger {
     /// The update interval has passed.
     Interval,
-    /// A voter may be down, and a standby could replace it.
+    /// A voter may be down, and a standby (a healthy non-voter) could replace it.
     Repair,
-    /// A server that has returned is awaiting promotion.
+    /// A server that rejoined after its removal is awaiting promotion.
     Return,
 }
 
@@ -70,12 +68,13 @@ pub struct Run {
     cool_downs: Vec<CoolDown>,
     next_reconcile: Time,
     last_probe: Time,
-    holds: Holds,
+    /// The servers that were approved to stop.
+    stop_holds: StopHolds,
     /// When the demotion of each unhealthy server was charged to the removal budget.
     budget_charges: BTreeMap<ServerId, Time>,
     /// `None` if fast repair is disabled.
     repair: Option<Repair>,
-    /// Whether the engine and the configuration of the last round allow swaps.
+    /// Whether the Raft engine and the configuration of the last round allow swaps (atomic replacements of a voter).
     swaps: bool,
     /// Whether the last round allows this run to write to the log without a request.
     may_write: bool,
@@ -92,7 +91,7 @@ pub struct Gathered {
     pub capabilities: Capabilities,
     /// The application's measurements, if any.
     pub fetched: Option<BTreeMap<ServerId, ServerStats>>,
-    /// Witness reports, if any were requested.
+    /// What other servers report about unreachable ones, if requested.
     pub witnesses: BTreeMap<ServerId, Witnesses>,
     /// The operator overrides.
     pub hand: Overrides,
@@ -125,7 +124,7 @@ impl Run {
             cool_downs: Vec::new(),
             next_reconcile: now + reconcile,
             last_probe: now,
-            holds: Holds::default(),
+            stop_holds: StopHolds::default(),
             budget_charges: BTreeMap::new(),
             repair: None,
             swaps: false,
@@ -153,6 +152,14 @@ impl Run {
     #[must_use]
     pub const fn age_max(&self) -> Duration {
         self.update.saturating_mul(ROUNDS_OLD_MAX)
+    }
+
+    pub(crate) const fn history(&self) -> &History {
+        &self.memory
+    }
+
+    pub(crate) const fn history_mut(&mut self) -> &mut History {
+        &mut self.memory
     }
 
     pub(super) const fn update_interval(&self) -> Duration {
@@ -216,12 +223,12 @@ impl Run {
     pub fn awaits_vote(&self, state: &State, now: Time) -> bool {
         self.config
             .as_ref()
-            .is_some_and(|config| returning::needs_early_reconcile(&self.memory, config, state, now))
+            .is_some_and(|config| returning::needs_early_reconcile(self.history(), config, state, now))
     }
 
     /// Makes the next update a reconcile if the leader should transfer leadership because it is unhealthy.
     pub fn check_leader(&mut self, state: &State) {
-        if evacuate::cause(state).is_some() {
+        if faulty_leader::cause(state).is_some() {
             self.reconcile_soon(state.at);
         }
     }
@@ -283,10 +290,10 @@ impl Run {
         }
     }
 
-    /// Ends the `safe_to_stop` holds of servers that have restarted and are healthy, and returns those servers.
-    /// Call it after each round and after placing a hold.
+    /// Ends the holds (approvals from `safe_to_stop`) of servers that have restarted and are healthy, and returns
+    /// those servers. Call it after each round and after placing a hold.
     pub fn end_holds(&mut self, overrides: &mut Overrides, state: &State) -> Vec<ServerId> {
-        self.holds.end(overrides, state, &self.known)
+        self.stop_holds.end(overrides, state, &self.known)
     }
 
     /// Records the application's responses. `config` is `None` if the call failed or the result was invalid; the
@@ -319,7 +326,7 @@ impl Run {
 
     /// Call this with the inputs into which the previous leader's ledger was imported.
     pub fn imported(&mut self, inputs: &Inputs) {
-        self.measurements.imported(&inputs.memory, inputs.now);
+        self.measurements.imported(inputs.history(), inputs.now);
     }
 
     /// Records that the step would have removed a server that still replicates, so that rounds choose other steps.
@@ -378,9 +385,10 @@ impl Run {
             reconciliation_enabled,
             cool_downs: self.cool_downs.clone(),
             hand: overrides,
+            // The driver sets these two if the overrides are not loaded or the promotion policy does not respond.
             orders_unread: None,
-            witnesses,
             silent_promoter: None,
+            witnesses,
             memory: std::mem::take(&mut self.memory),
         }
     }
@@ -396,6 +404,7 @@ impl Run {
     fn reset_timers_after_gap(&mut self, now: Time) {
         if self.memory.last_state_at.is_some_and(|at| now.since(at) > self.age_max()) {
             self.memory.first_state_at = None;
+            // This also drops the healthy time credited from an earlier leader.
             self.memory.servers.values_mut().for_each(|s| (s.since, s.credit) = (now, Duration::ZERO));
             self.memory.servers.values_mut().filter(|history| history.healthy).for_each(progress::reset);
         }
@@ -478,12 +487,12 @@ const fn starts_cool_down(error: &ClusterError) -> bool {
 
 /// Returns whether every member that the application reports as alive has responded to this leader. Until then, a
 /// server's last contact and a voter's log position are unknown, which says nothing about its health. The first
-/// round of a run waits briefly for this. Doubts count too, because imported history turns a missing response into
-/// a doubt.
+/// round of a run waits briefly for this. Healthy servers are checked too, because with imported history one missing
+/// response does not make a server unhealthy.
 #[must_use]
 pub fn all_responded(state: &State) -> bool {
     let has_responded = |server: &ServerState| {
-        let mut missing = server.health.reasons.iter().chain(&server.health.doubts);
+        let mut missing = server.health.failed_checks();
         !missing.any(|reason| match reason {
             HealthReason::NoContact | HealthReason::NoStats { age: None, .. } => true,
             HealthReason::LastTerm { .. } => server.is_voter(),
@@ -508,6 +517,7 @@ mod tests {
         Run::new(Term(3), now, SECOND * 2, SECOND * 10)
     }
 
+    /// Returns the inputs for the cluster that the fixture describes.
     fn gathered(situation: &Situation) -> Gathered {
         Gathered {
             view: situation.inputs.view.clone(),
@@ -528,7 +538,7 @@ mod tests {
     }
 
     #[test]
-    fn unobserved_time_does_not_count_towards_probation() {
+    fn unobserved_time_does_not_count_towards_stabilization() {
         let situation = Situation::new("a").nonvoter("b");
         let start = Time::from_millis(5);
         let mut run = run_at(start);

@@ -1,16 +1,16 @@
 //! The safe-to-stop check, for an operator before a restart or an autoscaler before it terminates a machine.
 //!
-//! An approval places a stop hold: the server counts as down until it has restarted. A suspect voter failed its latest
-//! health check, but is not unhealthy yet.
+//! An approval places a stop hold on the server: it counts as down until it has restarted.
 
 use raft_types::{ServerId, Time};
 
 use crate::model::{Overrides, Reason, State, StopResponse};
 
 /// Checks whether the server can be stopped. It must not be the leader, no change may be in progress, and the
-/// remaining healthy voters, excluding those suspect or approved to stop, must form a quorum of the current
-/// configuration. After an approval the caller must add the server to [`Overrides::leaving`], which is then known to
-/// have capacity.
+/// remaining voters must form a quorum of the current configuration. Only undoubted voters count (those that are
+/// healthy and passed their latest health check), and none with a stop hold.
+///
+/// After an approval the caller must add the server to [`Overrides::leaving`], which is then known to have capacity.
 #[must_use]
 pub fn safe_to_stop(state: &State, overrides: &Overrides, server: &ServerId, now: Time) -> StopResponse {
     let leaving = |id: &ServerId| overrides.hold_remaining(id, now).is_some();

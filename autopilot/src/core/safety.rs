@@ -1,4 +1,4 @@
-//! Safety checks, which override every promoter and rule.
+//! Safety checks, which override the promotion policy and every other rule.
 //!
 //! Invariants for every step:
 //! * the healthy voters form a quorum of both the old and the new configuration, so the step can commit and the
@@ -9,14 +9,11 @@
 //! * no demotion or removal leaves fewer than `min_quorum` voters;
 //! * only a healthy member is promoted, and only after its stabilization time, unless it replaces a leaving member
 //!   or is needed after rejoining (see `returning`);
-//! * a swap is used only if the engine applies both changes atomically;
+//! * a voter is swapped with a non-voter in one step only if the Raft implementation applies both changes atomically;
 //! * non-voters never count, for or against.
 //!
 //! Under the first rule fewer than half of the voters can be unhealthy, so no sequence of removals takes half of
 //! the original voters. This matches the minority limit of hashicorp/raft-autopilot.
-//!
-//! Probation is the stabilization time before a promotion. A swap replaces a voter with a non-voter in one atomic
-//! change.
 
 use raft_types::Time;
 
@@ -132,7 +129,7 @@ impl<'a> Safety<'a> {
         self.quorum_before()
     }
 
-    /// Returns the remaining wait before the healthy server can be promoted.
+    /// Returns the remaining probation: the wait until the healthy server counts as stable and can be promoted.
     pub(super) fn probation(&self, server: &ServerState) -> Reason {
         if let Some(until) =
             server.flapping_until.filter(|until| *until > self.now && server.stable_at >= *until)
@@ -182,12 +179,14 @@ impl<'a> Safety<'a> {
 
 /// Returns whether this is a healthy voter that is neither suspect nor approved to stop.
 fn is_reliable(overrides: &Overrides, server: &ServerState, now: Time) -> bool {
-    server.is_undoubted_voter() && overrides.hold_remaining(&server.id, now).is_none()
+    server.is_healthy_voter()
+        && !server.health.is_suspect()
+        && overrides.hold_remaining(&server.id, now).is_none()
 }
 
 fn check_health(server: &ServerState) -> Result<(), Reason> {
     // A suspect server is neither promoted nor given leadership.
-    match server.health.reasons.first().or(server.health.doubts.first()) {
+    match server.health.failed_checks().next() {
         Some(reason) => Err(Reason::Health(reason.clone())),
         None => Ok(()),
     }

@@ -1,10 +1,10 @@
-//! The order of operations in an update, and between choosing a step and performing it.
+//! The order of operations in an update, which is one tick of the control loop.
+//!
+//! An update runs a round, which computes the cluster state and chooses at most one step. It confirms the step with a
+//! probe (a no-op entry that a quorum must persist), performs it, and stores the ledger (the autopilot state that
+//! survives a failover).
 //!
 //! The tokio driver and the simulator only carry the operations out, so both run the same logic.
-//!
-//! An update is one tick of the control loop. It runs a round, which computes a state and at most one step. A probe
-//! writes a no-op entry to find out which servers can persist it. The ledger is autopilot's state that survives a
-//! failover.
 
 use super::conditions::Conditions;
 use super::gate::Purpose;
@@ -34,11 +34,11 @@ pub enum Operation {
         /// Whether a probe refused it, which is an event.
         refused: bool,
     },
-    /// Submit the step to the engine, on the configuration of the latest plan, and wait for the outcome.
+    /// Submit the step to Raft, on the configuration of the latest plan, and wait for the outcome.
     Perform(PlannedStep),
     /// Have the application store the ledger.
     StoreLedger,
-    /// Ask the engine to leave its joint configuration.
+    /// Ask Raft to leave its joint configuration.
     FinishJointChange,
     /// Begin the periodic probe if it is due, without waiting for its end.
     BeginPeriodicProbe,
@@ -115,6 +115,7 @@ impl Sequence {
     /// Begins an update, which also reconciles if that is due.
     pub fn update(run: &mut Run, trigger: Trigger, latest: Published<'_>) -> Self {
         let Published { now, state, plan, overrides, .. } = latest;
+        // A server that rejoined after its removal is promoted without waiting for the reconcile interval.
         let mode = if trigger == Trigger::Return {
             Mode::Reconcile
         } else {
@@ -187,6 +188,7 @@ impl Sequence {
                 (Stage::End, performed.then_some(Operation::StoreLedger))
             }
             Stage::Store => {
+                // The next leader must also learn of any non-voter that has become ready for promotion.
                 let due = self.mode != Mode::Watch || run.has_unstored_standby(state);
                 (Stage::FinishJointChange, due.then_some(Operation::StoreLedger))
             }
@@ -223,7 +225,7 @@ impl Sequence {
             if matches!(reason, Reason::StillAnswers { .. }) {
                 run.found_alive(&planned.step);
             }
-            // Another standby may be able to take over.
+            // Another non-voter may be able to take over.
             if state.healthy_voters_count() < state.voters.len() {
                 run.reconcile_soon(now);
             }
@@ -246,6 +248,7 @@ impl Sequence {
     ) -> Transition {
         let (index, step) = (latest.plan.configuration_index, latest.plan.step.as_ref());
         let same = index == confirmed_on && step.is_some_and(|replanned| replanned.step == planned.step);
+        // The cluster has changed since the step was confirmed.
         let overtaken = (!same).then_some(Reason::Overtaken { index });
         match failure(outcome).or(overtaken).or_else(|| check_plan(run, latest).err()) {
             Some(reason) => self.defer(planned, reason, false),
@@ -264,8 +267,9 @@ type Transition = (Stage, Option<Operation>);
 
 /// Continues with a step that has passed every check.
 fn proceed(planned: PlannedStep, run: &mut Run) -> Transition {
+    // The leader steps down because it is much slower, or worse connected, than the other voters.
     if let Reason::Outlier { leader, .. } = &planned.reason {
-        Measurements::mark_stepped_down(&mut run.memory, leader);
+        Measurements::mark_stepped_down(run.history_mut(), leader);
     }
     // The next leader must know that this server failed, or a policy may move leadership straight back.
     let store = matches!(planned.reason, Reason::LeaderUnhealthy { .. } | Reason::Outlier { .. });

@@ -1,7 +1,5 @@
-//! Builds the cluster state from the engine's, the application's and the promoter's data.
-//!
-//! The promoter is the policy that selects the voters. The stable size is the number of voters that autopilot
-//! maintains. The `memory` of a round is the history that it passes to the next one.
+//! Builds the cluster state from the data of the Raft engine, the application and the promoter (the policy that selects
+//! the voters), and the history for the next round (iteration) of the control loop.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -40,8 +38,9 @@ pub(super) fn state(
         fetched: inputs.fetched.as_ref().map(Cursor::new),
         previous: Cursor::new(&inputs.history().servers),
     };
-    let mut servers = reuse::refill(&mut buffers.state.servers, &members, reuse::initial_state);
-    let mut histories = reuse::refill(&mut buffers.memory.servers, &members, |_| ServerHistory::default());
+    let RoundBuffers { state: reusable_state, memory: reusable_history } = buffers;
+    let mut servers = reuse::refill(&mut reusable_state.servers, &members, reuse::initial_state);
+    let mut histories = reuse::refill(&mut reusable_history.servers, &members, |_| ServerHistory::default());
     for ((member, server), history) in members.iter().zip(servers.values_mut()).zip(histories.values_mut()) {
         evaluate_member(member, &mut sources, server, history);
     }
@@ -60,14 +59,18 @@ pub(super) fn state(
         ..State::default()
     };
     summarise(&mut state);
+    // The stable size is the number of voters that autopilot maintains.
     let observed = limits::stable_size(inputs, &state);
     state.stable_size = inputs.history().stable_size;
+    // The promoter's memory is the state that it keeps between rounds.
     state.set_encoded_memory(inputs.history().encoded_memory());
     let eligible = mark_blocked(inputs, &mut state, policy);
     returning::mark_stable(inputs, config, policy, &mut state);
     describe(inputs, &mut state, policy, &mut descriptions);
+    // The promoter may set that size itself.
     let target = state.details.get(State::VOTERS_WANTED).and_then(|text| text.parse::<usize>().ok());
-    // A large cluster keeps an odd size while it is one server short: six would look like two sets of three.
+    // A large cluster keeps an odd size while it is one server short. Otherwise the upgrade policy would mistake six
+    // voters for the old and the new servers of a cluster of three.
     let eligible = if eligible > 5 { eligible | 1 } else { eligible };
     let possible = eligible.max(observed.unwrap_or_default());
     state.stable_size = target.map(|target| target.min(possible)).or(observed);
@@ -171,7 +174,8 @@ fn evaluate_member(
     };
     let previous_index = previous.map(|previous| previous.stats.last_index);
     server.joining_until = health::joining_until(thresholds, id, is_voter, previous_index, history);
-    progress.finish(!is_voter && !history.proven, history);
+    let was_ever_healthy = history.proven;
+    progress.finish(!is_voter && !was_ever_healthy, history);
     (server.known, server.node_status, server.suffrage) = (known.is_some(), node_status, member.suffrage);
     (server.stats, server.stats_at) = (sample.stats, sample.at);
     let required = config.server_stabilization_time;
@@ -229,17 +233,17 @@ fn describe(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>, descrip
     }
     state.details = details;
     state.set_encoded_memory(inputs.history().encoded_memory());
-    let (standbys, by_domain) = tolerance::compute(inputs, state, policy);
+    let (promotable, by_domain) = tolerance::compute(inputs, state, policy);
     state.domain_tolerance = by_domain;
     state.optimistic_failure_tolerance = policy.optimistic_failure_tolerance(state).unwrap_or_else(|| {
         // Without a quorum no server can be promoted.
         let working = state.healthy_voters_count() >= state.quorum;
-        state.failure_tolerance + if working { standbys } else { 0 }
+        state.failure_tolerance + if working { promotable } else { 0 }
     });
 }
 
 /// Returns the history for the next round. Former members are dropped, except those removed as unresponsive.
-pub(super) fn memory(
+pub(super) fn next_history(
     inputs: &Inputs,
     state: &State,
     mut servers: BTreeMap<ServerId, ServerHistory>,
@@ -257,6 +261,7 @@ pub(super) fn memory(
         changes: previous.changes.clone(),
         removals: previous.removals.clone(),
         voter_removed_at: previous.voter_removed_at,
+        // The records of removed servers.
         tombstones: returning::tombstones(previous, state),
         refused: Vec::new(),
         drained: CopyOnWrite::default(),

@@ -1,10 +1,8 @@
-//! Releases the stop hold that an approval from `safe_to_stop` places, once the server has restarted and is
-//! healthy.
+//! Releases stop holds. An approval from `safe_to_stop` places a hold, under which the server counts as down until it
+//! has restarted and is healthy.
 //!
-//! Health alone is not enough: the server is also healthy between the approval and its stop.
-//!
-//! While the hold lasts, the server counts as down. A restart shows in its incarnation (generation), a number that each
-//! start of its process raises.
+//! Health alone is not enough, because the server is also healthy between the approval and its stop. A restart shows in
+//! its incarnation, a number that each start of its process raises.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +13,7 @@ use crate::model::{HealthReason, Overrides, State};
 
 /// What this leader has observed of each server in [`Overrides::leaving`].
 #[derive(Clone, Debug, Default)]
-pub(super) struct Holds(BTreeMap<ServerId, Hold>);
+pub(super) struct StopHolds(BTreeMap<ServerId, Hold>);
 
 #[derive(Clone, Copy, Debug)]
 struct Hold {
@@ -26,7 +24,7 @@ struct Hold {
     was_down: bool,
 }
 
-impl Holds {
+impl StopHolds {
     /// Removes the holds that are over, and returns their servers.
     pub(super) fn end(
         &mut self,
@@ -49,7 +47,7 @@ impl Holds {
             // Lost contact may be a network fault, so it only counts if the application reports no incarnations.
             let restarted =
                 if incarnation.is_some() { incarnation > hold.incarnation } else { hold.was_down };
-            if restarted && health.healthy && health.doubts.is_empty() {
+            if restarted && health.healthy && !health.is_suspect() {
                 ended.push(id.clone());
             }
         }

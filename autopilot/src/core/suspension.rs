@@ -8,7 +8,7 @@ use raft_types::Time;
 use super::inputs::Inputs;
 use crate::model::{Config, HealthReason, Reason, ServerState, State, Suspension, SuspensionCause};
 
-/// The suspension that holds from this round on, if any.
+/// The suspension that holds from now on, if any.
 pub(super) fn evaluate(inputs: &Inputs, config: &Config, state: &State) -> Option<Suspension> {
     let duration = config.health.suspension;
     if duration.is_zero() {
@@ -18,6 +18,7 @@ pub(super) fn evaluate(inputs: &Inputs, config: &Config, state: &State) -> Optio
     let cause = if has_time_gap(inputs) {
         SuspensionCause::TimeGap
     } else if inputs.view.is_leader && is_partitioned(inputs, config, state) {
+        // The leader is partitioned.
         SuspensionCause::CutOff
     } else {
         return previous;
@@ -26,7 +27,7 @@ pub(super) fn evaluate(inputs: &Inputs, config: &Config, state: &State) -> Optio
     Some(previous.filter(|previous| previous.until >= new.until).unwrap_or(new))
 }
 
-/// Returns whether the time since the last round exceeds the maximum measurement age, or the clock went backwards.
+/// Returns whether the time since the last poll exceeds the maximum measurement age, or the clock went backwards.
 fn has_time_gap(inputs: &Inputs) -> bool {
     inputs
         .history()

@@ -1,9 +1,8 @@
 //! Replaces a voter in a single step, so that the number of voters never changes.
 //!
-//! If the engine cannot change two members atomically, the replacement is promoted first and the dead voter is
-//! removed next. The failure tolerance in between is the same in either order, but this one respects the floor.
-//!
-//! The floor is the number of voters that a removal must leave.
+//! If the Raft implementation cannot change two members atomically, the replacement is promoted first and the dead
+//! voter is removed next. The failure tolerance in between is the same in either order, but this order never leaves
+//! fewer voters than before.
 
 use raft_types::ServerId;
 
@@ -13,10 +12,10 @@ use super::removal::{Removal, check_witnesses};
 use super::safety::Safety;
 use crate::model::{Action, Config, DeadClass, Reason, ServerState, State, Step};
 
-/// Returns the next swap, if the engine supports swaps: the first promotable server replaces the first outgoing
+/// Returns the next swap, if swaps are supported: the first promotable server replaces the first outgoing
 /// voter.
 ///
-/// Outgoing voters are, in order: drained ones, unhealthy ones that the promoter wants to demote, and dead ones.
+/// Outgoing voters are, in order: drained ones, unhealthy ones that the policy proposes to demote, and dead ones.
 pub(super) fn swap(
     inputs: &Inputs,
     config: &Config,
@@ -65,6 +64,7 @@ fn unhealthy<'a>(
     state: &'a State,
     changes: &'a [Candidate],
 ) -> impl Iterator<Item = Outgoing<'a>> {
+    // If so configured, other servers (witnesses) must confirm the failure.
     let is_replaceable =
         |server: &ServerState| !server.health.healthy && check_witnesses(inputs, config, server).is_ok();
     let unhealthy = move |id: &ServerId| state.server(id).is_some_and(is_replaceable);

@@ -1,6 +1,5 @@
-//! Asks the promoter about a changed state, so that autopilot makes no change of its own that the promoter would undo.
-//!
-//! The promoter is the policy that selects the voters. A standby is a healthy non-voter that is eligible for promotion.
+//! Asks the promoter (the policy that selects the voters) about a hypothetical state, so that autopilot makes no change
+//! of its own that the promoter would undo.
 
 use std::collections::BTreeSet;
 
@@ -23,8 +22,9 @@ pub(super) fn accepts_leader(input: &PromoterInput<'_>, policy: &mut Policy<'_>,
     changes.leader.is_none() && changes.demotions.iter().all(|demotion| demotion.server != *target)
 }
 
-/// Returns the standby that the promoter would promote if `voter` were gone, among those that are `suitable`. The
-/// promoter must accept the result although `voter` remains a member, and the voters must span as many domains.
+/// Returns the non-voter that the promoter would promote if `voter` were gone, among those that are `suitable`. The
+/// promoter must accept the result although `voter` remains a member, and the voters must span as many failure
+/// domains.
 pub(super) fn replacement<'a>(
     input: &PromoterInput<'a>,
     policy: &mut Policy<'_>,
@@ -42,16 +42,16 @@ pub(super) fn replacement<'a>(
         server.health.reasons.push(HealthReason::NoContact);
     }
     let promotions = proposed_changes(input, policy, without).promotions;
-    let standby = promotions
+    let nonvoter = promotions
         .iter()
         .filter_map(|change| input.state.server(&change.server))
         .find(|it| is_candidate(it))?;
 
     let mut after = input.state.clone();
     set_role(&mut after, &voter.id, RaftState::Nonvoter);
-    set_role(&mut after, &standby.id, RaftState::Voter);
+    set_role(&mut after, &nonvoter.id, RaftState::Voter);
     let keeps_spread = domains(&after, policy) >= domains(input.state, policy);
-    (keeps_spread && proposed_changes(input, policy, after).is_empty()).then_some(standby)
+    (keeps_spread && proposed_changes(input, policy, after).is_empty()).then_some(nonvoter)
 }
 
 fn domains(state: &State, policy: &mut Policy<'_>) -> usize {

@@ -1,6 +1,5 @@
-//! Adds audit entries that are not events, and returns the entries inherited from earlier leaders.
-//!
-//! The audit log reaches the next leader in the ledger (autopilot's state that survives a failover).
+//! Adds audit entries that are not events, and returns the entries of earlier leaders. The audit log reaches the next
+//! leader in the ledger, the autopilot state that survives a failover.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

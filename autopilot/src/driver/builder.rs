@@ -1,7 +1,5 @@
-//! Configures and starts autopilot.
-//!
-//! A run lasts from a start of autopilot, usually on gaining leadership, until it stops. The ledger is autopilot's
-//! state that survives a failover.
+//! Configures and starts autopilot. Each start, usually on gaining leadership, begins a run, which lasts until
+//! autopilot stops.
 
 use std::fmt;
 use std::sync::Arc;
@@ -55,7 +53,7 @@ impl fmt::Debug for Builder {
 }
 
 impl Autopilot {
-    /// Returns a builder for this engine and application. Either may be a shared `Arc`.
+    /// Returns a builder for this Raft engine and application. Either may be a shared `Arc`.
     ///
     /// A clone of a `raft::Raft` is held weakly: the server stops when the program drops its last handle, and
     /// [`supervise`](crate::supervise()) then stops too. If `application` needs the server, it should hold a
@@ -116,7 +114,7 @@ impl Builder {
         self
     }
 
-    /// Sets whether a stable standby replaces a failed voter without waiting for the reconcile interval. Default:
+    /// Sets whether a stable non-voter replaces a failed voter without waiting for the reconcile interval. Default:
     /// true, unless that interval was set.
     ///
     /// It applies to a voter that has not responded for 2 s, or for one update interval if that is longer. A voter
@@ -130,7 +128,7 @@ impl Builder {
 
     /// Sets whether automatic changes are enabled at start. Default: true. Disable them on a follower, or to
     /// monitor only. A run on a follower accepts no operator overrides, and neither loads nor stores the
-    /// ledger. A run that starts disabled moves to each later term in which this server leads.
+    /// state that leaders pass on. A run that starts disabled moves to each later term in which this server leads.
     #[must_use]
     pub fn reconciliation(mut self, enabled: bool) -> Self {
         self.reconciliation = enabled;

@@ -1,4 +1,4 @@
-//! Membership and leadership changes, and how to recognize their outcome in a view.
+//! Membership and leadership changes, and how to recognize their outcome in Raft's view of the cluster.
 
 use raft_types::{Configuration, LogIndex, ServerAddress, ServerId};
 
@@ -11,14 +11,14 @@ use crate::model::{Actor, ClusterView, InputsHash, Reason, Step};
 pub(super) struct Precondition {
     /// The configuration index.
     pub(super) index: LogIndex,
-    /// The hash of the round's inputs.
+    /// The hash of the inputs on which the change was decided.
     pub(super) inputs: Option<InputsHash>,
 }
 
 /// A membership or leadership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Change {
-    /// A step chosen by a round.
+    /// A step that the control loop chose.
     Step(Step),
     /// A requested removal.
     Remove { id: ServerId, was_voter: bool },
@@ -56,6 +56,7 @@ impl Change {
             Self::Step(Step::Remove { id, .. }) | Self::Remove { id, .. } => {
                 configuration.server(id).is_none()
             }
+            // `id` replaces the voter `out`.
             Self::Step(Step::Swap { id, out, .. }) => {
                 is_voter(configuration, id) && !is_voter(configuration, out)
             }
@@ -101,23 +102,23 @@ impl std::fmt::Display for Change {
     }
 }
 
-/// A change with its reason, actor and basis.
+/// A change with its reason, actor and precondition.
 #[derive(Clone, Debug)]
 pub(super) struct ChangeRequest {
     pub(super) change: Change,
     pub(super) reason: Reason,
     pub(super) by: Actor,
-    pub(super) basis: Precondition,
+    pub(super) precondition: Precondition,
 }
 
 impl ChangeRequest {
-    /// Whether the outcome is final, because a configuration newer than its basis is committed.
+    /// Whether the outcome is final, because a configuration newer than that of its precondition is committed.
     pub(super) fn has_final_outcome(&self, view: &ClusterView) -> bool {
-        view.configuration_committed && view.configuration_index > self.basis.index
+        view.configuration_committed && view.configuration_index > self.precondition.index
     }
 }
 
-/// The change in flight, and the caller to reply to even if this run stops first.
+/// The change in flight, and the caller to reply to even if autopilot stops first.
 #[derive(Debug)]
 pub(super) struct InFlight {
     pub(super) request: ChangeRequest,

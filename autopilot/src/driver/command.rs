@@ -1,7 +1,4 @@
-//! Requests from a handle to the task.
-//!
-//! The ledger is autopilot's state that survives a failover. A tombstone is the record of a removed server. An
-//! incarnation is the generation of a server: a number that each start of its process raises.
+//! The requests that an `Autopilot` handle sends to the autopilot task.
 
 use std::sync::Arc;
 
@@ -31,14 +28,14 @@ pub(super) struct Join {
 pub(super) enum JoinKind {
     /// An explicit request, which overrides an earlier removal.
     Explicit,
-    /// The server joins by itself.
+    /// The server joins by itself. Its incarnation is a number that each start of its process raises.
     Automatic { incarnation: Option<u64> },
 }
 
 /// Settings to preview.
 pub(super) struct PreviewSettings {
     pub(super) config: Config,
-    /// `None` keeps the current promoter.
+    /// `None` keeps the current promotion policy.
     pub(super) promoter: Option<Arc<dyn Promoter>>,
 }
 
@@ -52,6 +49,7 @@ impl std::fmt::Debug for PreviewSettings {
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) by: Actor,
+    /// Whether the request skips the last safety check.
     pub(super) forced: bool,
     pub(super) command: Command,
 }
@@ -69,15 +67,18 @@ pub(super) enum Command {
     Leave { id: ServerId, reply: Reply<LeaveResponse, RequestError> },
     CancelLeave { id: ServerId, reply: Reply<(), RequestError> },
     Overrides { reply: Reply<Arc<Overrides>, RequestError> },
+    // Lists the records of removed servers.
     Tombstones { reply: Reply<Vec<Tombstone>, RequestError> },
     Audit { reply: Reply<Vec<Arc<Event>>, RequestError> },
     AddAuditEntry { kind: String, subject: Option<(ServerId, String)>, text: String },
+    // Exports the state that the next leader inherits.
     Ledger { reply: Reply<Ledger, RequestError> },
     ComputeState { reply: Reply<Arc<State>, RequestError> },
     Plan { reply: Reply<DryRunPlan, RequestError> },
     Preview { settings: Box<PreviewSettings>, reply: Reply<Preview, RequestError> },
     KnownServer { id: ServerId, reply: Reply<Option<KnownServer>, RequestError> },
     Apply { plan: Box<DryRunPlan>, reply: Reply<ApplyReport, ApplyError> },
+    // Lists the recorded rounds (iterations) of the control loop.
     Records { reply: Reply<Vec<RecordedRound>, RequestError> },
     VotersCount { reply: Reply<usize, RequestError> },
 }

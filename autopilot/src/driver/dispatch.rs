@@ -1,6 +1,4 @@
 //! Routes each request to its handler, and sends the reply.
-//!
-//! The ledger is autopilot's state that survives a failover. A tombstone is the record of a removed server.
 
 use std::sync::Arc;
 
@@ -47,6 +45,7 @@ impl Task {
                 let _ = reply.send(self.cancel_leave(&id).await);
             }
             Command::Overrides { reply } => {
+                // The overrides of earlier leaders are in the ledger, the state that survives a failover.
                 let loaded = self.ensure_ledger_loaded().await;
                 let _ = reply.send(loaded.map(|()| Arc::new(self.overrides.clone())));
             }
@@ -86,12 +85,13 @@ impl Task {
         }
     }
 
+    /// Returns the records of removed servers that have not rejoined.
     async fn tombstones(&mut self) -> Result<Vec<Tombstone>, RequestError> {
         self.ensure_ledger_loaded().await?;
         let state = self.shared.state.borrow().clone();
         Ok(self
             .run
-            .memory
+            .history()
             .tombstones
             .values()
             .filter(|tombstone| state.server(&tombstone.id).is_none())

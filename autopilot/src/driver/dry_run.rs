@@ -1,6 +1,5 @@
-//! Computes, previews and applies dry-run plans.
-//!
-//! A round is one iteration of the control loop. The field `memory` holds the history carried between rounds.
+//! Computes, previews and applies dry-run plans. Applying a plan runs a fresh round (an iteration of the control loop)
+//! for each step.
 
 use std::time::Duration;
 
@@ -22,7 +21,7 @@ impl Task {
         // Until the overrides are loaded, the plan would be empty.
         self.ensure_ready().await?;
         let inputs = self.inputs(Mode::Reconcile).await?;
-        self.run.memory = inputs.memory.clone();
+        self.run.history_mut().clone_from(inputs.history());
         let result = self.call_promoter(move |promoter| DryRunPlan::compute(&inputs, promoter)).await;
         result.map_err(|error| RequestError::Promoter { fault: error.to_string() })
     }
@@ -30,11 +29,12 @@ impl Task {
     pub(super) async fn preview(&mut self, settings: PreviewSettings) -> Result<Preview, RequestError> {
         self.ensure_ready().await?;
         let mut inputs = self.inputs(Mode::Reconcile).await?;
-        self.run.memory = inputs.memory.clone();
+        self.run.history_mut().clone_from(inputs.history());
         let current = inputs.config.replace(settings.config.clone()).unwrap_or_default();
         let thresholds = |it: &Config| (it.last_contact_threshold, it.max_trailing_logs, it.health.clone());
         let same_health = thresholds(&current) == thresholds(&settings.config);
         if !same_health {
+            // Evaluate health as if the new thresholds had long been in force.
             Preview::settle_health(&mut inputs, &self.sample_views().await);
         }
         let compute = move |promoter: &dyn Promoter| Preview::compute(&inputs, promoter);
@@ -49,7 +49,7 @@ impl Task {
         Ok(preview)
     }
 
-    /// Polls the engine across several heartbeats, since the last contact depends on the moment of the poll.
+    /// Polls Raft across several heartbeats, since the last contact depends on the moment of the poll.
     async fn sample_views(&self) -> Vec<ClusterView> {
         let (mut views, deadline) =
             (Vec::new(), Instant::now() + SAMPLING_TIME.min(self.ports.intervals.query));
@@ -73,6 +73,7 @@ impl Task {
         self.notify().await;
         if !report.performed.is_empty() {
             self.refresh().await;
+            // Persist the records of removed servers for the next leader.
             self.store_tombstones().await;
         }
         Ok(report)
@@ -92,6 +93,7 @@ impl Task {
             let current = round.plan.configuration_index;
             let planned = round.plan.step.clone().filter(|planned| planned.step == proposed.planned.step);
             let (Some(planned), true) = (planned, current == expected) else {
+                // The cluster has changed since the plan was made.
                 report.stopped = Some(Reason::Overtaken { index: current });
                 break;
             };

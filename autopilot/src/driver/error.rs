@@ -1,7 +1,4 @@
 //! Errors returned by requests to a running autopilot.
-//!
-//! The ledger is autopilot's state that survives a failover. A tombstone is the record of a removed server. The engine
-//! is the Raft implementation.
 
 use raft_types::{LogIndex, ServerAddress, ServerId, Term};
 use thiserror::Error;
@@ -22,18 +19,18 @@ pub enum RequestError {
     /// Autopilot was stopped during the request. A change may have been made, so check the state before retrying.
     #[error("autopilot was stopped while the request was under way")]
     Stopped,
-    /// The engine failed. [`ClusterError::may_have_changed`] says whether a change may have been made.
+    /// The Raft engine failed. [`ClusterError::may_have_changed`] says whether a change may have been made.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// The previous leader's ledger, which holds overrides and tombstones, is not loaded yet. Nothing was
-    /// changed; retry after a delay. Autopilot tries to load it in every round.
+    /// The ledger, in which the previous leader stored operator overrides and removed servers, is not loaded yet.
+    /// Nothing was changed; retry after a delay. Autopilot keeps trying to load it.
     #[error("the autopilot ledger is not loaded yet, retry later: {why}")]
     LedgerUnread { why: String },
     /// The request took effect on this leader, but the application failed to store the ledger, so the effect
     /// may be lost on failover. A retry is safe: it is idempotent and stores the ledger.
     #[error("the request took effect but was not stored for the next leader; retry it: {why}")]
     NotStored { why: String },
-    /// The promoter panicked or timed out. Nothing was changed; a retry is safe.
+    /// The promoter (the promotion policy) panicked or timed out. Nothing was changed; a retry is safe.
     #[error("the promoter failed: {fault}")]
     Promoter {
         /// What went wrong.

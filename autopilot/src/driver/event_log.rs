@@ -1,6 +1,5 @@
-//! Keeps events for the application, and changes for the audit log.
-//!
-//! The latest audit entries reach the next leader in the ledger (autopilot's state that survives a failover).
+//! Buffers events for the application, and keeps changes for the audit log. The latest audit entries are stored for the
+//! next leader.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,7 +7,7 @@ use std::sync::Arc;
 use super::handle::Autopilot;
 use crate::model::{AuditEntry, Event};
 
-/// The length at which a reason is truncated for the ledger.
+/// The length at which the reason of an audit entry is truncated.
 const TEXT_CHARS_MAX: usize = 400;
 
 /// The latest changes, and the events not yet delivered to the application. Both are bounded.
@@ -16,7 +15,7 @@ const TEXT_CHARS_MAX: usize = 400;
 pub(super) struct EventLog {
     pub(super) sequence: u64,
     changes: VecDeque<Arc<Event>>,
-    /// The latest audit entries of all leaders, for the ledger.
+    /// The latest audit entries of all leaders.
     pub(super) audit_log: VecDeque<AuditEntry>,
     undelivered: Vec<Event>,
 }

@@ -1,14 +1,12 @@
-//! Ends operator overrides and safe-to-stop holds that no longer apply.
-//!
-//! A hold makes a server that was approved to stop count as down. A tombstone is the record of a removed server. The
-//! ledger is autopilot's state that survives a failover.
+//! Ends operator overrides and safe-to-stop holds that no longer apply. A hold makes a server that was approved to stop
+//! count as down until it has restarted.
 
 use std::collections::BTreeMap;
 
 use raft_types::ServerId;
 
 use super::state::Task;
-use crate::model::{EventKind, Reason, State, Tombstone};
+use crate::model::{EventKind, Override, Reason, State, Tombstone};
 
 impl Task {
     /// Removes expired overrides, and emits an event if a pause has expired.
@@ -18,18 +16,19 @@ impl Task {
         self.overrides.expire(now);
         if let (Some(pause), None) = (pause, &self.overrides.paused) {
             let left = pause.until.since(now);
-            let reason = Reason::Paused { by: pause.order.by, why: pause.order.why, left };
+            let Override { by, why, .. } = pause.order;
+            let reason = Reason::Paused { by, why, left };
             let server = self.leader();
             self.emit(self.event(EventKind::Resumed, server, reason));
         }
         self.publish_overrides();
     }
 
-    /// Drops the overrides of removed servers whose tombstones were evicted by later removals. Otherwise, where
-    /// replacement servers get new ids, old overrides would exhaust the limit. `old_tombstones` are those from
-    /// before the last removal.
+    /// Drops the overrides of removed servers whose tombstones (records of the removal) were evicted by later
+    /// removals. Otherwise, where replacement servers get new ids, old overrides would exhaust the limit.
+    /// `old_tombstones` are those from before the last removal.
     pub(super) fn drop_orphaned_overrides(&mut self, old_tombstones: &BTreeMap<ServerId, Tombstone>) {
-        let (state, tombstones) = (self.shared.state.borrow().clone(), &self.run.memory.tombstones);
+        let (state, tombstones) = (self.shared.state.borrow().clone(), &self.run.history().tombstones);
         let orphaned =
             old_tombstones.keys().filter(|id| !tombstones.contains_key(*id) && state.server(id).is_none());
         for id in orphaned.cloned().collect::<Vec<_>>() {
@@ -47,7 +46,7 @@ impl Task {
         for server in self.run.end_holds(&mut self.overrides, state) {
             tracing::info!(%server, "the server is back and healthy; its safe-to-stop hold has ended");
             self.publish_overrides();
-            // The next leader would not know of the restart. A reconcile stores the ledger.
+            // The next leader would not know of the restart. A reconcile stores the overrides for it.
             self.overrides_dirty = true;
             self.reconcile_soon();
         }

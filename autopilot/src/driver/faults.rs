@@ -1,6 +1,5 @@
-//! Reports faults of the application as findings, until the call that failed succeeds again.
-//!
-//! A finding is a condition that needs an operator's attention.
+//! Reports each failed call to the application as a [`Finding`], a warning for the operator, until that call succeeds
+//! again.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

@@ -1,8 +1,6 @@
-//! The handle of a running autopilot.
-//!
-//! A round is one iteration of the control loop, and a run lasts from a start of autopilot until it stops. The engine
-//! is the Raft implementation. The ledger is autopilot's state that survives a failover. A tombstone is the record of a
-//! removed server. An incarnation is the generation of a server: a number that each start of its process raises.
+//! The handle of a running autopilot. A run lasts from a start until the next stop. In each round (iteration) of its
+//! control loop, it polls the Raft engine and the application, and asks the promoter, the policy that selects the
+//! voters.
 
 use std::fmt;
 use std::sync::Arc;
@@ -57,7 +55,7 @@ pub struct Autopilot {
     pub(super) forced: bool,
 }
 
-/// The start time of every run on its own clock. It is late enough that all times in an inherited ledger,
+/// The start time of every run on its own clock. It is late enough that all times inherited from earlier leaders,
 /// however old, can lie before it.
 const RUN_START: Time = Time::from_millis(Overrides::SPAN_MAX.as_secs() * 1_000 * 10);
 
@@ -170,7 +168,7 @@ impl Autopilot {
 
     /// Enables automatic changes. Requests such as [`Autopilot::add_server`] are not affected.
     ///
-    /// From then on, a run without a supervisor moves to each later term in which this server leads, with the ledger
+    /// From then on, a run without a supervisor moves to each later term in which this server leads, with the state
     /// of the previous leader. So a program can start one run per server, and call this whenever it gains
     /// leadership.
     pub fn enable_reconciliation(&self) {
@@ -189,7 +187,7 @@ impl Autopilot {
         self.shared.reconciliation.load(Ordering::Relaxed)
     }
 
-    /// Returns a handle whose requests skip the gate, the last check of every change. They can remove a server that the
+    /// Returns a handle whose requests skip the last safety check of every change. They can remove a server that the
     /// quorum needs or that still replicates, and move a member that still responds. The engine's own checks remain.
     ///
     /// An engine with an address provider may already reach a member at its new address; use this to record that address.
@@ -215,7 +213,8 @@ impl Autopilot {
     }
 
     /// Adds a server that joins by itself. Like [`Autopilot::add_server`], except that a removed server is
-    /// rejected with its tombstone until it is added explicitly or restarts with a higher `incarnation`.
+    /// rejected until it is added explicitly or restarts with a higher `incarnation`, a number that each start of its
+    /// process raises.
     ///
     /// # Errors
     /// See [`AddServerError`]. Dropping the future does not undo anything.
@@ -286,7 +285,7 @@ impl Autopilot {
         explain(&self.state(), &self.last_plan(), server)
     }
 
-    /// Computes the steps to the policy's goal from a fresh observation, without executing them (a dry run).
+    /// Computes the steps that autopilot would take, from a fresh observation and without executing them.
     ///
     /// # Errors
     /// See [`RequestError`]. Cancel safe.

@@ -1,7 +1,4 @@
-//! Graceful leave.
-//!
-//! A safe-to-stop hold makes a server that was approved to stop count as down. Holds are kept in the ledger (the state
-//! that survives a failover).
+//! Handles a server's request to leave the cluster gracefully.
 
 use raft_types::ServerId;
 
@@ -29,8 +26,8 @@ impl Autopilot {
         self.call(|reply| Command::Leave { id, reply }).await
     }
 
-    /// Cancels a server's pending leave or safe-to-stop hold. It is eligible to vote and lead, and counts as
-    /// available again.
+    /// Cancels a server's pending leave, or its hold (an approval to stop, under which it counts as down). It is
+    /// eligible to vote and lead, and counts as available again.
     ///
     /// # Errors
     /// See [`RequestError`]. A retry is safe. Dropping the future does not undo anything.
@@ -42,7 +39,7 @@ impl Autopilot {
 
 impl Task {
     pub(super) async fn leave(&mut self, id: ServerId, by: &Actor) -> Result<LeaveResponse, RequestError> {
-        // The ledger may contain safe-to-stop holds for other servers.
+        // The previous leader may have approved other servers to stop.
         self.ensure_ready().await?;
         for _ in 0..STEPS_MAX {
             let observation = self.observe_as_leader().await?;
@@ -50,6 +47,7 @@ impl Task {
             let change = match next.clone() {
                 Leave::Replace { id, address } => Some(Step::Promote { id, address }),
                 // For the quorum, a voter that leaves is the same as one that is demoted.
+                // `Free` means that the server can be removed.
                 Leave::Free if observation.state.voters.contains(&id) => {
                     Some(Step::Demote { id: id.clone() })
                 }
@@ -63,14 +61,20 @@ impl Task {
             }
             match next {
                 Leave::Gone => return Ok(LeaveResponse::Left),
+                // The last server stays a member, so that it recovers its cluster on restart.
                 Leave::Last => return Ok(LeaveResponse::Last),
                 Leave::Needed { reason, soon } => return Ok(LeaveResponse::Needed { reason, soon }),
                 Leave::Replace { id: replacement, address } => {
                     let step = Step::Promote { id: replacement, address };
                     let reason = Reason::Replaces { server: id.clone(), why: String::from("it is leaving") };
-                    let basis = observation.basis()?;
-                    self.change(ChangeRequest { change: Change::Step(step), reason, by: by.clone(), basis })
-                        .await?;
+                    let precondition = observation.precondition()?;
+                    self.change(ChangeRequest {
+                        change: Change::Step(step),
+                        reason,
+                        by: by.clone(),
+                        precondition,
+                    })
+                    .await?;
                 }
                 Leave::Free if observation.leads(&id) => {
                     // The next leader must not give leadership back.

@@ -1,15 +1,13 @@
-//! Loads the ledger when a run becomes the leader, and passes it to the application to store.
-//!
-//! The ledger is autopilot's state that survives a failover: health history, tombstones (records of removed servers),
-//! operator overrides and the audit log. The public fields `hand` and `memory` hold the operator overrides and the
-//! history carried between rounds.
+//! Loads and stores the ledger, the autopilot state that survives a failover: health history, tombstones (records of
+//! removed servers), operator overrides and the audit log. A new leader loads it from the application, and then passes
+//! each new version back to be stored.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::error::RequestError;
 use super::state::Task;
-use crate::core::{Inputs, Takeover};
+use crate::core::Inputs;
 use crate::model::{
     Actor, AuditEntry, ClusterError, EventKind, Ledger, LedgerError, OverrideRequest, Overrides, Reason,
 };
@@ -37,7 +35,7 @@ impl Task {
             Ok(()) => self.caught_up = true,
             Err(error) => {
                 tracing::info!(%error, "entries from earlier terms are not applied yet");
-                self.unloaded_reason =
+                self.ledger_load_error =
                     Some(format!("entries from earlier terms are not applied yet: {error}"));
             }
         }
@@ -52,11 +50,11 @@ impl Task {
             Ok(stored) => stored,
             Err(error) => {
                 tracing::warn!(error, "failed to load the ledger; retrying in the next round");
-                self.unloaded_reason = Some(error);
+                self.ledger_load_error = Some(error);
                 return;
             }
         };
-        self.unloaded_reason = None;
+        self.ledger_load_error = None;
         let Some(stored) = stored else { return };
         let decoded = Ledger::decode(&stored.ledger);
         let imported = decoded.and_then(|ledger| {
@@ -66,13 +64,14 @@ impl Task {
             ))
         });
         let refused = match imported {
-            Ok((Takeover { memory, hand: overrides, refused }, audit)) => {
+            Ok((inherited, audit)) => {
                 self.inherit_audit(audit);
-                (inputs.memory, inputs.hand) = (memory, overrides.clone());
+                inputs.history_mut().clone_from(inherited.history());
+                inputs.overrides_mut().clone_from(inherited.overrides());
                 self.run.imported(inputs);
-                self.overrides = overrides;
+                self.overrides.clone_from(inherited.overrides());
                 self.publish_overrides();
-                refused
+                inherited.refused
             }
             Err(error) => Some(error),
         };
@@ -119,20 +118,20 @@ impl Task {
             self.emit(self.event(EventKind::Paused, leader, reason));
             self.publish_overrides();
         }
-        inputs.hand.clone_from(&self.overrides);
+        inputs.overrides_mut().clone_from(&self.overrides);
     }
 
     /// Builds the ledger from the current state.
     pub(super) fn export(&self) -> Ledger {
         let state = self.shared.state.borrow().clone();
-        let ledger = Ledger::export(&state, &self.run.memory, &self.overrides, &self.config, self.now());
+        let ledger = Ledger::export(&state, self.run.history(), &self.overrides, &self.config, self.now());
         Ledger { term: self.shared.term(), ..ledger }.with_audit(self.event_log.audit_log())
     }
 
     /// Has the application store the ledger. Fails unless this server is the leader, has observed the cluster
     /// and has loaded the previous ledger, since it would otherwise overwrite valid data.
     async fn store_ledger(&mut self, timeout: Duration) -> Result<(), String> {
-        if self.unloaded_reason.is_some() || self.shared.state.borrow().is_empty() {
+        if self.ledger_load_error.is_some() || self.shared.state.borrow().is_empty() {
             return Err(String::from("the cluster state is not known yet"));
         }
         self.leader_view().await.map_err(|error| error.to_string())?;
@@ -142,7 +141,8 @@ impl Task {
         let is_stored = stored?;
         self.overrides_dirty = false;
         self.run.stored(started_at);
-        if !is_stored && (!self.overrides.is_empty() || self.run.memory.encoded_memory().is_some()) {
+        // The promoter's memory is the state that the promotion policy keeps between calls.
+        if !is_stored && (!self.overrides.is_empty() || self.run.history().encoded_memory().is_some()) {
             let text = "operator overrides and the promoter's memory will not survive a change of leader; implement \
                         `store_ledger` and `load_ledger`";
             self.ports.faults.set("ledger", "ledger-not-stored", text.to_owned());

@@ -1,8 +1,5 @@
 //! Handles requests that change membership or leadership. Each is decided on a fresh observation of the cluster, not
 //! on the last published state.
-//!
-//! A round is one iteration of the control loop. A tombstone is the record of a removed server. An incarnation is the
-//! generation of a server: a number that each start of its process raises.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -48,7 +45,9 @@ impl Task {
             self.ensure_ready().await?;
         }
         let view = self.leader_view().await?;
-        let tombstone = self.run.memory.tombstones.get(&id);
+        // A tombstone records a removal. It bars the server from rejoining by itself until that restarts with a higher
+        // incarnation number.
+        let tombstone = self.run.history().tombstones.get(&id);
         if let (JoinKind::Automatic { incarnation }, Some(tombstone)) = (kind, tombstone)
             && view.configuration.server(&id).is_none()
             && tombstone.applies_to(incarnation)
@@ -64,20 +63,20 @@ impl Task {
             AddPlan::Unchanged => return Ok(AddServerOutcome::Unchanged),
             AddPlan::Change { removals, as_voter, member } => (removals, as_voter, member),
         };
-        let mut basis = observation.basis()?;
+        let mut precondition = observation.precondition()?;
         self.confirm_add(&observation, &id, &removals, is_automatic).await?;
         let mut removed = Vec::new();
         for other in removals {
             let change = Change::Remove { id: other.clone(), was_voter: view.configuration.is_voter(&other) };
-            match self.request_change(change, basis, by).await {
-                Ok(index) => basis.index = index,
+            match self.request_change(change, precondition, by).await {
+                Ok(index) => precondition.index = index,
                 Err(error) => return Err(self.partly_done(removed, error).await),
             }
             removed.push(other);
         }
-        let readmitted = self.run.memory.tombstones.contains_key(&id);
+        let readmitted = self.run.history().tombstones.contains_key(&id);
         let change = Change::Add { id, address, as_voter };
-        let index = match self.request_change(change, basis, by).await {
+        let index = match self.request_change(change, precondition, by).await {
             Ok(index) => index,
             Err(error) => return Err(self.partly_done(removed, error).await),
         };
@@ -133,12 +132,13 @@ impl Task {
     async fn request_change(
         &mut self,
         change: Change,
-        basis: Precondition,
+        precondition: Precondition,
         by: &Actor,
     ) -> Result<LogIndex, ClusterError> {
-        let index =
-            self.change(ChangeRequest { change, reason: Reason::Requested, by: by.clone(), basis }).await?;
-        Ok(index.unwrap_or(basis.index))
+        let index = self
+            .change(ChangeRequest { change, reason: Reason::Requested, by: by.clone(), precondition })
+            .await?;
+        Ok(index.unwrap_or(precondition.index))
     }
 
     pub(super) async fn remove_server(
@@ -151,7 +151,7 @@ impl Task {
         if configuration.server(&id).is_none() {
             return self.confirm_earlier_removal(id, &observation, by).await;
         }
-        observation.basis()?;
+        observation.precondition()?;
         self.confirm_removal(&observation, &id).await?;
         Ok(self.remove_member(id, &observation, by).await?)
     }
@@ -184,7 +184,8 @@ impl Task {
         observation: &Observation,
         by: &Actor,
     ) -> Result<LogIndex, RemoveServerError> {
-        if !self.run.memory.dismissed(&id, by) {
+        // Mark the removal as permanent.
+        if !self.run.history_mut().dismissed(&id, by) {
             return Err(RemoveServerError::NotMember { id });
         }
         let event = self.event(EventKind::Removed, id, Reason::Requested);
@@ -202,8 +203,9 @@ impl Task {
         by: &Actor,
     ) -> Result<LogIndex, ClusterError> {
         let was_voter = observation.record.inputs.view.configuration.is_voter(&id);
-        let index = self.request_change(Change::Remove { id, was_voter }, observation.basis()?, by).await?;
-        // A standby may have to fill the gap.
+        let index =
+            self.request_change(Change::Remove { id, was_voter }, observation.precondition()?, by).await?;
+        // A non-voter may have to fill the vacancy.
         self.reconcile_soon();
         self.refresh().await;
         self.store_tombstones().await;
@@ -217,9 +219,10 @@ impl Task {
         reply: Reply<ServerId, RequestError>,
     ) {
         match self.successor(to).await {
-            Ok((to, basis)) => {
+            Ok((to, precondition)) => {
                 let change = Change::Transfer(to);
-                let request = ChangeRequest { change, reason: Reason::Requested, by: by.clone(), basis };
+                let request =
+                    ChangeRequest { change, reason: Reason::Requested, by: by.clone(), precondition };
                 self.change_leader(request, reply).await;
             }
             Err(error) => {
@@ -238,12 +241,13 @@ impl Task {
         let to = loop {
             let id = to.clone().or_else(|| successor(&observation.record.inputs, &candidates));
             let id = id.ok_or_else(|| refused(Reason::NoSuccessor))?;
-            // The engine reports an invalid target.
+            // Raft reports an invalid target.
             if !observation.state.voters.contains(&id) {
                 break id;
             }
             match self.confirm(&observation.state, Purpose::Step(Step::Transfer { id: id.clone() })).await {
                 Ok(()) => break id,
+                // The target did not persist a test write, so try the next best.
                 Err(Reason::Unproven { servers }) if to.is_none() && servers == [id.clone()] => {
                     candidates.voters.retain(|voter| *voter != id);
                     candidates.servers.remove(&id);
@@ -255,12 +259,12 @@ impl Task {
         if self.overrides_dirty {
             self.try_store_ledger().await;
         }
-        // A transfer is allowed during a membership change, so `Observation::basis` does not apply.
+        // A transfer is allowed during a membership change, so `Observation::precondition` does not apply.
         let index = observation.record.inputs.view.configuration_index;
         Ok((to, Precondition { index, inputs: observation.hash() }))
     }
 
-    /// Removes one dead server per round, each on a fresh observation, until none is eligible.
+    /// Removes one dead server at a time, each on a fresh observation, until none is eligible.
     pub(super) async fn remove_dead(&mut self, by: &Actor) -> Result<PruneReport, PruneError> {
         let report = self.remove_each_dead(by).await;
         self.notify().await;
@@ -278,7 +282,7 @@ impl Task {
                 return Ok(report);
             };
             let (id, class) = match planned.step.clone() {
-                // An engine that reports success without removing the server would cause an endless loop.
+                // A Raft implementation that reports success without removing the server would cause an endless loop.
                 Step::Remove { id, class } if report.removed.iter().all(|removed| removed.id != id) => {
                     (id, class)
                 }
@@ -292,7 +296,7 @@ impl Task {
                     let index = index.unwrap_or(plan.configuration_index);
                     report.removed.push(RemovedServer { id, class, index });
                 }
-                // The next round reports it as kept, and considers the others.
+                // It still responds. The next iteration reports it as kept, and considers the others.
                 Err(Reason::StillAnswers { .. }) if alive.insert(id.clone()) => {}
                 Err(reason) => {
                     // Stop here: after a failure, no change is made without a new observation.
@@ -315,7 +319,7 @@ pub(super) struct Observation {
 impl Observation {
     /// Requires a committed configuration. Another leader could replace an uncommitted one at the same index,
     /// and the index would no longer identify it.
-    pub(super) fn basis(&self) -> Result<Precondition, ClusterError> {
+    pub(super) fn precondition(&self) -> Result<Precondition, ClusterError> {
         let view = &self.record.inputs.view;
         let index = view.configuration_index;
         match view.configuration_committed && !view.configuration.is_joint() {

@@ -1,4 +1,5 @@
-//! The autopilot runtime: a handle, and one task that gathers inputs, runs a round and executes its step.
+//! The autopilot runtime: a handle, and one task that runs the control loop. Each iteration, or round, gathers inputs,
+//! decides on at most one step and executes it.
 //!
 //! All decisions are made in `core`. Handles send requests to the task over a bounded channel and read what it
 //! publishes. They share no lock with it.
@@ -7,11 +8,10 @@
 //! * values: `error`, `intervals`, `command`, `change`, `records`, `running_probe`;
 //! * calls into user code: `isolate`, `faults`, `ports`;
 //! * the state on both ends of the channel: `handle`, `event_log`, `state`;
-//! * updates: `expiry`, `ledger`, `audit`, `submit`, `round`, `probing`, `sequence`;
+//! * the control loop: `expiry`, `ledger` (the state that survives a failover), `audit`, `submit`, `round`, `probing`
+//!   (test writes), `sequence`;
 //! * requests: `overrides`, `dry_run`, `membership`, `leave`, `dispatch`;
 //! * start and stop: `task`, `builder`, `supervise`.
-//!
-//! A round is one iteration of the control loop. The ledger is autopilot's state that survives a failover.
 
 #![allow(
     clippy::disallowed_methods,

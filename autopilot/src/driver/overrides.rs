@@ -1,7 +1,5 @@
-//! Operator overrides (cordon, drain, pause and maintenance windows), and related queries.
-//!
-//! The ledger is autopilot's state that survives a failover. A probe writes a no-op entry to find out which servers can
-//! persist it. A tombstone is the record of a removed server.
+//! Handles operator overrides (cordon, drain, pause and maintenance windows) and related queries. Overrides are stored
+//! in the ledger, the autopilot state that survives a failover.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -106,7 +104,7 @@ impl Autopilot {
         self.call(|reply| Command::Overrides { reply }).await
     }
 
-    /// Returns the active operator overrides as of the last round, without blocking. Empty after a stop, and
+    /// Returns the active operator overrides as last published, without blocking. Empty after a stop, and
     /// after a failover until the ledger is loaded: see [`Autopilot::overrides`].
     #[must_use]
     pub fn last_overrides(&self) -> Arc<Overrides> {
@@ -127,7 +125,7 @@ impl Autopilot {
         self.call(|reply| Command::SafeToStop { id, reply }).await
     }
 
-    /// Returns the removed servers, each with the actor and the reason: at most
+    /// Returns the records of removed servers, each with the actor and the reason: at most
     /// [`History::TOMBSTONES_MAX`](crate::core::History::TOMBSTONES_MAX).
     ///
     /// # Errors
@@ -136,7 +134,7 @@ impl Autopilot {
         self.call(|reply| Command::Tombstones { reply }).await
     }
 
-    /// Returns the audit log of this run: the last [`Autopilot::AUDIT_MAX`] changes and overrides, oldest first.
+    /// Returns the audit log of this leader: the last [`Autopilot::AUDIT_MAX`] changes and overrides, oldest first.
     /// [`Autopilot::inherited_audit`] has those of earlier leaders.
     ///
     /// # Errors
@@ -183,7 +181,7 @@ impl Task {
         Ok(Arc::new(self.overrides.clone()))
     }
 
-    /// Refuses a drain that the engine could never complete.
+    /// Refuses a drain that the Raft implementation could never complete.
     fn check_drain(&self, server: &ServerId) -> Result<(), ClusterError> {
         let Some(inputs) = self.records.newest().map(|record| &record.inputs) else { return Ok(()) };
         if !inputs.capabilities.demotion
@@ -212,7 +210,7 @@ impl Task {
         Ok(response)
     }
 
-    /// Decides from the latest round, and confirms a positive result with a probe.
+    /// Decides from the latest state, and confirms a positive result with a probe (a test write).
     async fn check_stop(&mut self, server: &ServerId) -> Result<StopResponse, RequestError> {
         let shared = self.shared.clone();
         let state = shared.state.borrow().clone();
@@ -242,6 +240,7 @@ impl Task {
         self.overrides.leaving.insert(server.clone(), until);
         let state = self.shared.state.borrow().clone();
         self.end_holds(&state);
+        // The event of an approval to stop.
         let released = self.event(EventKind::Released, server, Reason::Requested);
         self.emit(Event { actor: by.clone(), ..released });
         self.publish_overrides();

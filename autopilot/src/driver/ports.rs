@@ -1,7 +1,5 @@
-//! Calls the engine, the application and the promoter. Each call has a timeout and is isolated from the task.
-//!
-//! The engine is the Raft implementation. The promoter is the policy that selects the voters. The ledger is autopilot's
-//! state that survives a failover. A witness is another server that is asked to confirm a failure.
+//! Calls the Raft engine, the application and the promoter (the policy that selects the voters). Each call has a
+//! timeout and is isolated from the autopilot task.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,7 +54,7 @@ pub(super) struct CallSlots {
     promoter: CallSlot,
 }
 
-/// What the engine reports for a round.
+/// What the engine reports in one iteration of the control loop.
 struct EngineReport {
     view: ClusterView,
     capabilities: Capabilities,
@@ -116,6 +114,7 @@ impl Ports {
         self.faults.record("leader_reachability", result).ok().flatten()
     }
 
+    /// Returns the round trips that the servers measure to each other.
     async fn links(&self) -> Links {
         let application = self.application.clone();
         let result = self.slots.links.call(self.intervals.query, async move { application.links().await });
@@ -149,6 +148,7 @@ impl Ports {
         let known = run.known();
         let (fetched, mut witnesses) = tokio::join!(self.fetch(known), self.witnesses(enabled, &view, known));
         witnesses.extend(reachability.filter(|_| view.is_leader).map(|counts| (view.id.clone(), counts)));
+        // Placeholders. `hand` is the field for the operator overrides.
         let (overrides, reconciliation_enabled) = (Overrides::default(), false);
         Ok((
             Gathered { view, capabilities, fetched, witnesses, hand: overrides, reconciliation_enabled },
@@ -156,7 +156,7 @@ impl Ports {
         ))
     }
 
-    /// Queries witnesses about the members that the application does not report as alive.
+    /// Asks other servers (witnesses) about the members that the application does not report as alive.
     async fn witnesses(
         &self,
         enabled: bool,
@@ -180,6 +180,7 @@ impl Ports {
         self.faults.record("witnesses", result.await).unwrap_or_default()
     }
 
+    /// Loads the ledger, the autopilot state that the previous leader stored.
     pub(super) async fn load_ledger(&self) -> Result<Option<StoredLedger>, String> {
         let application = self.application.clone();
         let result =

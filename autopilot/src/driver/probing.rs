@@ -1,11 +1,8 @@
-//! Runs write probes: before a decision is carried out, and periodically so that an idle cluster notices a
-//! hung or slow disk.
+//! Runs write probes, which append a no-op entry and observe which servers persist it. A probe runs before a decision
+//! is carried out, and periodically so that an idle cluster notices a hung or slow disk.
 //!
-//! The autopilot task polls the engine itself. Engines without compare-and-set check a change against the last
+//! The autopilot task polls the Raft engine itself. Engines without compare-and-set check a change against the last
 //! view that they returned, so no other task may request a view between a decision and its step.
-//!
-//! A probe writes a no-op entry to find out which servers can persist it. The gate is the last safety check of every
-//! change.
 
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -46,7 +43,7 @@ impl Task {
                 probing.probe.observe(requested_at, &view);
             }
         }
-        // The return of the write causes an extra poll.
+        // The completion of the write causes an extra poll, which does not move the next one.
         if Instant::now() >= *next_poll {
             *next_poll = Instant::now() + probing.next_pause();
         }
@@ -71,7 +68,7 @@ impl Task {
         }
     }
 
-    /// Passes a requested change through the gate, unless the request is forced.
+    /// Runs the last safety check of a requested change, with a probe if it needs one, unless the request is forced.
     pub(super) async fn confirm(&mut self, state: &State, purpose: Purpose) -> Result<(), Reason> {
         if self.forced {
             return Ok(());

@@ -1,6 +1,4 @@
-//! Keeps the latest rounds for replay.
-//!
-//! A round is one iteration of the control loop. A tombstone is the record of a removed server.
+//! Keeps the latest rounds (iterations of the control loop) for replay.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,7 +10,8 @@ use crate::model::{CopyOnWrite, History, PlannedStep};
 #[derive(Debug, Default)]
 pub(super) struct Records {
     ring: VecDeque<RecordedRound>,
-    /// The total of servers, overrides and tombstones. Data shared by consecutive rounds counts once.
+    /// The total of servers, overrides and tombstones (records of removed servers). Data shared by consecutive
+    /// rounds counts once.
     size: usize,
 }
 
@@ -34,7 +33,9 @@ impl Records {
         while self.ring.len() > 1 && (self.ring.len() > Self::ROUNDS_MAX || self.size > Self::SIZE_MAX) {
             let Some(oldest) = self.ring.pop_front() else { break };
             self.size -= Self::size_of(&oldest.record.inputs, self.ring.front());
-            reusable = Arc::try_unwrap(oldest.record).ok().map(|record| record.inputs.memory);
+            reusable = Arc::try_unwrap(oldest.record)
+                .ok()
+                .map(|mut record| std::mem::take(record.inputs.history_mut()));
         }
         reusable
     }
@@ -53,15 +54,15 @@ impl Records {
             if other.is_some_and(|other| value.is_shared_with(other)) { 0 } else { len }
         }
         let servers = inputs.view.configuration.servers().len().max(inputs.known.servers.len());
-        let (ours, tombstones) = (inputs.overrides(), &inputs.history().tombstones);
+        let (overrides, tombstones) = (inputs.overrides(), &inputs.history().tombstones);
         let other = adjacent.map(|round| &round.record.inputs);
-        let theirs = other.map(|inputs| inputs.overrides());
+        let other_overrides = other.map(|inputs| inputs.overrides());
         servers
             + unshared(tombstones, other.map(|inputs| &inputs.history().tombstones), tombstones.len())
-            + unshared(&ours.cordoned, theirs.map(|it| &it.cordoned), ours.cordoned.len())
-            + unshared(&ours.drained, theirs.map(|it| &it.drained), ours.drained.len())
-            + unshared(&ours.windows, theirs.map(|it| &it.windows), ours.windows.len())
-            + unshared(&ours.leaving, theirs.map(|it| &it.leaving), ours.leaving.len())
+            + unshared(&overrides.cordoned, other_overrides.map(|it| &it.cordoned), overrides.cordoned.len())
+            + unshared(&overrides.drained, other_overrides.map(|it| &it.drained), overrides.drained.len())
+            + unshared(&overrides.windows, other_overrides.map(|it| &it.windows), overrides.windows.len())
+            + unshared(&overrides.leaving, other_overrides.map(|it| &it.leaving), overrides.leaving.len())
     }
 }
 
@@ -71,6 +72,7 @@ mod tests {
     use crate::model::{OverrideRequest, Overrides};
     use crate::testing::Situation;
 
+    /// Returns a cluster fixture with this many cordoned servers.
     fn cordoned(servers: usize) -> Situation {
         let mut situation = Situation::new("n1");
         for number in 0..servers {

@@ -1,8 +1,5 @@
-//! Gathers inputs, runs a round on them and publishes the result.
-//!
-//! A round is one iteration of the control loop: it computes a state and a plan. The ledger is autopilot's state that
-//! survives a failover. The public fields `hand` and `memory` hold the operator overrides and the history carried
-//! between rounds.
+//! Runs a round, which is one iteration of the control loop: gathers the inputs, computes a state and a plan, and
+//! publishes them. A leader's first round also loads the ledger, the state that its predecessor stored.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -24,14 +21,14 @@ impl Task {
         loop {
             self.catch_up(deadline.saturating_duration_since(Instant::now())).await?;
             let inputs = self.gather_inputs(Mode::Watch).await?;
-            let (inputs, round) = self.round(inputs).await;
+            let (mut inputs, round) = self.round(inputs).await;
             let complete = self.run.is_first_round_complete(&inputs.view, &round.state, self.caught_up);
             if complete || Instant::now() >= deadline {
                 self.publish(inputs, round);
                 self.notify().await;
                 return Ok(());
             }
-            self.run.memory = inputs.memory;
+            *self.run.history_mut() = std::mem::take(inputs.history_mut());
             let pause = tokio::time::sleep(Run::FIRST_ROUND_PAUSE);
             let _ = tokio::time::timeout_at(deadline, pause).await;
         }
@@ -61,7 +58,7 @@ impl Task {
     pub(super) async fn approved_round(&mut self) -> Result<Round, ClusterError> {
         let mut inputs = self.inputs(Mode::Reconcile).await?;
         inputs.reconciliation_enabled = true;
-        inputs.hand.paused = None;
+        inputs.overrides_mut().paused = None;
         let (inputs, round) = self.round(inputs).await;
         self.publish(inputs, round.clone());
         Ok(round)
@@ -70,7 +67,7 @@ impl Task {
     /// Gathers inputs and runs a round without recording or publishing it.
     pub(super) async fn compute_state(&mut self) -> Result<Arc<State>, ClusterError> {
         let inputs = self.inputs(Mode::Watch).await?;
-        self.run.memory = inputs.memory.clone();
+        self.run.history_mut().clone_from(inputs.history());
         let (_, mut round) = self.round(inputs).await;
         self.conditions.apply(&mut round.state);
         Ok(Arc::new(round.state))
@@ -90,10 +87,10 @@ impl Task {
     pub(super) async fn ensure_ready(&mut self) -> Result<(), RequestError> {
         self.leader_view().await?;
         let no_members = |task: &Self| task.shared.state.borrow().is_empty();
-        if self.unloaded_reason.is_some() || no_members(self) {
+        if self.ledger_load_error.is_some() || no_members(self) {
             self.observe(Mode::Watch).await?;
         }
-        match &self.unloaded_reason {
+        match &self.ledger_load_error {
             Some(why) => Err(RequestError::LedgerUnread { why: why.clone() }),
             None if no_members(self) => {
                 Err(ClusterError::Unavailable { reason: String::from("the engine reports no members") }
@@ -103,12 +100,12 @@ impl Task {
         }
     }
 
-    /// Ensures that the ledger is loaded. Before that, an empty list of overrides or tombstones would be wrong.
+    /// Ensures that the ledger is loaded. Before that, an empty list of overrides or removed servers would be wrong.
     pub(super) async fn ensure_ledger_loaded(&mut self) -> Result<(), RequestError> {
-        if self.unloaded_reason.is_some() { self.ensure_ready().await } else { Ok(()) }
+        if self.ledger_load_error.is_some() { self.ensure_ready().await } else { Ok(()) }
     }
 
-    /// Gathers fresh inputs from the engine and the application.
+    /// Gathers fresh inputs from the Raft engine and the application.
     pub(super) async fn inputs(&mut self, mode: Mode) -> Result<Inputs, ClusterError> {
         self.catch_up(self.ports.intervals.query).await?;
         self.gather_inputs(mode).await
@@ -135,19 +132,21 @@ impl Task {
         // Must precede the round, which counts completed changes.
         self.resolve_changes(&gathered.view).await;
         let gathered = Gathered {
+            // The operator overrides.
             hand: self.overrides.clone(),
             reconciliation_enabled: self.shared.reconciliation.load(Ordering::Relaxed),
             ..gathered
         };
         let mut inputs = self.run.inputs(requested_at, mode, gathered);
-        if self.unloaded_reason.is_some() && self.caught_up && self.leads(&inputs.view) {
+        if self.ledger_load_error.is_some() && self.caught_up && self.leads(&inputs.view) {
             self.load_ledger(&mut inputs).await;
         }
-        inputs.orders_unread.clone_from(&self.unloaded_reason);
+        // No change is made until the previous leader's overrides ("orders") are loaded.
+        inputs.orders_unread.clone_from(&self.ledger_load_error);
         Ok(inputs)
     }
 
-    /// Runs a round. If the promoter fails or times out, the round runs without it.
+    /// Runs a round. If the promoter (the promotion policy) fails or times out, the round runs without it.
     async fn round(&mut self, inputs: Inputs) -> (Inputs, Round) {
         let inputs = Arc::new(inputs);
         let (shared_inputs, mut buffers) = (inputs.clone(), std::mem::take(&mut self.buffers));
@@ -185,6 +184,7 @@ impl Task {
     }
 
     fn publish(&mut self, inputs: Inputs, mut round: Round) -> Arc<Plan> {
+        let history = round.take_history();
         for RoundEvent { what, server, reason } in round.events {
             if what == EventKind::Refused {
                 tracing::info!(%server, %reason, "refused a membership change");
@@ -193,11 +193,14 @@ impl Task {
         }
         self.config = inputs.config.clone().unwrap_or_default();
         let (step, settings) = (round.plan.step.clone(), self.settings.clone());
+        // Reuse the allocations of an evicted record's history.
         self.buffers.memory = self.records.push(inputs, step, settings).unwrap_or_default();
-        self.run.memory = round.memory;
+        *self.run.history_mut() = history;
         self.conditions.apply(&mut round.state);
+        // Findings are warnings for the operator.
         self.cluster_findings = self.conditions.findings(&round.state, &round.plan);
         self.publish_findings();
+        // Servers that were approved to stop count as available again once they have restarted.
         self.end_holds(&round.state);
         let plan = Arc::new(round.plan);
         let previous_state = self.published.state.send_replace(Arc::new(round.state));

@@ -1,6 +1,4 @@
-//! A write probe in flight.
-//!
-//! A probe writes a no-op entry to find out which servers can persist it.
+//! A write probe in flight: a no-op entry is being appended, to find out which servers can persist it.
 
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;

@@ -1,8 +1,6 @@
-//! Carries out the operations of a [`Sequence`].
-//!
-//! An update is one tick of the control loop. It runs a round, which computes a state and at most one step. A probe
-//! writes a no-op entry to find out which servers can persist it. The ledger is autopilot's state that survives a
-//! failover.
+//! Carries out the operations of a [`Sequence`], for one tick of the control loop (an update) or for one requested
+//! step. The operations are to run a round, which computes the state and chooses a step; to confirm the step with a
+//! probe (a test write); to perform it; and to store the ledger, the state that survives a failover.
 
 use raft_types::LogIndex;
 
@@ -26,7 +24,7 @@ impl Task {
     /// Executes, on request, the step that the latest round chose in this mode, and waits for the outcome.
     ///
     /// # Errors
-    /// Why the step was deferred or failed. It may still take effect if the engine's outcome is unknown.
+    /// Why the step was deferred or failed. It may still take effect if its outcome in Raft is unknown.
     pub(super) async fn execute(
         &mut self,
         planned: PlannedStep,
@@ -82,8 +80,8 @@ impl Task {
     async fn perform(&mut self, planned: PlannedStep, by: &Actor) -> Result<Option<LogIndex>, ClusterError> {
         let PlannedStep { step, reason } = planned;
         let inputs = self.records.newest().map(|record| record.inputs.hash_of_all());
-        let basis = Precondition { index: self.shared.plan.borrow().configuration_index, inputs };
-        self.change(ChangeRequest { change: Change::Step(step), reason, by: by.clone(), basis }).await
+        let precondition = Precondition { index: self.shared.plan.borrow().configuration_index, inputs };
+        self.change(ChangeRequest { change: Change::Step(step), reason, by: by.clone(), precondition }).await
     }
 
     async fn finish_joint_change(&mut self) {

@@ -1,7 +1,5 @@
-//! The state of the autopilot task, and the values that it publishes to handles.
-//!
-//! A round is one iteration of the control loop, and a run lasts from a start of autopilot until it stops. The ledger
-//! is autopilot's state that survives a failover. A finding is a condition that needs an operator's attention.
+//! The state of the autopilot task for one run (from a start until the next stop), and the values that the task
+//! publishes to handles after each round, or iteration, of the control loop.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +22,7 @@ use crate::model::{
 };
 use crate::promoter::Promoter;
 
-/// Why the ledger is not loaded at the start of a term.
+/// Why the ledger (the autopilot state that survives a failover) is not loaded at the start of a term.
 pub(super) const NOT_REQUESTED_YET: &str = "it has not been requested yet";
 
 /// The values that the task publishes to handles. Cleared when the task exits, even by a panic.
@@ -34,6 +32,7 @@ pub(super) struct Published {
     pub(super) plan: watch::Sender<Arc<Plan>>,
     status: watch::Sender<Status>,
     overrides: watch::Sender<Arc<Overrides>>,
+    /// The warnings for the operator.
     findings: watch::Sender<Arc<[Finding]>>,
 }
 
@@ -80,13 +79,16 @@ impl Drop for Published {
 
 /// Everything that one run of autopilot owns.
 pub(super) struct Task {
+    /// The Raft engine, the application and the promotion policy.
     pub(super) ports: Ports,
     pub(super) shared: Arc<Shared>,
     pub(super) requests: mpsc::Receiver<Request>,
     pub(super) published: Published,
     pub(super) run: Run,
     pub(super) overrides: Overrides,
+    /// Alarms and slow disks.
     pub(super) conditions: Conditions,
+    /// The test write in flight, which checks the disks of an idle cluster.
     pub(super) periodic_probe: Option<RunningProbe>,
     pub(super) event_log: EventLog,
     /// The configuration used in the last round.
@@ -99,10 +101,10 @@ pub(super) struct Task {
     /// Whether everything that earlier leaders committed is applied on this server.
     pub(super) caught_up: bool,
     /// Why the previous leader's ledger is not loaded yet; `None` once it is.
-    pub(super) unloaded_reason: Option<String>,
+    pub(super) ledger_load_error: Option<String>,
     /// Whether there are overrides that the application has not stored yet.
     pub(super) overrides_dirty: bool,
-    /// Whether the request in progress skips the gate.
+    /// Whether the request in progress skips the last safety check.
     pub(super) forced: bool,
 
     /// The findings of the last round, without the application's faults.
@@ -142,7 +144,7 @@ impl Task {
             settings: None,
             records: Records::default(),
             caught_up: false,
-            unloaded_reason: Some(String::from(NOT_REQUESTED_YET)),
+            ledger_load_error: Some(String::from(NOT_REQUESTED_YET)),
             overrides_dirty: false,
             forced: false,
 

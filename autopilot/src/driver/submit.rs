@@ -1,8 +1,5 @@
-//! Submits changes to the engine and tracks them until their outcome is known. Each results in an event:
+//! Submits changes to the Raft engine and tracks them until their outcome is known. Each results in an event:
 //! completed, failed or outcome unknown.
-//!
-//! A run lasts from a start of autopilot, usually on gaining leadership, until it stops. A tombstone is the record of a
-//! removed server. An incarnation is the generation of a server: a number that each start of its process raises.
 
 use std::time::Duration;
 
@@ -17,7 +14,7 @@ use crate::model::{ClusterError, ClusterView, Event, EventKind, Performed, Reaso
 
 /// How many changes with an unknown outcome are tracked.
 const UNRESOLVED_MAX: usize = 64;
-/// How often a stopping run polls for the new leader.
+/// How often a stopping autopilot polls for the new leader.
 const NEW_LEADER_POLL: Duration = Duration::from_millis(20);
 
 impl Task {
@@ -29,7 +26,7 @@ impl Task {
         self.submit().await
     }
 
-    /// Like [`Task::change`], for a leadership transfer. A transfer usually stops this run before the engine
+    /// Like [`Task::change`], for a leadership transfer. A transfer usually stops autopilot before the engine
     /// responds, and the caller gets a reply even then.
     pub(super) async fn change_leader(
         &mut self,
@@ -65,7 +62,7 @@ impl Task {
         let Some(InFlight { request, .. }) = &self.in_flight else { return Ok(None) };
         tracing::info!(change = %request.change, reason = %request.reason, by = %request.by, "submitting a change");
         let started_at = self.now();
-        let outcome = self.ports.perform(request.change.clone(), request.basis.index).await;
+        let outcome = self.ports.perform(request.change.clone(), request.precondition.index).await;
         self.was_busy(started_at, self.ports.intervals.change);
         if let Some(InFlight { request, reply }) = self.in_flight.take() {
             self.finish_change(request, reply, &outcome).await;
@@ -93,14 +90,15 @@ impl Task {
 
     /// Records a completed change and emits its event.
     async fn on_completed(&mut self, request: ChangeRequest, index: Option<LogIndex>) {
-        let ChangeRequest { change, reason, by, basis } = request;
+        let ChangeRequest { change, reason, by, precondition } = request;
         // Otherwise an earlier attempt would be reported as completed too.
         self.unresolved.retain(|other| !other.change.has_same_effect(&change));
         let known_server = change.demoted_or_removed().and_then(|id| self.known_server(id));
+        // A removal leaves a tombstone with the server's incarnation, a number that each start of its process raises.
         let incarnation = known_server.as_ref().and_then(|server| server.incarnation);
         let (at, term, why) = (self.now(), self.shared.term(), &reason);
         let details = Performed { at, term, by: &by, why, index, incarnation };
-        let tombstones = self.run.memory.tombstones.clone();
+        let tombstones = self.run.history().tombstones.clone();
         let kind = match &change {
             Change::Step(step) => {
                 self.run.performed(step, &details);
@@ -114,12 +112,12 @@ impl Task {
                 EventKind::Removed
             }
             Change::Add { id, .. } => {
-                // Adding a server cancels its safe-to-stop hold.
+                // Adding a server cancels its hold (an approval to stop).
                 if self.overrides.release_hold(id) {
                     self.publish_overrides();
                 }
                 let address_changed = self.shared.state.borrow().server(id).is_some();
-                match self.run.memory.readmitted(id) && !address_changed {
+                match self.run.history_mut().readmitted(id) && !address_changed {
                     true => EventKind::Readmitted,
                     false => EventKind::Added,
                 }
@@ -130,21 +128,27 @@ impl Task {
             self.drop_orphaned_overrides(&tombstones);
         }
         let event = self.event(kind, change.server().clone(), reason);
-        self.emit(Event { actor: by, decided_on: Some(basis.index), index, inputs: basis.inputs, ..event });
+        self.emit(Event {
+            actor: by,
+            decided_on: Some(precondition.index),
+            index,
+            inputs: precondition.inputs,
+            ..event
+        });
         let (Change::Step(Step::Remove { class, .. } | Step::Swap { class: Some(class), .. }), Some(server)) =
             (change, known_server)
         else {
             return;
         };
         if class.is_failed() {
-            // Only after the removal: if the application forgot a current member, it would reappear as stale.
+            // Only after the removal: if the application forgot a current member, it would look dead again.
             self.ports.notify_removed(server).await;
         }
     }
 
     /// Emits the event for a failed change, and tracks the change if it may still take effect.
     fn on_failed(&mut self, request: ChangeRequest, error: &ClusterError) {
-        let ChangeRequest { change, by, basis, .. } = &request;
+        let ChangeRequest { change, by, precondition, .. } = &request;
         tracing::warn!(?change, %error, "the change failed");
         let event = self.event(
             EventKind::Failed,
@@ -152,11 +156,16 @@ impl Task {
             Reason::EngineRefused { error: error.to_string() },
         );
         let actor = by.clone();
-        self.emit(Event { actor, decided_on: Some(basis.index), inputs: basis.inputs, ..event });
+        self.emit(Event {
+            actor,
+            decided_on: Some(precondition.index),
+            inputs: precondition.inputs,
+            ..event
+        });
         if let Change::Step(step) = change {
             self.run.failed(self.now(), step, error);
         }
-        // Transfers are not tracked: one that succeeds stops this run, and one that fails leaves no trace.
+        // Transfers are not tracked: one that succeeds stops autopilot, and one that fails leaves no trace.
         let is_tracked = error.may_have_changed() && !change.is_transfer();
         if is_tracked {
             self.unresolved.retain(|other| !other.change.has_same_effect(&request.change));

@@ -1,7 +1,5 @@
-//! Starts autopilot when this server gains leadership, stops it on loss and restarts it after a panic. At most
-//! one run exists at a time.
-//!
-//! A run is one instance of autopilot, from its start until it stops.
+//! Starts autopilot when this server gains leadership, stops it on loss and restarts it after a panic. At most one
+//! instance, or run, exists at a time.
 
 use std::time::Duration;
 

@@ -1,7 +1,6 @@
-//! The task's main loop: runs the first round, then serves timers and requests until autopilot is stopped.
-//!
-//! A round is one iteration of the control loop, and a run lasts from a start of autopilot until it stops. A probe
-//! writes a no-op entry to find out which servers can persist it.
+//! The main loop of the autopilot task. It computes the first state, and then serves requests and timers until
+//! autopilot is stopped. The timers start the next round (iteration of the control loop), or poll a probe (a test
+//! write).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,7 +28,7 @@ impl Task {
     async fn run_until_stopped(mut self, ready: oneshot::Sender<()>) {
         let cancel = self.shared.cancel.clone();
         tracing::info!(term = %self.shared.term(), "autopilot started");
-        // A stop cancels the work in progress, so that it never waits for the engine or the application.
+        // A stop cancels the work in progress, so that it never waits for Raft or the application.
         let _ = cancel.run_until_cancelled(self.first_round()).await;
         let _ = ready.send(());
         let _ = cancel.run_until_cancelled(self.serve()).await;
@@ -66,8 +65,8 @@ impl Task {
         }
     }
 
-    /// If this server leads in a later term and the run follows terms, starts over in that term. Another leader may
-    /// have changed everything that the run knew.
+    /// If this server leads in a later term and `follows_terms` is set, starts over in that term. Another leader may
+    /// have changed everything that autopilot knew.
     async fn follow_term(&mut self) {
         if self.shared.is_supervised || !self.shared.follows_terms.load(Ordering::Relaxed) {
             return;
@@ -80,7 +79,7 @@ impl Task {
         self.shared.term.store(view.term.0, Ordering::Relaxed);
         self.run = Self::new_run(&self.ports, &self.shared);
         (self.overrides, self.conditions, self.periodic_probe) = Default::default();
-        (self.caught_up, self.overrides_dirty, self.unloaded_reason) =
+        (self.caught_up, self.overrides_dirty, self.ledger_load_error) =
             (false, false, Some(String::from(NOT_REQUESTED_YET)));
         self.unresolved.clear();
         self.publish_overrides();

@@ -1,6 +1,4 @@
-//! The part of the audit log that one leader passes to the next.
-//!
-//! It is stored in the ledger (autopilot's state that survives a failover).
+//! The part of the audit log that one leader stores for the next.
 
 use std::time::Duration;
 
@@ -9,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Event;
 
-/// A change or an operator override, as text, so that every version can read it from a ledger.
+/// A change or an operator override, as text, so that every version can read it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -30,19 +28,19 @@ pub struct AuditEntry {
     pub code: String,
     /// The reason.
     pub text: String,
-    /// See [`Event::decided_on`].
+    /// The index of the configuration that the change was based on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decided_on: Option<LogIndex>,
-    /// See [`Event::index`].
+    /// The index of the resulting configuration.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub index: Option<LogIndex>,
-    /// See [`Event::inputs`].
+    /// The hash of the inputs on which the change was decided.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inputs: Option<String>,
 }
 
 impl AuditEntry {
-    /// How many of the latest entries a ledger holds. The ledger is written in every reconcile, so it stays small.
+    /// How many of the latest entries are stored. They are written in every reconcile, so the number is small.
     pub const KEPT_MAX: usize = 64;
 
     /// Returns how long before `now` it happened.

@@ -1,6 +1,4 @@
-//! The engine's capabilities and its view of the cluster.
-//!
-//! The engine is the Raft implementation.
+//! The capabilities of the Raft implementation (the engine), and its view of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Errors returned by a Raft engine.
+//! Errors returned by the Raft implementation (the engine).
 
 use raft_types::{ConfigurationError, LogIndex, ServerId};
 use thiserror::Error;

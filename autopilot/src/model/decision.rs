@@ -1,6 +1,4 @@
-//! Plans, steps and decisions: the result of a reconciliation round.
-//!
-//! A round is one iteration of the control loop. The promoter is the policy that selects the voters.
+//! Plans, steps and decisions: the result of a round, which is one iteration of the control loop.
 
 use std::fmt;
 
@@ -52,10 +50,10 @@ pub enum Step {
     /// Remove a dead server.
     Remove {
         id: ServerId,
-        /// Whether it is stale or failed, and whether it votes.
+        /// Whether it is stale (unknown to the application) or failed, and whether it votes.
         class: DeadClass,
     },
-    /// Replace a voter with a non-voter in one atomic change.
+    /// Replace a voter with a standby (a healthy non-voter) in one atomic change.
     Swap {
         /// The server to promote.
         id: ServerId,
@@ -234,10 +232,10 @@ impl fmt::Display for DeadClass {
     }
 }
 
-/// The decision about one step that the promoter, an operator or a rule proposed.
+/// The decision about one step that the promotion policy, an operator or a rule proposed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decision {
-    /// The affected server. A promoter may name servers that do not exist.
+    /// The affected server. A policy may name servers that do not exist.
     pub server: ServerId,
     /// The proposed action.
     pub action: Action,

@@ -5,7 +5,7 @@ use std::fmt;
 use raft_types::ServerId;
 use serde::{Deserialize, Serialize};
 
-/// A condition that needs an operator's attention: an alarm of the engine, a slow disk, or the reason why
+/// A condition that needs an operator's attention: an alarm of the Raft engine, a slow disk, or the reason why
 /// failure tolerance is lower than it could be.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]

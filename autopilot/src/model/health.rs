@@ -29,6 +29,17 @@ impl ServerHealth {
     pub fn is_unknown(&self) -> bool {
         !self.reasons.is_empty() && self.reasons.iter().all(HealthReason::is_unknown)
     }
+
+    /// Whether the server is healthy although its latest sample failed a check.
+    pub(crate) const fn is_suspect(&self) -> bool {
+        !self.doubts.is_empty()
+    }
+
+    /// Returns all failed checks, whether they make the server unhealthy or only suspect.
+    pub(crate) fn failed_checks(&self) -> impl Iterator<Item = &HealthReason> {
+        self.reasons.iter().chain(&self.doubts)
+    }
+
     /// Whether the server has been healthy for at least `min` at `now`.
     #[must_use]
     pub fn is_stable(&self, min: Duration, now: Time) -> bool {
@@ -48,7 +59,7 @@ pub enum HealthReason {
         /// The reported status.
         status: NodeStatus,
     },
-    /// The server has no statistics, or none from the last three rounds.
+    /// The server has no statistics, or none from the last three update intervals.
     NoStats {
         /// How old the last measurement is; `None` when there never was one.
         #[serde(with = "duration_text::optional", default)]
@@ -111,7 +122,7 @@ pub enum HealthReason {
     },
     /// Health is unknown, because only the leader measures it and this server follows.
     OnFollower,
-    /// Health is unknown, because the application has not listed its servers for three rounds.
+    /// Health is unknown, because the application has not listed its servers for three update intervals.
     ApplicationFailing,
 }
 

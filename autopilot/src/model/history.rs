@@ -1,7 +1,4 @@
-//! State carried between rounds, and its updates after a step.
-//!
-//! A round is one iteration of the control loop, and a run lasts from a start of autopilot until it stops. A tombstone
-//! is the record of a removed server.
+//! The state that is carried from one round (iteration) of the control loop to the next, and its updates after a step.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,11 +12,11 @@ use super::{
     Tombstone, duration_text,
 };
 
-/// State carried from one round to the next within a run.
+/// State carried from one round to the next, until autopilot stops.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct History {
-    /// When the first state of the run was computed.
+    /// When the first state was computed.
     pub first_state_at: Option<Time>,
     /// When the latest state was computed.
     pub last_state_at: Option<Time>,
@@ -37,11 +34,11 @@ pub struct History {
     pub removals: Vec<Time>,
     /// When a voter was last removed or demoted as unhealthy.
     pub voter_removed_at: Option<Time>,
-    /// Removed servers; the oldest are evicted. A server that autopilot removed as unresponsive stays here, even
-    /// after it rejoins, until it is a voter again.
+    /// The records of removed servers; the oldest are evicted. A server that autopilot removed as unresponsive stays
+    /// here, even after it rejoins, until it is a voter again.
     pub tombstones: CopyOnWrite<BTreeMap<ServerId, Tombstone>>,
     /// The refusals of the previous round, so that each is reported once. An entry with an empty server id holds
-    /// the [`PromoterMemory`](super::PromoterMemory).
+    /// the promotion policy's own state, the [`PromoterMemory`](super::PromoterMemory).
     pub refused: Vec<Refusal>,
     /// The servers whose drain has been reported as complete.
     pub drained: CopyOnWrite<Vec<ServerId>>,

@@ -1,11 +1,9 @@
-//! Measured sync times and round trips.
+//! Measured disk sync times and network round trips.
 //!
 //! Adding a field to the public input and state structs would break callers that construct them. The measurements
 //! are therefore stored as text under reserved keys: in
 //! [`KnownServer::meta`](super::KnownServer::meta) among the inputs, and in
 //! [`ServerState::details`](super::ServerState::details) in the state.
-//!
-//! An outlier is much slower than most voters, or cannot reach a member that they reach.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -53,7 +51,7 @@ pub(crate) struct LatencyStats {
     pub(crate) in_flight: u64,
     /// How many members it cannot reach although another voter can; `None` if it has not reported its links.
     pub(crate) unreachable: Option<u64>,
-    /// For how long it has been an outlier, if it is one.
+    /// For how long it has been an outlier: much slower than most voters, or unable to reach a member that they reach.
     pub(crate) outlier_for: Option<Duration>,
 }
 

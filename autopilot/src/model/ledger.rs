@@ -1,4 +1,4 @@
-//! The autopilot state that one leader passes to the next.
+//! The ledger: the autopilot state that one leader passes to the next.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -10,8 +10,8 @@ use thiserror::Error;
 
 use super::{AuditEntry, History, Overrides};
 
-/// Autopilot state that survives a failover: health history, rate limit usage, tombstones, operator overrides,
-/// the promoter's memory and the end of the audit log.
+/// Autopilot state that survives a failover: health history, rate limit usage, removed servers, operator overrides,
+/// the promotion policy's own state and the end of the audit log.
 ///
 /// Stored as the output of [`Ledger::encode`]. New fields must be marked `#[serde(default)]`. Older versions reject
 /// unknown fields, because these may contain an override that they would otherwise ignore.
@@ -22,10 +22,11 @@ pub struct Ledger {
     pub(crate) term: Term,
     pub(crate) configuration_index: LogIndex,
     pub(crate) voters: Vec<ServerId>,
-    /// The history and audit log. This name and the next are part of the stored format.
-    pub(crate) memory: StoredHistory,
-    /// The operator overrides.
-    pub(crate) hand: Overrides,
+    /// The history and audit log. The serialized names of this field and the next are fixed by the stored format.
+    #[serde(rename = "memory")]
+    pub(crate) stored: StoredHistory,
+    #[serde(rename = "hand")]
+    pub(crate) overrides: Overrides,
     #[serde(skip)]
     pub(crate) local: ExportInfo,
 }

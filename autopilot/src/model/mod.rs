@@ -1,12 +1,10 @@
-//! Plain data types: the inputs and results of a round.
+//! Plain data types: the inputs and results of the control loop.
 //!
 //! This module reads no clock and does no I/O. Each [`Time`](raft_types::Time) is on the clock of the autopilot
 //! instance that computed it; `Autopilot::now` reads that clock.
 //!
-//! Read in this order: config, cluster, server, health, reason, state, decision, overrides, report, history,
-//! ledger.
-//!
-//! A round is one iteration of the control loop. The ledger is autopilot's state that survives a failover.
+//! Read in this order: `config`, `cluster`, `server`, `health`, `reason`, `state`, `decision`, `overrides`, `report`,
+//! `history`, and `ledger` (the state that survives a failover).
 
 pub(crate) mod duration_text;
 
@@ -16,19 +14,19 @@ mod cluster_error;
 mod config;
 mod copy_on_write;
 mod decision;
-mod finding;
+mod finding; // Warnings for the operator.
 mod health;
 mod history;
 mod latency;
 mod ledger;
 mod overrides;
-mod promoter_memory;
+mod promoter_memory; // The promotion policy's own state.
 mod reason;
 mod report;
 mod server;
 mod state;
 mod tolerance;
-mod tombstone;
+mod tombstone; // Records of removed servers.
 
 pub use audit::AuditEntry;
 pub use cluster::{Capabilities, ClusterView};

@@ -276,7 +276,7 @@ fn check_span(lasts: Duration) -> Result<(), InvalidOverride> {
     if lasts.is_zero() || lasts > Overrides::SPAN_MAX { Err(InvalidOverride::Span) } else { Ok(()) }
 }
 
-/// A request to set or lift an operator override.
+/// A request to set or lift an operator override, which the HTTP API calls an "order".
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "order", rename_all = "kebab-case")]
 #[non_exhaustive]

@@ -1,7 +1,5 @@
-//! What a promoter remembers between rounds.
-//!
-//! The promoter is the policy that selects the voters. A round is one iteration of the control loop. The ledger is
-//! autopilot's state that survives a failover.
+//! The state that a promoter (the policy that selects the voters) keeps from one round, or iteration, of the control
+//! loop to the next.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,8 +17,8 @@ const DETAILS_KEY: &str = "autopilot.promoter-memory";
 /// Typed values that a promoter keeps between rounds, by key. It changes them in
 /// [`Promoter::remember`](crate::Promoter::remember).
 ///
-/// The memory is part of each recorded round and of the ledger, so it survives a replay and a failover. Leaders share
-/// no clock: measure time with [`PromoterMemory::age`], which continues on the next leader.
+/// The memory is recorded with each round and stored for the next leader, so it survives a replay and a failover.
+/// Leaders share no clock: measure time with [`PromoterMemory::age`], which continues on the next leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PromoterMemory {
     now: Time,

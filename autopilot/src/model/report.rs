@@ -1,6 +1,4 @@
 //! Results of requests, and events.
-//!
-//! A round is one iteration of the control loop, and a run lasts from a start of autopilot until it stops.
 
 use std::fmt;
 
@@ -23,7 +21,7 @@ pub struct PruneReport {
 pub struct RemovedServer {
     /// The server's id.
     pub id: ServerId,
-    /// Whether it was stale or failed, and whether it voted.
+    /// Whether it was stale (unknown to the application) or failed, and whether it voted.
     pub class: DeadClass,
     /// The log index of the configuration that removed it.
     pub index: LogIndex,
@@ -85,7 +83,7 @@ pub enum AddServerOutcome {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the remaining fields are self-explanatory")]
 pub struct Event {
-    /// Its number in this run, from 1, without gaps.
+    /// Its number since autopilot started, from 1, without gaps.
     pub sequence: u64,
     pub at: Time,
     pub term: Term,
@@ -100,7 +98,7 @@ pub struct Event {
     pub decided_on: Option<LogIndex>,
     /// The log index of the resulting configuration, if there is one.
     pub index: Option<LogIndex>,
-    /// The hash of the round's inputs, if a round decided it. It identifies the record in
+    /// The hash of the inputs on which it was decided, if any. It identifies the record in
     /// `Autopilot::records`.
     #[serde(default)]
     pub inputs: Option<InputsHash>,
@@ -117,7 +115,7 @@ impl Event {
     }
 }
 
-/// A deterministic hash of a round's inputs. It identifies records and is not cryptographic.
+/// A deterministic hash of the control loop's inputs. It identifies records and is not cryptographic.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct InputsHash(pub u64);
 
@@ -191,7 +189,7 @@ pub enum EventKind {
     Readmitted,
     /// Removals and demotions were suspended, because the leader's observations are unreliable.
     Suspended,
-    /// A previous leader's health history was restored.
+    /// A previous leader's health history was restored from the ledger (the state that survives a failover).
     LedgerTaken,
     /// A previous leader's health history was discarded.
     LedgerRefused,

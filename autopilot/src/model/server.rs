@@ -1,4 +1,4 @@
-//! Per-server data reported by the application and by the engine.
+//! Per-server data reported by the application and by the Raft implementation (the engine).
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ pub struct KnownServer {
     pub version: Arc<str>,
     /// Whether it is alive as far as the application can tell.
     pub node_status: NodeStatus,
-    /// Metadata for promoters, for example `zone` or `read_replica`.
+    /// Metadata for promoters (the policies that select the voters), for example `zone` or `read_replica`.
     #[serde(default)]
     pub meta: Metadata,
     /// The generation: a number that each start of the server raises, if the application tracks one.
@@ -139,7 +139,7 @@ impl NodeType {
     pub const READ_REPLICA: Self = Self(Cow::Borrowed("read-replica"));
     /// Votes for its redundancy zone.
     pub const ZONE_VOTER: Self = Self(Cow::Borrowed("zone-voter"));
-    /// Standby for its zone's voter.
+    /// A non-voter that is ready to replace its zone's voter.
     pub const ZONE_STANDBY: Self = Self(Cow::Borrowed("zone-standby"));
     /// Votes although its zone has a voter, because another zone has none.
     pub const ZONE_EXTRA_VOTER: Self = Self(Cow::Borrowed("zone-extra-voter"));

@@ -1,6 +1,4 @@
-//! The cluster state computed by one round.
-//!
-//! A round is one iteration of the control loop. The promoter is the policy that selects the voters.
+//! The cluster state that one round (iteration) of the control loop computes.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -21,11 +19,11 @@ use super::{
 pub struct State {
     /// When it was computed.
     pub at: Time,
-    /// When this run of autopilot computed its first state.
+    /// When autopilot computed its first state after its start.
     pub first_state_at: Time,
     /// The Raft term in which it was computed.
     pub term: Term,
-    /// Whether every member is healthy, including non-voters (as in Consul), and the engine reports no alarm.
+    /// Whether every member is healthy, including non-voters (as in Consul), and Raft reports no alarm.
     pub healthy: bool,
     /// The overall severity. Unhealthy non-voters weigh less than unhealthy voters.
     pub severity: Severity,
@@ -33,7 +31,7 @@ pub struct State {
     pub failure_tolerance: usize,
     /// How many servers can fail one after another without loss of quorum, given time to replace each.
     pub optimistic_failure_tolerance: usize,
-    /// The failure tolerance by failure domain, if the promoter reports domains.
+    /// The failure tolerance by failure domain, if the promoter (the policy that selects the voters) reports domains.
     #[serde(default)]
     pub domain_tolerance: Option<DomainTolerance>,
     /// The largest number of voters observed all stable, less any intentional reductions since.
@@ -202,7 +200,7 @@ impl ServerState {
     /// Whether it is a healthy voter and not suspect: its latest measurement passed every check.
     #[must_use]
     pub fn is_undoubted_voter(&self) -> bool {
-        self.is_healthy_voter() && self.health.doubts.is_empty()
+        self.is_healthy_voter() && !self.health.is_suspect()
     }
 
     /// Whether it is a healthy non-voter whose stabilization time has passed, and that neither an operator override
@@ -248,17 +246,17 @@ impl ServerState {
     /// Returns its measured sync time and round trip.
     #[must_use]
     pub fn latency(&self) -> Latency {
-        self.measured().latency
+        self.latency_stats().latency
     }
 
     /// Returns whether it is much slower than most voters, or cannot reach a member that another voter reaches. Prefer
     /// other servers as voters and as the leader.
     #[must_use]
     pub fn is_outlier(&self) -> bool {
-        self.measured().outlier_for.is_some()
+        self.latency_stats().outlier_for.is_some()
     }
 
-    pub(crate) fn measured(&self) -> LatencyStats {
+    pub(crate) fn latency_stats(&self) -> LatencyStats {
         LatencyStats::read(&self.details)
     }
 

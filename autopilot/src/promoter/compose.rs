@@ -1,4 +1,4 @@
-//! Builds promoters from other promoters.
+//! Combinators that build a promoter (a policy that selects the voters) from another one.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use raft_types::ServerId;
 use super::{Changes, Description, Promoter, PromoterInput, SettingsError};
 use crate::model::{ServerState, State};
 
-/// Combinators for every [`Promoter`]. The result keeps the name, details, memory and settings of the original.
+/// Combinators for every [`Promoter`]. The result keeps the name, details, stored state and settings of the original.
 pub trait PromoterExt: Promoter + Sized {
     /// Allows a vote only to the servers for which `may_vote` returns true. Other voters are demoted with this reason,
     /// after any replacement is promoted.
@@ -47,7 +47,7 @@ impl Promoter for Restricted {
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
         let is_excluded = |id: &ServerId| input.state.server(id).is_some_and(|it| !(self.may_vote)(it));
         let mut changes = self.inner.changes(input);
-        // A promotion that an override bars would hold the demotions back.
+        // A promotion that an override bars would defer the demotions.
         let is_barred = |id: &ServerId| is_excluded(id) || input.overrides().is_blocked(id, input.now);
         changes.promotions.retain(|promotion| !is_barred(&promotion.server));
         changes.leader.take_if(|transfer| is_excluded(&transfer.server));

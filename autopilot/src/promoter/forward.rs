@@ -1,4 +1,4 @@
-//! Pointers to promoters are promoters.
+//! Implements [`Promoter`], the trait of the policies that select voters, for `Arc` and `Box` by delegation.
 
 use std::sync::Arc;
 

@@ -6,7 +6,7 @@
 //! | narrow or extend an existing promoter | [`PromoterExt`] |
 //! | wrap one in a type of your own | [`Promoter::wrapped`] |
 //! | change settings at run time | [`Configurable`] |
-//! | show typed details | [`details`] |
+//! | show structured details to operators | [`details`] |
 //! | keep state between rounds | [`Promoter::remember`] |
 //! | test one | [`testing`](crate::testing) |
 
@@ -64,8 +64,8 @@ pub trait Promoter: Send + Sync + 'static {
         self.wrapped().map(|inner| inner.keep_failed(input, dead)).unwrap_or_default()
     }
 
-    /// Returns a reason not to demote this voter, although it is hung or an
-    /// [outlier](ServerState::is_outlier). Default: `None`, and autopilot may demote or replace it.
+    /// Returns a reason not to demote this voter, although it is hung or
+    /// [much slower than the others](ServerState::is_outlier). Default: `None`, and autopilot may demote or replace it.
     fn keep_voter(&self, input: &PromoterInput<'_>, voter: &ServerState) -> Option<String> {
         self.wrapped()?.keep_voter(input, voter)
     }
@@ -210,6 +210,7 @@ impl<'a> PromoterInput<'a> {
     pub fn memory(&self) -> PromoterMemory {
         self.state.promoter_memory()
     }
+
     /// How long a server must be healthy before it may vote.
     #[must_use]
     pub const fn stabilization(&self) -> Duration {

@@ -1,4 +1,4 @@
-//! Promoter settings that change at run time.
+//! Changes the settings of a promoter (a policy that selects the voters) at run time.
 
 use std::sync::Arc;
 
@@ -47,7 +47,7 @@ pub fn updated_settings<T: Serialize + DeserializeOwned>(
     }
 }
 
-/// A promoter whose fields are its settings. They are recorded with each round, and
+/// A promoter whose fields are its settings. They are recorded with each decision, and
 /// [`Promoter::with_settings`] replaces them. To validate them, use serde's `try_from`.
 #[derive(Clone, Debug, Default)]
 pub struct Configurable<P>(P);

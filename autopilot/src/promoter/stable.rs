@@ -1,3 +1,5 @@
+//! The default promoter, or policy that selects the voters.
+
 use super::{Changes, Promoter, PromoterInput};
 use crate::model::duration_text::short;
 use crate::model::{RaftState, ServerState};

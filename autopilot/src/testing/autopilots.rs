@@ -1,4 +1,4 @@
-//! A supervised autopilot on each adapter of a test cluster.
+//! Runs a supervised autopilot on each server of a test cluster, through that server's [`Cluster`] adapter.
 
 use std::sync::Arc;
 use std::time::Duration;

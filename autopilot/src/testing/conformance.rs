@@ -1,7 +1,5 @@
-//! The conformance suite for promoters.
-//!
-//! The promoter is the policy that selects the voters. A [`Situation`] is a test fixture: the inputs of one round of
-//! the control loop.
+//! The conformance suite for promoters, the policies that select the voters. It runs rounds (iterations of the control
+//! loop) on many cluster fixtures, each a [`Situation`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -61,14 +59,16 @@ fn untested_message(promoter: &dyn Promoter) -> String {
 
 /// The conformance suite for promoters.
 ///
-/// It checks every cluster of up to four servers. Each server is a voter or non-voter; healthy, new, failed or stale;
-/// a declared read replica or not; in one of three zones and on one of two versions. It then checks a larger cluster
-/// in which servers fail and recover for a thousand rounds, and your own situations.
+/// It checks every cluster of up to four servers. Each server is a voter or non-voter; healthy, new, failed or stale
+/// (unknown to the application); a declared read replica or not; in one of three zones and on one of two versions. It
+/// then checks a larger cluster in which servers fail and recover for a thousand rounds, and your own situations.
 ///
 /// The promoter must have a name and be deterministic. It may name only members, each once. It may promote only
-/// eligible non-voters, demote only voters, transfer leadership only to a healthy voter, and keep only dead members.
-/// [`Promoter::describe`] must agree with the methods that it replaces, and its memory must not depend on the
-/// leader's clock. It must converge as its changes are applied, also after each failure and recovery.
+/// eligible non-voters, demote only voters, transfer leadership only to a healthy voter, and veto only the removal of
+/// dead members.
+/// [`Promoter::describe`] must agree with the methods that it replaces, and its memory (the state that it keeps)
+/// must not depend on the leader's clock.
+/// It must converge as its changes are applied, also after each failure and recovery.
 #[derive(Clone, Debug, Default)]
 pub struct Conformance {
     tags: Vec<(String, Vec<String>)>,
@@ -114,6 +114,7 @@ impl Conformance {
         assert!(!promoter.name().trim().is_empty(), "a promoter needs a name");
         let mut proposed = false;
         let mut examine = |mut situation: Situation| {
+            // `ask` passes the promoter's input to the closure, and `settle` applies steps until none remains.
             proposed |= situation.ask(promoter, |input| check(promoter, input));
             check_memory(promoter, &situation);
             situation.settle(promoter);

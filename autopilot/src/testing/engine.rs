@@ -1,4 +1,5 @@
-//! The conformance suite for [`Cluster`] adapters. It runs on real servers.
+//! The conformance suite for [`Cluster`] adapters, which connect autopilot to a Raft implementation (an engine). It
+//! runs on real servers.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -144,7 +145,10 @@ async fn check_demotion(servers: &dyn TestCluster, new_server: &Server) {
         demoted =
             followers(&view).find(|voter| voter.id != new_server.id).expect("the leader has three followers");
         let after = change(servers, &[promote(new_server), demote(demoted)]).await.configuration;
-        assert!(after.is_voter(&new_server.id) && !after.is_voter(&demoted.id), "a swap moves the vote");
+        assert!(
+            after.is_voter(&new_server.id) && !after.is_voter(&demoted.id),
+            "an atomic change moves the vote"
+        );
     }
     change(servers, &[promote(demoted)]).await;
 }

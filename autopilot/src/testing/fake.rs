@@ -1,7 +1,4 @@
-//! A fake engine and a fake application for tests.
-//!
-//! The engine is the Raft implementation. The ledger is autopilot's state that survives a failover. A witness is
-//! another server that is asked to confirm a failure.
+//! A fake Raft implementation (the engine) and a fake application, for tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -284,6 +281,7 @@ struct ApplicationState {
     states: Vec<Arc<State>>,
     events: Vec<Event>,
     witnesses: BTreeMap<ServerId, Witnesses>,
+    /// The autopilot state that is stored for the next leader.
     ledger: Option<StoredLedger>,
     on_load: Behaviour,
     on_store: Behaviour,
@@ -381,7 +379,7 @@ impl FakeApplication {
         self.inner.lock().events.clone()
     }
 
-    /// Sets the witness counts for an unresponsive server.
+    /// Sets how many other servers (witnesses) report an unresponsive server as dead and as alive.
     pub fn witness(&self, id: &str, witnesses: Witnesses) {
         self.inner.lock().witnesses.insert(id.into(), witnesses);
     }

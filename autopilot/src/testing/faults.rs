@@ -15,7 +15,7 @@ use crate::model::{ClusterView, State};
 
 /// How long one write or membership change is awaited.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a faulty non-voter is watched: a reconcile interval, a failed probe, and a margin.
+/// How long a faulty non-voter is watched: a reconcile interval, a failed test write, and a margin.
 const OBSERVATION_TIME: Duration = Duration::from_secs(8);
 
 /// A [`TestCluster`] with fault injection, for [`fault_conformance`]. Dropping it must clear its faults.
@@ -78,8 +78,8 @@ impl FaultScenario {
     ];
 }
 
-/// Runs autopilot on every adapter, injects a fault, and checks against the engine that writes still commit
-/// and that the right servers vote. Each scenario needs a new cluster of three voters.
+/// Runs autopilot on every adapter, injects a fault, and checks directly in the Raft engine that writes still
+/// commit and that the right servers vote. Each scenario needs a new cluster of three voters.
 ///
 /// The suite uses tokio's clock, so an engine that does the same can be tested with time paused.
 ///
@@ -147,7 +147,7 @@ async fn follower_fails(servers: &mut dyn FaultyCluster, fault: Fault) {
     })
     .await;
     fault.inject(servers, &faulty).await;
-    // No round has seen the fault yet.
+    // No health check has seen the fault yet.
     if autopilots.safe_to_stop(&other).await.is_ok() {
         servers.kill(&other).await;
         expect_commit(servers, "writes commit after a stop that autopilot approved", &[&leader]).await;

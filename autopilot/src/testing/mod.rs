@@ -1,5 +1,6 @@
-//! Test support for policies and for programs that embed autopilot: a builder for round inputs, conformance
-//! suites for [`Promoter`](crate::Promoter) and [`Cluster`](crate::Cluster), and a fake engine and application.
+//! Test support for promotion policies and for programs that embed autopilot: a cluster fixture ([`Situation`]),
+//! conformance suites for [`Promoter`](crate::Promoter) and [`Cluster`](crate::Cluster), and fakes of the Raft
+//! implementation and the application.
 
 #[cfg(feature = "tokio")]
 mod autopilots;

@@ -1,8 +1,5 @@
-//! Runs a [`Situation`] over several rounds.
-//!
-//! A situation is a test fixture: the inputs of one round (an iteration of the control loop). The ledger is autopilot's
-//! state that survives a failover. The public fields `hand` and `memory` hold the operator overrides and the history
-//! carried between rounds.
+//! Runs the control loop on a cluster fixture, a [`Situation`], for several rounds (iterations): until the cluster has
+//! converged, or across a failover.
 
 use std::time::Duration;
 
@@ -20,7 +17,7 @@ const STEP_TIME: Duration = Duration::from_secs(10);
 
 impl Situation {
     /// Runs rounds and applies their steps until none remains, and returns the steps. It advances time over
-    /// autopilot's own waits, such as stabilization; use [`Situation::wait`] for those of the promoter.
+    /// autopilot's own waits, such as stabilization; use [`Situation::wait`] for those of the promotion policy.
     ///
     /// # Panics
     /// If the promoter does not converge within three steps per server.
@@ -35,8 +32,9 @@ impl Situation {
         let (mut steps, mut rounds, mut waits) = (Vec::new(), 0, 0);
         while steps.len() <= steps_max {
             rounds += 1;
-            let Round { plan, memory, next_wake, .. } = self.round(promoter);
-            self.inputs.memory = memory;
+            let mut round = self.round(promoter);
+            *self.inputs.history_mut() = round.take_history();
+            let Round { plan, next_wake, .. } = round;
             let Some(planned) = plan.step else {
                 waits += 1;
                 match next_wake.filter(|_| waits <= WAITS_MAX) {
@@ -64,26 +62,31 @@ impl Situation {
     /// Advances time as if autopilot had observed the cluster throughout and nothing had changed.
     pub fn wait(&mut self, time: Duration) {
         self.inputs.now = self.inputs.now + time;
-        self.inputs.memory.last_state_at = Some(self.inputs.now);
+        let now = self.inputs.now;
+        self.inputs.history_mut().last_state_at = Some(now);
     }
 
-    /// Makes this voter the leader of the next term. It has another clock, and knows only what the ledger holds.
+    /// Makes this voter the leader of the next term. It has another clock, and knows only the ledger, the
+    /// state that its predecessor exported.
     ///
     /// # Panics
     /// If the server is not a voter.
     pub fn fail_over(&mut self, promoter: &dyn Promoter, leader: &str) {
         assert!(self.voters().contains(&leader), "{leader} is not a voter");
-        let Round { state, memory, .. } = self.round(promoter);
+        let round = self.round(promoter);
         let inputs = &mut self.inputs;
         let config = inputs.config.clone().unwrap_or_default();
-        let stored = Ledger::export(&state, &memory, inputs.overrides(), &config, inputs.now).encode();
-        (inputs.now, inputs.memory) = (later_clock(inputs.now), History::default());
+        let stored =
+            Ledger::export(&round.state, round.history(), inputs.overrides(), &config, inputs.now).encode();
+        inputs.now = later_clock(inputs.now);
+        *inputs.history_mut() = History::default();
         inputs.term = Term(inputs.term.0 + 1);
         (inputs.view.id, inputs.view.leader, inputs.view.term) =
             (leader.into(), Some(leader.into()), inputs.term);
         let imported = Ledger::decode(&stored).and_then(|ledger| ledger.import(inputs, Duration::ZERO));
-        let takeover = imported.expect("the ledger is of this cluster");
-        (inputs.memory, inputs.hand) = (takeover.memory, takeover.hand);
+        let inherited = imported.expect("the ledger is of this cluster");
+        inputs.history_mut().clone_from(inherited.history());
+        inputs.overrides_mut().clone_from(inherited.overrides());
     }
 
     /// Returns the ids of the voters, sorted.

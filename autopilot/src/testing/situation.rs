@@ -1,8 +1,4 @@
-//! A concise builder for the inputs of one round.
-//!
-//! A round is one iteration of the control loop. The public fields `hand` and `memory` hold the operator overrides and
-//! the history carried between rounds. In a server's history, `proven` means that it has ever been healthy, and
-//! `credit` is inherited healthy time.
+//! A cluster fixture: builds the inputs of one round (iteration) of the control loop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,8 +14,8 @@ use crate::model::{
 use crate::promoter::{Promoter, PromoterInput};
 
 /// The inputs of a round, starting from a leader that has led for an hour. Servers are alive, up to date and
-/// healthy for an hour by default, and the engine can do all that `raft::Raft` can. Everything can be changed through
-/// [`Situation::inputs`].
+/// healthy for an hour by default, and the Raft engine can do all that `raft::Raft` can. Everything can be changed
+/// through [`Situation::inputs`].
 #[derive(Clone, Debug)]
 pub struct Situation {
     /// The inputs built so far.
@@ -29,6 +25,8 @@ pub struct Situation {
 const TERM: Term = Term(3);
 const LAST: EntryId = EntryId::new(3, 1_000);
 const HOUR: Duration = Duration::from_secs(3_600);
+/// The placeholder reason of drains and cordons.
+const OVERRIDE_REASON: &str = "told to";
 
 impl Situation {
     /// Creates a cluster with one voter, which is the leader.
@@ -61,10 +59,12 @@ impl Situation {
             next_reconcile: None,
             reconciliation_enabled: true,
             cool_downs: Vec::new(),
+            // No operator overrides, and none that are still to be loaded.
             hand: Overrides::default(),
             orders_unread: None,
             witnesses: BTreeMap::new(),
             silent_promoter: None,
+            // The history carried between rounds.
             memory: History { first_state_at: Some(now - HOUR), ..History::default() },
         };
         Self { inputs }.voter(leader)
@@ -106,13 +106,14 @@ impl Situation {
         let since = self.inputs.now - HOUR;
         let history = ServerHistory {
             healthy: true,
+            // It has been healthy before.
             proven: true,
             since,
             stats,
             stats_at: Some(since),
             ..ServerHistory::default()
         };
-        self.inputs.memory.servers.insert(id.clone(), history);
+        self.inputs.history_mut().servers.insert(id.clone(), history);
         self.inputs.known.servers.insert(id.clone(), KnownServer::alive(id, address));
         self
     }
@@ -152,7 +153,8 @@ impl Situation {
         if let Some(stats) = self.inputs.view.stats.get_mut(&server) {
             stats.last_contact = Some(Duration::from_millis(10));
         }
-        if let Some(history) = self.inputs.memory.servers.get_mut(&server) {
+        if let Some(history) = self.inputs.history_mut().servers.get_mut(&server) {
+            // No healthy time is credited from an earlier leader.
             (history.healthy, history.since, history.credit, history.samples) =
                 (true, now, Duration::ZERO, 0);
         }
@@ -172,7 +174,7 @@ impl Situation {
     #[must_use]
     pub fn healthy_for(mut self, id: &str, healthy_for: Duration) -> Self {
         let since = self.inputs.now - healthy_for;
-        if let Some(history) = self.inputs.memory.servers.get_mut(&ServerId::from(id)) {
+        if let Some(history) = self.inputs.history_mut().servers.get_mut(&ServerId::from(id)) {
             history.since = since;
         }
         self
@@ -181,23 +183,27 @@ impl Situation {
     /// Drains the server.
     #[must_use]
     pub fn drained(mut self, id: &str) -> Self {
-        self.apply_override(OverrideRequest::Drain { server: id.into(), why: String::from("told to") });
+        self.apply_override(OverrideRequest::Drain { server: id.into(), why: String::from(OVERRIDE_REASON) });
         self
     }
 
     /// Cordons the server.
     #[must_use]
     pub fn cordoned(mut self, id: &str) -> Self {
-        self.apply_override(OverrideRequest::Cordon { server: id.into(), why: String::from("told to") });
+        self.apply_override(OverrideRequest::Cordon {
+            server: id.into(),
+            why: String::from(OVERRIDE_REASON),
+        });
         self
     }
 
-    /// Applies an operator override as the actor "somebody".
+    /// Applies an operator override on behalf of a placeholder operator named "somebody".
     ///
     /// # Panics
     /// If the override is rejected.
     pub fn apply_override(&mut self, request: OverrideRequest) {
-        let result = self.inputs.hand.apply(request, &Actor::named("somebody"), self.inputs.now);
+        let now = self.inputs.now;
+        let result = self.inputs.overrides_mut().apply(request, &Actor::named("somebody"), now);
         result.expect("the override is valid");
     }
 
@@ -227,23 +233,22 @@ impl Situation {
         self.round(promoter).state
     }
 
-    /// Calls `inspect` with the input that the promoter would receive.
+    /// Calls `inspect` with the input that the promoter (the policy that selects the voters) would receive.
     pub fn ask<T>(&self, promoter: &dyn Promoter, inspect: impl FnOnce(&PromoterInput<'_>) -> T) -> T {
         let state = Round::promoter_view(&self.inputs, promoter);
         let config = self.inputs.config.clone().unwrap_or_default();
-        let Inputs { now, hand: overrides, .. } = &self.inputs;
-        inspect(&PromoterInput { now: *now, config: &config, state: &state, hand: overrides })
+        inspect(&self.inputs.promoter_input(&config, &state))
     }
 
     fn mark_unresponsive(&mut self, id: &str) {
         let id = ServerId::from(id);
-        let last_contact = Some(Duration::from_secs(60));
+        let (now, last_contact) = (self.inputs.now, Some(Duration::from_secs(60)));
         if let Some(stats) = self.inputs.view.stats.get_mut(&id) {
             stats.last_contact = last_contact;
         }
-        if let Some(history) = self.inputs.memory.servers.get_mut(&id) {
+        if let Some(history) = self.inputs.history_mut().servers.get_mut(&id) {
             history.healthy = false;
-            history.since = self.inputs.now - Duration::from_secs(60);
+            history.since = now - Duration::from_secs(60);
         }
     }
 }

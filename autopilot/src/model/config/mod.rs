@@ -2,9 +2,6 @@
 //!
 //! The top-level settings have Consul's names and defaults. The nested groups extend Consul's rules;
 //! [`Config::reference`] disables the extensions, which gives the behaviour of hashicorp/raft-autopilot.
-//!
-//! The floor is the number of voters that a removal must leave. A probe writes a no-op entry to find out which servers
-//! can persist it.
 
 mod policies;
 
@@ -44,7 +41,7 @@ pub struct Config {
     /// flight to each server; any other value is used exactly.
     pub max_trailing_logs: u64,
     /// Autopilot never reduces the number of voters below this. Default: 0 (unset), in which case the largest
-    /// stable size observed is the floor for removals; see [`RemovalPolicy::floor_from_size`].
+    /// stable number of voters observed is the minimum that removals leave; see [`RemovalPolicy::floor_from_size`].
     ///
     /// If this exceeds the number of voters, dead voters are never removed.
     pub min_quorum: usize,
@@ -88,10 +85,10 @@ impl Config {
     /// The shortest [`Config::stall_timeout`]. It allows for two consecutive syncs of 1.5 s.
     pub const STALL_TIMEOUT_MIN: Duration = Duration::from_millis(3_500);
 
-    /// Returns how long a server may be behind without persisting anything, which is also how long a write
-    /// probe waits: [`Config::STALL_TIMEOUT_MIN`], or `last_contact_threshold` if that is longer, up to a minute.
+    /// Returns how long a server may be behind without persisting anything, which is also how long a test
+    /// write waits: [`Config::STALL_TIMEOUT_MIN`], or `last_contact_threshold` if that is longer, up to a minute.
     ///
-    /// Returns `None` under [`HealthPolicy::reference`], which has neither stall detection nor probes.
+    /// Returns `None` under [`HealthPolicy::reference`], which has neither stall detection nor test writes.
     #[must_use]
     pub fn stall_timeout(&self) -> Option<Duration> {
         let timeout = self.last_contact_threshold.clamp(Self::STALL_TIMEOUT_MIN, Duration::from_secs(60));

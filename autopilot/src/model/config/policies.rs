@@ -51,7 +51,7 @@ pub struct HealthPolicy {
 
 impl HealthPolicy {
     /// Returns the rules of hashicorp/raft-autopilot: one sample decides health, with no flap damping, suspension
-    /// or protection for joining members. Exactly these values also turn off stall detection and write probes.
+    /// or protection for joining members. Exactly these values also turn off stall detection and test writes.
     #[must_use]
     pub const fn reference() -> Self {
         Self {
@@ -68,8 +68,8 @@ impl HealthPolicy {
 
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
         check_range((1..=32).contains(&self.samples), "health.samples", "from 1 to 32", self.samples)?;
-        let bad = (1..=self.samples).contains(&self.bad_samples);
-        check_range(bad, "health.bad_samples", "from 1 to health.samples", self.bad_samples)?;
+        let in_range = (1..=self.samples).contains(&self.bad_samples);
+        check_range(in_range, "health.bad_samples", "from 1 to health.samples", self.bad_samples)?;
         let percent = (1..=100).contains(&self.recovery_percent);
         check_range(percent, "health.recovery_percent", "from 1 to 100", self.recovery_percent)?;
         check_range(self.flap_limit <= 1_000, "health.flap_limit", "at most 1000", self.flap_limit)?;
@@ -108,7 +108,7 @@ pub struct RemovalPolicy {
     /// If `min_quorum` is 0, whether the largest stable number of voters observed is the floor (the minimum that
     /// removals must leave). A dead voter then stays until its replacement is promoted. Default: true.
     ///
-    /// The floor drops when an operator removes or demotes a voter, a voter leaves gracefully, or the promoter
+    /// The floor drops when an operator removes or demotes a voter, a voter leaves gracefully, or the policy
     /// demotes one. A leader that has not observed a stable size yet uses the number of configured voters, minus
     /// one if it is even, because an even number suggests a replacement in progress.
     pub floor_from_size: bool,
@@ -127,7 +127,7 @@ pub struct RemovalPolicy {
     /// Like `voter_after`, for non-voters. Default: unset.
     #[serde(with = "duration_text::optional")]
     pub nonvoter_after: Option<Duration>,
-    /// Like `voter_after`, for members that the promoter never lets vote, such as read replicas. Default: unset.
+    /// Like `voter_after`, for members that the policy never lets vote, such as read replicas. Default: unset.
     #[serde(with = "duration_text::optional")]
     pub replica_after: Option<Duration>,
     /// How many servers may be removed, or demoted as unhealthy, within `window`. Operator requests are counted but

@@ -1,8 +1,4 @@
 //! The reasons for autopilot's decisions. Each has a stable code, structured fields and a text.
-//!
-//! The promoter is the policy that selects the voters. The ledger is autopilot's state that survives a failover. A
-//! probe writes a no-op entry to find out which servers can persist it. Probation is the stabilization time before a
-//! promotion.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,8 +7,8 @@ use std::time::Duration;
 use raft_types::{LogIndex, ServerId, Time};
 use serde::{Deserialize, Serialize};
 
-mod meaning;
-mod sentence;
+mod codes;
+mod display;
 
 use super::{Actor, HealthReason, NodeStatus, NodeType, duration_text};
 
@@ -22,7 +18,7 @@ use super::{Actor, HealthReason, NodeStatus, NodeType, duration_text};
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the remaining fields are self-explanatory")]
 pub enum Reason {
-    /// The promoter proposed the change; the text is the promoter's own reason.
+    /// The promoter (the policy that selects the voters) proposed the change; the text is its own reason.
     Policy { promoter: Arc<str>, text: String },
     /// The server is in the Raft configuration but unknown to the application.
     Stale,
@@ -48,7 +44,7 @@ pub enum Reason {
         #[serde(with = "duration_text")]
         required: Duration,
     },
-    /// The change is allowed and waits for a later reconciliation round.
+    /// The change is allowed and waits for a later round (iteration) of the control loop.
     NextRound,
     /// Another change comes first; autopilot makes one at a time.
     OneStepAtATime {
@@ -221,8 +217,8 @@ pub enum Reason {
         /// Why that voter is replaced.
         why: String,
     },
-    /// The server rejoined after autopilot removed it as unresponsive, and skips probation because its vote
-    /// raises failure tolerance.
+    /// The server rejoined after autopilot removed it as unresponsive, and skips the stabilization time because its
+    /// vote raises failure tolerance.
     Returned {
         /// The failure tolerance without its vote.
         before: usize,
@@ -257,7 +253,7 @@ pub enum Reason {
         /// The decayed failure count, in thousandths.
         count: u32,
     },
-    /// The leader restored the health history of a previous leader.
+    /// The leader restored the health history from a previous leader's ledger (the state that survives a failover).
     LedgerTaken {
         /// The maximum age of the history.
         #[serde(with = "duration_text")]
@@ -280,7 +276,7 @@ pub enum Reason {
     Draining,
     /// The drain is complete: the server is a non-voter and can be stopped.
     DrainDone,
-    /// The result depends on these servers, and they did not persist the entry of a write probe.
+    /// The result depends on these servers, and they did not persist a test write.
     Unproven { servers: Vec<ServerId> },
     /// Commits would have to wait for one of these servers, which took longer than `limit` to persist an entry.
     SlowDisk {
@@ -291,11 +287,11 @@ pub enum Reason {
     /// Another voter was approved to stop and has not restarted yet.
     StopHold {
         server: ServerId,
-        /// When the hold expires at the latest.
+        /// When the approval expires at the latest.
         #[serde(with = "duration_text")]
         left: Duration,
     },
-    /// The cluster cannot take writes; `alarm` is the code of the [`Finding`](crate::Finding).
+    /// The cluster cannot take writes; `alarm` is the code of the warning for the operator.
     Alarm { alarm: String, text: String },
     /// Leadership is transferred because the leader is `stalled` or `unreachable`.
     LeaderUnhealthy { leader: ServerId, why: String },
@@ -304,7 +300,7 @@ pub enum Reason {
         /// The server to be promoted.
         server: ServerId,
     },
-    /// The voter is running but has stalled or stopped responding, and the failure tolerance is higher without its vote.
+    /// The voter is running but has stalled or stopped responding, and the failure tolerance is higher without it.
     Hung {
         /// The failure tolerance with its vote.
         before: usize,

@@ -1,7 +1,8 @@
-//! The code and meaning of each reason. The table in the manual is generated from this list.
+//! The stable code and the meaning of each reason for a decision. The table in the manual is generated from this list.
 //!
-//! The promoter is the policy that selects the voters. The ledger is autopilot's state that survives a failover. A
-//! probe writes a no-op entry to find out which servers can persist it.
+//! The texts refer to the promoter, the policy that selects the voters in each round (iteration) of the control loop;
+//! to the ledger, the autopilot state that survives a failover; and to the write probe, a no-op entry that shows which
+//! servers can persist.
 
 use super::{HealthReason, Reason};
 

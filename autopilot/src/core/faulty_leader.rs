@@ -1,6 +1,4 @@
 //! Moves leadership away from a leader whose disk has stalled or that its followers cannot reach.
-//!
-//! A server's `doubts` are failed health checks that have not made it unhealthy yet.
 
 use super::inputs::Inputs;
 use super::plan::Candidate;
@@ -22,7 +20,7 @@ pub(super) fn transfer(inputs: &Inputs, state: &State) -> Option<Candidate> {
     // An unreachable leader receives no gossip either, so only replication shows which followers work.
     let unreachable = matches!(cause, HealthReason::Unreachable { .. });
     let replicates = |server: &&ServerState| {
-        let mut problems = server.health.reasons.iter().chain(&server.health.doubts);
+        let mut problems = server.health.failed_checks();
         problems.all(|problem| unreachable && matches!(problem, HealthReason::NotAlive { .. }))
     };
     let followers = || state.servers.values().filter(|server| server.is_voter()).filter(replicates);

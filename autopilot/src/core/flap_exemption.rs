@@ -1,8 +1,5 @@
-//! Lifts flap damping for a server whose vote is needed. Damping chooses among working servers, and a server that
-//! fails often is still better than a dead voter.
-//!
-//! A standby is a healthy non-voter that is eligible for promotion. It is steady if it is not flapping. Its `credit` is
-//! the healthy time that an earlier leader observed.
+//! Exempts a flapping standby (a healthy non-voter that may be promoted) from flap damping if its vote is needed.
+//! Damping only chooses among working servers: one that fails often is still better than a dead voter.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +8,12 @@ use raft_types::ServerId;
 use super::inputs::Inputs;
 use super::policy::Policy;
 use crate::model::{Config, History, ServerState, State};
-use crate::promoter::PromoterInput;
 
-/// Lets flapping standbys become stable after the usual stabilization time where no steady standby can do their job.
+/// Lets flapping standbys become stable after the usual stabilization time if no other standby can do their job.
 pub(super) fn lift_damping(
     inputs: &Inputs,
     config: &Config,
-    memory: &History,
+    histories: &History,
     state: &mut State,
     policy: &mut Policy<'_>,
 ) {
@@ -33,13 +29,14 @@ pub(super) fn lift_damping(
     };
     let mut damped = Vec::new();
     for id in needed {
-        if let (Some(server), Some(history)) = (state.servers.get_mut(&id), memory.servers.get(&id)) {
+        if let (Some(server), Some(history)) = (state.servers.get_mut(&id), histories.servers.get(&id)) {
+            // `credit` is the healthy time that an earlier leader observed.
             let stable_at = history.since + config.server_stabilization_time.saturating_sub(history.credit);
             let before = std::mem::replace(&mut server.stable_at, stable_at);
             damped.extend((stable_at <= inputs.now).then_some((id, before)));
         }
     }
-    // A standby that only sways the promoter's other choices could make them alternate.
+    // Undo the exemption unless it leads to a promotion. Otherwise it could make the promoter's choices oscillate.
     if !damped.is_empty() && !has_promotion(inputs, config, state, policy) {
         for (id, stable_at) in damped {
             state.servers.entry(id).and_modify(|server| server.stable_at = stable_at);
@@ -63,12 +60,12 @@ fn needs_another_voter(state: &State) -> bool {
 }
 
 fn has_promotion(inputs: &Inputs, config: &Config, state: &State, policy: &mut Policy<'_>) -> bool {
-    let changes = policy.changes(&PromoterInput { now: inputs.now, config, state, hand: inputs.overrides() });
+    let changes = policy.changes(&inputs.promoter_input(config, state));
     let mut proposed = changes.promotions.iter().filter_map(|change| state.server(&change.server));
     proposed.any(|server| server.is_promotable(inputs.now))
 }
 
-/// Returns the flapping standbys of failure domains that have two votes fewer than another, and no steady standby.
+/// Returns the flapping standbys of failure domains that have two votes fewer than another, and no other standby.
 fn needed_for_spread(state: &State, policy: &mut Policy<'_>) -> Vec<ServerId> {
     let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
     for voter in state.servers.values().filter(|server| server.is_voter()) {

@@ -1,4 +1,6 @@
 //! The text of each reason: a lower-case phrase that callers put after a colon or in parentheses.
+//!
+//! The texts refer to the promoter, the policy that selects the voters in each round (iteration) of the control loop.
 
 use std::fmt;
 
@@ -17,6 +19,7 @@ impl fmt::Display for Reason {
             Self::Failed { status } => HealthReason::NotAlive { status: *status }.fmt(f),
             Self::Requested => f.write_str("on request"),
             Self::Healthy => f.write_str("all health checks pass"),
+            // The stabilization time before a promotion.
             Self::Probation { left, required } => {
                 let (left, required) = (short(*left), short(*required));
                 write!(f, "probation, {left} left of {required}")
@@ -126,6 +129,7 @@ fn override_or_limit(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result
         Reason::Flapping { left, count } => {
             write!(f, "flapping (about {} recent failures), {} left", count / 1_000, short(*left))
         }
+        // The ledger is the autopilot state that survives a failover. It also holds the overrides ("orders").
         Reason::LedgerTaken { age } => {
             write!(f, "restored a previous leader's health history (at most {} old)", short(*age))
         }
@@ -187,6 +191,7 @@ fn commit_ability(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         Reason::Hung { before, after } => {
             write!(f, "hung, and failure tolerance rises from {before} to {after} without it")
         }
+        // An outlier is much slower, or worse connected, than the other voters.
         Reason::Outlier { leader, why } => write!(f, "leader {leader} is an outlier{}", nested(why)),
         other => f.write_str(other.code()),
     }

@@ -1,7 +1,5 @@
-//! Explains why failure tolerance stays below what the running servers could provide.
-//!
-//! A finding is a condition that needs an operator's attention. A standby is a healthy non-voter that is eligible for
-//! promotion.
+//! Explains why the failure tolerance is lower than the running servers could provide. Each cause, such as a standby (a
+//! healthy non-voter) that is not promoted, is reported to the operator as a [`Finding`].
 
 use std::time::Duration;
 
@@ -20,7 +18,8 @@ pub(super) fn findings(state: &State, plan: &Plan) -> Vec<Finding> {
         let blocked = healthy.filter_map(|server| Some((server, &server.blocked_by.as_ref()?.reason)));
         blocked.filter(|(_, reason)| !matches!(reason, Reason::NeverVotes { .. }))
     };
-    // A promoter may limit the number of voters on purpose, so its standbys only count for filling gaps.
+    // The promotion policy may limit the number of voters on purpose, so the standbys that it did not select
+    // (`NotWanted`) only count for filling vacancies.
     let selected = standbys().filter(|(_, reason)| !matches!(reason, Reason::NotWanted { .. })).count();
     let usable = (healthy + standbys().count()).min((healthy + selected).max(voters | 1));
     let possible = usable.saturating_sub(1) / 2;
@@ -53,6 +52,7 @@ fn blocking_reason<'a>(plan: &'a Plan, server: &ServerState) -> Option<&'a Reaso
     decisions.find(|it| matches!(it.action, Action::Demote | Action::Remove)).map(|decision| &decision.reason)
 }
 
+/// Returns whether the stabilization time before a promotion, or the grace period before a removal, is nearly over.
 fn ends_soon(reason: &Reason) -> bool {
     matches!(reason, Reason::Probation { left, .. } | Reason::Grace { left, .. } if *left <= SHORT_WAIT)
 }
@@ -79,6 +79,7 @@ fn hint(reason: &Reason) -> &'static str {
         Reason::Drained { .. } => "undrain it",
         Reason::ReconciliationDisabled => "allow autopilot to make changes",
         Reason::CleanupDisabled => "enable cleanup_dead_servers, or remove it",
+        // The removal would leave fewer voters than the cluster usually has.
         Reason::Floor { .. } => "add a server, remove this one, or set min_quorum to permit its removal",
         Reason::MinQuorum { .. } => "add a server, or lower min_quorum",
         Reason::NotReplaced { .. } => "add a server, or remove this one",

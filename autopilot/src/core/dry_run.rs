@@ -1,7 +1,5 @@
-//! Dry run: simulates rounds to find the steps to the policy's goal, advancing a simulated clock over waits.
-//!
-//! A round is one iteration of the control loop. The public fields `hand` and `memory` hold the operator overrides and
-//! the history carried between rounds.
+//! Dry run: simulates rounds (iterations of the control loop) to find the steps that autopilot would take. The
+//! simulated clock skips any waits between the steps.
 
 use std::fmt;
 use std::time::Duration;
@@ -29,7 +27,7 @@ pub struct DryRunPlan {
     pub failure_tolerance: usize,
     /// The steps in order.
     pub steps: Vec<ProposedStep>,
-    /// Whether the steps reach the goal. False if there are too many, or if leadership is transferred and the next
+    /// Whether no further step is needed. False if there are too many, or if leadership is transferred and the next
     /// leader decides the rest.
     pub complete: bool,
 }
@@ -70,8 +68,10 @@ impl Preview {
         Self { proposal, state }
     }
 
-    /// Prepares the inputs of a preview of other health thresholds, under which the recorded samples mean nothing. Each
-    /// server gets the upper quartile of its contact and lag in `views`, and a history in which every sample was alike.
+    /// Brings the health in `inputs` to its steady state, for a preview of different health thresholds.
+    ///
+    /// The recorded health checks used the old thresholds, so they are discarded. Each server gets the upper quartile
+    /// of its last contact and lag in `views`, and a history in which all checks had the same result.
     pub fn settle_health(inputs: &mut Inputs, views: &[ClusterView]) {
         let last = inputs.view.last.index;
         for (id, stats) in &mut inputs.view.stats {
@@ -84,13 +84,13 @@ impl Preview {
                 stats.last_index = LogIndex(last.0.saturating_sub(lag));
             }
         }
-        inputs.memory.servers.values_mut().for_each(|history| history.samples = 0);
+        inputs.history_mut().servers.values_mut().for_each(|history| history.samples = 0);
         let exceeds = |it: &HealthReason| {
             matches!(it, HealthReason::LastContact { .. } | HealthReason::TrailingLogs { .. })
         };
         for (id, server) in Round::run(inputs, &StablePromoter).state.servers {
-            let fails = server.health.reasons.iter().chain(&server.health.doubts).any(exceeds);
-            if let Some(history) = inputs.memory.servers.get_mut(&id).filter(|_| fails) {
+            let fails = server.health.failed_checks().any(exceeds);
+            if let Some(history) = inputs.history_mut().servers.get_mut(&id).filter(|_| fails) {
                 history.samples = u32::MAX;
             }
         }
@@ -116,7 +116,7 @@ impl DryRunPlan {
 
     fn simulate(inputs: &Inputs, promoter: &dyn Promoter, through_transfers: bool) -> (Self, State) {
         let mut simulated = Inputs { mode: Mode::Reconcile, reconciliation_enabled: true, ..inputs.clone() };
-        simulated.hand.paused = None;
+        simulated.overrides_mut().paused = None;
         let mut round = Round::run(&simulated, promoter);
         let mut proposal = Self {
             at: inputs.now,
@@ -126,7 +126,7 @@ impl DryRunPlan {
             steps: Vec::new(),
             complete: false,
         };
-        // Each iteration takes a step or advances the clock; if it does neither, the goal is reached.
+        // Each iteration takes a step or advances the clock; if it does neither, the plan is complete.
         for _ in 0..Self::STEPS_MAX * 2 {
             match (&round.plan.step, round.next_wake) {
                 (Some(_), _) if proposal.steps.len() == Self::STEPS_MAX => break,
@@ -151,10 +151,16 @@ impl DryRunPlan {
                 }
             }
             let stepped = round.plan.step.is_some();
-            simulated.memory = std::mem::take(&mut round.memory);
-            // A jump of the simulated clock must not trigger a suspension.
-            simulated.memory.last_state_at = Some(simulated.now);
-            simulated.memory.servers.values_mut().filter(|history| history.healthy).for_each(progress::reset);
+            *simulated.history_mut() = round.take_history();
+            // A jump of the simulated clock must not look like a process pause, which suspends removals.
+            let now = simulated.now;
+            simulated.history_mut().last_state_at = Some(now);
+            simulated
+                .history_mut()
+                .servers
+                .values_mut()
+                .filter(|history| history.healthy)
+                .for_each(progress::reset);
             if let (true, Some(last)) = (stepped, proposal.steps.last()) {
                 record_step(&mut simulated, &last.planned);
             }
@@ -213,7 +219,7 @@ fn record_step(simulated: &mut Inputs, planned: &PlannedStep) {
         index: None,
         incarnation: None,
     };
-    simulated.memory.performed(&planned.step, &details);
+    simulated.history_mut().performed(&planned.step, &details);
 }
 
 impl fmt::Display for DryRunPlan {
