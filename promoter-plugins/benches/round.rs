@@ -1,7 +1,7 @@
 //! The cost of a round (one iteration of autopilot's control loop) with all ready-made policies enabled.
 //! Run with `cargo bench -p promoter-plugins`.
 //!
-//! `plain` is the same round with a promoter that proposes nothing. In `upgrade`, two versions run and the newer one
+//! `plain` is the same round with a policy that proposes nothing. In `upgrade`, two versions run and the newer one
 //! waits for more servers.
 
 #![allow(missing_docs, reason = "a benchmark")]
@@ -21,10 +21,11 @@ const MEASUREMENT_TIME: Duration = Duration::from_secs(1);
 
 /// Builds `servers` servers in three zones. Five vote, every fourth is a read replica, and `newer` run a new version.
 fn cluster(servers: usize, newer: usize) -> Inputs {
+    // Start from a test fixture with a single server.
     let mut inputs = Situation::new("n00000").inputs;
     // Every server has long been healthy, so all are promotable.
     let leader_stats = inputs.view.stats[&inputs.view.id];
-    let history = inputs.memory.servers[&inputs.view.id].clone();
+    let history = inputs.history().servers[&inputs.view.id].clone();
     let mut members = Vec::new();
     for number in 0..servers {
         let (id, address) = (format!("n{number:05}"), format!("n{number:05}:8300"));
@@ -34,14 +35,15 @@ fn cluster(servers: usize, newer: usize) -> Inputs {
         });
         let mut known = KnownServer::alive(id.as_str(), address.as_str());
         known.version = if number + newer >= servers { "1.4.0" } else { "1.3.0" }.into();
-        let place = [("zone", number % 3), ("region", number % 3), ("rack", number % 7)];
-        let mut meta = place.map(|(key, place)| (key.to_owned(), place.to_string())).to_vec();
+        let domains = [("zone", number % 3), ("region", number % 3), ("rack", number % 7)];
+        let mut meta = domains.map(|(key, domain)| (key.to_owned(), domain.to_string())).to_vec();
         if number % 4 == 3 {
             meta.push((String::from("read_replica"), String::from("true")));
         }
         known.meta = Arc::new(meta.into_iter().collect());
         inputs.known.servers.insert(known.id.clone(), known);
         inputs.view.stats.insert(id.as_str().into(), leader_stats);
+        // `memory` is the health history that one round passes to the next.
         inputs.memory.servers.insert(id.as_str().into(), history.clone());
     }
     inputs.view.configuration = Configuration::new(members);

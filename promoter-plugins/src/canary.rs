@@ -1,12 +1,11 @@
-//! The canary of a blue/green upgrade: the first server of the new version, which votes during a soak period.
-//!
-//! In a takeover, the servers of the new version are promoted and the old ones demoted.
+//! The canary of a blue/green upgrade: the first server of the new version. It votes during a soak period, before the
+//! other new servers are promoted.
 
 use autopilot::{HealthReason, NodeStatus, ServerState};
 
 use crate::selection::{Candidates, VersionClass};
 use crate::upgrade::Versions;
-use crate::view::{View, is_vetoed};
+use crate::view::{View, is_barred_by_policy};
 
 /// The state of the canary.
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +50,7 @@ impl<'a> Canary<'a> {
         // A failed canary loses its vote at once, so non-voters count while no healthy canary votes.
         let mut unhealthy = view.state.servers.values().filter(|server| {
             let left = server.known && server.node_status == NodeStatus::Left;
-            let counts = server.is_voter() || (healthy.is_none() && !left && !is_vetoed(server));
+            let counts = server.is_voter() || (healthy.is_none() && !left && !is_barred_by_policy(server));
             !server.health.healthy && counts && versions.version_class(server) == VersionClass::New
         });
         if let Some(failed) = unhealthy.clone().find(|server| has_failed(server, view)) {
@@ -60,7 +59,7 @@ impl<'a> Canary<'a> {
         healthy.map(Self::Soaking).or_else(|| unhealthy.next().map(Self::Suspect)).unwrap_or(Self::Pending)
     }
 
-    /// What the takeover waits for, if it waits for the canary.
+    /// What the upgrade waits for, if it waits for the canary.
     pub(crate) fn blocking_reason(self, versions: &Versions<'_>, to: &str) -> Option<String> {
         let soak = versions.upgrade.canary.unwrap_or_default();
         match self {

@@ -1,13 +1,11 @@
 //! Turns the difference between the current and the desired voters into proposed changes, each with a reason.
-//!
-//! The goal is the desired set of voters. A surplus voter is not in it.
 
 use std::time::Duration;
 
 use autopilot::health::server_order;
 use autopilot::{Changes, NodeStatus, PromoterInput, ServerState};
 
-use crate::goal::{Goal, is_replica, never_votes};
+use crate::desired_voters::{DesiredVoters, is_replica, never_votes};
 use crate::rolling::{RollingStep, rolling_step};
 use crate::selection::{Candidate, Size, VersionClass};
 use crate::view::View;
@@ -18,28 +16,31 @@ use crate::{LeaderPreference, Policies};
 pub(crate) fn changes(policies: &Policies, input: &PromoterInput<'_>) -> Changes {
     let view = View::from(input);
     let versions = policies.upgrade.as_ref().map(|upgrade| upgrade.versions(view.state));
-    let goal = Goal::new(policies, &view, versions.as_ref());
+    let desired = DesiredVoters::new(policies, &view, versions.as_ref());
     let mut changes = Changes::default();
-    if goal.chosen().next().is_none() {
+    if desired.chosen().next().is_none() {
         // No server could replace the current voters.
         return changes;
     }
-    let reasons = Reasons { policies, view, goal: &goal };
-    for candidate in goal.chosen().filter(|candidate| !candidate.server.is_voter()) {
+    let reasons = Reasons { policies, view, desired: &desired };
+    for candidate in desired.chosen().filter(|candidate| !candidate.server.is_voter()) {
         changes.promote(&candidate.server.id, reasons.promotion(candidate));
     }
     let no_promotions = changes.promotions.is_empty();
-    // Without a configured size, a failed voter marks the intended size until its replacement is promoted.
-    let replaceable = matches!(goal.candidates.size, Size::Odd(_)) || goal.migration.is_some();
+    // Without a configured number of voters, a failed voter is not demoted before its replacement is promoted: the
+    // number of voters is then the only record of the intended size.
+    let replaceable = matches!(desired.candidates.size, Size::Odd(_)) || desired.migration.is_some();
     let has_override = |voter: &ServerState| view.is_drained(voter) || view.is_in_maintenance(voter);
     let voters = input.state.voters.iter().rev().filter_map(|id| input.state.server(id));
-    let surplus = voters.filter(|voter| !voter.is_leader() && !goal.votes(&voter.id) && !has_override(voter));
+    // The voters that are not among the desired ones.
+    let surplus =
+        voters.filter(|voter| !voter.is_leader() && !desired.contains(&voter.id) && !has_override(voter));
     let (healthy, failed): (Vec<_>, Vec<_>) = surplus.partition(|voter| voter.health.healthy);
     // An unhealthy leader, or a server in maintenance, keeps its vote. A surplus voter covers for it, where its
     // demotion would not lower the quorum.
     let is_kept = |server: &ServerState| server.is_leader() || view.is_in_maintenance(server);
     let kept = view.state.servers.values().filter(|server| server.is_voter() && is_kept(server));
-    let mut remaining = goal.chosen().map(|it| it.server).chain(kept);
+    let mut remaining = desired.chosen().map(|it| it.server).chain(kept);
     let covers = view.state.voters.len() % 2 == 1 && remaining.any(|server| !server.health.healthy);
     let to_demote = match (no_promotions, failed.is_empty()) {
         (true, true) if covers => Vec::new(),
@@ -59,7 +60,7 @@ pub(crate) fn changes(policies: &Policies, input: &PromoterInput<'_>) -> Changes
 
 /// Proposes a leadership transfer, if one is needed and a successor exists.
 fn propose_transfer(changes: &mut Changes, reasons: &Reasons<'_>, rolling_step: Option<&RollingStep>) {
-    let Reasons { policies, view, goal } = reasons;
+    let Reasons { policies, view, desired } = reasons;
     let Some(leader) = view.state.leader.as_ref().and_then(|id| view.state.server(id)) else { return };
     if view.is_drained(leader) {
         return;
@@ -67,20 +68,22 @@ fn propose_transfer(changes: &mut Changes, reasons: &Reasons<'_>, rolling_step: 
     let default_preference = LeaderPreference::default();
     let preference = policies.leader.as_ref().unwrap_or(&default_preference);
     let is_eligible = |server: &&ServerState| {
+        // An undoubted voter is healthy and passed its latest health check.
         server.is_undoubted_voter() && !server.is_leader() && !view.is_blocked(server)
     };
     let rank = |server: &ServerState| preference.rank(server);
     // Leadership never returns to an older version: the upgrade would move it again, in an endless loop.
     let is_new = |candidate: &&Candidate<'_>| candidate.version_class == VersionClass::New;
     let upgraded =
-        goal.migration.is_some() && goal.chosen().filter(is_new).any(|new| new.server.id == leader.id);
-    let successors = goal.chosen().filter(|candidate| !upgraded || is_new(candidate));
+        desired.migration.is_some() && desired.chosen().filter(is_new).any(|new| new.server.id == leader.id);
+    let successors = desired.chosen().filter(|candidate| !upgraded || is_new(candidate));
     let successors = successors.map(|candidate| candidate.server).filter(is_eligible);
+    // Outliers (servers that are much slower, or worse connected, than the others) come last.
     let best = successors.min_by(|a, b| {
         (a.is_outlier(), rank(a)).cmp(&(b.is_outlier(), rank(b))).then_with(|| server_order(a, b))
     });
     let Some(best) = best else { return };
-    if !goal.votes(&leader.id) {
+    if !desired.contains(&leader.id) {
         let why = format!("leader {} is to be demoted ({})", leader.id, reasons.demotion(leader));
         changes.transfer_to(&best.id, why);
         return;
@@ -94,6 +97,7 @@ fn propose_transfer(changes: &mut Changes, reasons: &Reasons<'_>, rolling_step: 
             let why = format!("leader {} is the last server to upgrade", leader.id);
             changes.transfer_to(&best.id, why);
         }
+        // `settle` is the minimum time between two such transfers.
         None if rank(best) < rank(leader) && !best.is_outlier() && led_for(view) >= preference.settle => {
             let why = if rank(leader) > 1 { "avoids" } else { "ranks another voter above" };
             changes.transfer_to(&best.id, format!("the leader preference {why} {}", leader.id));
@@ -112,7 +116,7 @@ fn led_for(view: &View<'_>) -> Duration {
 struct Reasons<'a> {
     policies: &'a Policies,
     view: View<'a>,
-    goal: &'a Goal<'a>,
+    desired: &'a DesiredVoters<'a>,
 }
 
 impl Reasons<'_> {
@@ -122,7 +126,7 @@ impl Reasons<'_> {
 
     /// Names the policy that sets the number of voters, and that number.
     fn size(&self) -> String {
-        let target_count = self.goal.target_count;
+        let target_count = self.desired.target_count;
         let plural = if target_count == 1 { "" } else { "s" };
         let policy = match self.policies {
             Policies { target: Some(_), .. } => "voter target",
@@ -136,7 +140,7 @@ impl Reasons<'_> {
     fn promotion(&self, candidate: &Candidate<'_>) -> String {
         let server = candidate.server;
         if let Some(migration) =
-            self.goal.migration.as_ref().filter(|_| candidate.version_class == VersionClass::New)
+            self.desired.migration.as_ref().filter(|_| candidate.version_class == VersionClass::New)
         {
             return match migration.ready {
                 Ok(()) => format!("upgrading to version {}", migration.to),
@@ -149,7 +153,7 @@ impl Reasons<'_> {
         };
         match self.zone(server) {
             Some(zone) if !votes(zone) => format!("zone {zone} has no healthy voter"),
-            _ if self.policies.is_sized() => self.size(),
+            _ if self.policies.sets_voter_count() => self.size(),
             _ => String::from("healthy for the stabilization time"),
         }
     }
@@ -161,7 +165,7 @@ impl Reasons<'_> {
         if never_votes(self.policies, server) {
             return String::from("not eligible to vote");
         }
-        let migration = self.goal.migration.as_ref().filter(|migration| migration.ready.is_ok());
+        let migration = self.desired.migration.as_ref().filter(|migration| migration.ready.is_ok());
         if let Some(migration) = migration {
             return format!("superseded by voters on version {}", migration.to);
         }
@@ -170,7 +174,8 @@ impl Reasons<'_> {
             let zone = self.zone(server).map(|zone| format!(" in zone {zone}")).unwrap_or_default();
             return format!("{} voter{zone}", if failed { "failed" } else { "unhealthy" });
         }
-        let elsewhere = |zone: &&str| self.goal.chosen().any(|other| self.zone(other.server) == Some(zone));
+        let elsewhere =
+            |zone: &&str| self.desired.chosen().any(|other| self.zone(other.server) == Some(zone));
         match self.zone(server).filter(elsewhere) {
             Some(zone) => format!("zone {zone} has another voter"),
             None => format!("{} and other servers rank higher", self.size()),

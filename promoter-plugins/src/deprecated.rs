@@ -1,4 +1,4 @@
-//! The names of earlier releases. They keep compiling, and rustdoc does not show them.
+//! Deprecated aliases for the names of earlier releases. They keep old code compiling and are hidden from rustdoc.
 
 use autopilot::ServerState;
 

@@ -1,4 +1,5 @@
-//! Describes a server: its node type, its zone, and why it is a non-voter.
+//! Describes a server for operators: its node type, its zone, and why it is a non-voter. A standby is a non-voter that
+//! is ready to replace a voter.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -7,10 +8,10 @@ use autopilot::health::NodeType;
 use autopilot::promoter::Description;
 use autopilot::{ServerId, ServerState, State};
 
-use crate::goal::is_replica;
+use crate::desired_voters::is_replica;
 use crate::selection::VersionClass;
 use crate::upgrade::Versions;
-use crate::view::is_vetoed;
+use crate::view::is_barred_by_policy;
 use crate::{Policies, UpgradeMode};
 
 /// A summary of the voters, computed once and used to describe every server.
@@ -75,7 +76,7 @@ impl<'a> Describer<'a> {
 
     /// Why an eligible server is a non-voter.
     fn no_vote(&self, server: &ServerState, zone: Option<&str>) -> Option<&str> {
-        if server.is_voter() || is_vetoed(server) {
+        if server.is_voter() || is_barred_by_policy(server) {
             return None;
         }
         if let (Some(versions), Some(first)) = (&self.versions, self.first) {

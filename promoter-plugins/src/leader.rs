@@ -1,4 +1,4 @@
-//! Leader preference.
+//! The leader preference: which servers should or should not lead.
 
 use std::time::Duration;
 

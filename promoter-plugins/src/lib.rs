@@ -3,11 +3,11 @@
 //! * [`ReadReplicas`]: servers that declare themselves read replicas never vote.
 //! * [`Upgrade`]: blue/green and rolling upgrades.
 //! * [`Policies::target`]: a fixed number of voters.
-//! * [`Zones`]: one voter per redundancy zone; the other servers are standbys.
+//! * [`Zones`]: one voter per redundancy zone; the other servers are standbys (non-voters ready to replace it).
 //! * [`Spread`]: no region, zone, rack or host holds a majority of the voters.
 //! * [`LeaderPreference`]: which servers should or should not lead.
 //!
-//! [`Policies`] combines any of them into one promoter.
+//! [`Policies`] combines any of them into one promoter, which tells autopilot which servers should vote.
 //!
 //! ```
 //! use autopilot::testing::Situation;
@@ -19,6 +19,7 @@
 //! for (server, zone) in [("n1", "a"), ("n2", "b"), ("n3", "c"), ("n4", "a"), ("n5", "c")] {
 //!     situation = situation.meta(server, "zone", zone);
 //! }
+//! // Call the policies with the input that autopilot would give them for this cluster fixture.
 //! let changes = situation.ask(&policies, |input| autopilot::Promoter::changes(&policies, input));
 //! assert_eq!(changes.promotions[0].server.as_str(), "n5");
 //! assert_eq!(changes.promotions[0].reason, "zone c has no healthy voter");
@@ -36,10 +37,10 @@ mod zones;
 mod canary;
 mod changes;
 mod description;
+mod desired_voters;
 mod duration_text;
-mod goal;
-mod info;
 mod migration;
+mod progress;
 mod promoter;
 mod rolling;
 mod selection;

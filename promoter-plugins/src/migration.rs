@@ -1,18 +1,16 @@
-//! Blue/green upgrades: servers of the new version take over from the old ones, all together.
+//! Blue/green upgrades: in a cutover, the servers of the new version are promoted and the old ones demoted, all
+//! together. A canary, the first new server, may have to vote for a soak period before that.
 //!
-//! They do so once they could carry as many votes as the old ones, in as many zones and other domains. Until
-//! then the cluster keeps its number of voters: any eligible server fills a vacancy, whatever its version.
-//!
-//! In a takeover, the servers of the new version are promoted and the old ones demoted. The canary is the first new
-//! server, which votes for a soak period before the others. A retired server is a non-voter of a version that has
-//! already been replaced.
+//! The cutover starts once the new servers could carry as many votes as the old ones, in as many zones and other
+//! failure domains. Until then the cluster keeps its number of voters: any eligible server fills a vacancy, whatever
+//! its version.
 
 use std::collections::BTreeMap;
 
 use crate::Policies;
 use crate::canary::Canary;
 use crate::selection::{Candidate, Candidates, Size, VersionClass};
-use crate::size::voters_wanted;
+use crate::size::desired_voter_count;
 use crate::upgrade::Versions;
 use crate::view::View;
 
@@ -24,7 +22,7 @@ pub(crate) struct Migration<'a> {
     /// Whether the new servers take over, or what they wait for.
     pub(crate) ready: Result<(), String>,
     pub(crate) canary: Canary<'a>,
-    /// The number of voters to remember for the next round.
+    /// The number of voters to carry over to the next decision.
     pub(crate) size: usize,
 }
 
@@ -37,8 +35,9 @@ pub(crate) fn migrate<'a>(
     view: &View<'a>,
 ) -> (Vec<usize>, usize, Migration<'a>) {
     let is_rollback = candidates.voters().any(|voter| versions.is_above_target(voter.server));
-    let size = voters_wanted(candidates, view, versions, is_rollback);
+    let size = desired_voter_count(candidates, view, versions, is_rollback);
     let voters_max = match candidates.size {
+        // The settings give no number of voters, so any number is allowed.
         Size::Same => candidates.eligible.len() + candidates.failed.len(),
         Size::All | Size::Odd(_) => candidates.target_count(|_| true),
     };
@@ -74,6 +73,7 @@ fn interim_voters(
     let needed = needed.max((voters - new).min(voters_max));
     if !matches!(canary, Canary::Off) && new <= 1 {
         let halted = matches!(canary, Canary::Failed(_));
+        // A retired server is a non-voter of a version that has already been replaced.
         let mut chosen = candidates.choose(needed, |it| !it.is_new() && (halted || new == 0 || !it.retired));
         if chosen.len() == needed {
             if !halted && !matches!(canary, Canary::Suspect(_)) {
@@ -83,7 +83,8 @@ fn interim_voters(
             return (chosen, target_count);
         }
     }
-    // An interrupted takeover keeps the votes that it gave. A single surplus vote comes from a move between zones.
+    // The servers that an interrupted cutover promoted stay voters. A single surplus voter is no sign of a cutover:
+    // it comes from moving a vote between zones.
     let interrupted = new > 0 && (candidates.rules.is_empty() || voters != voters_max + 1);
     let target_count = if interrupted { needed.max(voters) } else { needed.max(voters.min(voters_max)) };
     if matches!(canary, Canary::Off | Canary::Passed) {

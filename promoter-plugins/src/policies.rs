@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{LeaderPreference, ReadReplicas, Upgrade, Zones};
 
-/// The enabled policies, as one promoter. With none enabled it behaves like
-/// [`StablePromoter`](autopilot::StablePromoter).
+/// The enabled policies, combined into one that selects the voters. With none enabled it promotes every stable server,
+/// like [`StablePromoter`](autopilot::StablePromoter).
 ///
 /// The policies together choose one set of voters, and autopilot makes the fewest changes that reach it. If
 /// policies conflict, an earlier field takes precedence over a later one.
@@ -56,7 +56,7 @@ impl Spread {
 
 impl Policies {
     /// Whether a policy sets the number of voters.
-    pub(crate) const fn is_sized(&self) -> bool {
+    pub(crate) const fn sets_voter_count(&self) -> bool {
         self.target.is_some() || self.zones.is_some() || self.spread.is_some()
     }
 }

@@ -1,4 +1,4 @@
-//! The [`Promoter`] implementation of [`Policies`].
+//! Implements [`Promoter`], the trait through which autopilot asks which servers should vote, for [`Policies`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use autopilot::promoter::{DeadServers, Description, SettingsError, updated_setti
 use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerId, ServerState, State};
 
 use crate::description::Describer;
-use crate::goal::{is_replica, never_votes};
+use crate::desired_voters::{is_replica, never_votes};
 use crate::warnings::Summary;
 use crate::zones::{self, Count, ZoneState, tag};
-use crate::{Policies, changes, info, warnings};
+use crate::{Policies, changes, progress, warnings};
 
 impl Policies {
     /// The zones with their servers, voters and tolerance; empty without zones.
@@ -40,8 +40,8 @@ impl Promoter for Policies {
         description(self, server, state).node_type
     }
 
-    /// Keeps one server of a zone that is down, so that the zone counts until it is back, and a failed
-    /// canary, so that the upgrade stays halted.
+    /// Vetoes the removal of one server of a zone that is down, so that the zone counts until it is back, and of a
+    /// failed canary, so that the upgrade stays halted.
     fn keep_failed(&self, input: &PromoterInput<'_>, dead: &DeadServers) -> BTreeMap<ServerId, String> {
         let mut keep = BTreeMap::new();
         if !dead.is_empty()
@@ -105,7 +105,7 @@ impl Promoter for Policies {
 
     fn state_details(&self, state: &State) -> BTreeMap<String, String> {
         let summary = Summary::new(self, state);
-        let mut details = info::details(summary.versions.as_ref(), summary.upgrade.as_ref());
+        let mut details = progress::details(summary.versions.as_ref(), summary.upgrade.as_ref());
         for warning in warnings::all(self, state, &summary) {
             details.insert(format!("warning.{}", warning.code), warning.text);
         }

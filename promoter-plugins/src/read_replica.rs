@@ -1,7 +1,7 @@
 //! Servers that serve reads and never vote.
 //!
-//! A server declares itself with the metadata `read_replica` = `true`. Everything else is left to an inner
-//! policy.
+//! A server declares itself with the metadata `read_replica` = `true`. All other servers are left to an inner promoter
+//! (a policy that selects the voters).
 
 use std::sync::Arc;
 
@@ -46,8 +46,9 @@ impl<P: Promoter> ReadReplicas<P> {
     fn successor<'a>(input: &PromoterInput<'a>) -> Option<&'a ServerState> {
         // A transfer to a server that must not lead would be refused in every round.
         let is_eligible = |server: &&ServerState| {
-            let votes = server.is_undoubted_voter() && !server.is_leader();
-            votes && !is_read_replica(server) && !input.overrides().is_blocked(&server.id, input.now)
+            // An undoubted voter is healthy and passed its latest health check.
+            let is_follower = server.is_undoubted_voter() && !server.is_leader();
+            is_follower && !is_read_replica(server) && !input.overrides().is_blocked(&server.id, input.now)
         };
         input.state.servers.values().filter(is_eligible).min_by(|a, b| server_order(a, b))
     }

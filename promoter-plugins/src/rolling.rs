@@ -3,7 +3,7 @@
 use autopilot::{ServerId, ServerState, State};
 
 use crate::Policies;
-use crate::goal::never_votes;
+use crate::desired_voters::never_votes;
 use crate::selection::VersionClass;
 use crate::upgrade::{UpgradeMode, Versions};
 

@@ -1,10 +1,9 @@
-//! Selects a given number of voters: evenly over the failure domains, and with the fewest changes.
+//! Selects a given number of voters: evenly over the failure domains (zones, racks and the like), and with the fewest
+//! changes.
 //!
 //! A healthy voter keeps its vote, unless there are too many or the vote is better placed elsewhere.
 //! Vacancies go to the least crowded domain, there to the server that has been healthy for longest, then to
 //! the lowest id.
-//!
-//! A domain is a zone, rack or other group of servers that may fail together.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,7 +73,7 @@ pub(crate) struct Candidates<'a> {
     pub(crate) failed: Vec<Candidate<'a>>,
     pub(crate) rules: Vec<Rule>,
     pub(crate) size: Size,
-    /// Whether more servers vote than the cluster's stable size.
+    /// Whether more servers vote than the cluster usually has.
     pub(crate) surplus: bool,
 }
 
@@ -122,7 +121,7 @@ impl<'a> Candidates<'a> {
         self.choose_from(None, target_count, filter)
     }
 
-    /// Chooses among the new servers, in as many domains as the predecessors if it finds such a set.
+    /// Chooses among the servers of the new version, if possible in as many domains as the old voters (`predecessors`).
     ///
     /// Where zones and other domains overlap, moving one vote at a time can end in a local optimum. The search then
     /// restarts from each of the first candidates, and in the end tries all sets, up to a limit.
@@ -178,9 +177,9 @@ impl<'a> Candidates<'a> {
         let (counts, selected) = (vec![0; domains], BTreeSet::new());
         let mut selection = Selection { candidates: self, target_count, counts, selected };
         let rest = pool.iter().filter(|at| Some(**at) != start);
-        let (voters, standbys): (Vec<usize>, Vec<usize>) =
+        let (voters, nonvoters): (Vec<usize>, Vec<usize>) =
             rest.partition(|at| self.eligible[**at].server.is_voter());
-        for group in [start.as_slice(), &voters, &standbys] {
+        for group in [start.as_slice(), &voters, &nonvoters] {
             selection.fill(group);
         }
         selection.improve(&pool);
@@ -194,7 +193,8 @@ impl<'a> Candidates<'a> {
     }
 }
 
-/// Sorts like [`server_order`], but puts outliers last among the followers that vote, and among those that do not.
+/// Sorts like [`server_order`], but puts outliers (much slower or badly connected servers) last among the followers
+/// that vote, and among those that do not.
 pub(crate) fn preference(a: &ServerState, b: &ServerState) -> Ordering {
     let group = |it: &ServerState| (!it.is_leader(), !it.is_voter(), it.health.healthy && it.is_outlier());
     group(a).cmp(&group(b)).then_with(|| server_order(a, b))

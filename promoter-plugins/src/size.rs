@@ -1,11 +1,9 @@
 //! How many servers should vote during a blue/green upgrade.
 //!
-//! The members do not show that. Three old and two new voters may be a cluster of three halfway through a
-//! takeover, or a cluster of five whose servers are replaced one by one. So the policy has autopilot carry the
-//! number from round to round and from leader to leader, through [`State::VOTERS_WANTED`].
-//!
-//! In a takeover, the servers of the new version are promoted and the old ones demoted. A round is one iteration of the
-//! control loop, and a standby a healthy non-voter that may be promoted.
+//! The membership alone does not show that. Three old and two new voters may be a cluster of three halfway through the
+//! cutover to the new version, or a cluster of five whose servers are replaced one by one. So the policy publishes the
+//! number under [`State::VOTERS_WANTED`], and autopilot passes it back as `stable_size` in the next round (iteration)
+//! of its control loop, even under a new leader.
 
 use std::collections::BTreeMap;
 
@@ -15,14 +13,14 @@ use crate::selection::{Candidate, Candidates, Size, VOTERS_MIN, VersionClass};
 use crate::upgrade::Versions;
 use crate::view::View;
 
-/// The number of voters to keep, not counting a canary or the surplus of a takeover.
-pub(crate) fn voters_wanted(
+/// The number of voters to keep, not counting a canary or the extra voters of a cutover.
+pub(crate) fn desired_voter_count(
     candidates: &Candidates<'_>,
     view: &View<'_>,
     versions: &Versions<'_>,
     is_rollback: bool,
 ) -> usize {
-    // A finished state no longer shows which voters are drained, so the number that the round computed applies.
+    // After a round, the state no longer shows which voters are drained, so use the number that the round computed.
     let decided = view.state.details.get(State::VOTERS_WANTED).and_then(|text| text.parse().ok());
     if let Some(size) = decided.filter(|_| !view.is_round()) {
         return size;
@@ -33,16 +31,18 @@ pub(crate) fn voters_wanted(
     let old_voters = voters - new_voters;
     let count_eligible =
         |filter: fn(&Candidate<'_>) -> bool| candidates.eligible.iter().filter(|it| filter(it)).count();
+    // Non-voters of a version that has already been replaced (`retired`) do not count.
     let (new, old) = (count_eligible(|it| it.is_new()), count_eligible(|it| !it.is_new() && !it.retired));
-    let old_standbys = count_eligible(|it| !it.is_new() && !it.retired && !it.server.is_voter());
-    let all_old = old_voters + old_standbys;
+    let old_nonvoters = count_eligible(|it| !it.is_new() && !it.retired && !it.server.is_voter());
+    let all_old = old_voters + old_nonvoters;
 
-    let mut size = previous_size(view).unwrap_or(match old_standbys {
+    let mut size = previous_size(view).unwrap_or(match old_nonvoters {
         0 if has_canary && new_voters == 1 && voters.is_multiple_of(2) => old_voters,
         0 if new < all_old || new == new_voters => voters,
         _ => old_voters.max(new_voters),
     });
-    // An even cluster that is half upgraded looks like the two sets below. An odd size marks it around that point.
+    // A cluster of even size that is half upgraded looks like a smaller one in which both the old and the new servers
+    // vote (the next case). To tell them apart, its size is rounded up to an odd number around the halfway point.
     let all_vote = voters == candidates.eligible.len() + candidates.failed.len();
     if all_vote && voters >= 2 * VOTERS_MIN && voters.is_multiple_of(2) && size | 1 == voters | 1 {
         match new_voters.abs_diff(old_voters) {
@@ -51,16 +51,17 @@ pub(crate) fn voters_wanted(
             _ => size = voters,
         }
     }
-    // Two whole sets that both voted, because the policy or the versions were not known in time.
+    // The old and the new servers all became voters, because the policy or the versions were not known in time.
     let doubled = size.is_multiple_of(2) && new_voters >= VOTERS_MIN && new_voters == all_old;
     if doubled {
         size = size.min(new_voters);
     }
+    // `Odd` is a configured number of voters, `All` lets every server vote, and `Same` keeps the current number.
     let sized = matches!(candidates.size, Size::Odd(_));
     if !is_rollback && candidates.size != Size::Same && (sized || new_voters == 0) {
         size = size.max(odd_at_most(old));
     }
-    // A takeover replaces every healthy voter of the version in service, even if their number is even.
+    // A cutover replaces every healthy voter of the version in service, even if their number is even.
     size = size.max(match candidates.size {
         _ if is_rollback => 0,
         Size::Odd(desired) => largest_old_group(candidates, versions).min(desired),
@@ -72,7 +73,7 @@ pub(crate) fn voters_wanted(
     }
     // In a cluster whose servers leave before their replacements start, an even size is one short.
     let one_short =
-        old_voters > 0 && all_old < size && old_standbys == 0 && voters == size && new + old > size;
+        old_voters > 0 && all_old < size && old_nonvoters == 0 && voters == size && new + old > size;
     if size == 2 || one_short {
         size |= 1;
     }
@@ -94,8 +95,8 @@ fn largest_old_group(candidates: &Candidates<'_>, versions: &Versions<'_>) -> us
     counts.into_values().max().unwrap_or(0)
 }
 
-/// The number from the previous round. A wrapper that drops the state details has none: there the stable size
-/// grows with every promotion.
+/// The number from the previous round. There is none under a wrapping policy that drops the state details,
+/// because the stable size then grows with every promotion.
 fn previous_size(view: &View<'_>) -> Option<usize> {
     let is_carried_over = !view.is_round() || view.state.details.contains_key(State::VOTERS_WANTED);
     view.state.stable_size.filter(|_| is_carried_over)

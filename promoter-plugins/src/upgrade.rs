@@ -33,7 +33,7 @@ pub struct Upgrade {
     pub target_version: Option<String>,
     /// A version whose canary failed. Its servers vote only to fill a vacancy that no other server can fill.
     ///
-    /// A promoter has no storage, so by itself it halts only while the failed canary is an unhealthy member. Set
+    /// The policy stores nothing, so by itself it halts only while the failed canary is an unhealthy member. Set
     /// this when [`UpgradeInfo::failed_canary`] appears to make the halt permanent, and clear it to resume.
     pub halted_version: Option<String>,
 }
@@ -120,7 +120,7 @@ pub struct UpgradeInfo {
     /// The canary whose failure halts the upgrade, until [`Upgrade::halted_version`] records it.
     pub failed_canary: Option<ServerId>,
     /// How many voters a blue/green upgrade keeps.
-    pub(crate) voters_wanted: Option<usize>,
+    pub(crate) desired_voter_count: Option<usize>,
 }
 
 /// Servers grouped by role.

@@ -1,6 +1,5 @@
-//! A policy's view of the cluster: the inputs of a round, or a state alone.
-//!
-//! A round is one iteration of autopilot's control loop.
+//! A policy's view of the cluster. It is built from the full input during a round (an iteration of autopilot's control
+//! loop), or from a published state alone when reporting status.
 
 use autopilot::{Overrides, PromoterInput, Reason, ServerState, State, Time};
 
@@ -70,8 +69,8 @@ impl View<'_> {
     }
 }
 
-/// Whether `may_vote` of the outermost promoter rules the server out.
-pub(crate) fn is_vetoed(server: &ServerState) -> bool {
+/// Whether the configured policy, including any that wraps this one, never lets the server vote.
+pub(crate) fn is_barred_by_policy(server: &ServerState) -> bool {
     matches!(blocked_by(server), Some(Reason::NeverVotes { .. }))
 }
 

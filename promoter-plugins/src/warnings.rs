@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use autopilot::{ServerState, State};
 
-use crate::goal::{SPREAD_VOTERS, is_replica, never_votes};
-use crate::info::info;
+use crate::desired_voters::{SPREAD_VOTERS, is_replica, never_votes};
 use crate::leader::Selector;
+use crate::progress::info;
 use crate::selection::{VOTERS_MIN, VersionClass};
 use crate::size::odd_at_most;
 use crate::upgrade::Versions;
@@ -275,14 +275,17 @@ impl<'a> Warnings<'a> {
                 (zones.max(VOTERS_MIN), "the zone policy allows one voter per zone")
             }
             (None, None) if spreads => (SPREAD_VOTERS, "the spread policy defaults to five voters"),
-            _ if policies.is_sized() => (VOTERS_MIN, "no server has failure domain metadata"),
+            _ if policies.sets_voter_count() => (VOTERS_MIN, "no server has failure domain metadata"),
             _ => (usize::MAX, ""),
         };
         if voters >= (limit | 1) {
             return Some(format!("{cause}; set the voter target to {possible} for more"));
         }
-        let info =
-            self.summary.upgrade.as_ref().filter(|info| info.voters_wanted.is_some_and(|it| voters >= it))?;
+        let info = self
+            .summary
+            .upgrade
+            .as_ref()
+            .filter(|info| info.desired_voter_count.is_some_and(|it| voters >= it))?;
         let needs = info.needs.as_ref()?;
         Some(format!("the number of voters is fixed until all servers run one version ({needs})"))
     }
@@ -303,6 +306,7 @@ impl<'a> Warnings<'a> {
             )
         } else if !better.iter().any(|server| server.is_healthy_voter()) {
             String::from("no preferred voter is healthy")
+        // The settle time is the minimum time for which a server leads before the preference replaces it.
         } else if state.at.since(state.first_state_at) < preference.settle {
             format!(
                 "leadership moves only after the settle time of {}",

@@ -1,4 +1,4 @@
-//! Redundancy zones: one voter per zone; the other servers are standbys.
+//! Redundancy zones: one voter per zone. The other servers are standbys, non-voters that are ready to replace it.
 
 use std::collections::BTreeMap;
 

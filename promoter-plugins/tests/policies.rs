@@ -1,9 +1,8 @@
-//! What the policies (promoters, which select the voters) report, and how they respect operator overrides.
+//! Tests what the promotion policies propose and report, and how they respect operator overrides such as cordons and
+//! drains.
 //!
-//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). A cordoned server gains no
-//! vote or leadership; a drained one also gives them up. In a takeover, servers of the new version replace the old
-//! voters. A standby is a healthy non-voter that may be promoted. The reference is hashicorp/raft-autopilot.
-//! `Situation::ask` passes the promoter's input to a closure.
+//! Each test describes a cluster with the `Situation` fixture. It then runs one round (iteration) of autopilot's
+//! control loop, or calls the policy directly through `Situation::ask`.
 
 use std::time::Duration;
 
@@ -21,8 +20,8 @@ fn zones() -> Policies {
     Policies::from(Zones::by("zone"))
 }
 
-/// Six servers in three zones; n1, n2 and n3 vote.
-fn six() -> Situation {
+/// Six servers in three zones. n1, n2 and n3 vote, and each has a standby (a non-voter that can replace it).
+fn six_servers() -> Situation {
     let situation = Situation::new("n1").voter("n2").voter("n3").nonvoter("n4").nonvoter("n5").nonvoter("n6");
     let zones = [("n1", "a"), ("n2", "b"), ("n3", "c"), ("n4", "a"), ("n5", "b"), ("n6", "c")];
     zones.into_iter().fold(situation, |situation, (id, zone)| situation.meta(id, "zone", zone))
@@ -41,7 +40,7 @@ fn is_converged(round: &Round) -> bool {
 
 #[test]
 fn empty_policies_match_default_promoter() {
-    for situation in [six(), six().failed("n3"), six().failed("n5")] {
+    for situation in [six_servers(), six_servers().failed("n3"), six_servers().failed("n5")] {
         let expected = situation.ask(&StablePromoter, |input| StablePromoter.changes(input));
         let actual = situation.ask(&Policies::default(), |input| Policies::default().changes(input));
         let ids = |changes: &Changes| {
@@ -52,12 +51,13 @@ fn empty_policies_match_default_promoter() {
 }
 
 #[test]
-fn node_types_match_reference() {
-    let round = six().round(&zones());
+fn node_types_match_hashicorp_autopilot() {
+    let round = six_servers().round(&zones());
     assert!(is_converged(&round));
     let (voter, standby) = ("zone-voter", "zone-standby");
     assert_eq!(types(&round), [voter, voter, voter, standby, standby, standby]);
-    let extra = six().voter("n7").meta("n7", "zone", "b").voter("n8").nonvoter("n9").meta("n9", "zone", "d");
+    let extra =
+        six_servers().voter("n7").meta("n7", "zone", "b").voter("n8").nonvoter("n9").meta("n9", "zone", "d");
     let round = extra.meta("n9", "read_replica", "true").round(&zones());
     assert_eq!(types(&round)[6..], ["zone-extra-voter", "voter", voter], "zone d has no voter");
     let replica = Situation::new("n1").meta("n1", "read_replica", "true");
@@ -73,9 +73,14 @@ fn node_types_match_reference() {
 fn reused_buffers_keep_no_stale_descriptions() {
     let mut policies = zones();
     (policies.read_replicas, policies.target) = (true, Some(3));
-    let replica = six().meta("n4", "read_replica", "true");
-    let situations =
-        [six(), six().voter("n7"), replica, six().meta("n4", "zone", ""), six().meta("n4", "zone", "b")];
+    let replica = six_servers().meta("n4", "read_replica", "true");
+    let situations = [
+        six_servers(),
+        six_servers().voter("n7"),
+        replica,
+        six_servers().meta("n4", "zone", ""),
+        six_servers().meta("n4", "zone", "b"),
+    ];
     for (before, after) in
         situations.iter().flat_map(|before| situations.iter().map(move |after| (before, after)))
     {
@@ -90,7 +95,7 @@ fn reused_buffers_keep_no_stale_descriptions() {
 
 #[test]
 fn zones_are_reported_as_data_and_text() {
-    let state = six().failed("n6").state(&zones());
+    let state = six_servers().failed("n6").state(&zones());
     let report = zones().zones(&state);
     assert_eq!(report.keys().collect::<Vec<_>>(), ["a", "b", "c"]);
     assert_eq!(report["a"].servers, ["n1".into(), "n4".into()]);
@@ -108,11 +113,11 @@ fn overrides_are_respected() {
         let planned = situation.with(|inputs| inputs.capabilities.atomic = true).round(&zones()).plan.step;
         planned.map(|planned| planned.step.to_string()).unwrap_or_default()
     };
-    assert_eq!(next(six().failed("n3")), "replace voter n3 with standby n6");
+    assert_eq!(next(six_servers().failed("n3")), "replace voter n3 with standby n6");
     let other_zone = "replace voter n3 with standby n4";
-    assert_eq!(next(six().failed("n3").cordoned("n6")), other_zone);
-    assert_eq!(next(six().drained("n3")), "replace voter n3 with standby n6");
-    let mut in_maintenance = six().failed("n3");
+    assert_eq!(next(six_servers().failed("n3").cordoned("n6")), other_zone);
+    assert_eq!(next(six_servers().drained("n3")), "replace voter n3 with standby n6");
+    let mut in_maintenance = six_servers().failed("n3");
     in_maintenance.apply_override(OverrideRequest::Schedule {
         server: Some("n3".into()),
         starts_in: Duration::ZERO,
@@ -124,13 +129,13 @@ fn overrides_are_respected() {
 
 #[test]
 fn leader_of_unknown_status_is_kept() {
-    let round = six().status("n1", NodeStatus::Unknown).round(&zones());
+    let round = six_servers().status("n1", NodeStatus::Unknown).round(&zones());
     assert!(is_converged(&round), "{:?}", round.plan);
 }
 
 #[test]
-fn repair_skips_suspect_standby() {
-    let suspect = six().failed("n3").with(|inputs| {
+fn repair_skips_standby_that_failed_latest_check() {
+    let suspect = six_servers().failed("n3").with(|inputs| {
         inputs.capabilities.atomic = true;
         inputs.view.stats.get_mut(&ServerId::from("n6")).unwrap().last_contact = Some(Duration::from_secs(1));
     });
@@ -142,7 +147,7 @@ fn repair_skips_suspect_standby() {
 fn min_quorum_raises_voter_target() {
     let mut policies = zones();
     policies.target = Some(3);
-    let five = six().config(|config| config.min_quorum = 4).voter("n7").voter("n8");
+    let five = six_servers().config(|config| config.min_quorum = 4).voter("n7").voter("n8");
     let round = five.round(&policies);
     assert!(is_converged(&round), "{:?}", round.plan);
 }
@@ -151,7 +156,7 @@ fn min_quorum_raises_voter_target() {
 fn nonvoter_details_name_the_responsible_policy() {
     let mut policies = zones();
     (policies.read_replicas, policies.target, policies.upgrade) = (true, Some(3), Some(Upgrade::default()));
-    let situation = six().nonvoter("n7").meta("n5", "read_replica", "true").with(|inputs| {
+    let situation = six_servers().nonvoter("n7").meta("n5", "read_replica", "true").with(|inputs| {
         for (id, server) in &mut inputs.known.servers {
             server.version = if id.as_str() == "n6" { "1.4.0" } else { "1.3.0" }.into();
         }
@@ -174,7 +179,7 @@ fn upgrade_reports_servers_by_version() {
         }
     };
     let policies = Policies::from(Upgrade::default());
-    let state = six().with(versions).meta("n6", "read_replica", "true").state(&policies);
+    let state = six_servers().with(versions).meta("n6", "read_replica", "true").state(&policies);
     let info = policies.upgrade(&state).unwrap();
     assert_eq!(info.status, UpgradeStatus::Promoting);
     assert_eq!(info.target_version.as_deref(), Some("1.4.0"));
@@ -187,7 +192,8 @@ fn upgrade_reports_servers_by_version() {
     assert_eq!(info.needs.as_deref(), Some("1 more healthy server on version 1.4.0"));
 
     let joined = ["n4", "n5", "n6"].into_iter();
-    let joined = joined.fold(six().with(versions), |six, id| six.healthy_for(id, Duration::from_secs(1)));
+    let joined =
+        joined.fold(six_servers().with(versions), |six, id| six.healthy_for(id, Duration::from_secs(1)));
     let info = policies.upgrade(&joined.state(&policies)).unwrap();
     assert_eq!(
         info.needs.as_deref(),
@@ -229,12 +235,13 @@ fn rolling_upgrade_keeps_configured_tolerance() {
 }
 
 #[test]
-fn leadership_settles_before_it_moves_again() {
+fn leader_preference_waits_between_transfers() {
     let mut leader = LeaderPreference::default();
     leader.avoided = vec![Selector::Server("n1".into())];
     let policies = Policies::from(leader);
     let led_for = |minutes: u64, situation: &Situation| {
         let situation = situation.clone().with(|inputs| {
+            // `memory` is the history from earlier rounds; its first state dates from the election.
             inputs.memory.first_state_at = Some(inputs.now - Duration::from_secs(60 * minutes));
         });
         situation.round(&policies).plan.step.map(|planned| planned.step.to_string())
@@ -285,7 +292,7 @@ fn wrapper_eligibility_rule_is_respected() {
         let round = situation.with(|inputs| inputs.capabilities.atomic = true).round(&NoSpot(zones()));
         round.plan.step.unwrap().step.id().to_string()
     };
-    let seven = six().nonvoter("n7").meta("n7", "zone", "c").meta("n6", "spot", "yes");
+    let seven = six_servers().nonvoter("n7").meta("n7", "zone", "c").meta("n6", "spot", "yes");
     assert_eq!(next(seven.clone().failed("n3")), "n7");
     assert_eq!(next(seven.meta("n3", "spot", "yes")), "n7", "an ineligible voter is replaced");
 }
@@ -308,7 +315,7 @@ fn drained_servers_are_not_reported_as_being_promoted() {
     let mut upgrade = Upgrade::default();
     upgrade.tag = Some("ver".into());
     let policies = Policies::from(upgrade);
-    let old = ["n1", "n2", "n3"].iter().fold(six(), |six, id| six.meta(id, "ver", "1"));
+    let old = ["n1", "n2", "n3"].iter().fold(six_servers(), |six, id| six.meta(id, "ver", "1"));
     let state =
         ["n4", "n5", "n6"].iter().fold(old, |six, id| six.meta(id, "ver", "2").drained(id)).state(&policies);
     assert_eq!(state.details["upgrade.status"], "await-new-voters");
@@ -322,22 +329,27 @@ fn surprising_settings_are_reported() {
     let mut with_leader = zones();
     with_leader.leader = Some(leader);
     for (policies, situation, code, text) in [
-        (zones(), six().meta("n4", "zone", "A"), "zone-similar", "A and a"),
-        (zones(), six().meta("n4", "zone", "eu-1").meta("n5", "zone", "eu_1"), "zone-similar", "eu_1"),
-        (zones(), six().meta("n4", "read_replica", "true"), "read-replica-ignored", "n4 is"),
-        (zones(), six(), "policy-limits-tolerance", "set the voter target to 5"),
-        (with_leader, six(), "leader-ignored", "only voters can lead"),
+        (zones(), six_servers().meta("n4", "zone", "A"), "zone-similar", "A and a"),
+        (
+            zones(),
+            six_servers().meta("n4", "zone", "eu-1").meta("n5", "zone", "eu_1"),
+            "zone-similar",
+            "eu_1",
+        ),
+        (zones(), six_servers().meta("n4", "read_replica", "true"), "read-replica-ignored", "n4 is"),
+        (zones(), six_servers(), "policy-limits-tolerance", "set the voter target to 5"),
+        (with_leader, six_servers(), "leader-ignored", "only voters can lead"),
     ] {
         let warnings = policies.warnings(&situation.state(&policies));
         assert!(warnings.iter().any(|it| it.code == code && it.text.contains(text)), "{warnings:?}");
     }
-    assert_eq!(zones().warnings(&six().failed("n5").failed("n6").state(&zones())), []);
+    assert_eq!(zones().warnings(&six_servers().failed("n5").failed("n6").state(&zones())), []);
 }
 
 #[test]
-fn takeover_waits_for_min_quorum_new_servers() {
+fn upgrade_waits_for_min_quorum_new_servers() {
     let policies = Policies::from(Upgrade::default());
-    let situation = six().config(|config| config.min_quorum = 4).with(|inputs| {
+    let situation = six_servers().config(|config| config.min_quorum = 4).with(|inputs| {
         for (id, server) in &mut inputs.known.servers {
             server.version = if id.as_str() < "n4" { "1.3.0" } else { "1.4.0" }.into();
         }
@@ -350,6 +362,7 @@ fn takeover_waits_for_min_quorum_new_servers() {
 #[test]
 fn refused_demotion_does_not_block_leader_preference() {
     let mut leader = LeaderPreference::default();
+    // No minimum time between transfers.
     (leader.preferred, leader.settle) = (vec![Selector::Server("n2".into())], Duration::ZERO);
     let mut policies = Policies::from(leader);
     policies.read_replicas = true;
@@ -364,10 +377,10 @@ fn explanations_name_the_zone_and_the_replacement() {
         let round = situation.with(|inputs| inputs.capabilities.atomic = true).round(&zones());
         autopilot::core::explain(&round.state, &round.plan, &server.into()).unwrap().to_string()
     };
-    let standby = explained(six(), "n4");
+    let standby = explained(six_servers(), "n4");
     assert!(standby.contains("Standby for n1 (zone a already has a voter)."), "{standby}");
     for server in ["n3", "n6"] {
-        let text = explained(six().failed("n3"), server);
+        let text = explained(six_servers().failed("n3"), server);
         assert!(text.contains("Next step: replace failed voter n3 with standby n6 (zone c)."), "{text}");
     }
 }
@@ -376,8 +389,9 @@ fn explanations_name_the_zone_and_the_replacement() {
 fn drained_voter_does_not_stall_upgrade_in_promoting() {
     let mut policies = zones();
     policies.upgrade = Some(Upgrade::default());
-    let situation = six().voter("n4").drained("n2").drained("n5").nonvoter("n7").drained("n7");
+    let situation = six_servers().voter("n4").drained("n2").drained("n5").nonvoter("n7").drained("n7");
     let situation = situation.config(|config| config.min_quorum = 4).with(|inputs| {
+        // The number of voters that autopilot maintains.
         inputs.memory.stable_size = Some(3);
         for (id, server) in &mut inputs.known.servers {
             server.version = if id.as_str() == "n7" { "1.3.0" } else { "1.4.0" }.into();
@@ -392,32 +406,33 @@ fn drained_voter_does_not_stall_upgrade_in_promoting() {
 fn old_voter_covers_for_unhealthy_leader_during_upgrade() {
     let mut policies = zones();
     policies.upgrade = Some(Upgrade::default());
-    let takeover = Situation::new("n1").voter("n2").voter("n4").voter("n5").voter("n6");
+    let upgrading = Situation::new("n1").voter("n2").voter("n4").voter("n5").voter("n6");
     let zones = [("n1", "a"), ("n2", "b"), ("n4", "a"), ("n5", "b"), ("n6", "c")];
-    let takeover =
-        zones.into_iter().fold(takeover, |it, (id, zone)| it.meta(id, "zone", zone)).with(|inputs| {
+    let upgrading =
+        zones.into_iter().fold(upgrading, |it, (id, zone)| it.meta(id, "zone", zone)).with(|inputs| {
             inputs.memory.stable_size = Some(3);
             for (id, server) in &mut inputs.known.servers {
                 server.version = if id.as_str() < "n4" { "1.3.0" } else { "1.4.0" }.into();
             }
         });
     let action = |situation: &Situation| situation.round(&policies).plan.step.map(|it| it.step.action());
-    assert_eq!(action(&takeover), Some(Action::Demote));
-    assert_eq!(action(&takeover.status("n1", NodeStatus::Failed)), Some(Action::Transfer));
+    assert_eq!(action(&upgrading), Some(Action::Demote));
+    assert_eq!(action(&upgrading.status("n1", NodeStatus::Failed)), Some(Action::Transfer));
 }
 
 #[test]
-fn takeover_finds_successors_in_as_many_racks() {
+fn upgrade_finds_successors_in_as_many_racks() {
     let mut policies = zones();
     policies.spread = Some(promoter_plugins::Spread::over(["region", "rack"]));
     policies.upgrade = Some(Upgrade::default());
+    // The digits are each server's region, rack and zone.
     let old = [("a1", "000"), ("a2", "011"), ("a3", "103"), ("a4", "110"), ("a5", "121")];
     let new = [("b1", "002"), ("b2", "112"), ("b3", "123"), ("b4", "000"), ("b5", "011"), ("b6", "022")];
     let voters = ["a2", "a3", "a4", "a5", "b1"].into_iter().fold(Situation::new("a1"), Situation::voter);
     let mut situation = ["b2", "b3", "b4", "b5", "b6"].into_iter().fold(voters, Situation::nonvoter);
-    for (id, place) in old.into_iter().chain(new) {
-        situation = situation.meta(id, "region", &place[..1]).meta(id, "rack", &place[1..2]);
-        situation = situation.meta(id, "zone", &place[2..]);
+    for (id, domains) in old.into_iter().chain(new) {
+        situation = situation.meta(id, "region", &domains[..1]).meta(id, "rack", &domains[1..2]);
+        situation = situation.meta(id, "zone", &domains[2..]);
     }
     let situation = situation.with(|inputs| {
         inputs.memory.stable_size = Some(5);

@@ -1,7 +1,7 @@
-//! Read replicas (servers that never vote), tested through `Promoter`, the trait of voter selection policies, alone.
+//! Tests the policy for read replicas, servers that never vote.
 //!
-//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). A stale server is a member
-//! that the application does not know. `Situation::ask` passes the promoter's input to a closure.
+//! Each test describes a cluster with the `Situation` fixture. It then runs one round (iteration) of autopilot's
+//! control loop, or calls the policy directly through `Situation::ask`.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ fn policy() -> ReadReplicas {
     ReadReplicas::default()
 }
 
-fn three() -> Situation {
+fn three_voters() -> Situation {
     Situation::new("n1").voter("n2").voter("n3")
 }
 
@@ -31,7 +31,7 @@ fn ids(proposals: &[autopilot::promoter::ProposedChange]) -> Vec<&str> {
 
 #[test]
 fn read_replica_is_never_promoted() {
-    let situation = three().nonvoter("n4").nonvoter("n5").meta("n4", "read_replica", "true");
+    let situation = three_voters().nonvoter("n4").nonvoter("n5").meta("n4", "read_replica", "true");
     assert_eq!(ids(&changes(&situation).promotions), ["n5"]);
     let state = situation.state(&policy());
     let replica = &state.servers[&ServerId::from("n4")];
@@ -45,7 +45,7 @@ fn read_replica_is_never_promoted() {
 
 #[test]
 fn voting_read_replica_is_demoted_with_reason() {
-    let situation = three().meta("n3", "read_replica", "true");
+    let situation = three_voters().meta("n3", "read_replica", "true");
     let changes = changes(&situation);
     assert_eq!(ids(&changes.demotions), ["n3"]);
     assert_eq!(changes.demotions[0].reason, "read replicas never vote");
@@ -57,14 +57,14 @@ fn only_the_value_true_declares_a_read_replica() {
     for (value, declared) in
         [("true", true), ("TRUE", true), (" true ", true), ("", false), ("yes", false), ("false", false)]
     {
-        let situation = three().meta("n3", "read_replica", value);
+        let situation = three_voters().meta("n3", "read_replica", value);
         assert_eq!(!changes(&situation).demotions.is_empty(), declared, "{value:?}");
     }
 }
 
 #[test]
 fn read_replica_leader_transfers_leadership_first() {
-    let situation = three().meta("n1", "read_replica", "true").meta("n2", "read_replica", "true");
+    let situation = three_voters().meta("n1", "read_replica", "true").meta("n2", "read_replica", "true");
     let proposed = changes(&situation);
     assert_eq!(proposed.leader.as_ref().unwrap().server.as_str(), "n3");
     assert_eq!(ids(&proposed.demotions), ["n2"], "the leader itself cannot be demoted");
@@ -79,7 +79,7 @@ fn read_replica_leader_picks_eligible_successor() {
         planned.map(|planned| planned.step)
     };
     let to = |server: &str| Some(Step::Transfer { id: server.into() });
-    let replica = three().meta("n1", "read_replica", "true");
+    let replica = three_voters().meta("n1", "read_replica", "true");
     assert_eq!(leader(replica.clone()), to("n2"));
     assert_eq!(leader(replica.clone().cordoned("n2")), to("n3"));
     let mut in_maintenance = replica.clone();
@@ -103,9 +103,10 @@ fn read_replica_leader_picks_eligible_successor() {
 
 #[test]
 fn read_replica_keeps_type_when_application_forgets_it() {
-    let mut situation = three().nonvoter("n4").meta("n4", "read_replica", "true").config(|config| {
+    let mut situation = three_voters().nonvoter("n4").meta("n4", "read_replica", "true").config(|config| {
         config.removal.replica_after = Some(Duration::from_secs(600));
     });
+    // Carry the history over to a second round, in which the application no longer knows n4.
     situation.inputs.memory = situation.round(&policy()).memory;
     let round = situation.stale("n4").round(&policy());
     let decision =
@@ -117,9 +118,9 @@ fn read_replica_keeps_type_when_application_forgets_it() {
 
 /// Proposes to promote or demote every server, and to make each one the leader.
 #[derive(Default)]
-struct Everything;
+struct ProposeAll;
 
-impl Promoter for Everything {
+impl Promoter for ProposeAll {
     fn name(&self) -> &str {
         "everything"
     }
@@ -140,8 +141,8 @@ impl Promoter for Everything {
 
 #[test]
 fn inner_policy_applies_only_to_other_servers() {
-    let policy = ReadReplicas::with_inner(Everything);
-    let situation = three().nonvoter("n4").nonvoter("n5").meta("n5", "read_replica", "true");
+    let policy = ReadReplicas::with_inner(ProposeAll);
+    let situation = three_voters().nonvoter("n4").nonvoter("n5").meta("n5", "read_replica", "true");
     let proposed = situation.meta("n2", "read_replica", "true").ask(&policy, |input| policy.changes(input));
     assert_eq!(ids(&proposed.promotions), ["n4"]);
     assert_eq!(ids(&proposed.demotions), ["n1", "n3", "n2"]);
@@ -151,6 +152,6 @@ fn inner_policy_applies_only_to_other_servers() {
 
 #[test]
 fn without_read_replicas_inner_policy_is_unchanged() {
-    let situation = three().nonvoter("n4");
+    let situation = three_voters().nonvoter("n4");
     assert_eq!(changes(&situation), situation.ask(&StablePromoter, |input| StablePromoter.changes(input)));
 }

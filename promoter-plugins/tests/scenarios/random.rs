@@ -1,18 +1,18 @@
-//! Random failure histories: once all servers are back, the cluster converges to what the policies require.
-//!
-//! A round is one iteration of autopilot's control loop.
+//! Fails and restarts servers at random for many rounds (iterations of autopilot's control loop). Once all servers are
+//! back, the cluster must converge to what the policies require.
 
 use std::collections::BTreeSet;
 
 use autopilot::ServerId;
 use promoter_plugins::{Policies, Spread, Upgrade, Zones};
 
-use super::world::World;
+use super::cluster::SimCluster;
 
 const HISTORIES: usize = 8;
 const EVENTS: usize = 20;
-/// Long enough for the limits on removals.
+/// Long enough for the rate limits on removals to expire.
 const RECOVERY_ROUNDS: usize = 600;
+/// Each server's id, initial role and metadata. A standby is a non-voter.
 const SERVERS: [&str; 9] = [
     "n1 leader zone=a version=1.3.0",
     "n2 voter zone=b version=1.3.0",
@@ -35,7 +35,7 @@ impl Rng {
     }
 }
 
-impl World {
+impl SimCluster {
     /// Randomly fails and restores servers. At event `upgrade_at`, the last three restart with `new_version`.
     fn inject_failures(&mut self, rng: &mut Rng, upgrade_at: usize, new_version: &str) {
         for event in 0..EVENTS {
@@ -70,20 +70,20 @@ impl World {
     }
 }
 
-fn check(policies: &Policies, new_version: &str, is_expected: impl Fn(&World) -> bool) {
+fn check(policies: &Policies, new_version: &str, is_expected: impl Fn(&SimCluster) -> bool) {
     for seed in 0..HISTORIES {
-        let mut world = World::new(policies.clone(), &SERVERS);
+        let mut cluster = SimCluster::new(policies.clone(), &SERVERS);
         let upgrade_at = seed % EVENTS;
-        world.capabilities.atomic = seed % 2 == 0;
-        world.inject_failures(&mut Rng(seed as u64), upgrade_at, new_version);
-        world.recover();
-        world.messages.clear();
-        assert!(!world.round(), "seed {seed}: did not converge: {:#?}", world.messages);
+        cluster.capabilities.atomic = seed % 2 == 0;
+        cluster.inject_failures(&mut Rng(seed as u64), upgrade_at, new_version);
+        cluster.recover();
+        cluster.messages.clear();
+        assert!(!cluster.round(), "seed {seed}: did not converge: {:#?}", cluster.messages);
         assert!(
-            is_expected(&world),
+            is_expected(&cluster),
             "seed {seed}: unexpected voters {:?}: {:#?}",
-            world.voters(),
-            world.messages
+            cluster.voters(),
+            cluster.messages
         );
     }
 }
@@ -91,14 +91,14 @@ fn check(policies: &Policies, new_version: &str, is_expected: impl Fn(&World) ->
 #[test]
 fn zones_converge_to_one_voter_each() {
     let policies = Policies::from(Zones::default());
-    check(&policies, "", |world| world.voters().len() == 3 && world.zones().len() == 3);
+    check(&policies, "", |cluster| cluster.voters().len() == 3 && cluster.zones().len() == 3);
 }
 
 #[test]
 fn voter_count_converges_to_target() {
     let mut policies = Policies::from(Spread::over(["zone"]));
     policies.target = Some(5);
-    check(&policies, "", |world| world.voters().len() == 5 && world.zones().len() == 3);
+    check(&policies, "", |cluster| cluster.voters().len() == 5 && cluster.zones().len() == 3);
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn upgrade_completes_despite_failures() {
     for target in [None, Some(3)] {
         policies.upgrade = Some(Upgrade::default());
         policies.target = target;
-        check(&policies, "version=1.4.0", |world| world.voters() == ["n7", "n8", "n9"]);
+        check(&policies, "version=1.4.0", |cluster| cluster.voters() == ["n7", "n8", "n9"]);
     }
 }
 
@@ -121,14 +121,14 @@ fn restart_on_new_version_keeps_voters() {
     {
         let mut policies = Policies::from(Upgrade::default());
         policies.target = target;
-        let mut world = World::new(policies, &all_vote[..servers]);
+        let mut cluster = SimCluster::new(policies, &all_vote[..servers]);
         let mut rng = Rng(seed as u64);
         for number in (1..=servers).rev() {
             let id = ServerId::from(format!("n{number}"));
-            world.fail(&id);
-            (0..=rng.below(10)).for_each(|_| assert!(!world.round(), "{:#?}", world.messages));
-            world.start_server(&id, "version=1.4.0");
-            (0..=rng.below(10)).for_each(|_| assert!(!world.round(), "{:#?}", world.messages));
+            cluster.fail(&id);
+            (0..=rng.below(10)).for_each(|_| assert!(!cluster.round(), "{:#?}", cluster.messages));
+            cluster.start_server(&id, "version=1.4.0");
+            (0..=rng.below(10)).for_each(|_| assert!(!cluster.round(), "{:#?}", cluster.messages));
         }
     }
 }

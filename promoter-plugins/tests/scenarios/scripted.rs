@@ -1,7 +1,8 @@
-//! Scripted scenarios, read from `testdata/*/*.txt` and run with real rounds (iterations of autopilot's control loop).
-//! A standby is a non-voter that may be promoted.
+//! Runs the scripted scenarios in `testdata/*/*.txt` on a simulated cluster, with real rounds (iterations) of
+//! autopilot's control loop. Each line of a script is a command:
 //!
-//! * `policy ...` enables a policy, and `n1 leader zone=a version=1.3.0` adds a `leader`, `voter` or `standby`.
+//! * `policy ...` enables a policy, and `n1 leader zone=a version=1.3.0` adds a `leader`, `voter` or `standby`
+//!   (non-voter).
 //! * A server `fails`, `returns` (optionally with another version), `joins` or `leaves`.
 //! * `round` runs one round, two seconds after the previous one. `wait 1` delays the next round by a second.
 //! * `step` runs until the membership or the leader changes. `settle` runs for five minutes and expects convergence.
@@ -16,20 +17,20 @@ use autopilot::ServerId;
 use autopilot::membership::Configuration;
 use promoter_plugins::{LeaderPreference, Policies, Selector, Spread, Upgrade, UpgradeMode, Zones};
 
-use super::world::{SETTLE_ROUNDS, World};
+use super::cluster::{CONVERGENCE_ROUNDS, SimCluster};
 
-impl World {
+impl SimCluster {
     /// Executes one line of a scenario.
     fn execute(&mut self, line: &str, location: &str) {
         let (first, rest) = line.split_once(' ').unwrap_or((line, ""));
         let words: Vec<&str> = rest.split_whitespace().collect();
         match first {
-            "settle" => self.settle(location),
+            "settle" => self.run_until_converged(location),
             "round" => {
                 self.round();
             }
             "wait" => self.now = self.now + Duration::from_secs(rest.parse().expect("seconds")),
-            "step" => assert!((0..SETTLE_ROUNDS).any(|_| self.round()), "{location}: no step was taken"),
+            "step" => assert!((0..CONVERGENCE_ROUNDS).any(|_| self.round()), "{location}: no step was taken"),
             "votes" => assert_eq!(self.voters(), words, "{location}: {:#?}", self.messages),
             "leads" => assert_eq!(self.view.id.as_str(), rest, "{location}: {:#?}", self.messages),
             "upgrade" => assert_eq!(self.status.as_deref(), Some(rest), "{location}: {:#?}", self.messages),
@@ -105,7 +106,7 @@ fn parse_policy(policies: &mut Policies, line: &str) {
 fn run_scenario(name: &str, text: &str) {
     let lines = text.lines().enumerate().map(|(number, line)| (number + 1, line.trim()));
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
-    let (mut policies, mut servers, mut world) = (Policies::default(), Vec::new(), None);
+    let (mut policies, mut servers, mut cluster) = (Policies::default(), Vec::new(), None);
     for (number, line) in lines {
         let role = line.split_whitespace().nth(1).unwrap_or_default();
         if let Some(policy) = line.strip_prefix("policy ") {
@@ -113,11 +114,11 @@ fn run_scenario(name: &str, text: &str) {
         } else if ["leader", "voter", "standby"].contains(&role) {
             servers.push(line);
         } else {
-            let world = world.get_or_insert_with(|| World::new(policies.clone(), &servers));
-            world.execute(line, &format!("{name}:{number} `{line}`"));
+            let cluster = cluster.get_or_insert_with(|| SimCluster::new(policies.clone(), &servers));
+            cluster.execute(line, &format!("{name}:{number} `{line}`"));
         }
     }
-    assert!(world.is_some(), "{name}: the scenario has no commands");
+    assert!(cluster.is_some(), "{name}: the scenario has no commands");
 }
 
 fn run_scenarios(policy: &str) {

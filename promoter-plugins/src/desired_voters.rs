@@ -1,7 +1,5 @@
-//! Computes the desired set of voters.
-//!
-//! A standby is a healthy non-voter that is eligible for promotion. A server with `doubts` is suspect: it failed its
-//! latest health check, but is not unhealthy yet.
+//! Computes the desired set of voters from the current voters and the standbys, the healthy non-voters that may be
+//! promoted.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -12,7 +10,7 @@ use crate::migration::{Migration, migrate};
 use crate::selection::{Candidate, Candidates, DomainIds, Rule, Size, VOTERS_MIN, VersionClass};
 use crate::standbys::Standbys;
 use crate::upgrade::{UpgradeMode, Versions};
-use crate::view::{View, is_vetoed};
+use crate::view::{View, is_barred_by_policy};
 use crate::zones::tag;
 use crate::{Policies, ReadReplicas};
 
@@ -21,7 +19,7 @@ pub(crate) const SPREAD_VOTERS: usize = 5;
 
 /// The desired set of voters.
 #[derive(Debug)]
-pub(crate) struct Goal<'a> {
+pub(crate) struct DesiredVoters<'a> {
     pub(crate) candidates: Candidates<'a>,
     /// The chosen voters, as indices into `candidates.eligible`.
     chosen: Vec<usize>,
@@ -33,7 +31,7 @@ pub(crate) struct Goal<'a> {
     pub(crate) migration: Option<Migration<'a>>,
 }
 
-impl<'a> Goal<'a> {
+impl<'a> DesiredVoters<'a> {
     pub(crate) fn new(policies: &'a Policies, view: &View<'a>, versions: Option<&Versions<'a>>) -> Self {
         let versions =
             versions.filter(|versions| versions.upgrade.mode == UpgradeMode::BlueGreen && versions.differ());
@@ -63,14 +61,14 @@ impl<'a> Goal<'a> {
     }
 
     /// Whether the server should vote, or keep a vote that no other server can take.
-    pub(crate) fn votes(&self, id: &ServerId) -> bool {
+    pub(crate) fn contains(&self, id: &ServerId) -> bool {
         self.votes.contains(id)
     }
 }
 
-/// Whether these policies, or a promoter that wraps them, keep this server from ever voting.
+/// Whether these policies, or a policy that wraps them, keep this server from ever voting.
 pub(crate) fn never_votes(policies: &Policies, server: &ServerState) -> bool {
-    is_vetoed(server) || is_replica(policies, server)
+    is_barred_by_policy(server) || is_replica(policies, server)
 }
 
 /// Whether the server is a read replica, and that policy is on.
@@ -91,6 +89,7 @@ fn collect_candidates<'a>(
     let levels = policies.spread.iter().flat_map(|spread| &spread.levels).map(String::as_str);
     let mut levels: Vec<&str> = levels.filter(is_tag_used).collect();
     let size = size(policies, view, || zone.map_or(0, |zone| domains(&servers, zone)), !levels.is_empty());
+    // `Same` keeps the current number of voters.
     if size == Size::Same {
         // If the settings do not fit the cluster, keep the current voters.
         zone = None;
@@ -99,10 +98,11 @@ fn collect_candidates<'a>(
     let mut rules: Vec<Rule> = zone.iter().map(|_| Rule::Even).collect();
     rules.extend(levels.iter().map(|_| Rule::NoMajority));
 
+    // The stable size is the number of voters that autopilot maintains.
     let surplus = view.state.stable_size.is_some_and(|size| view.state.voters.len() > size);
     let mut candidates = Candidates { eligible: Vec::new(), failed: Vec::new(), rules, size, surplus };
     let current_voter = versions.and_then(|versions| current_version_voter(view, versions));
-    // A repair does not wait for a suspect standby while another one is ready.
+    // While a voter is down and another standby is ready, skip standbys with `doubts` (a failed latest health check).
     let urgent = view.state.healthy_voters_count() < view.state.voters.len()
         && servers
             .iter()
@@ -121,6 +121,7 @@ fn collect_candidates<'a>(
             current_voter.and_then(|current_voter| versions.compare(server, current_voter))
                 != Some(Ordering::Equal)
         };
+        // A retired server is a non-voter of a version that has already been replaced.
         let retired =
             !server.is_voter() && version_class != VersionClass::New && versions.is_some_and(replaced);
         Candidate { server, version_class, retired, domains }
@@ -155,7 +156,7 @@ fn current_version_voter<'a>(view: &View<'a>, versions: &Versions<'_>) -> Option
     old.max_by(|a, b| versions.compare(a, b).unwrap_or(Ordering::Equal))
 }
 
-/// How many domains there are. A server without one is a domain of its own.
+/// How many failure domains there are. A server without one is a domain of its own.
 fn domains(servers: &[&ServerState], key: &str) -> usize {
     let (mut named, mut unnamed) = (BTreeSet::new(), 0);
     for server in servers {

@@ -1,13 +1,11 @@
-//! A simulated cluster with a clock, which applies the steps that autopilot plans.
-//!
-//! A round is one iteration of autopilot's control loop.
+//! A simulated cluster with a clock. It runs rounds (iterations) of autopilot's control loop, and applies the steps
+//! that they plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use autopilot::core::{Gathered, Run};
-use autopilot::core::{Mode, Performed, Round};
+use autopilot::core::{Gathered, Mode, Performed, Round, Run};
 use autopilot::membership::Configuration;
 use autopilot::overrides::Actor;
 use autopilot::testing::Situation;
@@ -17,37 +15,41 @@ use autopilot::{
 use promoter_plugins::Policies;
 
 const ROUND: Duration = Duration::from_secs(2);
-/// Five minutes. No change may happen in the last one.
-pub(crate) const SETTLE_ROUNDS: usize = 150;
+/// The cluster has five minutes to converge, and no change may happen in the last minute.
+pub(crate) const CONVERGENCE_ROUNDS: usize = 150;
 const QUIET_ROUNDS: usize = 30;
 
 /// A simulated cluster driven by real rounds.
-pub(crate) struct World {
+pub(crate) struct SimCluster {
     pub(crate) policies: Policies,
+    /// Autopilot's state between rounds. Its `memory` is the history of health and removals.
     pub(crate) run: Run,
     pub(crate) now: Time,
     pub(crate) view: ClusterView,
     pub(crate) known: BTreeMap<ServerId, KnownServer>,
     /// Every server that was ever known, including removed ones.
     pub(crate) all_servers: BTreeMap<ServerId, KnownServer>,
-    /// What the engine can do.
+    /// What the Raft implementation supports.
     pub(crate) capabilities: Capabilities,
     /// The servers that were healthy in the last round.
     pub(crate) healthy: BTreeSet<ServerId>,
     /// The details and decision reasons reported since the last event.
     pub(crate) messages: BTreeSet<String>,
+    /// The phase of the upgrade, if any.
     pub(crate) status: Option<String>,
 }
 
-impl World {
+impl SimCluster {
     pub(crate) fn new(policies: Policies, servers: &[&str]) -> Self {
         let role = |line: &&&str, role: &str| line.split_whitespace().nth(1) == Some(role);
         let leader = servers.iter().find(|line| role(line, "leader")).expect("the scenario has a leader");
         let id = |line: &str| line.split_whitespace().next().expect("a name").to_owned();
+        // Build the initial cluster with autopilot's test fixture.
         let mut situation = Situation::new(&id(leader));
         for line in servers {
             situation = match line.split_whitespace().nth(1) {
                 Some("voter") => situation.voter(&id(line)),
+                // Scripts call a non-voter a standby.
                 Some("standby") => situation.nonvoter(&id(line)),
                 _ => situation,
             };
@@ -57,7 +59,7 @@ impl World {
         run.memory = inputs.memory;
         let (known, all_servers) = (inputs.known.servers, BTreeMap::new());
         let (now, view) = (inputs.now, inputs.view);
-        let mut world = Self {
+        let mut cluster = Self {
             policies,
             run,
             now,
@@ -69,9 +71,9 @@ impl World {
             messages: BTreeSet::new(),
             status: None,
         };
-        servers.iter().for_each(|line| world.set_tags(&id(line).as_str().into(), line));
-        world.all_servers = world.known.clone();
-        world
+        servers.iter().for_each(|line| cluster.set_tags(&id(line).as_str().into(), line));
+        cluster.all_servers = cluster.known.clone();
+        cluster
     }
 
     /// Sets a server's version and metadata from the `key=value` words of the line.
@@ -152,9 +154,9 @@ impl World {
         voters
     }
 
-    pub(crate) fn set_last_contact(&mut self, id: &ServerId, silent: Duration) {
+    pub(crate) fn set_last_contact(&mut self, id: &ServerId, last_contact: Duration) {
         let mut stats = self.view.stats[&self.view.id];
-        stats.last_contact = Some(silent);
+        stats.last_contact = Some(last_contact);
         self.view.stats.insert(id.clone(), stats);
     }
 
@@ -185,13 +187,17 @@ impl World {
         }
     }
 
-    pub(crate) fn settle(&mut self, location: &str) {
+    pub(crate) fn run_until_converged(&mut self, location: &str) {
         let mut last = 0;
-        for round in 0..SETTLE_ROUNDS {
+        for round in 0..CONVERGENCE_ROUNDS {
             if self.round() {
                 last = round;
             }
         }
-        assert!(last < SETTLE_ROUNDS - QUIET_ROUNDS, "{location}: did not converge: {:#?}", self.messages);
+        assert!(
+            last < CONVERGENCE_ROUNDS - QUIET_ROUNDS,
+            "{location}: did not converge: {:#?}",
+            self.messages
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Upgrade progress.
+//! Reports the progress of an upgrade: its phase, the servers of each version, and what it needs in order to continue.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use autopilot::State;
 
 use crate::Policies;
 use crate::canary::{Canary, halted_message};
-use crate::goal::{Goal, never_votes};
+use crate::desired_voters::{DesiredVoters, never_votes};
 use crate::rolling::{RollingStep, rolling_step};
 use crate::selection::VersionClass;
 use crate::upgrade::{UpgradeInfo, UpgradeMode, UpgradeStatus, VersionServers, Versions};
@@ -45,7 +45,7 @@ pub(crate) fn info(policies: &Policies, state: &State, versions: &Versions<'_>) 
         needs: None,
         next: None,
         failed_canary: None,
-        voters_wanted: None,
+        desired_voter_count: None,
     };
     match versions.upgrade.mode {
         UpgradeMode::Disabled => info.status = UpgradeStatus::Disabled,
@@ -73,10 +73,10 @@ fn rolling(policies: &Policies, state: &State, versions: &Versions<'_>, info: &m
 }
 
 fn blue_green(policies: &Policies, state: &State, versions: &Versions<'_>, info: &mut UpgradeInfo) {
-    let goal = Goal::new(policies, &state.into(), Some(versions));
-    let Some(migration) = &goal.migration else { return };
+    let desired = DesiredVoters::new(policies, &state.into(), Some(versions));
+    let Some(migration) = &desired.migration else { return };
     let UpgradeInfo { target, other, .. } = &*info;
-    let promoting = goal.chosen().any(|candidate| !candidate.server.is_voter());
+    let promoting = desired.chosen().any(|candidate| !candidate.server.is_voter());
     let leads = |id| state.leader.as_ref() == Some(id);
     let (status, needs) = match &migration.ready {
         Err(needs) if matches!(migration.canary, Canary::Failed(_)) => {
@@ -97,7 +97,7 @@ fn blue_green(policies: &Policies, state: &State, versions: &Versions<'_>, info:
         }
     };
     (info.status, info.needs) = (status, needs);
-    info.voters_wanted = Some(migration.size);
+    info.desired_voter_count = Some(migration.size);
     if let Canary::Failed(Some(canary)) = migration.canary {
         info.failed_canary = Some(canary.id.clone());
     }
@@ -116,7 +116,7 @@ fn with_overrides(needs: &str, state: &State, target: &VersionServers) -> String
     }
 }
 
-/// Returns the upgrade progress as state details.
+/// Returns the upgrade progress as key-value pairs for [`State::details`].
 pub(crate) fn details(
     versions: Option<&Versions<'_>>,
     info: Option<&UpgradeInfo>,
@@ -128,7 +128,8 @@ pub(crate) fn details(
     if let Some(version) = versions.target() {
         details.insert(String::from("upgrade.target-version"), version.to_owned());
     }
-    if let Some(voters) = info.and_then(|info| info.voters_wanted) {
+    // Autopilot carries this number of voters over to its next decision.
+    if let Some(voters) = info.and_then(|info| info.desired_voter_count) {
         details.insert(State::VOTERS_WANTED.to_owned(), voters.to_string());
     }
     if let Some(needs) = info.and_then(|info| info.needs.clone()) {
