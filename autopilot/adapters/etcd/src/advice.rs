@@ -17,14 +17,15 @@ pub(crate) fn adapt(finding: &Finding, state: &State) -> Option<Finding> {
             server.name
         );
     }
-    // The notes `standby` and `version-refused` explain why the promoter leaves a learner waiting.
+    // `NotWanted`: the voter selection policy does not promote this learner. The notes `standby` and `version-refused`
+    // already explain why.
     let is_standby =
         server.blocked_by.as_ref().is_some_and(|blocked| matches!(blocked.reason, Reason::NotWanted { .. }));
     (!is_standby).then_some(finding)
 }
 
-/// The advice for a cluster in which a minimum size keeps `dead` of the `voters`; `None` if removing them gains
-/// nothing.
+/// Returns the advice to shrink a cluster whose minimum size prevents the removal of `dead` of its `voters`; `None` if
+/// removing them gains nothing.
 pub(crate) fn shrink(voters: usize, healthy: usize, dead: usize) -> Option<String> {
     let tolerance = |voters: usize| healthy.checked_sub(voters / 2 + 1);
     let remaining = voters.checked_sub(dead)?;
@@ -57,7 +58,8 @@ mod tests {
 
     #[test]
     fn running_voter_gets_etcd_specific_remedy() {
-        // The state of a two-voter cluster after one control loop iteration.
+        // Build a two-voter cluster (`Situation`), and run one control loop iteration (`Round`) on it with the default
+        // voter selection policy.
         let state = Round::run(&Situation::new("a").voter("b").inputs, &StablePromoter).state;
         let text = |code| {
             adapt(&Finding::new(code, "drain it").about(autopilot::ServerId::from("b")), &state)

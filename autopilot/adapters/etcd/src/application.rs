@@ -17,7 +17,8 @@ pub(crate) const LEDGER_KEY: &str = "/autopilot/ledger";
 /// The maximum clock skew between two watchers.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(2);
 
-/// The application for one autopilot instance. It stores the ledger only if `is_active`: its watcher holds the lock.
+/// The integration for one autopilot instance. It stores the ledger only if `is_active`, which means that its watcher
+/// holds the etcd lock that permits changes.
 pub(crate) struct Application {
     pub(crate) cluster: Arc<EtcdCluster>,
     pub(crate) config: Config,
@@ -48,12 +49,13 @@ impl ApplicationIntegration for Application {
     }
 
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
-        let Some(entry) = self.cluster.survey().await?.leader()?.get(LEDGER_KEY).await? else {
+        let Some(entry) = self.cluster.status().await?.leader()?.get(LEDGER_KEY).await? else {
             return Ok(None);
         };
         let text = String::from_utf8_lossy(&entry.value()).into_owned();
         let (stored_at, ledger) = text.split_once('\n').unwrap_or_default();
-        // Autopilot would pause until an operator resumes it, and a watcher accepts no overrides.
+        // Fail here on a corrupt ledger. Otherwise autopilot would pause until an operator resumes it, and a watcher
+        // accepts no such request.
         Ledger::decode(ledger.as_bytes())
             .map_err(|error| format!("{error}; delete the key {LEDGER_KEY} to go on without it"))?;
         let age = stored_at
@@ -69,12 +71,13 @@ impl ApplicationIntegration for Application {
 
     async fn store_ledger(&self, ledger: &Arc<Ledger>) -> Result<(), ApplicationError> {
         let Some(lock) = self.cluster.lock.as_ref().filter(|_| self.is_active) else { return Ok(()) };
-        // By default etcd keeps every value that a key ever had, until its disk quota is used up.
+        // Skip a write that would only update health history: by default etcd keeps every value that a key ever had,
+        // until its disk quota is used up.
         if self.stored.lock().as_ref().is_some_and(|stored| ledger.adds_only_health_to(stored)) {
             return Ok(());
         }
         let value = [format!("{}\n", unix_time().as_secs()).into_bytes(), ledger.encode()].concat();
-        lock.put(self.cluster.survey().await?.leader()?, LEDGER_KEY, &value).await?;
+        lock.put(self.cluster.status().await?.leader()?, LEDGER_KEY, &value).await?;
         *self.stored.lock() = Some(Arc::clone(ledger));
         Ok(())
     }

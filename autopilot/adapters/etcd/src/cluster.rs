@@ -1,7 +1,4 @@
-//! [`Cluster`] for etcd.
-//!
-//! A *survey* is one poll of all members. A *probe* writes no-op entries to see which members can persist them; its
-//! first entry is the *marker*. A *watcher* is a process that runs autopilot beside the cluster.
+//! [`Cluster`] for etcd. It is used directly, or through a watcher: a process that runs autopilot beside the cluster.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,19 +15,19 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
+use crate::client::{MemberClient, WRITE_TIMEOUT};
 use crate::error::{CallError, OptionsError};
-use crate::gateway::{Gateway, WRITE_TIMEOUT};
 use crate::guard::{self, Change};
 use crate::lock::Lock;
 use crate::member_metrics::{Database, Process};
 use crate::options::Options;
-use crate::survey::{Survey, Surveyor};
+use crate::status::{ClusterStatus, Poller};
 
 /// The key that records the last change that a watcher requested.
 const INTENT_KEY: &str = "/autopilot/intent";
-/// How long a probe waits for its first entry to reach the members, and how often it checks.
-const MARKER_WAIT: Duration = Duration::from_millis(250);
-const MARKER_POLL: Duration = Duration::from_millis(25);
+/// How long `write_noop` waits for its first entry to reach the members, and how often it checks.
+const REPLICATION_WAIT: Duration = Duration::from_millis(250);
+const REPLICATION_POLL: Duration = Duration::from_millis(25);
 /// The metadata key of a member's zone.
 pub(crate) const ZONE: &str = "zone";
 
@@ -43,7 +40,7 @@ pub(crate) const ZONE: &str = "zone";
 /// from `expected`, or without `expected`, from the last [`Cluster::view`]. A member that may be alive is never
 /// removed.
 pub struct EtcdCluster {
-    surveyor: tokio::sync::Mutex<Surveyor>,
+    poller: tokio::sync::Mutex<Poller>,
     /// The index of the configuration that the caller has seen last.
     last_view_index: Mutex<Option<LogIndex>>,
     /// The lock that a watcher must hold to make a change.
@@ -51,7 +48,7 @@ pub struct EtcdCluster {
     /// Set for a watcher that only observes, and must append nothing to the log.
     pub(crate) read_only: bool,
     processes: Mutex<BTreeMap<ServerId, Process>>,
-    /// By member name or id.
+    /// Each member's zone, by member name or id.
     pub(crate) zones: Mutex<BTreeMap<String, String>>,
 }
 
@@ -68,7 +65,7 @@ impl EtcdCluster {
     /// See [`OptionsError`].
     pub fn new(options: Options) -> Result<Self, OptionsError> {
         Ok(Self {
-            surveyor: Surveyor::new(options)?.into(),
+            poller: Poller::new(options)?.into(),
             last_view_index: Mutex::default(),
             lock: None,
             read_only: false,
@@ -82,10 +79,10 @@ impl EtcdCluster {
     /// # Errors
     /// If no member returns the member list. A retry is safe.
     pub async fn known_servers(&self) -> Result<Vec<KnownServer>, ClusterError> {
-        let mut servers = self.survey().await?.known_servers();
+        let mut servers = self.status().await?.known_servers();
         let (processes, zones) = (self.processes.lock(), self.zones.lock());
         for server in &mut servers {
-            // The process start time, by which autopilot detects a restart.
+            // Autopilot detects a restart by a change of `incarnation`, so use the process start time.
             server.incarnation = processes.get(&server.id).and_then(|process| process.started);
             if let Some(zone) = zones.get(server.id.as_str()).or_else(|| zones.get(&*server.name)) {
                 Arc::make_mut(&mut server.meta).insert(ZONE.to_owned(), zone.clone());
@@ -95,19 +92,19 @@ impl EtcdCluster {
     }
 
     /// Reads the metrics of each member that responds, and returns their databases.
-    pub(crate) async fn scrape(&self, survey: &Survey) -> Vec<Database> {
-        let gateways = self.surveyor.lock().await.gateways(survey);
+    pub(crate) async fn scrape(&self, cluster_status: &ClusterStatus) -> Vec<Database> {
+        let clients = self.poller.lock().await.clients(cluster_status);
         let scrapes: JoinSet<_> =
-            gateways.into_iter().map(|(id, gateway)| async move { (id, gateway.metrics().await) }).collect();
+            clients.into_iter().map(|(id, client)| async move { (id, client.metrics().await) }).collect();
         let scrapes = scrapes.join_all().await;
         let mut processes = self.processes.lock();
-        processes.retain(|id, _| survey.members.iter().any(|member| member.id() == *id));
+        processes.retain(|id, _| cluster_status.members.iter().any(|member| member.id() == *id));
         for (id, metrics) in scrapes {
             if let Ok(metrics) = metrics {
                 processes.entry(id).or_default().update(&metrics);
             }
         }
-        let responding = survey.members.iter().filter(|member| member.error.is_none());
+        let responding = cluster_status.members.iter().filter(|member| member.error.is_none());
         responding
             .map(|member| Database {
                 member: member.id(),
@@ -118,28 +115,29 @@ impl EtcdCluster {
             .collect()
     }
 
-    /// Returns the cached survey if it is recent, or else a new one.
-    pub(crate) async fn survey(&self) -> Result<Arc<Survey>, ClusterError> {
-        let mut surveyor = self.surveyor.lock().await;
-        if let Some(last) = surveyor.recent() {
+    /// Returns the cached status if it is recent, or else polls the members.
+    pub(crate) async fn status(&self) -> Result<Arc<ClusterStatus>, ClusterError> {
+        let mut poller = self.poller.lock().await;
+        if let Some(last) = poller.recent() {
             return Ok(last);
         }
-        let survey = surveyor.survey().await?;
-        if !self.read_only && survey.has_unresponsive_leader() {
+        let cluster_status = poller.poll().await?;
+        if !self.read_only && cluster_status.has_unresponsive_leader() {
             // A leader whose database hangs serves no status, but keeps leading until it must sync a log entry.
             // Only the entry matters, so the response is not awaited for long.
-            let source = survey.source.header.member_id.server();
-            if let Some((_, follower)) = surveyor.gateways(&survey).into_iter().find(|(id, _)| *id == source)
+            let source = cluster_status.source.header.member_id.to_server_id();
+            if let Some((_, follower)) =
+                poller.clients(&cluster_status).into_iter().find(|(id, _)| *id == source)
             {
-                let _ = tokio::time::timeout(MARKER_WAIT, append_entry(&follower)).await;
+                let _ = tokio::time::timeout(REPLICATION_WAIT, append_entry(&follower)).await;
             }
         }
-        Ok(survey)
+        Ok(cluster_status)
     }
 
-    /// A survey that begins after the call.
-    async fn fresh_survey(&self) -> Result<Arc<Survey>, ClusterError> {
-        self.surveyor.lock().await.survey().await
+    /// Polls the members, ignoring the cache.
+    async fn fresh_status(&self) -> Result<Arc<ClusterStatus>, ClusterError> {
+        self.poller.lock().await.poll().await
     }
 
     async fn change(&self, change: Change, expected: Option<LogIndex>) -> Result<LogIndex, ClusterError> {
@@ -148,17 +146,20 @@ impl EtcdCluster {
         let clock = Clock::system();
         let mut started_at = clock.now();
         if let Some(lock) = &self.lock {
-            let survey = self.survey().await?;
+            let cluster_status = self.status().await?;
             started_at = clock.now();
-            // This goes through the log behind any change of unknown outcome, so the next survey shows that one.
-            lock.put(survey.leader()?, INTENT_KEY, change.to_string().as_bytes()).await?;
+            // This write is ordered in the log after any earlier change of unknown outcome, so the next poll shows
+            // whether that change was made.
+            lock.put(cluster_status.leader()?, INTENT_KEY, change.to_string().as_bytes()).await?;
         }
-        let survey = self.fresh_survey().await?;
-        let leader = survey.leader()?;
-        if expected.is_some_and(|expected| expected != survey.index) {
-            return Err(ClusterError::ConfigurationMoved { index: survey.index });
+        let cluster_status = self.fresh_status().await?;
+        let leader = cluster_status.leader()?;
+        if expected.is_some_and(|expected| expected != cluster_status.index) {
+            return Err(ClusterError::ConfigurationMoved { index: cluster_status.index });
         }
-        let Some((path, body)) = guard::request(&survey.members, &change)? else { return Ok(survey.index) };
+        let Some((path, body)) = guard::request(&cluster_status.members, &change)? else {
+            return Ok(cluster_status.index);
+        };
         if clock.now().since(started_at) > WRITE_TIMEOUT {
             return Err(ClusterError::Refused {
                 reason: "the member status read from etcd is stale".to_owned(),
@@ -166,14 +167,14 @@ impl EtcdCluster {
         }
         leader.write::<Value>(path, body).await.map_err(CallError::into_change_error)?;
         // The change has been applied, even if no member reports it yet.
-        let after = self.fresh_survey().await.map_or(survey.index.next(), |after| after.index);
+        let after = self.fresh_status().await.map_or(cluster_status.index.next(), |after| after.index);
         *self.last_view_index.lock() = Some(after);
         Ok(after)
     }
 }
 
 /// Listing the alarms goes through etcd's log, creates no revision, and works when the quota is exhausted.
-async fn append_entry(leader: &Gateway) -> Result<(), ClusterError> {
+async fn append_entry(leader: &MemberClient) -> Result<(), ClusterError> {
     leader
         .write::<Value>("maintenance/alarm", json!({ "action": "GET" }))
         .await
@@ -188,9 +189,9 @@ impl Cluster for EtcdCluster {
     }
 
     async fn view(&self) -> Result<ClusterView, ClusterError> {
-        let survey = self.survey().await?;
-        *self.last_view_index.lock() = Some(survey.index);
-        Ok(survey.view())
+        let cluster_status = self.status().await?;
+        *self.last_view_index.lock() = Some(cluster_status.index);
+        Ok(cluster_status.view())
     }
 
     /// Known only to a watcher, which scrapes the members. etcd measures round trips too rarely to be of use.
@@ -202,23 +203,28 @@ impl Cluster for EtcdCluster {
             .collect()
     }
 
+    /// Returns etcd's alarms and any split brain as findings: conditions that need an operator.
     async fn alarms(&self) -> Result<Vec<Finding>, ClusterError> {
-        Ok(self.survey().await?.alarms())
+        Ok(self.status().await?.alarms())
     }
 
-    /// Appends two entries, because a member reports an entry before it has synced it.
+    /// Probes which members can persist entries. It appends two, because a member reports an entry before it has synced
+    /// it.
     async fn write_noop(&self) -> Result<(), ClusterError> {
-        let before = self.survey().await?;
+        let before = self.status().await?;
         let (leader, committed) = (before.leader()?, before.source.raft_index);
-        self.surveyor.lock().await.begin_probe(committed);
+        self.poller.lock().await.begin_probe(committed);
         append_entry(leader).await?;
         // The second entry proves a sync only if it reaches the member in a later batch.
-        let in_transit = |survey: Arc<Survey>| {
-            survey.members.iter().any(|member| member.follows && member.status.raft_index == committed)
+        let in_transit = |cluster_status: Arc<ClusterStatus>| {
+            cluster_status
+                .members
+                .iter()
+                .any(|member| member.follows_leader && member.status.raft_index == committed)
         };
-        let deadline = Instant::now() + MARKER_WAIT;
-        while self.fresh_survey().await.is_ok_and(in_transit) && Instant::now() < deadline {
-            tokio::time::sleep(MARKER_POLL).await;
+        let deadline = Instant::now() + REPLICATION_WAIT;
+        while self.fresh_status().await.is_ok_and(in_transit) && Instant::now() < deadline {
+            tokio::time::sleep(REPLICATION_POLL).await;
         }
         append_entry(leader).await
     }

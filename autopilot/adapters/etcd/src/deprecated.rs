@@ -1,4 +1,4 @@
-//! The names of earlier releases. They keep compiling, and rustdoc does not show them.
+//! Deprecated names from earlier releases. They keep compiling, and rustdoc does not show them.
 
 use autopilot::ClusterError;
 

@@ -56,7 +56,7 @@ pub(crate) enum CallError {
 /// etcd's errors for a missing or invalid token.
 const LOGIN_ERRORS: [&str; 3] = ["user name is empty", "invalid auth token", "revision of auth store is old"];
 
-/// What the gateway reports when its own member rejects its certificate.
+/// What etcd's JSON gateway reports when its own member rejects its certificate.
 const GATEWAY_REJECTED: [&str; 5] =
     ["connection closed", "bad certificate", "server preface", "broken pipe", "connection reset"];
 

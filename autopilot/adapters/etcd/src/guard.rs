@@ -7,7 +7,7 @@ use autopilot::membership::ConfigurationError;
 use autopilot::{ClusterError, NodeStatus, ServerAddress, ServerId};
 use serde_json::{Value, json};
 
-use crate::survey::Member;
+use crate::status::Member;
 use crate::versions::forbids_promotion;
 
 pub(crate) enum Change {
@@ -41,10 +41,10 @@ pub(crate) fn request(
         found.ok_or_else(|| ConfigurationError::UnknownServer { id: id.clone() })
     };
     let has_address = |member: &Member, address: &ServerAddress| {
-        address.as_str().split(',').all(|url| member.listed.peer_urls.iter().any(|peer_url| peer_url == url))
+        address.as_str().split(',').all(|url| member.info.peer_urls.iter().any(|peer_url| peer_url == url))
     };
-    let voters = || members.iter().filter(|member| !member.listed.is_learner);
-    let (total, following) = (voters().count(), voters().filter(|voter| voter.follows).count());
+    let voters = || members.iter().filter(|member| !member.info.is_learner);
+    let (total, following) = (voters().count(), voters().filter(|voter| voter.follows_leader).count());
     // Only members that follow the leader are promoted and only dead ones are removed, so quorum is preserved.
     if following <= total / 2 {
         return refused(format!("only {following} of {total} voters respond and follow the leader"));
@@ -62,13 +62,13 @@ pub(crate) fn request(
         }
         Change::Promote(id, address) => match find(id)? {
             member if !has_address(member, address) => return Err(ADDRESS_CHANGE),
-            member if !member.listed.is_learner => return Ok(None),
-            member if !member.follows => {
+            member if !member.info.is_learner => return Ok(None),
+            member if !member.follows_leader => {
                 return refused(format!("{} does not follow the leader", member.name()));
             }
             member => match members.iter().find_map(|member| forbids_promotion(&member.status.version)) {
                 Some(reason) => return refused(reason),
-                None => ("cluster/member/promote", json!({ "ID": member.listed.id.text() })),
+                None => ("cluster/member/promote", json!({ "ID": member.info.id.to_decimal() })),
             },
         },
         Change::Remove(id) => match find(id)? {
@@ -78,13 +78,13 @@ pub(crate) fn request(
                     member.name()
                 ));
             }
-            member => ("cluster/member/remove", json!({ "ID": member.listed.id.text() })),
+            member => ("cluster/member/remove", json!({ "ID": member.info.id.to_decimal() })),
         },
         Change::Transfer(id) => match find(id)? {
-            member if member.listed.is_learner || !member.follows || member.status.leads() => {
+            member if member.info.is_learner || !member.follows_leader || member.status.is_leader() => {
                 return refused(format!("{} is not a voter that follows the leader", member.name()));
             }
-            member => ("maintenance/transfer-leadership", json!({ "targetID": member.listed.id.text() })),
+            member => ("maintenance/transfer-leadership", json!({ "targetID": member.info.id.to_decimal() })),
         },
     }))
 }
@@ -101,9 +101,9 @@ mod tests {
     /// One letter per member, starting at id 1: `V`oter or `L`earner, lowercase if dead; `?` is unreachable.
     fn members(letters: &str, version: &str) -> Vec<Member> {
         let member = |(letter, id): (char, u64)| {
-            let mut member = Member { follows: letter.is_uppercase(), ..Member::default() };
-            (member.listed.id, member.listed.is_learner) = (Number(id), "Ll".contains(letter));
-            (member.listed.peer_urls, member.status.version) = (vec![format!("at{id}")], version.to_owned());
+            let mut member = Member { follows_leader: letter.is_uppercase(), ..Member::default() };
+            (member.info.id, member.info.is_learner) = (Number(id), "Ll".contains(letter));
+            (member.info.peer_urls, member.status.version) = (vec![format!("at{id}")], version.to_owned());
             (member.status.header.member_id, member.status.leader) = (Number(id), Number(1));
             member.liveness = match letter {
                 '?' => NodeStatus::Unknown,

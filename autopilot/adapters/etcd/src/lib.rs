@@ -1,6 +1,6 @@
 //! Autopilot for an existing cluster of etcd 3.4 to 3.7, through etcd's JSON gateway.
 //!
-//! [`EtcdCluster`] is the engine adapter for your own [`Autopilot`](autopilot::Autopilot). A [`Watcher`] runs
+//! [`EtcdCluster`] is the etcd adapter for your own [`Autopilot`](autopilot::Autopilot). A [`Watcher`] runs
 //! autopilot beside the cluster, and is unrelated to etcd's watch API. It implements `autopilot watch etcd`, apart
 //! from its output: it follows etcd's leader, and uses a lock so that only one watcher acts. See
 //! `docs/guides/engines.md` for the rules.
@@ -22,14 +22,14 @@
 #![allow(clippy::disallowed_methods, reason = "an adapter reads the clock")]
 
 // Ordered from the lowest layer up.
+mod client;
 mod deprecated;
 mod error;
-mod gateway;
 mod options;
 mod wire;
 
 mod member_metrics;
-mod survey;
+mod status;
 mod versions;
 
 mod cluster;

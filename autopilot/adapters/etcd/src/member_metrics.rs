@@ -14,7 +14,7 @@ const QUOTA_WARNING_PERCENT: u64 = 80;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Process {
-    /// The start time, in milliseconds since 1970. Serves as the member's generation (a number that each start raises).
+    /// The start time, in milliseconds since 1970. Autopilot detects a restart by a change of it.
     pub(crate) started: Option<u64>,
     pub(crate) quota: Option<u64>,
     /// The mean duration of the log syncs between the last two scrapes that saw any.

@@ -1,5 +1,5 @@
 //! The promoter (the policy that selects voters) for etcd. It promotes conservatively, because etcd cannot demote a
-//! voter: learners beyond the target number of voters remain standbys until a voter is dead.
+//! voter: learners beyond the target number of voters are kept in reserve, as standbys, until a voter is dead.
 
 use autopilot::promoter::ProposedChange;
 use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerState, StablePromoter};
@@ -61,7 +61,8 @@ impl Promoter for Policy {
 
         let preferred =
             || servers().filter(|server| self.leaders.iter().any(|name| has_name_or_id(server, name)));
-        // A healthy, stable voter that passed its latest check and is neither slow nor partly partitioned.
+        // A healthy, stable voter that passed its latest health check (`is_undoubted_voter`), and is neither much
+        // slower than the others nor partly partitioned (`is_outlier`).
         let is_eligible = |server: &&ServerState| {
             server.is_undoubted_voter()
                 && !server.is_outlier()

@@ -1,8 +1,7 @@
 //! The watcher runs autopilot alongside etcd. Of several watchers, only the holder of a lock in etcd makes changes.
 //!
-//! A *run* is one autopilot instance. A new one starts for each term, and whenever the lock is acquired or lost. It
-//! loads the *ledger*: autopilot's state that survives a failover, such as operator overrides. A *survey* is one poll
-//! of all members, and a *standby* is a learner that is kept in reserve.
+//! It starts a new autopilot instance (a run) for each term, and whenever it acquires or loses the lock. Each run loads
+//! the ledger, the autopilot state that survives a failover, such as operator overrides.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +18,7 @@ use crate::cluster::{EtcdCluster, ZONE};
 use crate::lock::{Holder, Lock};
 use crate::member_metrics::Database;
 use crate::policy::{Policy, has_name_or_id};
-use crate::survey::Survey;
+use crate::status::ClusterStatus;
 use crate::versions::Note;
 use crate::wire::Number;
 
@@ -34,7 +33,8 @@ pub struct Settings {
     pub config: Config,
     /// Autopilot's intervals and timeouts.
     pub intervals: Intervals,
-    /// The target number of voters. Further learners are standbys until a voter has been dead for long enough.
+    /// The target number of voters. Further learners are kept in reserve as standbys, until a voter has been dead for
+    /// long enough.
     pub voters: Option<usize>,
     /// Names or ids of the preferred leaders, if any.
     pub leaders: Vec<String>,
@@ -74,7 +74,8 @@ pub struct Report {
     pub proposal: Option<DryRunPlan>,
     /// Warnings and advice for the operator.
     pub notes: Vec<Note>,
-    /// The conditions that need an operator ([`Autopilot::findings`]), except those that have a note with their code.
+    /// The findings: conditions that need an operator ([`Autopilot::findings`]), except those that have a note with
+    /// their code.
     pub findings: Vec<Finding>,
     /// The databases of the members that respond.
     pub databases: Vec<Database>,
@@ -129,28 +130,28 @@ impl Watcher {
     /// # Errors
     /// If etcd's members cannot be listed. A retry is safe.
     pub async fn poll(&mut self) -> Result<Report, ClusterError> {
-        let survey = self.cluster.survey().await?;
-        let (duty, lease) = self.try_acquire_lock(&survey).await;
-        let databases = self.cluster.scrape(&survey).await;
-        if lease.is_none() && self.ledger_has_changed(&survey).await {
+        let cluster_status = self.cluster.status().await?;
+        let (mode, lease) = self.try_acquire_lock(&cluster_status).await;
+        let databases = self.cluster.scrape(&cluster_status).await;
+        if lease.is_none() && self.ledger_has_changed(&cluster_status).await {
             // Only a new run reads the overrides that the active watcher has stored.
             self.end_run().await;
         }
-        let term = Term(survey.source.raft_term.0);
+        let term = Term(cluster_status.source.raft_term.0);
         let autopilot = match &self.run {
             // Without a leader the term keeps changing, so do not restart for it.
             Some((run, run_lease))
-                if *run_lease == lease && (run.term() == term || survey.leader.is_err()) =>
+                if *run_lease == lease && (run.term() == term || cluster_status.leader.is_err()) =>
             {
                 run.clone()
             }
             _ => self.restart(term, lease).await,
         };
-        let proposal = if survey.leader.is_ok() { Some(autopilot.plan().await) } else { None };
+        let proposal = if cluster_status.leader.is_ok() { Some(autopilot.plan().await) } else { None };
         let state = autopilot.compute_state().await;
         let state = state.map_err(|error| ClusterError::Unavailable { reason: error.to_string() })?;
         let plan = autopilot.last_plan();
-        let mut notes = [survey.notes(), self.notes(&state, &plan)].concat();
+        let mut notes = [cluster_status.notes(), self.notes(&state, &plan)].concat();
         notes.extend(
             databases.iter().filter_map(|database| database.note(&state.server(&database.member)?.name)),
         );
@@ -161,7 +162,7 @@ impl Watcher {
         let mut findings: Vec<_> =
             autopilot.findings().iter().filter_map(|finding| advice::adapt(finding, &state)).collect();
         findings.retain(|finding| notes.iter().all(|note| note.code != finding.code));
-        Ok(Report { duty, state, plan, proposal, notes, findings, databases })
+        Ok(Report { duty: mode, state, plan, proposal, notes, findings, databases })
     }
 
     /// Returns the events since the last call, oldest first: at most [`Autopilot::EVENTS_MAX`].
@@ -173,22 +174,22 @@ impl Watcher {
     pub async fn stop(&mut self) {
         self.end_run().await;
         if let Some(lock) = &self.cluster.lock
-            && let Ok(survey) = self.cluster.survey().await
-            && let Ok(leader) = &survey.leader
+            && let Ok(cluster_status) = self.cluster.status().await
+            && let Ok(leader) = &cluster_status.leader
         {
             lock.release(leader).await;
         }
     }
 
     /// While the lock holder is unknown, the current run continues. Each change checks the lock again.
-    async fn try_acquire_lock(&self, survey: &Survey) -> (WatcherMode, Option<Number>) {
+    async fn try_acquire_lock(&self, cluster_status: &ClusterStatus) -> (WatcherMode, Option<Number>) {
         let Some(lock) = &self.cluster.lock else { return (WatcherMode::Watching, None) };
         let previous_lease = self.run.as_ref().and_then(|(_, lease)| *lease);
-        let Ok(leader) = &survey.leader else {
+        let Ok(leader) = &cluster_status.leader else {
             return (WatcherMode::Waiting("there is no leader".to_owned()), previous_lease);
         };
         match lock.try_acquire(leader).await {
-            Ok(Holder::This { lease }) => (WatcherMode::Acting, Some(lease)),
+            Ok(Holder::Local { lease }) => (WatcherMode::Acting, Some(lease)),
             Ok(Holder::Other { name }) => (WatcherMode::Waiting(format!("{name} holds the lock")), None),
             Err(error) => {
                 (WatcherMode::Waiting(format!("failed to acquire the lock: {error}")), previous_lease)
@@ -196,8 +197,8 @@ impl Watcher {
         }
     }
 
-    async fn ledger_has_changed(&mut self, survey: &Survey) -> bool {
-        let Ok(leader) = &survey.leader else { return false };
+    async fn ledger_has_changed(&mut self, cluster_status: &ClusterStatus) -> bool {
+        let Ok(leader) = &cluster_status.leader else { return false };
         let Ok(stored) = leader.get(LEDGER_KEY).await else { return false };
         let stored = stored.map(|stored| stored.value());
         std::mem::replace(&mut self.ledger, stored) != self.ledger

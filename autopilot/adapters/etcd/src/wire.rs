@@ -1,4 +1,4 @@
-//! The responses of etcd's gateway. It encodes numbers as strings and bytes as base64, and omits zero values.
+//! The responses of etcd's JSON gateway. It encodes numbers as strings and bytes as base64, and omits zero values.
 
 use autopilot::ServerId;
 use base64::Engine;
@@ -19,12 +19,12 @@ impl TryFrom<String> for Number {
 
 impl Number {
     /// The id of a member as etcdctl shows it.
-    pub(crate) fn server(self) -> ServerId {
+    pub(crate) fn to_server_id(self) -> ServerId {
         format!("{:x}", self.0).into()
     }
 
     /// The form used in requests.
-    pub(crate) fn text(self) -> String {
+    pub(crate) fn to_decimal(self) -> String {
         self.0.to_string()
     }
 }
@@ -52,7 +52,7 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.leader == self.header.member_id
     }
 }
@@ -60,13 +60,13 @@ impl Status {
 #[derive(Debug, Deserialize)]
 pub(crate) struct Members {
     pub(crate) header: Header,
-    pub(crate) members: Vec<Listed>,
+    pub(crate) members: Vec<MemberInfo>,
 }
 
 /// An entry of the member list. Its name and client URLs are empty until the member has started.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Listed {
+pub(crate) struct MemberInfo {
     #[serde(rename = "ID")]
     pub(crate) id: Number,
     pub(crate) name: String,

@@ -1,4 +1,7 @@
 //! [`Cluster`] for any version of openraft.
+//!
+//! Autopilot writes a no-op entry to test which members can persist. openraft 0.9 cannot append a blank entry, so there
+//! the adapter writes the current membership again, unless the program supplies a no-op request.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,15 +17,16 @@ use autopilot::{
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::engine::{Change, Engine, RaftStatus, unknown};
 use crate::progress::Progress;
+use crate::raft_api::{Change, RaftApi, RaftStatus, outcome_unknown};
 use crate::watchdog::{self, Watchdog};
 
 /// How often the metrics are polled during a wait. They change with every write.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for the metrics to reflect a request.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long a no-op on 0.9 waits for a write of the application, which proves as much and disturbs nothing.
+/// How long a no-op on 0.9 waits for a write by the application, which tests the members equally well and has no side
+/// effects.
 const WRITE_WAIT: Duration = Duration::from_millis(200);
 /// A member that needs a snapshot counts as receiving it if it has responded within this time.
 const INSTALLING_CONTACT: Duration = Duration::from_secs(3);
@@ -32,7 +36,7 @@ type ToNode<Id, Node> = Box<dyn Fn(&ServerId, &ServerAddress) -> Option<(Id, Nod
 
 /// The autopilot adapter for one openraft server; `R` is its `openraft::Raft`. A server's id is the `Display`
 /// of its node id.
-pub struct OpenRaftCluster<R: Engine> {
+pub struct OpenRaftCluster<R: RaftApi> {
     raft: R,
     address: ToAddress<R::Id, R::Node>,
     node: Option<ToNode<R::Id, R::Node>>,
@@ -47,13 +51,13 @@ pub struct OpenRaftCluster<R: Engine> {
     last_view_index: Mutex<Option<LogIndex>>,
 }
 
-impl<R: Engine> fmt::Debug for OpenRaftCluster<R> {
+impl<R: RaftApi> fmt::Debug for OpenRaftCluster<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("OpenRaftCluster").finish_non_exhaustive()
     }
 }
 
-impl<R: Engine> OpenRaftCluster<R> {
+impl<R: RaftApi> OpenRaftCluster<R> {
     /// Creates an adapter. The program keeps adding learners itself with `add_learner`. Each server's id is
     /// also used as its address.
     pub fn new(raft: R) -> Self {
@@ -208,7 +212,7 @@ impl<R: Engine> OpenRaftCluster<R> {
         let raft = self.raft.clone();
         let index = tokio::spawn(async move { raft.change(change, expected_index).await })
             .await
-            .map_err(unknown)??;
+            .map_err(outcome_unknown)??;
         *self.last_view_index.lock() = Some(index);
         self.wait_for_status(|status| status.applied.index >= index).await;
         // Pins the index before a no-op repeats the new configuration.
@@ -237,7 +241,7 @@ fn server_id(id: &impl fmt::Display) -> ServerId {
 }
 
 #[async_trait]
-impl<R: Engine> Cluster for OpenRaftCluster<R> {
+impl<R: RaftApi> Cluster for OpenRaftCluster<R> {
     fn capabilities(&self) -> Capabilities {
         R::capabilities()
     }
@@ -286,7 +290,7 @@ impl<R: Engine> Cluster for OpenRaftCluster<R> {
         Ok(view)
     }
 
-    /// Also finishes a change that an earlier leader has left joint.
+    /// Waits until the committed entries are applied. Also finishes a change that an earlier leader has left joint.
     async fn caught_up(&self) -> Result<(), ClusterError> {
         self.raft.linearizable_read().await?;
         let status = self.leader_status()?;
@@ -310,6 +314,7 @@ impl<R: Engine> Cluster for OpenRaftCluster<R> {
             && self.raft.status().is_ok_and(|status| status.needing_snapshot().next().is_some())
     }
 
+    /// Reports a stuck leader as a finding: a condition that needs an operator.
     async fn alarms(&self) -> Result<Vec<Finding>, ClusterError> {
         let status = self.raft.status()?;
         if !self.is_stuck(&status) {
@@ -405,7 +410,7 @@ impl<R: Engine> Cluster for OpenRaftCluster<R> {
         self.raft.begin_transfer(target.clone()).await?;
         match self.wait_for_status(|status| status.leader.as_ref() == Some(target)).await {
             true => Ok(()),
-            false => Err(unknown(format!(
+            false => Err(outcome_unknown(format!(
                 "{to} is not the leader yet; does the network implement `transfer_leader`?"
             ))),
         }
@@ -418,7 +423,7 @@ struct LeadershipPoller<R> {
 }
 
 #[async_trait]
-impl<R: Engine> LeadershipSource for LeadershipPoller<R> {
+impl<R: RaftApi> LeadershipSource for LeadershipPoller<R> {
     async fn next(&mut self) -> Option<Leadership> {
         loop {
             let RaftStatus { is_leader, term, .. } = self.raft.status().ok()?;

@@ -18,14 +18,14 @@
 //!
 //! * Until that entry commits, your own `add_learner` fails with `InProgress`. Retry it.
 //! * The entry restarts snapshot transfers. While any member needs a snapshot, even one that is down, autopilot
-//!   therefore writes a no-op only before it takes a step or approves a stop.
+//!   therefore writes a no-op only before it makes a change or approves stopping a server.
 
 #![cfg(any(feature = "v0-9", feature = "v0-10"))]
 #![allow(clippy::disallowed_methods, reason = "an adapter reads the clock and starts tasks")]
 
 mod cluster;
-mod engine;
 mod progress;
+mod raft_api;
 #[cfg(feature = "v0-10")]
 mod v0_10;
 #[cfg(feature = "v0-9")]

@@ -16,7 +16,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Fills in the contacts.
+    /// Fills in the last contact of each server in `view`.
     pub(crate) fn measure(&mut self, view: &mut ClusterView, now: Instant) {
         let new = Self { term: view.term, last: view.last.index, servers: BTreeMap::new() };
         let before = std::mem::replace(self, new);

@@ -1,4 +1,4 @@
-//! openraft 0.10.
+//! Implements [`RaftApi`] for openraft 0.10.
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
@@ -12,10 +12,10 @@ use openraft10::type_config::alias::LogIdOf;
 use openraft10::vote::{RaftLeaderId, RaftTerm, RaftVote};
 use openraft10::{ChangeMembers, Instant, Precondition, Raft, RaftTypeConfig, ReadPolicy};
 
-use crate::engine::{Change, Engine, RaftStatus, crashed, unavailable, unknown};
+use crate::raft_api::{Change, RaftApi, RaftStatus, crashed, outcome_unknown, unavailable};
 
 #[async_trait]
-impl<C: RaftTypeConfig, M: RaftStateMachine<C>> Engine for Raft<C, M> {
+impl<C: RaftTypeConfig, M: RaftStateMachine<C>> RaftApi for Raft<C, M> {
     type Id = C::NodeId;
     type Node = C::Node;
     type Request = C::D;
@@ -72,7 +72,7 @@ impl<C: RaftTypeConfig, M: RaftStateMachine<C>> Engine for Raft<C, M> {
             Some(request) => self.client_write(request).await,
             None => self.write_blank().await,
         };
-        written.map(drop).map_err(unknown)
+        written.map(drop).map_err(outcome_unknown)
     }
 
     async fn change(
@@ -95,7 +95,11 @@ impl<C: RaftTypeConfig, M: RaftStateMachine<C>> Engine for Raft<C, M> {
         };
         let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: stored.log_id().clone() };
         Ok(LogIndex(
-            self.change_membership_if(change, retain, [unchanged]).await.map_err(unknown)?.log_id.index(),
+            self.change_membership_if(change, retain, [unchanged])
+                .await
+                .map_err(outcome_unknown)?
+                .log_id
+                .index(),
         ))
     }
 

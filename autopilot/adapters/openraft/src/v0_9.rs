@@ -1,4 +1,4 @@
-//! openraft 0.9.
+//! Implements [`RaftApi`] for openraft 0.9.
 
 use async_trait::async_trait;
 use autopilot::membership::EntryId;
@@ -6,10 +6,10 @@ use autopilot::{Capabilities, ClusterError, LogIndex, Term};
 use openraft09::impls::OneshotResponder;
 use openraft09::{ChangeMembers, LogId, Raft, RaftTypeConfig};
 
-use crate::engine::{Change, Engine, RaftStatus, crashed, unavailable, unknown};
+use crate::raft_api::{Change, RaftApi, RaftStatus, crashed, outcome_unknown, unavailable};
 
 #[async_trait]
-impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>> Engine for Raft<C> {
+impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>> RaftApi for Raft<C> {
     type Id = C::NodeId;
     type Node = C::Node;
     type Request = C::D;
@@ -56,7 +56,7 @@ impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>> Engine for Raft<C> {
             // The core applies this to the members that it has then, so it cannot undo a concurrent change.
             None => self.change_membership(ChangeMembers::AddNodes([].into()), true).await,
         };
-        written.map(drop).map_err(unknown)
+        written.map(drop).map_err(outcome_unknown)
     }
 
     async fn change(
@@ -78,7 +78,7 @@ impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>> Engine for Raft<C> {
                 return Err(ClusterError::Unsupported { what: "swap voters in one step" });
             }
         };
-        Ok(LogIndex(self.change_membership(change, retain).await.map_err(unknown)?.log_id.index))
+        Ok(LogIndex(self.change_membership(change, retain).await.map_err(outcome_unknown)?.log_id.index))
     }
 
     async fn begin_transfer(&self, _: Self::Id) -> Result<(), ClusterError> {

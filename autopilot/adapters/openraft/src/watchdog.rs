@@ -9,7 +9,7 @@ use autopilot::{LogIndex, Term};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::engine::{Engine, RaftStatus};
+use crate::raft_api::{RaftApi, RaftStatus};
 
 /// The minimum time between two reads.
 const READ_INTERVAL: Duration = Duration::from_millis(250);
@@ -31,7 +31,7 @@ struct Read {
 
 impl Watchdog {
     /// Whether the server leads and has been stuck for longer than [`STUCK_TIMEOUT`]. Starts a read if one is due.
-    pub(crate) fn is_stuck<R: Engine>(&mut self, raft: &R, status: &RaftStatus<R::Id, R::Node>) -> bool {
+    pub(crate) fn is_stuck<R: RaftApi>(&mut self, raft: &R, status: &RaftStatus<R::Id, R::Node>) -> bool {
         if !status.is_leader {
             self.read = None;
             return false;

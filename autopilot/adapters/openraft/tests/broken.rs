@@ -1,4 +1,4 @@
-//! The conformance suite for faults rejects an adapter that hides them. The `CutOff` scenarios are partitions.
+//! The fault conformance suite must reject an adapter that hides faults. The `CutOff` scenarios are partitions.
 
 use std::sync::Arc;
 

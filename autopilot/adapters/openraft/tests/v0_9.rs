@@ -34,6 +34,7 @@ type Running = (Raft<Types>, Arc<dyn Cluster>);
 pub(crate) struct Servers {
     running: Arc<Mutex<BTreeMap<u64, Running>>>,
     stores: Arc<Mutex<BTreeMap<u64, Store>>>,
+    /// Whether to wrap the adapters in [`Broken`], which hides faults.
     pub(crate) broken: bool,
     links: Links,
     from: u64,
@@ -227,8 +228,10 @@ async fn change_is_refused_if_members_changed_since_view() {
 #[tokio::test(start_paused = true)]
 async fn leader_drain_is_refused_without_leadership_transfer() {
     let servers = Servers::start_three_voters().await;
+    // The application reports these servers as alive.
     let supervisor = servers.supervise(FakeApplication::knowing(&["0", "1", "2"]));
     let autopilot = supervisor.changes().wait_for(Option::is_some).await.unwrap().clone().unwrap();
+    // A drain asks a server to give up its vote and leadership.
     for error in [
         autopilot.drain("0", "").await.unwrap_err().to_string(),
         autopilot.transfer_leadership(None).await.unwrap_err().to_string(),
@@ -245,6 +248,7 @@ async fn autopilot_replaces_dead_voter_and_stops_with_server() {
     let (raft, interval) = (servers.peer().unwrap(), Duration::from_millis(300));
     let application = FakeApplication::knowing(&["0", "1", "2", "3"]);
     let mut config = autopilot::Config { server_stabilization_time: interval, ..Default::default() };
+    // `suspension` is how long a leader that may itself be faulty refrains from removals.
     (config.removal.voter_after, config.health.suspension) = (Some(interval), interval);
     application.set_config(Some(config));
     let cluster = OpenRaftCluster::new(raft.clone());

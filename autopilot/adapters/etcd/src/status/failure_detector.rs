@@ -6,9 +6,10 @@ use autopilot::NodeStatus;
 
 use super::metrics::Link;
 
-/// A member responds to each heartbeat, and etcd allows no longer heartbeat interval.
+/// The longest heartbeat interval that etcd allows. A live member responds to each heartbeat.
 const HEARTBEAT_MAX: Duration = Duration::from_secs(10);
-/// How long evidence of death stays valid, so that one late response of the leader does not reset "dead for".
+/// How long evidence of death stays valid, so that one late response from the leader does not restart the time for
+/// which the member has been dead.
 const EVIDENCE_TTL: Duration = Duration::from_secs(5);
 
 /// What is known about a member since its last response.

@@ -2,14 +2,18 @@
 
 use serde_json::json;
 
-use crate::gateway::Gateway;
+use crate::client::MemberClient;
 use crate::wire::{Number, Status};
 
-/// Describes the split, if one of `others` works under another leader than `source`.
+/// Describes the split brain, if one of `others` has another leader than `source`, the member that was chosen to list
+/// the members.
 ///
 /// A deposed leader that is partitioned or hung still claims to lead, so both sides must prove a quorum. `source` goes
 /// last, which rules out an election between the two proofs.
-pub(super) async fn detect(source: (&Gateway, &Status), others: &[(&Gateway, &Status)]) -> Option<String> {
+pub(super) async fn detect(
+    source: (&MemberClient, &Status),
+    others: &[(&MemberClient, &Status)],
+) -> Option<String> {
     for &other in others {
         let leaders = [source.1.leader, other.1.leader];
         let differ = leaders[0] != leaders[1] && !leaders.contains(&Number(0));
@@ -17,9 +21,9 @@ pub(super) async fn detect(source: (&Gateway, &Status), others: &[(&Gateway, &St
             return Some(format!(
                 "there are two leaders that commit different writes, {} at {} and {} at {}; \
                  stop the members of one side",
-                leaders[0].server(),
+                leaders[0].to_server_id(),
                 source.0.url,
-                leaders[1].server(),
+                leaders[1].to_server_id(),
                 other.0.url
             ));
         }
@@ -28,8 +32,8 @@ pub(super) async fn detect(source: (&Gateway, &Status), others: &[(&Gateway, &St
 }
 
 /// Whether the member serves a linearizable read under the leader that `before` names.
-async fn has_quorum((gateway, before): (&Gateway, &Status)) -> bool {
+async fn has_quorum((client, before): (&MemberClient, &Status)) -> bool {
     let unchanged = |after: Status| (after.leader, after.raft_term) == (before.leader, before.raft_term);
-    gateway.get(crate::lock::KEY).await.is_ok()
-        && gateway.query("maintenance/status", json!({})).await.is_ok_and(unchanged)
+    client.get(crate::lock::KEY).await.is_ok()
+        && client.query("maintenance/status", json!({})).await.is_ok_and(unchanged)
 }

@@ -1,10 +1,10 @@
-//! A survey is one poll of all members. This module converts it to autopilot's types.
+//! The result of one poll of all members, and its conversion to autopilot's types.
 
 mod failure_detector;
 mod metrics;
+mod poller;
 mod progress;
-mod split;
-mod surveyor;
+mod split_brain;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -15,25 +15,25 @@ use autopilot::{
     ClusterError, ClusterView, Finding, KnownServer, LogIndex, NodeStatus, Server, ServerId, Term,
 };
 
-use crate::gateway::Gateway;
+use crate::client::MemberClient;
 use crate::versions::{self, Note};
-use crate::wire::{Listed, Status};
-pub(crate) use surveyor::Surveyor;
+use crate::wire::{MemberInfo, Status};
+pub(crate) use poller::Poller;
 
 /// One member, and what is known of it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Member {
-    pub(crate) listed: Listed,
-    /// Its latest status, which may come from an earlier survey.
+    pub(crate) info: MemberInfo,
+    /// Its latest status, which may come from an earlier poll.
     pub(crate) status: Status,
     /// The URL at which it last responded.
     pub(crate) url: Option<String>,
     pub(crate) responded_at: Option<Instant>,
     /// When it last reported that it follows the leader.
     pub(crate) followed_at: Option<Instant>,
-    /// Whether it follows the leader in this survey.
-    pub(crate) follows: bool,
-    /// Why it did not respond in this survey.
+    /// Whether it follows the leader in this poll.
+    pub(crate) follows_leader: bool,
+    /// Why it did not respond in this poll.
     pub(crate) error: Option<String>,
     pub(crate) failure_detector: failure_detector::FailureDetector,
     pub(crate) progress: progress::Progress,
@@ -44,43 +44,43 @@ pub(crate) struct Member {
 
 impl Member {
     pub(crate) fn id(&self) -> ServerId {
-        self.listed.id.server()
+        self.info.id.to_server_id()
     }
 
     pub(crate) fn name(&self) -> String {
-        if self.listed.name.is_empty() { self.id().to_string() } else { self.listed.name.clone() }
+        if self.info.name.is_empty() { self.id().to_string() } else { self.info.name.clone() }
     }
 
     /// `None` while there is no evidence either way.
     fn stats(&self, now: Instant) -> Option<ServerStats> {
         let contact = match self.liveness {
             NodeStatus::Unknown => return None,
-            // "Dead for" counts from its last activity, even if it was partitioned from the leader then.
+            // The time since its death counts from its last activity, even if it was partitioned from the leader then.
             NodeStatus::Failed => self.responded_at.max(self.failure_detector.unknown_at),
             _ => self.followed_at,
         };
         Some(ServerStats {
-            last_contact: contact.map(|at| if self.follows { Duration::ZERO } else { now - at }),
+            last_contact: contact.map(|at| if self.follows_leader { Duration::ZERO } else { now - at }),
             last_term: Term(self.status.raft_term.0),
             last_index: self.progress.durable,
         })
     }
 
     fn server(&self) -> Server {
-        let (id, address) = (self.id(), self.listed.peer_urls.join(","));
-        if self.listed.is_learner { Server::nonvoter(id, address) } else { Server::voter(id, address) }
+        let (id, address) = (self.id(), self.info.peer_urls.join(","));
+        if self.info.is_learner { Server::nonvoter(id, address) } else { Server::voter(id, address) }
     }
 }
 
-pub(crate) struct Survey {
-    /// When the survey completed.
+pub(crate) struct ClusterStatus {
+    /// When the poll completed.
     pub(crate) at: Instant,
     /// The status of the member that returned the member list: the leader, if there is one.
     pub(crate) source: Status,
     /// The leader that a quorum has confirmed, or why there is none.
-    pub(crate) leader: Result<Gateway, String>,
-    /// Describes the two leaders, if there are two. `leader` is then an error.
-    split: Option<String>,
+    pub(crate) leader: Result<MemberClient, String>,
+    /// Describes the two leaders of a split brain, if any. `leader` is then an error.
+    split_brain: Option<String>,
     /// Why the leader's metrics were needed and unavailable.
     metrics_error: Option<String>,
     /// Why changed TLS files are not in use.
@@ -91,14 +91,14 @@ pub(crate) struct Survey {
     pub(crate) index: LogIndex,
 }
 
-impl Survey {
-    pub(crate) fn leader(&self) -> Result<&Gateway, ClusterError> {
+impl ClusterStatus {
+    pub(crate) fn leader(&self) -> Result<&MemberClient, ClusterError> {
         self.leader.as_ref().map_err(|reason| ClusterError::Unavailable { reason: reason.clone() })
     }
 
-    /// Whether the members follow a leader that did not respond in this survey.
+    /// Whether the members follow a leader that did not respond in this poll.
     pub(crate) fn has_unresponsive_leader(&self) -> bool {
-        self.members.iter().any(|member| member.listed.id == self.source.leader && member.error.is_some())
+        self.members.iter().any(|member| member.info.id == self.source.leader && member.error.is_some())
     }
 
     pub(crate) fn configuration(&self) -> Configuration {
@@ -107,7 +107,7 @@ impl Survey {
 
     /// The cluster as its leader sees it.
     pub(crate) fn view(&self) -> ClusterView {
-        let (id, has_leader) = (self.source.header.member_id.server(), self.leader.is_ok());
+        let (id, has_leader) = (self.source.header.member_id.to_server_id(), self.leader.is_ok());
         let source = self.members.iter().find(|member| member.id() == id);
         let last = source.map_or(self.source.raft_index.0, |member| member.progress.durable.0);
         ClusterView {
@@ -132,7 +132,7 @@ impl Survey {
 
     pub(crate) fn known_servers(&self) -> Vec<KnownServer> {
         let known = |member: &Member| KnownServer {
-            name: member.listed.name.as_str().into(),
+            name: member.info.name.as_str().into(),
             version: member.status.version.as_str().into(),
             node_status: member.liveness,
             meta: BTreeMap::from_iter(member.url.clone().map(|url| ("client_url".to_owned(), url))).into(),
@@ -141,6 +141,7 @@ impl Survey {
         self.members.iter().map(known).collect()
     }
 
+    /// Returns the alarms as findings: conditions that need an operator.
     pub(crate) fn alarms(&self) -> Vec<Finding> {
         self.alarm_notes().map(|note| Finding::new(note.code, note.text)).collect()
     }
@@ -159,9 +160,10 @@ impl Survey {
             );
             Note { code: "alarm", text }
         });
-        alarms.chain(self.split.clone().map(|text| Note { code: "two-leaders", text }))
+        alarms.chain(self.split_brain.clone().map(|text| Note { code: "two-leaders", text }))
     }
 
+    /// Returns the warnings for the operator.
     pub(crate) fn notes(&self) -> Vec<Note> {
         let mut notes = Vec::new();
         if let Err(reason) = &self.leader {
@@ -191,7 +193,7 @@ impl Survey {
             });
         }
         notes.extend(self.alarm_notes());
-        let learners = self.members.iter().any(|member| member.listed.is_learner);
+        let learners = self.members.iter().any(|member| member.info.is_learner);
         let contacted = self.members.iter().filter(|member| member.responded_at.is_some());
         let versions: BTreeSet<&str> = contacted.map(|member| member.status.version.as_str()).collect();
         notes.extend(versions.into_iter().flat_map(|version| versions::notes(version, learners)));

@@ -45,7 +45,7 @@ impl Shared {
 
 /// The client of one URL. Clones share their connections.
 #[derive(Clone)]
-pub(crate) struct Gateway {
+pub(crate) struct MemberClient {
     pub(crate) url: String,
     agent: ureq::Agent,
     shared: Arc<Shared>,
@@ -54,7 +54,7 @@ pub(crate) struct Gateway {
     last_scrape: Arc<Mutex<Option<(Instant, Scrape)>>>,
 }
 
-impl Gateway {
+impl MemberClient {
     pub(crate) fn new(url: String, shared: &Arc<Shared>) -> Self {
         let config = ureq::Agent::config_builder().http_status_as_error(false).max_redirects(0).proxy(None);
         let agent = config.tls_config(shared.tls.clone()).build().into();

@@ -1,7 +1,4 @@
-//! Discovers the members and polls each of them.
-//!
-//! A *survey* is one poll of all members. A *probe* writes no-op entries to see which members can persist them. A
-//! *split* is split brain: two working clusters with one cluster id.
+//! Discovers the members and polls each of them for its status.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,15 +10,16 @@ use tokio::task::JoinSet;
 
 use super::failure_detector::FailureDetector;
 use super::metrics::Metrics;
-use super::{Member, Survey, split};
+use super::{ClusterStatus, Member, split_brain};
+use crate::client::{MemberClient, Shared};
 use crate::error::{CallError, OptionsError};
-use crate::gateway::{Gateway, Shared};
 use crate::options::Options;
-use crate::wire::{Listed, Members, Number, Status};
+use crate::wire::{MemberInfo, Members, Number, Status};
 
 /// A member counts as alive until it has been silent for this many timeouts, so one late response is tolerated.
 const ALIVE_TIMEOUT_MULTIPLIER: u32 = 6;
-/// For this long after a probe starts, surveys are cached only briefly, or the cache would look like a slow disk.
+/// For this long after the start of a probe (no-op writes that test which members can persist), results are cached only
+/// briefly, or the cache would look like a slow disk.
 const PROBE_WINDOW: Duration = Duration::from_secs(4);
 /// The minimum time between two attempts to replace a token that may be stale.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(5);
@@ -31,69 +29,69 @@ const OTHER_CLUSTER: &str =
 /// Status responses by URL.
 type Responses = BTreeMap<String, Result<Status, CallError>>;
 
-/// The members as one of them lists them.
+/// The member list, and the status of the member (`source`) that returned it.
 struct MemberList {
     source: Status,
-    leader: Result<Gateway, String>,
-    split: Option<String>,
-    members: Vec<Listed>,
+    leader: Result<MemberClient, String>,
+    split_brain: Option<String>,
+    members: Vec<MemberInfo>,
 }
 
-pub(crate) struct Surveyor {
+pub(crate) struct Poller {
     shared: Arc<Shared>,
     endpoints: Vec<String>,
     /// The clients for the configured endpoints and for the advertised client URLs.
-    gateways: BTreeMap<String, Gateway>,
+    clients: BTreeMap<String, MemberClient>,
     /// The id of the first cluster that responded. Responses with any other cluster id are rejected.
     cluster: Option<Number>,
-    last: Option<Arc<Survey>>,
-    /// When the previous survey failed, if it did.
+    last: Option<Arc<ClusterStatus>>,
+    /// When the previous poll failed, if it did.
     failed_at: Option<Instant>,
     token_renewed_at: Option<Instant>,
     /// The index of the first entry of the latest probe, and when that probe began.
-    marker: Option<(u64, Instant)>,
+    latest_probe: Option<(u64, Instant)>,
     /// The contents of the TLS files at the last check, and why they are not in use, if so.
     tls_files: Vec<Option<Vec<u8>>>,
     tls_error: Option<String>,
 }
 
-impl Surveyor {
+impl Poller {
     pub(crate) fn new(options: Options) -> Result<Self, OptionsError> {
         let tls_files = options.tls_files();
         let (endpoints, shared) = (options.urls()?, Shared::new(options)?);
-        let mut surveyor = Self {
+        let mut poller = Self {
             shared,
             endpoints,
-            gateways: BTreeMap::new(),
+            clients: BTreeMap::new(),
             cluster: None,
             last: None,
             failed_at: None,
             token_renewed_at: None,
-            marker: None,
+            latest_probe: None,
             tls_files,
             tls_error: None,
         };
-        surveyor.update_gateways(&[]);
-        Ok(surveyor)
+        poller.update_clients(&[]);
+        Ok(poller)
     }
 
-    /// Returns the last survey if it is recent. Autopilot queries several times per control loop iteration, and a hung
+    /// Returns the last result if it is recent. Autopilot queries several times per control loop iteration, and a hung
     /// member would delay each query.
-    pub(crate) fn recent(&self) -> Option<Arc<Survey>> {
-        let probing = self.marker.is_some_and(|(_, at)| at.elapsed() < PROBE_WINDOW);
+    pub(crate) fn recent(&self) -> Option<Arc<ClusterStatus>> {
+        let probing = self.latest_probe.is_some_and(|(_, at)| at.elapsed() < PROBE_WINDOW);
         let age_max = self.shared.options.timeout / if probing { 16 } else { 1 };
         self.last.clone().filter(|last| last.at.elapsed() < age_max)
     }
 
-    /// Makes the entry after `committed` the marker of a probe; see [`super::progress`].
+    /// Records that a probe starts at the entry after `committed`; see [`super::progress`].
     pub(crate) fn begin_probe(&mut self, committed: Number) {
-        self.marker = Some((committed.0.saturating_add(1), Instant::now()));
+        self.latest_probe = Some((committed.0.saturating_add(1), Instant::now()));
     }
 
-    /// Returns the client of each member that responded in this survey.
-    pub(crate) fn gateways(&self, survey: &Survey) -> Vec<(ServerId, Gateway)> {
-        let gateway = |member: &Member| Some((member.id(), self.gateways.get(member.url.as_ref()?)?.clone()));
-        survey.members.iter().filter(|member| member.error.is_none()).filter_map(gateway).collect()
+    /// Returns the client of each member that responded in this poll.
+    pub(crate) fn clients(&self, cluster_status: &ClusterStatus) -> Vec<(ServerId, MemberClient)> {
+        let client = |member: &Member| Some((member.id(), self.clients.get(member.url.as_ref()?)?.clone()));
+        cluster_status.members.iter().filter(|member| member.error.is_none()).filter_map(client).collect()
     }
 
     /// Reconnects if the TLS files have changed. Invalid or half-written ones leave the previous ones in use.
@@ -106,74 +104,77 @@ impl Surveyor {
         let reloaded = Shared::new(self.shared.options.clone());
         self.tls_error = reloaded.as_ref().err().map(ToString::to_string);
         if let Ok(shared) = reloaded {
-            self.gateways.iter_mut().for_each(|(url, gateway)| *gateway = Gateway::new(url.clone(), &shared));
+            self.clients
+                .iter_mut()
+                .for_each(|(url, client)| *client = MemberClient::new(url.clone(), &shared));
             self.shared = shared;
         }
     }
 
-    pub(crate) async fn survey(&mut self) -> Result<Arc<Survey>, ClusterError> {
+    pub(crate) async fn poll(&mut self) -> Result<Arc<ClusterStatus>, ClusterError> {
         self.reload_tls();
-        let survey = self.collect().await;
-        self.failed_at = survey.is_err().then(Instant::now);
+        let cluster_status = self.collect().await;
+        self.failed_at = cluster_status.is_err().then(Instant::now);
         // A token names a log index. After a restore etcd does not reject it, but waits for that index.
-        if !survey.as_ref().is_ok_and(|survey| survey.leader.is_ok())
+        if !cluster_status.as_ref().is_ok_and(|cluster_status| cluster_status.leader.is_ok())
             && self.shared.token().is_some()
             && self.token_renewed_at.is_none_or(|at| at.elapsed() >= LOGIN_INTERVAL)
         {
             self.token_renewed_at = Some(Instant::now());
-            self.gateways.values().for_each(Gateway::renew_token);
+            self.clients.values().for_each(MemberClient::renew_token);
         }
-        survey
+        cluster_status
     }
 
-    async fn collect(&mut self) -> Result<Arc<Survey>, ClusterError> {
+    async fn collect(&mut self) -> Result<Arc<ClusterStatus>, ClusterError> {
         let (mut responses, token) = (Responses::new(), self.shared.token());
         self.fetch_statuses(&mut responses).await?;
         let mut list = self.list(&responses).await?;
-        // One side of a split may not list the other, which must stay in view.
-        if list.split.is_none() {
-            self.update_gateways(&list.members);
+        // One side of a split brain may not list the other, which must still be polled.
+        if list.split_brain.is_none() {
+            self.update_clients(&list.members);
         }
         // A learner issues no token, but accepts the one that a voter has issued in the meantime.
         if self.shared.token() != token {
             responses.retain(|_, response| !matches!(response, Err(CallError::Login(_))));
         }
-        if self.gateways.keys().any(|url| !responses.contains_key(url)) {
+        if self.clients.keys().any(|url| !responses.contains_key(url)) {
             self.fetch_statuses(&mut responses).await?;
             list = self.list(&responses).await?;
         }
         let mut members: Vec<Member> =
-            list.members.iter().map(|listed| self.member(listed, &list, &responses)).collect();
-        members.sort_by_key(|member| member.listed.id);
+            list.members.iter().map(|info| self.member(info, &list, &responses)).collect();
+        members.sort_by_key(|member| member.info.id);
         let metrics_error = apply_leader_metrics(&list, &mut members).await;
-        let MemberList { source, leader, split, .. } = list;
+        let MemberList { source, leader, split_brain, .. } = list;
         let index = LogIndex(source.raft_index.0);
         let (at, tls_error) = (Instant::now(), self.tls_error.clone());
-        let mut survey = Survey { at, source, leader, split, metrics_error, tls_error, members, index };
+        let mut cluster_status =
+            ClusterStatus { at, source, leader, split_brain, metrics_error, tls_error, members, index };
         if let Some(last) = &self.last {
-            let same = last.configuration() == survey.configuration();
-            survey.index = if same { last.index } else { index.max(last.index.next()) };
+            let same = last.configuration() == cluster_status.configuration();
+            cluster_status.index = if same { last.index } else { index.max(last.index.next()) };
         }
-        Ok(Arc::clone(self.last.insert(Arc::new(survey))))
+        Ok(Arc::clone(self.last.insert(Arc::new(cluster_status))))
     }
 
     /// Keeps a client for each URL of these members, and for the endpoints.
-    fn update_gateways(&mut self, members: &[Listed]) {
+    fn update_clients(&mut self, members: &[MemberInfo]) {
         let advertised = members.iter().flat_map(|member| &member.client_urls);
         let advertised = advertised.filter_map(|url| self.shared.options.url(url).ok());
         let urls: Vec<String> = advertised.chain(self.endpoints.iter().cloned()).collect();
-        self.gateways.retain(|url, _| urls.contains(url));
+        self.clients.retain(|url, _| urls.contains(url));
         for url in urls {
-            self.gateways.entry(url.clone()).or_insert_with(|| Gateway::new(url, &self.shared));
+            self.clients.entry(url.clone()).or_insert_with(|| MemberClient::new(url, &self.shared));
         }
     }
 
     /// Concurrently queries all URLs that have not been queried yet.
     async fn fetch_statuses(&mut self, responses: &mut Responses) -> Result<(), ClusterError> {
-        let pending = self.gateways.values().filter(|gateway| !responses.contains_key(&gateway.url)).cloned();
+        let pending = self.clients.values().filter(|client| !responses.contains_key(&client.url)).cloned();
         let requests: JoinSet<_> = pending
-            .map(|gateway| async move {
-                (gateway.query::<Status>("maintenance/status", json!({})).await, gateway.url)
+            .map(|client| async move {
+                (client.query::<Status>("maintenance/status", json!({})).await, client.url)
             })
             .collect();
         for (status, url) in requests.join_all().await {
@@ -198,13 +199,13 @@ impl Surveyor {
     }
 
     async fn list(&self, responses: &Responses) -> Result<MemberList, ClusterError> {
-        let known = successful(responses).filter_map(|(url, status)| Some((self.gateways.get(url)?, status)));
+        let known = successful(responses).filter_map(|(url, status)| Some((self.clients.get(url)?, status)));
         let known: Vec<_> = known.collect();
         let best = known
             .iter()
             .copied()
-            .max_by_key(|(_, status)| (status.leads(), !status.is_learner, status.raft_term));
-        let Some((gateway, source)) = best else {
+            .max_by_key(|(_, status)| (status.is_leader(), !status.is_learner, status.raft_term));
+        let Some((client, source)) = best else {
             let reasons: Vec<String> = responses
                 .iter()
                 .filter_map(|(url, response)| Some(response.as_ref().err()?.describe_status_failure(url)))
@@ -212,17 +213,17 @@ impl Surveyor {
             return Err(ClusterError::Unavailable { reason: reasons.join("; ") });
         };
         let failed =
-            |error: CallError| ClusterError::Unavailable { reason: format!("{}: {error}", gateway.url) };
-        let split = split::detect((gateway, source), &known).await;
+            |error: CallError| ClusterError::Unavailable { reason: format!("{}: {error}", client.url) };
+        let split_brain = split_brain::detect((client, source), &known).await;
         // A member returns its local list even without a quorum. A linearizable read ensures that it is current.
-        let leader = match source.leads() {
-            _ if split.is_some() => Err("the cluster is split".to_owned()),
+        let leader = match source.is_leader() {
+            _ if split_brain.is_some() => Err("the cluster is split".to_owned()),
             false => {
                 Err("no reachable member is the leader; quorum is lost or an election is in progress"
                     .to_owned())
             }
-            true => match gateway.get(crate::lock::KEY).await {
-                Ok(_) => Ok(gateway.clone()),
+            true => match client.get(crate::lock::KEY).await {
+                Ok(_) => Ok(client.clone()),
                 Err(error) if error.clone().into_change_error().may_have_changed() => {
                     Err(format!("no quorum confirms the leader: {error}"))
                 }
@@ -230,36 +231,35 @@ impl Surveyor {
             },
         };
         let Members { header, members } =
-            gateway.query("cluster/member/list", json!({})).await.map_err(failed)?;
+            client.query("cluster/member/list", json!({})).await.map_err(failed)?;
         if header.member_id != source.header.member_id {
             let reason = "several members respond at this URL; specify a member, not a load balancer";
             return Err(failed(CallError::NotSent(reason.to_owned())));
         }
-        Ok(MemberList { source: source.clone(), leader, split, members })
+        Ok(MemberList { source: source.clone(), leader, split_brain, members })
     }
 
     /// A response counts for the member that sent it, whichever URL was queried.
-    fn member(&self, listed: &Listed, list: &MemberList, responses: &Responses) -> Member {
-        let before =
-            self.last.iter().flat_map(|last| &last.members).find(|member| member.listed.id == listed.id);
+    fn member(&self, info: &MemberInfo, list: &MemberList, responses: &Responses) -> Member {
+        let before = self.last.iter().flat_map(|last| &last.members).find(|member| member.info.id == info.id);
         let before = before.cloned().unwrap_or_default();
-        let mut member = Member { listed: listed.clone(), follows: false, error: None, ..before };
+        let mut member = Member { info: info.clone(), follows_leader: false, error: None, ..before };
         let now = Instant::now();
         if let Some((url, status)) =
-            successful(responses).find(|(_, status)| status.header.member_id == listed.id)
+            successful(responses).find(|(_, status)| status.header.member_id == info.id)
         {
             member.url = Some(url.clone());
-            member.follows =
+            member.follows_leader =
                 status.leader == list.source.header.member_id && status.raft_term == list.source.raft_term;
-            member.followed_at = member.follows.then_some(now).or(member.followed_at);
+            member.followed_at = member.follows_leader.then_some(now).or(member.followed_at);
             (member.status, member.responded_at) = (status.clone(), Some(now));
-            member.progress.observe(status, self.marker.map(|(index, _)| index));
+            member.progress.observe(status, self.latest_probe.map(|(index, _)| index));
             member.failure_detector = FailureDetector::default();
         } else {
             if let Some(at) = self.failed_at {
                 member.failure_detector.observe(None, at);
             }
-            member.error = Some(self.describe_failure(listed, responses));
+            member.error = Some(self.describe_failure(info, responses));
         }
         let alive_timeout = self.shared.options.timeout.saturating_mul(ALIVE_TIMEOUT_MULTIPLIER);
         let alive = member.responded_at.is_some_and(|at| now - at <= alive_timeout);
@@ -267,8 +267,8 @@ impl Surveyor {
         member
     }
 
-    fn describe_failure(&self, listed: &Listed, responses: &Responses) -> String {
-        let Some(url) = listed.client_urls.first() else { return "it has not started yet".to_owned() };
+    fn describe_failure(&self, info: &MemberInfo, responses: &Responses) -> String {
+        let Some(url) = info.client_urls.first() else { return "it has not started yet".to_owned() };
         match self.shared.options.url(url).map(|url| responses.get(&url)) {
             Err(error) => error.to_string(),
             Ok(Some(Err(reason))) => reason.describe_status_failure(url),
@@ -286,12 +286,16 @@ fn successful(responses: &Responses) -> impl Iterator<Item = (&String, &Status)>
 /// leaves the status of a member unknown.
 async fn apply_leader_metrics(list: &MemberList, members: &mut [Member]) -> Option<String> {
     let unknown = |member: &Member| member.liveness == NodeStatus::Unknown;
-    let lags = |member: &Member| !member.progress.moved && member.status.raft_index < list.source.raft_index;
+    let lags =
+        |member: &Member| !member.progress.index_changed && member.status.raft_index < list.source.raft_index;
     let metrics = match &list.leader {
         Ok(leader) if members.iter().any(|member| unknown(member) || lags(member)) => {
-            let has_followers = members.iter().any(|member| member.follows && !member.status.leads());
+            let has_followers =
+                members.iter().any(|member| member.follows_leader && !member.status.is_leader());
             let text = leader.metrics().await.map_err(|error| error.to_string());
-            Some(text.and_then(|text| Metrics::parse(text, &list.source.leader.server(), has_followers)))
+            Some(
+                text.and_then(|text| Metrics::parse(text, &list.source.leader.to_server_id(), has_followers)),
+            )
         }
         _ => None,
     };

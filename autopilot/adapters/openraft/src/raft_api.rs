@@ -12,7 +12,7 @@ use autopilot::{Capabilities, ClusterError, LogIndex, Term};
 
 /// `openraft::Raft` of some version.
 #[async_trait]
-pub trait Engine: Clone + Send + Sync + 'static {
+pub trait RaftApi: Clone + Send + Sync + 'static {
     type Id: Clone + Ord + Display + Send + Sync + 'static;
     type Node: Send + Sync + 'static;
     type Request: Send + 'static;
@@ -100,6 +100,6 @@ pub(crate) fn unavailable(error: impl Display) -> ClusterError {
 }
 
 /// A voter change has two steps, and openraft's errors do not say which one failed.
-pub(crate) fn unknown(error: impl Display) -> ClusterError {
+pub(crate) fn outcome_unknown(error: impl Display) -> ClusterError {
     ClusterError::OutcomeUnknown { reason: error.to_string() }
 }
