@@ -1,6 +1,6 @@
 //! A buffer of the local autopilot's recent events, and of the audit log of earlier leaders.
 //!
-//! Autopilot runs only on the leader, so a run lasts from an election to the loss of leadership.
+//! Autopilot runs only on the leader, so one run of it lasts from an election to the loss of leadership.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -29,7 +29,7 @@ pub(crate) struct EventLog {
 
 #[derive(Debug, Default)]
 struct Ring {
-    /// Changes, attempts and overrides.
+    /// The audit log: membership changes, failed attempts and operator overrides.
     changes: VecDeque<api::Event>,
     /// All others.
     others: VecDeque<api::Event>,
@@ -99,6 +99,8 @@ impl EventLog {
             by: by.to_string(),
             term,
             change: true,
+            // The configuration index on which a decision was based, and the hash of its inputs, apply only to
+            // autopilot.
             decided_on: None,
             configuration_index: None,
             inputs: None,

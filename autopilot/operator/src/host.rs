@@ -1,7 +1,7 @@
-//! What the operator API needs from the program that runs autopilot.
+//! What the operator API needs from its host, the program that runs autopilot.
 //!
-//! That program is called the host. A promoter is the policy that selects voters, and [`Rules`] are the settings that
-//! configure the built-in ones.
+//! The host may select voters with a built-in promoter (voter selection policy), which [`Rules`] configure, or with one
+//! of its own.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,13 +52,13 @@ pub trait Host: Send + Sync + 'static {
     }
 
     /// Returns the program's own promoter with its default settings, if it applies [`Policy::promoter`] to one.
-    /// Without one, that group is refused.
+    /// Without one, a change of those settings is refused.
     fn own_promoter(&self) -> Option<Arc<dyn Promoter>> {
         None
     }
 
-    /// Returns why this autopilot must not write to the cluster, if so. It then takes no overrides and approves no
-    /// stop.
+    /// Returns why this autopilot must not write to the cluster, if so. It then accepts no operator overrides, such as
+    /// drains, and does not approve stopping a server.
     fn read_only(&self, autopilot: &Autopilot) -> Option<String> {
         let _ = autopilot;
         None
@@ -75,7 +75,7 @@ pub trait Host: Send + Sync + 'static {
     }
 
     /// Returns autopilot's findings: conditions that need an operator, such as a slow disk. A host may adapt their
-    /// advice to its Raft engine.
+    /// advice to its Raft implementation.
     fn findings(&self, autopilot: &Autopilot) -> Vec<Reason> {
         autopilot.findings().iter().map(|finding| Reason::new(&finding.code, &finding.text)).collect()
     }
@@ -101,7 +101,7 @@ pub trait Host: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Returns this server's progress, for the history.
+    /// Returns this server's replication progress, for the charts of the web UI.
     fn progress(&self) -> LogProgress {
         LogProgress::default()
     }

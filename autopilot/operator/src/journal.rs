@@ -214,6 +214,7 @@ mod tests {
     use super::*;
 
     fn record() -> Record {
+        // The inputs of a round in a three-voter cluster, decided by the default voter selection policy.
         let inputs = Situation::new("n1").voter("n2").voter("n3").inputs;
         let step = Round::run(&inputs, &StablePromoter).plan.step;
         Record { inputs, step }

@@ -1,4 +1,4 @@
-//! The operator HTTP API, events, metrics and web UI of autopilot, for any Raft engine.
+//! The operator HTTP API, events, metrics and web UI of autopilot, for any Raft implementation.
 //!
 //! An [`Operator`] serves them for a [`Host`], the program that runs autopilot. The simplest host is a
 //! [`Supervisor`](autopilot::Supervisor):

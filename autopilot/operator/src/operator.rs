@@ -1,7 +1,8 @@
-//! The entry point: routes and background tasks.
+//! The entry point: the routes and background tasks that the operator API adds to its host, the program that runs
+//! autopilot.
 //!
-//! The host is the program that runs autopilot. A round is one iteration of autopilot's control loop, and the journal
-//! records rounds on disk. A route's [`Place`] says which server responds.
+//! Each route has a [`Place`], which says which server responds. One task records autopilot's rounds (control loop
+//! iterations) in a journal on disk.
 
 use std::fmt;
 use std::path::PathBuf;

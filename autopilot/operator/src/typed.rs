@@ -1,4 +1,4 @@
-//! Cleans up user input: values that were typed into shells and text files.
+//! Cleans up user input: values that a user has typed into a shell or a text file.
 
 use std::io;
 use std::path::Path;

@@ -1,7 +1,7 @@
-//! Autopilot's responses: health, state, reasons, overrides and events.
+//! The JSON responses of the autopilot endpoints: health, state, reasons, events, and operator overrides (cordons,
+//! drains, pauses and maintenance windows, which the API calls orders).
 //!
-//! A round is one iteration of autopilot's control loop. An operator override is a cordon, drain, pause or maintenance
-//! window; the API calls it an order.
+//! Fields marked "Extension" are not in Consul's schema. A round is one iteration of autopilot's control loop.
 
 use std::collections::BTreeMap;
 
@@ -83,7 +83,7 @@ pub struct AutopilotState {
     pub severity: String,
     /// Extension: the quorum size.
     pub quorum: usize,
-    /// Extension: the name of the policy that selects voters.
+    /// Extension: the name of the promoter, the policy that selects voters.
     pub promoter: String,
     /// Extension: the log index of the configuration.
     pub configuration_index: u64,
@@ -116,7 +116,7 @@ pub struct DomainTolerance {
 pub struct Domain {
     pub voters: usize,
     pub healthy_voters: usize,
-    /// The healthy non-voters that are eligible for promotion.
+    /// The standbys: healthy non-voters that are eligible for promotion.
     pub standbys: usize,
     /// Whether the cluster tolerates the loss of this domain.
     pub expendable: bool,
@@ -249,7 +249,7 @@ pub struct ServerState {
     /// Extension: the round trip from the leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub round_trip: Option<GoDuration>,
-    /// Extension: whether it is much slower than most voters, or cannot reach a member that they reach.
+    /// Extension: whether it is an outlier: much slower than most voters, or unable to reach a member that they reach.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub outlier: bool,
     /// Extension: how long the server has been healthy.
@@ -261,7 +261,7 @@ pub struct ServerState {
     /// Extension: why the server is suspect: failed health checks that do not make it unhealthy yet.
     #[serde(deserialize_with = "none_is_default", skip_serializing_if = "Vec::is_empty")]
     pub doubts: Vec<Reason>,
-    /// Extension: how much longer it counts as joining.
+    /// Extension: how much longer it counts as a new server that is still catching up.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub joining_for: Option<GoDuration>,
     /// Extension: why it is not a voter.
@@ -328,7 +328,7 @@ pub struct Event {
     /// The actor that caused or observed it.
     pub by: String,
     pub term: u64,
-    /// Whether this is an audit event: a change, an attempt or an override.
+    /// Whether this is an audit event: a change, a failed attempt or an override.
     pub change: bool,
     /// The log index of the Raft configuration on which the decision was based.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -488,7 +488,7 @@ pub struct Preview {
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
 pub struct RestartStatus {
-    /// Changes when the server's process restarts. Null if the engine does not report it.
+    /// Changes when the server's process restarts. Null if the Raft implementation does not report it.
     pub generation: Option<u64>,
     /// The server's last durable index.
     pub last_index: u64,

@@ -1,4 +1,4 @@
-//! The autopilot configuration in the HTTP API: Consul's keys and four extension groups.
+//! The autopilot configuration in the HTTP API: Consul's keys, and four groups of keys that Consul lacks.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -27,7 +27,7 @@ pub struct AutopilotConfiguration {
     pub(crate) health: Health,
     pub(crate) removal: Removal,
     pub(crate) changes: Changes,
-    /// Omitted if nothing is set.
+    /// Which servers should vote and lead. Omitted if nothing is set.
     #[serde(skip_serializing_if = "Policy::is_default")]
     pub policy: Policy,
     /// Ignored on input.
@@ -47,8 +47,9 @@ pub(crate) struct Health {
     flap_half_life: GoDuration,
     /// How long removals and demotions are suspended when the leader itself may be faulty.
     suspension: GoDuration,
+    /// How long a new server may catch up without progress before it counts as dead.
     joining: GoDuration,
-    /// How many other servers must confirm a failure.
+    /// How many witnesses (other servers) must confirm a failure.
     witnesses: usize,
 }
 
@@ -56,14 +57,15 @@ pub(crate) struct Health {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
 pub(crate) struct Removal {
-    /// Whether the minimum voter count that cleanup preserves follows from the cluster's size.
+    /// Whether the floor (the minimum voter count that cleanup preserves) follows from the cluster's size.
     floor_from_size: bool,
     only_when_replaced: bool,
-    /// Whether a dead voter is replaced in one configuration change.
+    /// Whether a dead voter is swapped for a non-voter in one configuration change.
     swap: bool,
     voter_after: Option<GoDuration>,
     nonvoter_after: Option<GoDuration>,
     replica_after: Option<GoDuration>,
+    /// The maximum number of removals per `window`.
     budget: usize,
     window: GoDuration,
     cool_down: GoDuration,
@@ -316,6 +318,7 @@ mod tests {
 
     #[test]
     fn settings_round_trip_through_json() {
+        // `reference()` has the values of hashicorp/raft-autopilot.
         let settings = AutopilotSettings {
             health: HealthPolicy { flap_limit: 7, witnesses: 2, ..HealthPolicy::reference() },
             removal: RemovalPolicy { only_when_replaced: true, ..RemovalPolicy::default() },

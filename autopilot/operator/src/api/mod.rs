@@ -1,5 +1,5 @@
-//! The JSON types of the HTTP API, shared by the server and the CLI. Only these types have external names. They follow
-//! Consul's schema; other keys are extensions.
+//! The JSON types of the HTTP API, shared by the server and the CLI. They follow Consul's schema; keys that Consul
+//! lacks are extensions.
 //!
 //! Every field has a default, so a response from another version that omits one can still be shown.
 #![allow(missing_docs, reason = "the fields are the JSON keys that docs/reference/http-api.md describes")]
@@ -90,6 +90,7 @@ pub struct Member {
     #[serde(deserialize_with = "none_is_default")]
     pub tags: BTreeMap<String, String>,
     pub status: u8,
+    /// This and the following version numbers are those of Consul's gossip protocol, Serf.
     pub protocol_min: u8,
     pub protocol_max: u8,
     pub protocol_cur: u8,

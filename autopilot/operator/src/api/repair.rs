@@ -34,7 +34,7 @@ pub struct ReplicaDigest {
     pub diverged: bool,
 }
 
-/// A scheduled backup that was verified, and passed to the command if there is one.
+/// A scheduled backup that was verified, and passed to the configured backup command if there is one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]

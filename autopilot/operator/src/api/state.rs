@@ -34,6 +34,7 @@ impl AutopilotState {
             domain_tolerance: state.domain_tolerance.as_ref().map(domain_tolerance),
             severity: state.severity.as_str().to_owned(),
             quorum: state.quorum,
+            // The name of the policy that selects voters.
             promoter: state.promoter.clone(),
             configuration_index: state.configuration_index.0,
             decisions: decisions.collect(),
@@ -84,6 +85,7 @@ fn server_state(server: &autopilot::ServerState, now: Time) -> ServerState {
         node_type: server.node_type.to_string(),
         sync_time: server.latency().sync_time.map(GoDuration),
         round_trip: server.latency().round_trip.map(GoDuration),
+        // Much slower than most voters, or unable to reach a member that they reach.
         outlier: server.is_outlier(),
         stable_for: healthy.then(|| GoDuration::of_millis(stable_for)),
         joining_for: server.joining_for(now).map(GoDuration::of_millis),

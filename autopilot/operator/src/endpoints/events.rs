@@ -5,23 +5,23 @@ use std::sync::Arc;
 use super::Context;
 use crate::http::{ApiError, Call, Reply};
 
-/// Returns the leader's events after `index`. `wait` blocks until there are any; `audit` selects changes, attempts and
-/// overrides.
-pub(crate) async fn events(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let after = call.params.number("index")?.unwrap_or(0);
-    let audit = call.params.flag("audit");
+/// Returns the leader's events after `index`. `wait` blocks until there are any. `audit` selects the audit log:
+/// membership changes, failed attempts and operator overrides.
+pub(crate) async fn events(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
+    let after = request.params.number("index")?.unwrap_or(0);
+    let audit = request.params.flag("audit");
     if let Ok(autopilot) = context.autopilot() {
         context.events.import_audit_log(&autopilot);
     }
     let new_events = || context.events.after(after, audit);
-    let Some(wait) = call.params.wait()? else {
-        return Ok(Reply::json(&call, &new_events()));
+    let Some(wait) = request.params.wait()? else {
+        return Ok(Reply::json(&request, &new_events()));
     };
     let _permit = context.blocking_queries.try_acquire().map_err(|_| {
         ApiError::Busy("too many blocking queries; retry later or use another server".to_owned())
     })?;
     let mut last_index = context.events.watch();
-    // Changes whenever autopilot starts or stops in this process.
+    // Changes whenever `host`, the embedding program, starts or stops autopilot.
     let mut runs = context.host.runs();
     // Ignore earlier leader changes.
     runs.mark_unchanged();
@@ -37,5 +37,5 @@ pub(crate) async fn events(context: Arc<Context>, call: Arc<Call>) -> Result<Rep
     };
     // A timeout yields an empty response.
     let _ = tokio::time::timeout(wait, wait_for_events).await;
-    Ok(Reply::json(&call, &new_events()))
+    Ok(Reply::json(&request, &new_events()))
 }

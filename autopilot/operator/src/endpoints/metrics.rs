@@ -8,15 +8,15 @@ use super::Context;
 use crate::http::{ApiError, Call, Reply};
 
 /// Returns the metrics as JSON, or in the Prometheus text format.
-pub(crate) async fn metrics(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+pub(crate) async fn metrics(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     // `host`, the program that runs autopilot, adds its own gauges.
     context.metrics.record(|| {
         crate::metrics::report_health(context.state().as_deref());
         crate::metrics::report_memory();
         context.host.report_metrics();
     });
-    let prometheus_requested = call.params.get("format").map(|format| format == "prometheus");
-    if prometheus_requested.unwrap_or_else(|| is_prometheus(call.header("accept").unwrap_or_default())) {
+    let prometheus_requested = request.params.get("format").map(|format| format == "prometheus");
+    if prometheus_requested.unwrap_or_else(|| is_prometheus(request.header("accept").unwrap_or_default())) {
         let latencies =
             context.state().map(|state| crate::metrics::render_latencies(&state)).unwrap_or_default();
         return Ok(Reply::new(
@@ -25,7 +25,7 @@ pub(crate) async fn metrics(context: Arc<Context>, call: Arc<Call>) -> Result<Re
             context.metrics.render() + &latencies,
         ));
     }
-    Ok(Reply::json(&call, &context.metrics.json()))
+    Ok(Reply::json(&request, &context.metrics.json()))
 }
 
 /// Returns whether `Accept` names the Prometheus text format. As in Consul, plain text without a version does not

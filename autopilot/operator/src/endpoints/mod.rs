@@ -37,22 +37,23 @@ pub(crate) struct Context {
     pub(crate) journal: Option<PathBuf>,
     /// Permits for blocking queries.
     pub(crate) blocking_queries: Arc<Semaphore>,
-    /// Serializes the claims (leases on a server) of rolling restarts.
+    /// Serializes the requests by which rolling restarts claim a server.
     pub(crate) restart_claim_lock: Mutex<()>,
     pub(crate) stopping: CancellationToken,
 }
 
 impl Context {
+    /// Returns the running autopilot. Only the leader has one.
     pub(crate) fn autopilot(&self) -> Result<Autopilot, ApiError> {
         self.host.runs().borrow().clone().ok_or(ApiError::NoLeader)
     }
 
     /// Returns the running autopilot for a change, acting in the name of the caller.
-    pub(crate) fn autopilot_for_write(&self, call: &Call) -> Result<Autopilot, ApiError> {
+    pub(crate) fn autopilot_for_write(&self, request: &Call) -> Result<Autopilot, ApiError> {
         let autopilot = self.autopilot()?;
         match self.host.read_only(&autopilot) {
             Some(reason) => Err(ApiError::Conflict(format!("nothing was changed: {reason}"))),
-            None => Ok(autopilot.acting_as(call.actor()?)),
+            None => Ok(autopilot.acting_as(request.actor()?)),
         }
     }
 

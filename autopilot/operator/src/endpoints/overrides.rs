@@ -1,7 +1,8 @@
-//! `/v1/operator/autopilot`: operator overrides, safe-to-stop checks and tombstones. Consul has no equivalent.
+//! `/v1/operator/autopilot`: operator overrides, safe-to-stop checks and tombstones (the records of removed servers).
+//! Consul has no equivalent.
 //!
-//! An override (`Orders` in the API) is a cordon, drain, pause or maintenance window. Its response is sent once it is
-//! replicated, so that it survives a failover. A tombstone (`Removed`) is the record of a removed server.
+//! An override is a cordon, drain, pause or maintenance window. Its response is sent once it is replicated, so that it
+//! survives a failover.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,10 @@ use axum::http::StatusCode;
 use super::Context;
 use super::target::{self, stated_reason};
 use crate::api::Reason;
-use crate::api::autopilot::{Given, Leaving, Maintenance, Ordered, Orders, Paused, Removed, Stop};
+use crate::api::autopilot::{
+    Given as Attribution, Leaving as StopApproval, Maintenance, Ordered as ServerOverride,
+    Orders as ActiveOverrides, Paused, Removed as TombstoneResponse, Stop as SafeToStop,
+};
 use crate::clock::date;
 use crate::duration::GoDuration;
 use crate::http::{ApiError, Call, Reply};
@@ -24,18 +28,19 @@ use crate::http::{ApiError, Call, Reply};
 const DEFAULT_DURATION: Duration = Duration::from_secs(30 * 60);
 
 /// Returns who set an override, why and when.
-fn attribution(entry: &Override, now: Time) -> Given {
-    Given { by: entry.by.to_string(), why: entry.why.clone(), since: date(entry.at, now, true) }
+fn attribution(entry: &Override, now: Time) -> Attribution {
+    Attribution { by: entry.by.to_string(), why: entry.why.clone(), since: date(entry.at, now, true) }
 }
 
-/// Converts overrides to their API form, in which `left` is the remaining time and `leaving` lists the stop approvals.
-fn overrides_response(overrides: &Overrides, now: Time) -> Orders {
+/// Converts overrides to their API form. An `order` (`given` in the API) holds the author and reason, `left` is the
+/// remaining time, and `leaving` lists the servers that are approved to stop.
+fn overrides_response(overrides: &Overrides, now: Time) -> ActiveOverrides {
     let remaining = |until: Time| GoDuration::of_millis(until.since(now));
-    let server_override = |(server, entry): (&ServerId, &Override)| Ordered {
+    let server_override = |(server, entry): (&ServerId, &Override)| ServerOverride {
         server: server.to_string(),
         given: attribution(entry, now),
     };
-    Orders {
+    ActiveOverrides {
         paused: overrides
             .paused
             .as_ref()
@@ -55,7 +60,7 @@ fn overrides_response(overrides: &Overrides, now: Time) -> Orders {
         leaving: overrides
             .leaving
             .iter()
-            .map(|(server, until)| Leaving { server: server.to_string(), left: remaining(*until) })
+            .map(|(server, until)| StopApproval { server: server.to_string(), left: remaining(*until) })
             .collect(),
     }
 }
@@ -64,106 +69,110 @@ fn overrides_response(overrides: &Overrides, now: Time) -> Orders {
 pub(super) fn required_server(
     context: &Context,
     autopilot: &Autopilot,
-    call: &Call,
+    request: &Call,
 ) -> Result<ServerId, ApiError> {
-    optional_server(context, autopilot, call)?
+    optional_server(context, autopilot, request)?
         .ok_or_else(|| ApiError::BadRequest("Missing server: specify an id or name with ?server=".to_owned()))
 }
 
 fn optional_server(
     context: &Context,
     autopilot: &Autopilot,
-    call: &Call,
+    request: &Call,
 ) -> Result<Option<ServerId>, ApiError> {
-    let requested = call.params.get("server").filter(|requested| !requested.is_empty());
+    let requested = request.params.get("server").filter(|requested| !requested.is_empty());
     requested.map(|requested| target::find(context, Some(autopilot), requested)).transpose()
 }
 
-fn duration_param(call: &Call, name: &str, default: Duration) -> Result<Duration, ApiError> {
-    Ok(call.params.duration(name)?.unwrap_or(default))
+fn duration_param(request: &Call, name: &str, default: Duration) -> Result<Duration, ApiError> {
+    Ok(request.params.duration(name)?.unwrap_or(default))
 }
 
 /// Stores an override, then returns the active ones.
 pub(super) async fn apply_override(
-    call: &Call,
+    request: &Call,
     autopilot: &Autopilot,
-    request: OverrideRequest,
+    override_request: OverrideRequest,
 ) -> Result<Reply, ApiError> {
-    let overrides = autopilot.apply_override(request).await.map_err(|error| match error {
+    let overrides = autopilot.apply_override(override_request).await.map_err(|error| match error {
         OverrideError::Request(error) => error.into(),
         error => ApiError::BadRequest(error.to_string()),
     })?;
-    Ok(Reply::json(call, &overrides_response(&overrides, autopilot.now())))
+    Ok(Reply::json(request, &overrides_response(&overrides, autopilot.now())))
 }
 
 /// Returns the active overrides.
-pub(crate) async fn list(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+pub(crate) async fn list(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot()?;
-    Ok(Reply::json(&call, &overrides_response(&*autopilot.overrides().await?, autopilot.now())))
+    Ok(Reply::json(&request, &overrides_response(&*autopilot.overrides().await?, autopilot.now())))
 }
 
 /// Excludes a server from promotion and leadership.
-pub(crate) async fn cordon(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.autopilot_for_write(&call)?;
-    let server = required_server(&context, &autopilot, &call)?;
-    apply_override(&call, &autopilot, OverrideRequest::Cordon { server, why: stated_reason(&call)? }).await
+pub(crate) async fn cordon(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
+    let autopilot = context.autopilot_for_write(&request)?;
+    let server = required_server(&context, &autopilot, &request)?;
+    apply_override(&request, &autopilot, OverrideRequest::Cordon { server, why: stated_reason(&request)? })
+        .await
 }
 
 /// Lifts a cordon.
-pub(crate) async fn uncordon(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.autopilot_for_write(&call)?;
-    let server = required_server(&context, &autopilot, &call)?;
-    apply_override(&call, &autopilot, OverrideRequest::Uncordon { server }).await
+pub(crate) async fn uncordon(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
+    let autopilot = context.autopilot_for_write(&request)?;
+    let server = required_server(&context, &autopilot, &request)?;
+    apply_override(&request, &autopilot, OverrideRequest::Uncordon { server }).await
 }
 
 /// Moves leadership and the vote off a server.
-pub(crate) async fn drain(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.autopilot_for_write(&call)?;
-    let server = required_server(&context, &autopilot, &call)?;
-    apply_override(&call, &autopilot, OverrideRequest::Drain { server, why: stated_reason(&call)? }).await
+pub(crate) async fn drain(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
+    let autopilot = context.autopilot_for_write(&request)?;
+    let server = required_server(&context, &autopilot, &request)?;
+    apply_override(&request, &autopilot, OverrideRequest::Drain { server, why: stated_reason(&request)? })
+        .await
 }
 
 /// Cancels a drain.
-pub(crate) async fn undrain(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.autopilot_for_write(&call)?;
-    let server = required_server(&context, &autopilot, &call)?;
-    apply_override(&call, &autopilot, OverrideRequest::Undrain { server }).await
+pub(crate) async fn undrain(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
+    let autopilot = context.autopilot_for_write(&request)?;
+    let server = required_server(&context, &autopilot, &request)?;
+    apply_override(&request, &autopilot, OverrideRequest::Undrain { server }).await
 }
 
 /// Suspends automatic changes for a time.
-pub(crate) async fn pause(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.autopilot_for_write(&call)?;
-    let lasts = duration_param(&call, "for", DEFAULT_DURATION)?;
-    apply_override(&call, &autopilot, OverrideRequest::Pause { lasts, why: stated_reason(&call)? }).await
+pub(crate) async fn pause(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
+    let autopilot = context.autopilot_for_write(&request)?;
+    let lasts = duration_param(&request, "for", DEFAULT_DURATION)?;
+    apply_override(&request, &autopilot, OverrideRequest::Pause { lasts, why: stated_reason(&request)? })
+        .await
 }
 
 /// Ends a pause.
-pub(crate) async fn resume(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.autopilot_for_write(&call)?;
-    apply_override(&call, &autopilot, OverrideRequest::Resume).await
+pub(crate) async fn resume(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
+    let autopilot = context.autopilot_for_write(&request)?;
+    apply_override(&request, &autopilot, OverrideRequest::Resume).await
 }
 
 /// Sets a maintenance window for a server or the cluster.
-pub(crate) async fn schedule(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.autopilot_for_write(&call)?;
-    let server = optional_server(&context, &autopilot, &call)?;
-    let lasts = duration_param(&call, "for", DEFAULT_DURATION)?;
-    let starts_in = duration_param(&call, "in", Duration::ZERO)?;
-    let request = OverrideRequest::Schedule { server, starts_in, lasts, why: stated_reason(&call)? };
-    apply_override(&call, &autopilot, request).await
+pub(crate) async fn schedule(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
+    let autopilot = context.autopilot_for_write(&request)?;
+    let server = optional_server(&context, &autopilot, &request)?;
+    let lasts = duration_param(&request, "for", DEFAULT_DURATION)?;
+    let starts_in = duration_param(&request, "in", Duration::ZERO)?;
+    let override_request =
+        OverrideRequest::Schedule { server, starts_in, lasts, why: stated_reason(&request)? };
+    apply_override(&request, &autopilot, override_request).await
 }
 
 /// Cancels maintenance windows.
-pub(crate) async fn unschedule(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.autopilot_for_write(&call)?;
-    let server = optional_server(&context, &autopilot, &call)?;
-    apply_override(&call, &autopilot, OverrideRequest::Unschedule { server }).await
+pub(crate) async fn unschedule(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
+    let autopilot = context.autopilot_for_write(&request)?;
+    let server = optional_server(&context, &autopilot, &request)?;
+    apply_override(&request, &autopilot, OverrideRequest::Unschedule { server }).await
 }
 
 /// Returns 200 if a server is safe to stop, else 409. Not a GET, because an approval is recorded for a minute.
-pub(crate) async fn safe_to_stop(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.autopilot()?.acting_as(call.actor()?);
-    let server = required_server(&context, &autopilot, &call)?;
+pub(crate) async fn safe_to_stop(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
+    let autopilot = context.autopilot()?.acting_as(request.actor()?);
+    let server = required_server(&context, &autopilot, &request)?;
     // The program that runs autopilot may forbid writes, and then no approval can be recorded.
     let read_only = context.host.read_only(&autopilot);
     let StopResponse { server, safe, failure_tolerance, reasons } = match read_only {
@@ -182,13 +191,13 @@ pub(crate) async fn safe_to_stop(context: Arc<Context>, call: Arc<Call>) -> Resu
         reasons.push(Reason::new("read-only", &text));
     }
     let safe = reasons.is_empty();
-    let body = Stop { server: server.to_string(), safe, failure_tolerance, reasons };
+    let body = SafeToStop { server: server.to_string(), safe, failure_tolerance, reasons };
     let status = if safe { StatusCode::OK } else { StatusCode::CONFLICT };
-    Ok(Reply::json(&call, &body).with_status(status))
+    Ok(Reply::json(&request, &body).with_status(status))
 }
 
-fn tombstone_response(tombstone: &Tombstone, now: Time) -> Removed {
-    Removed {
+fn tombstone_response(tombstone: &Tombstone, now: Time) -> TombstoneResponse {
+    TombstoneResponse {
         id: tombstone.id.to_string(),
         by: tombstone.by.to_string(),
         reason: Reason::new(tombstone.why.code(), &tombstone.why),
@@ -201,14 +210,14 @@ fn tombstone_response(tombstone: &Tombstone, now: Time) -> Removed {
 }
 
 /// Returns the tombstone of one server, by id, or all tombstones.
-pub(crate) async fn tombstones(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+pub(crate) async fn tombstones(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot()?;
-    let requested = call.params.get("server").filter(|requested| !requested.is_empty());
+    let requested = request.params.get("server").filter(|requested| !requested.is_empty());
     let tombstones = autopilot.tombstones().await?;
     let now = autopilot.now();
     let matching = tombstones
         .iter()
         .filter(|tombstone| requested.is_none_or(|requested| requested == tombstone.id.as_str()));
-    let body: Vec<Removed> = matching.map(|tombstone| tombstone_response(tombstone, now)).collect();
-    Ok(Reply::json(&call, &body))
+    let body: Vec<TombstoneResponse> = matching.map(|tombstone| tombstone_response(tombstone, now)).collect();
+    Ok(Reply::json(&request, &body))
 }

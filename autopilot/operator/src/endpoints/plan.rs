@@ -1,7 +1,8 @@
-//! `/v1/operator/autopilot`: explanations, plans and past rounds. Consul has no equivalent.
+//! `/v1/operator/autopilot`: explanations of a server's status, dry-run plans, and the journal of past rounds (control
+//! loop iterations). Consul has no equivalent.
 //!
-//! A round is one iteration of autopilot's control loop, and the journal records rounds on disk. An explanation is a
-//! list of facts, each a statement with a reason code. A tombstone is the record of a removed server.
+//! An explanation is a list of facts, each a statement with a reason code. For a removed server it comes from the
+//! tombstone, the record of that removal.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -15,17 +16,19 @@ use axum::http::StatusCode;
 use super::Context;
 use super::target;
 use crate::api::Reason;
-use crate::api::autopilot::{Explained, Fact, Pruned, RoundsPart};
+use crate::api::autopilot::{
+    Explained as ExplanationResponse, Fact, Pruned as PruneResponse, RoundsPart as JournalFileInfo,
+};
 use crate::clock::date;
 use crate::duration::GoDuration;
 use crate::http::{ApiError, Call, Reply};
 use crate::journal::{self, ClockReading};
 
 /// Explains the status of one server, by id or name, or of all.
-pub(crate) async fn explain(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+pub(crate) async fn explain(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot()?;
     let state = autopilot.state();
-    let requested = call.params.get("server").filter(|name| !name.is_empty());
+    let requested = request.params.get("server").filter(|name| !name.is_empty());
     let selected =
         match requested.map(|requested| target::find(&context, Some(&autopilot), requested)).transpose() {
             // It may be a former member.
@@ -34,7 +37,7 @@ pub(crate) async fn explain(context: Arc<Context>, call: Arc<Call>) -> Result<Re
         };
     let servers = state.servers.values().filter(|server| selected.as_ref().is_none_or(|id| *id == server.id));
     let plan = autopilot.last_plan();
-    let explained: Vec<Explained> = servers
+    let explained: Vec<ExplanationResponse> = servers
         .filter_map(|server| Some((server, autopilot::core::explain(&state, &plan, &server.id)?)))
         .map(|(server, explanation)| explanation_response(explanation, server, state.at))
         .collect();
@@ -48,13 +51,13 @@ pub(crate) async fn explain(context: Arc<Context>, call: Arc<Call>) -> Result<Re
                     id.as_str()
                 ))
             })?;
-            Ok(Reply::json(&call, &[explain_removal(tombstone, autopilot.now())]))
+            Ok(Reply::json(&request, &[explain_removal(tombstone, autopilot.now())]))
         }
-        _ => Ok(Reply::json(&call, &explained)),
+        _ => Ok(Reply::json(&request, &explained)),
     }
 }
 
-fn explain_removal(tombstone: &Tombstone, now: Time) -> Explained {
+fn explain_removal(tombstone: &Tombstone, now: Time) -> ExplanationResponse {
     let removed_at = date(tombstone.at, now, true);
     let fact = Fact {
         topic: Topic::Removal.to_string(),
@@ -62,10 +65,10 @@ fn explain_removal(tombstone: &Tombstone, now: Time) -> Explained {
         text: format!("Removed by {} at {removed_at}: {}.", tombstone.by, tombstone.why),
         earliest_in: None,
     };
-    Explained { id: tombstone.id.to_string(), name: String::new(), facts: vec![fact] }
+    ExplanationResponse { id: tombstone.id.to_string(), name: String::new(), facts: vec![fact] }
 }
 
-fn explanation_response(explanation: Explanation, server: &ServerState, now: Time) -> Explained {
+fn explanation_response(explanation: Explanation, server: &ServerState, now: Time) -> ExplanationResponse {
     let policy = server.details.get(NO_VOTE).map(|why| Fact {
         topic: Topic::Vote.to_string(),
         code: NO_VOTE.to_owned(),
@@ -78,7 +81,7 @@ fn explanation_response(explanation: Explanation, server: &ServerState, now: Tim
         text: fact.text,
         earliest_in: fact.earliest.map(|at| GoDuration(at.since(now))),
     });
-    Explained {
+    ExplanationResponse {
         id: explanation.server.to_string(),
         name: explanation.name.to_string(),
         facts: facts.chain(policy).collect(),
@@ -90,24 +93,24 @@ fn to_sentence(phrase: &str) -> String {
     chars.next().into_iter().flat_map(char::to_uppercase).chain(chars).chain(['.']).collect()
 }
 
-/// The key of the detail in which policies explain a non-voter.
+/// The key in a server's `details` under which the voter selection policy says why it is a non-voter.
 const NO_VOTE: &str = "no-vote";
 
 /// Returns the steps that autopilot would take next.
-pub(crate) async fn plan(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+pub(crate) async fn plan(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let plan = context.autopilot()?.plan().await?;
-    if call.params.get("format") == Some("text") {
+    if request.params.get("format") == Some("text") {
         return Ok(Reply::new(StatusCode::OK, "text/plain; charset=utf-8", plan.to_string()));
     }
-    Ok(Reply::json(&call, &plan))
+    Ok(Reply::json(&request, &plan))
 }
 
 /// Performs the steps of an approved plan that need no waiting.
-pub(crate) async fn apply(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let plan: DryRunPlan = serde_json::from_slice(&call.body)
+pub(crate) async fn apply(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
+    let plan: DryRunPlan = serde_json::from_slice(&request.body)
         .map_err(|error| ApiError::BadRequest(format!("invalid plan request: {error}")))?;
-    match context.autopilot_for_write(&call)?.apply(plan).await {
-        Ok(report) => Ok(Reply::json(&call, &report)),
+    match context.autopilot_for_write(&request)?.apply(plan).await {
+        Ok(report) => Ok(Reply::json(&request, &report)),
         Err(ApplyError::Request(error)) => Err(error.into()),
         // Nothing was changed, and a retry fails again.
         Err(error) => Err(ApiError::Conflict(error.to_string())),
@@ -115,9 +118,9 @@ pub(crate) async fn apply(context: Arc<Context>, call: Arc<Call>) -> Result<Repl
 }
 
 /// Removes dead servers now, and reports which were removed or kept.
-pub(crate) async fn prune(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.autopilot_for_write(&call)?;
-    let autopilot = if call.params.flag("force") { autopilot.force() } else { autopilot };
+pub(crate) async fn prune(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
+    let autopilot = context.autopilot_for_write(&request)?;
+    let autopilot = if request.params.flag("force") { autopilot.force() } else { autopilot };
     let report = autopilot.remove_dead_servers().await.map_err(|error| match error {
         PruneError::Request(error) => error.into(),
         error => ApiError::Failed(error.to_string()),
@@ -127,12 +130,12 @@ pub(crate) async fn prune(context: Arc<Context>, call: Arc<Call>) -> Result<Repl
         .kept
         .iter()
         .map(|server| (server.id.to_string(), Reason::new(server.reason.code(), &server.reason)));
-    Ok(Reply::json(&call, &Pruned { removed, kept: kept.collect() }))
+    Ok(Reply::json(&request, &PruneResponse { removed, kept: kept.collect() }))
 }
 
 /// Returns the latest rounds with their inputs, one per line, oldest first.
-pub(crate) async fn inputs(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let last = call.params.number("last")?.unwrap_or(RECORDS_DEFAULT);
+pub(crate) async fn inputs(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
+    let last = request.params.number("last")?.unwrap_or(RECORDS_DEFAULT);
     let autopilot = context.autopilot()?;
     let rounds = autopilot.recorded_rounds().await?;
     let clock = ClockReading::of(&autopilot);
@@ -151,24 +154,24 @@ pub(crate) async fn inputs(context: Arc<Context>, call: Arc<Call>) -> Result<Rep
 }
 
 /// Lists this server's journal files, from all its terms as leader.
-pub(crate) async fn journal_files(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+pub(crate) async fn journal_files(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let data_dir = context
         .journal
         .clone()
         .ok_or(ApiError::NotImplemented("this server does not record autopilot rounds"))?;
     let files = blocking_io(move || journal::list(&data_dir)).await.map_err(|error| read_error(&error))?;
-    let body = files.iter().map(|file| RoundsPart {
+    let body = files.iter().map(|file| JournalFileInfo {
         name: file.created_unix_ms.to_string(),
         begun_unix_ms: file.created_unix_ms,
         written_unix_ms: file.modified_unix_ms,
         bytes: file.bytes,
     });
-    Ok(Reply::json(&call, &body.collect::<Vec<_>>()))
+    Ok(Reply::json(&request, &body.collect::<Vec<_>>()))
 }
 
 /// Returns one journal file: gzip, one round per line.
-pub(crate) async fn journal_file(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let name = call.path_after("/v1/agent/autopilot/rounds/")?;
+pub(crate) async fn journal_file(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
+    let name = request.path_after("/v1/agent/autopilot/rounds/")?;
     let not_found = || ApiError::NotFound(format!("no recorded rounds named {name:?}"));
     let created_unix_ms = name.parse().map_err(|_| not_found())?;
     let data_dir = context

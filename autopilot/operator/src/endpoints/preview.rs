@@ -2,8 +2,8 @@
 //!
 //! It is not a parameter of the configuration endpoint, because an older leader would ignore that and store the change.
 //!
-//! The host is the program that runs autopilot. A promoter is the policy that selects voters: either the host's own, or
-//! the one that the [`Rules`] describe.
+//! The dry run uses the promoter (voter selection policy) that the change would put in force: the one that the policy
+//! settings ([`Rules`]) describe, or the custom one of the host, the program that runs autopilot.
 
 use std::sync::Arc;
 
@@ -14,16 +14,17 @@ use super::state::{changed_promoter, invalid_configuration, to_api_configuration
 use crate::api::Reason;
 use crate::api::autopilot::Preview;
 use crate::http::{ApiError, Call, Reply};
-use crate::settings::{ByRules, PromoterKind, Rules};
+use crate::settings::{ByRules as ConfiguredPromoter, PromoterKind, Rules};
 
-pub(crate) async fn preview(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+pub(crate) async fn preview(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let current = context.host.configuration(false).await?.map(to_api_configuration).unwrap_or_default();
-    let proposed = current.updated(&call.body).map_err(invalid_configuration)?;
+    let proposed = current.updated(&request.body).map_err(invalid_configuration)?;
     let changes = current.changes_to(&proposed);
     let (settings, policy) = validated(proposed)?;
     let has_policy =
         Rules::new(settings.clone(), policy.without_promoter(), PromoterKind::default()) != Rules::default();
-    let custom_promoter = changed_promoter(&context, &current, &policy)?.map(ByRules::custom);
+    let custom_promoter = changed_promoter(&context, &current, &policy)?.map(ConfiguredPromoter::custom);
+    // What autopilot would run with if the change were stored.
     let (config, rules) = context.host.candidate(settings, policy);
     let promoter = rules
         .clone()
@@ -65,7 +66,7 @@ pub(crate) async fn preview(context: Arc<Context>, call: Arc<Call>) -> Result<Re
     let names = named.map(|server| (server.id.to_string(), server.name.to_string())).collect();
     let leader = state.leader.map(|id| id.to_string()).unwrap_or_default();
     Ok(Reply::json(
-        &call,
+        &request,
         &Preview { changes, plan: proposal, voters, leader, failure_tolerance: after, warnings, names },
     ))
 }

@@ -21,17 +21,18 @@ const CLAIM_TTL: Duration = Duration::from_secs(60);
 /// The reason of a claim's window is this prefix and the id of the run.
 const CLAIM_REASON_PREFIX: &str = "rolling restart ";
 
-fn claim_reason(call: &Call) -> Result<String, ApiError> {
-    match call.audited_text("run")? {
+fn claim_reason(request: &Call) -> Result<String, ApiError> {
+    match request.audited_text("run")? {
         "" => Err(ApiError::BadRequest("Missing run: specify a unique id with ?run=".to_owned())),
         run => Ok(format!("{CLAIM_REASON_PREFIX}{run}")),
     }
 }
 
 /// Claims a server or renews the claim. Returns 409 while another run has one.
-pub(crate) async fn claim(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let (autopilot, why) = (context.autopilot_for_write(&call)?, claim_reason(&call)?);
-    let server = required_server(&context, &autopilot, &call)?;
+pub(crate) async fn claim(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
+    let (autopilot, why) = (context.autopilot_for_write(&request)?, claim_reason(&request)?);
+    let server = required_server(&context, &autopilot, &request)?;
+    // The program that runs autopilot (`host`) reports an alarm while the cluster refuses writes.
     if let Some(alarm) = context.host.notes(&autopilot.state()).into_iter().find(|note| note.code == "alarm")
     {
         return Err(ApiError::Conflict(format!(
@@ -54,25 +55,25 @@ pub(crate) async fn claim(context: Arc<Context>, call: Arc<Call>) -> Result<Repl
     }
     let window =
         OverrideRequest::Schedule { server: Some(server), starts_in: Duration::ZERO, lasts: CLAIM_TTL, why };
-    apply_override(&call, &autopilot, window).await
+    apply_override(&request, &autopilot, window).await
 }
 
 /// Ends a run's claim on a server, and with it the approval to stop that server.
-pub(crate) async fn release(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let (autopilot, why) = (context.autopilot_for_write(&call)?, claim_reason(&call)?);
-    let server = required_server(&context, &autopilot, &call)?;
+pub(crate) async fn release(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
+    let (autopilot, why) = (context.autopilot_for_write(&request)?, claim_reason(&request)?);
+    let server = required_server(&context, &autopilot, &request)?;
     let is_own_claim =
         |window: &MaintenanceWindow| window.server.as_ref() == Some(&server) && window.order.why == why;
     if autopilot.overrides().await?.windows.iter().any(is_own_claim) {
         autopilot.cancel_leave(server.clone()).await?;
     }
-    apply_override(&call, &autopilot, OverrideRequest::EndWindow { server, why }).await
+    apply_override(&request, &autopilot, OverrideRequest::EndWindow { server, why }).await
 }
 
 /// Observes a server now, instead of returning the state of the last control loop iteration.
-pub(crate) async fn status(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+pub(crate) async fn status(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot()?;
-    let id = required_server(&context, &autopilot, &call)?;
+    let id = required_server(&context, &autopilot, &request)?;
     // Each start of the server's process raises its generation (`incarnation`). Read it first, so that the state is at
     // least as new.
     let generation = autopilot.known_server(id.clone()).await?.and_then(|known| known.incarnation);
@@ -88,5 +89,5 @@ pub(crate) async fn status(context: Arc<Context>, call: Arc<Call>) -> Result<Rep
             status.last_index = server.stats.last_index.0;
         }
     }
-    Ok(Reply::json(&call, &status))
+    Ok(Reply::json(&request, &status))
 }

@@ -12,23 +12,23 @@ use crate::api::{RaftConfiguration, RaftServer, Transferred};
 use crate::http::{ApiError, Call, Reply};
 
 /// Returns the leader's address.
-pub(crate) async fn leader(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+pub(crate) async fn leader(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let address =
         context.state().and_then(|state| Some(state.server(state.leader.as_ref()?)?.address.to_string()));
-    Ok(Reply::json(&call, &address.unwrap_or_default()))
+    Ok(Reply::json(&request, &address.unwrap_or_default()))
 }
 
 /// Returns the names of the members.
-pub(crate) async fn members(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+pub(crate) async fn members(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let state = context.autopilot()?.state();
     let named = state.servers.values().filter(|server| !server.name.is_empty());
     let members = named
         .map(|server| serde_json::json!({ "Name": &*server.name, "Tags": { "id": server.id.as_str() } }));
-    Ok(Reply::json(&call, &members.collect::<Vec<_>>()))
+    Ok(Reply::json(&request, &members.collect::<Vec<_>>()))
 }
 
 /// Returns the Raft configuration.
-pub(crate) async fn configuration(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+pub(crate) async fn configuration(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let state = context.state().ok_or(ApiError::NoLeader)?;
     let servers = state.servers.values().map(|server| RaftServer {
         id: server.id.to_string(),
@@ -41,15 +41,15 @@ pub(crate) async fn configuration(context: Arc<Context>, call: Arc<Call>) -> Res
         last_failure: None,
     });
     Ok(Reply::json(
-        &call,
+        &request,
         &RaftConfiguration { servers: servers.collect(), index: state.configuration_index.0 },
     ))
 }
 
 /// Transfers leadership to `id`, or to the best candidate.
-pub(crate) async fn transfer_leader(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let autopilot = context.autopilot_for_write(&call)?;
-    let requested = call.params.get("id").filter(|id| !id.is_empty());
+pub(crate) async fn transfer_leader(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
+    let autopilot = context.autopilot_for_write(&request)?;
+    let requested = request.params.get("id").filter(|id| !id.is_empty());
     let to = requested.map(|requested| target::find(&context, Some(&autopilot), requested)).transpose()?;
     if let Some(id) = &to
         && let Some(reason) = autopilot.overrides().await?.blocked_by(id, autopilot.now())
@@ -57,7 +57,7 @@ pub(crate) async fn transfer_leader(context: Arc<Context>, call: Arc<Call>) -> R
         return Err(ApiError::Conflict(format!("server {id} must not lead: {reason}")));
     }
     autopilot.transfer_leadership(to).await?;
-    Ok(Reply::json(&call, &Transferred { success: true }))
+    Ok(Reply::json(&request, &Transferred { success: true }))
 }
 
 pub(crate) async fn livez(_: Arc<Context>, _: Arc<Call>) -> Result<Reply, ApiError> {

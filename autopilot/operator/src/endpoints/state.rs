@@ -1,6 +1,7 @@
 //! `/v1/operator/autopilot`: the shared configuration, health and the whole state with its reasons.
 //!
-//! The host is the program that runs autopilot. A promoter is the policy that selects voters.
+//! The host (the program that runs autopilot) stores the configuration, and may have a custom promoter (voter selection
+//! policy) with settings of its own.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -23,8 +24,8 @@ use crate::settings::{AutopilotSettings, Policy, Versioned};
 const CONFIGURE_ATTEMPTS: usize = 16;
 
 /// Returns the shared configuration.
-pub(crate) async fn configuration(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let stale = call.params.consistency()? == Consistency::Stale;
+pub(crate) async fn configuration(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
+    let stale = request.params.consistency()? == Consistency::Stale;
     let stored = context.host.configuration(stale).await?.ok_or_else(|| {
         ApiError::Unavailable(
             "autopilot has no configuration yet: no leader has been elected since bootstrap".to_owned(),
@@ -32,7 +33,7 @@ pub(crate) async fn configuration(context: Arc<Context>, call: Arc<Call>) -> Res
     })?;
     let index = stored.0.modify_index.max(1);
     Ok(context.host.with_freshness(
-        Reply::json(&call, &to_api_configuration(stored)).with_header("x-consul-index", index),
+        Reply::json(&request, &to_api_configuration(stored)).with_header("x-consul-index", index),
     ))
 }
 
@@ -42,15 +43,15 @@ pub(super) fn to_api_configuration(
     AutopilotConfiguration { policy, ..settings.into() }
 }
 
-/// Replaces the configuration. A missing key takes its default, but a missing group stays as it is.
-pub(crate) async fn configure(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let cas = call.params.number("cas")?;
+/// Replaces the configuration. A missing key takes its default, but a missing group of keys stays as it is.
+pub(crate) async fn configure(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
+    let cas = request.params.number("cas")?;
     for _ in 0..CONFIGURE_ATTEMPTS {
         let stored = context.host.configuration(false).await?;
         let index = stored.as_ref().map_or(0, |(settings, _)| settings.modify_index);
         let current = stored.map(to_api_configuration).unwrap_or_default();
-        let body = current.updated(&call.body).map_err(invalid_configuration)?;
-        let (changes, by) = (describe_changes(&current, &body), call.actor()?);
+        let body = current.updated(&request.body).map_err(invalid_configuration)?;
+        let (changes, by) = (describe_changes(&current, &body), request.actor()?);
         let (settings, policy) = validated(body)?;
         changed_promoter(&context, &current, &policy)?;
         let applied = context.host.store_configuration(settings, policy, cas.unwrap_or(index)).await;
@@ -63,7 +64,7 @@ pub(crate) async fn configure(context: Arc<Context>, call: Arc<Call>) -> Result<
         }
         let applied = applied?;
         if applied || cas.is_some() {
-            return Ok(Reply::json(&call, &applied));
+            return Ok(Reply::json(&request, &applied));
         }
     }
     Err(ApiError::Unavailable(
@@ -82,6 +83,7 @@ pub(super) fn invalid_configuration(error: impl Display) -> ApiError {
 }
 
 pub(super) fn validated(body: AutopilotConfiguration) -> Result<(AutopilotSettings, Policy), ApiError> {
+    // `unpacked` decodes the settings that the stored form embeds for compatibility with earlier versions.
     let policy = body.policy.clone().unpacked();
     let settings = AutopilotSettings::from(body);
     settings.validate().and_then(|()| policy.validate()).map_err(invalid_configuration)?;
@@ -124,8 +126,8 @@ fn current_state(context: &Context) -> Result<(Autopilot, Arc<State>), ApiError>
 
 /// Returns health for load balancers and dashboards: 429 if anything is unhealthy, or if the requested severity is
 /// reached.
-pub(crate) async fn health(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    let threshold = severity_threshold(&call)?;
+pub(crate) async fn health(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
+    let threshold = severity_threshold(&request)?;
     let (autopilot, state) = current_state(&context)?;
     let now = autopilot.now();
     let servers = state.servers.values().map(|server| ServerHealth {
@@ -155,12 +157,12 @@ pub(crate) async fn health(context: Arc<Context>, call: Arc<Call>) -> Result<Rep
     };
     let alarm = threshold.map_or(!state.healthy, |threshold| state.severity >= threshold);
     let status = if alarm { StatusCode::TOO_MANY_REQUESTS } else { StatusCode::OK };
-    Ok(Reply::json(&call, &body).with_status(status))
+    Ok(Reply::json(&request, &body).with_status(status))
 }
 
 /// Returns the requested severity threshold for an error status, if any.
-fn severity_threshold(call: &Call) -> Result<Option<Severity>, ApiError> {
-    let Some(requested) = call.params.get("severity").filter(|requested| !requested.is_empty()) else {
+fn severity_threshold(request: &Call) -> Result<Option<Severity>, ApiError> {
+    let Some(requested) = request.params.get("severity").filter(|requested| !requested.is_empty()) else {
         return Ok(None);
     };
     let known = [Severity::Informational, Severity::Degraded, Severity::QuorumAtRisk];
@@ -172,8 +174,9 @@ fn severity_threshold(call: &Call) -> Result<Option<Severity>, ApiError> {
 }
 
 /// Returns autopilot's full state, with the reasons for its decisions.
-pub(crate) async fn state(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
+pub(crate) async fn state(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let (autopilot, state) = current_state(&context)?;
+    // The policy settings, which define zones and upgrades.
     let rules = context.host.rules();
     let policies = rules.policies();
     let mut body = AutopilotState {
@@ -193,7 +196,7 @@ pub(crate) async fn state(context: Arc<Context>, call: Arc<Call>) -> Result<Repl
             entry.redundancy_zone = rules.zone(server).unwrap_or_default().to_owned();
         }
     }
-    Ok(Reply::json(&call, &body))
+    Ok(Reply::json(&request, &body))
 }
 
 /// Returns a member's zone, if zones are used.

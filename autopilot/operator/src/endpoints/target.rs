@@ -85,8 +85,8 @@ fn override_targets(overrides: &Overrides) -> impl Iterator<Item = &ServerId> {
 }
 
 /// Returns the caller's stated reason, which may be empty.
-pub(crate) fn stated_reason(call: &Call) -> Result<String, ApiError> {
-    call.audited_text("why").map(str::to_owned)
+pub(crate) fn stated_reason(request: &Call) -> Result<String, ApiError> {
+    request.audited_text("why").map(str::to_owned)
 }
 
 #[cfg(test)]
@@ -135,13 +135,13 @@ mod tests {
 
     #[test]
     fn actor_and_reason_must_be_short_single_lines() {
-        let call = |query: &str| Call::new(Method::PUT, "/", query).expect("a valid query");
-        assert_eq!(call("").actor(), Ok(Actor::named("operator")));
-        assert_eq!(call("by=night%20shift").actor(), Ok(Actor::named("night shift")));
+        let request = |query: &str| Call::new(Method::PUT, "/", query).expect("a valid query");
+        assert_eq!(request("").actor(), Ok(Actor::named("operator")));
+        assert_eq!(request("by=night%20shift").actor(), Ok(Actor::named("night shift")));
         let long = format!("by={0}&why={0}", "x".repeat(Overrides::TEXT_BYTES_MAX + 1));
         for query in ["by=a%0Ab&why=%1b%5b2J", long.as_str()] {
-            assert!(matches!(call(query).actor(), Err(ApiError::BadRequest(_))), "{query}");
-            assert!(matches!(stated_reason(&call(query)), Err(ApiError::BadRequest(_))), "{query}");
+            assert!(matches!(request(query).actor(), Err(ApiError::BadRequest(_))), "{query}");
+            assert!(matches!(stated_reason(&request(query)), Err(ApiError::BadRequest(_))), "{query}");
         }
     }
 }

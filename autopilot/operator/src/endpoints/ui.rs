@@ -48,6 +48,6 @@ fn file(content_type: &'static str, text: &'static str) -> MethodRouter {
 }
 
 /// Returns the leader's samples of the last hour, for the charts.
-pub(crate) async fn history(context: Arc<Context>, call: Arc<Call>) -> Result<Reply, ApiError> {
-    Ok(Reply::json(&call, &context.history.samples()))
+pub(crate) async fn history(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
+    Ok(Reply::json(&request, &context.history.samples()))
 }

@@ -1,4 +1,5 @@
-//! A fully read HTTP request. The gateway, which fills in its permissions, is the middleware that authorizes it.
+//! [`Call`], an HTTP request that has been read in full. The gateway (the middleware that authorizes requests) fills in
+//! its permissions.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn engine_query_timeout_is_retryable() {
+    fn cluster_query_timeout_is_retryable() {
         let error =
             RequestError::Cluster(ClusterError::Unavailable { reason: "timed out after 1s".to_owned() });
         assert!(ApiError::from(error).may_be_retried());

@@ -1,6 +1,7 @@
 //! Requests, responses and endpoints in the style of Consul's HTTP API.
 //!
-//! A [`Call`] holds a whole request, so a [`Gateway`] can repeat it or forward it to the leader.
+//! A [`Call`] holds a whole request, so that a [`Gateway`] (the middleware that authorizes requests) can repeat it or
+//! forward it to the leader. An endpoint's [`Place`] says which server responds.
 
 pub mod params;
 

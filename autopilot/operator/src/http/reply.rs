@@ -1,4 +1,4 @@
-//! A response before it is sent.
+//! [`Reply`], an HTTP response to a request ([`Call`]) before it is sent.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -95,8 +95,8 @@ impl Reply {
     ///
     /// # Panics
     /// If the value has no JSON form.
-    pub fn json(call: &Call, value: &impl Serialize) -> Self {
-        let body = if call.pretty { serde_json::to_vec_pretty(value) } else { serde_json::to_vec(value) };
+    pub fn json(request: &Call, value: &impl Serialize) -> Self {
+        let body = if request.pretty { serde_json::to_vec_pretty(value) } else { serde_json::to_vec(value) };
         Self::new(StatusCode::OK, "application/json", body.expect("the value has a JSON form"))
     }
 

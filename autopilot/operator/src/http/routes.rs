@@ -1,4 +1,5 @@
-//! Endpoints, and the router that serves them through a gateway.
+//! Endpoints, and the router that serves them. It reads each request into a [`Call`] and passes that to a [`Gateway`],
+//! the middleware that authorizes and forwards it.
 
 use std::fmt;
 use std::pin::Pin;

@@ -45,7 +45,7 @@ impl Rest {
         Self { body: Box::pin(RelayedBody { body, idle_timeout, idle_timer: None }) }
     }
 
-    /// Returns the whole body, which holds its share of the budget until it is dropped.
+    /// Returns the whole body, which holds its share of the response memory limit until it is dropped.
     pub(super) fn into_body(
         self,
         first_chunk: Bytes,

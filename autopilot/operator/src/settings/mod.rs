@@ -1,4 +1,5 @@
-//! The autopilot configuration and policy that all servers of a cluster share.
+//! The autopilot configuration and policy that all servers of a cluster share. [`ByRules`] is the promoter (voter
+//! selection policy) that the configured [`Rules`] describe.
 
 pub mod policy;
 

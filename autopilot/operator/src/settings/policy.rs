@@ -1,5 +1,5 @@
-//! The policy that all servers share: who should vote, and who should lead. It is JSON in the log, in snapshots, in the
-//! replay journal and over HTTP. The configuration file uses the same names in snake case.
+//! The policy that all servers share: which servers should vote, and which should lead. It is JSON in the log, in
+//! snapshots, in the replay journal and over HTTP. The configuration file uses the same names in snake case.
 
 use std::time::Duration;
 
@@ -11,10 +11,11 @@ use crate::duration::GoDuration;
 /// The size limit of a policy's JSON: a few hundred names.
 pub const POLICY_BYTES_MAX: usize = 16 * 1024;
 
-/// Starts the entry of `Leader.Avoided` that stores the upgrade keys which earlier versions do not know. They stop at
-/// an unknown key, but keep this entry and match no server with it: a metadata name has no blank.
+/// Earlier versions reject unknown keys, so the newer upgrade settings are stored as an extra entry of the list
+/// `Leader.Avoided`, with this prefix. Those versions keep the entry and match no server with it, because a metadata
+/// name cannot contain a space.
 const UPGRADE_EXTENSION: &str = "upgrade settings=";
-/// Starts the entry of `Leader.Avoided` that stores [`Policy::promoter`], in the same way.
+/// The prefix of the `Leader.Avoided` entry that stores [`Policy::promoter`], in the same way.
 const PROMOTER_EXTENSION: &str = "promoter settings=";
 /// The canary time that earlier versions read while [`UPGRADE_EXTENSION`] is in use, so that their leaders do not
 /// undo a rollback.

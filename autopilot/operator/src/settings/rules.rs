@@ -70,6 +70,7 @@ impl Rules {
         let mut leader = LeaderPreference::default();
         leader.preferred = preferred.map(|text| parse_selector(text)).collect();
         leader.avoided = avoided.map(|text| parse_selector(text)).collect();
+        // The minimum time that a leader keeps leadership.
         leader.settle = policy.leader.settle.0;
         policies.leader =
             Some(leader).filter(|leader| !leader.preferred.is_empty() || !leader.avoided.is_empty());
@@ -137,9 +138,9 @@ impl Rules {
     pub fn promoter(self) -> ByRules {
         // Disabling upgrades alone does not set a policy.
         let tag = non_blank(&self.redundancy_zone_tag).or(non_blank(&self.upgrade_version_tag));
-        let is_plain = tag.is_none() && self.policy.without_promoter().is_default();
+        let has_no_policy = tag.is_none() && self.policy.without_promoter().is_default();
         let inner: Arc<dyn Promoter> = match self.promoter {
-            _ if !is_plain => Arc::new(self.policies()),
+            _ if !has_no_policy => Arc::new(self.policies()),
             PromoterKind::Stable => Arc::new(StablePromoter),
             PromoterKind::ReadReplicas => Arc::new(<ReadReplicas>::default()),
         };
@@ -269,6 +270,7 @@ mod tests {
 
     #[test]
     fn zone_is_default_failure_domain() {
+        // `Situation` builds the inputs of a `Round`, one control loop iteration.
         let mut inputs = Situation::new("n1").voter("n2").voter("n3").inputs;
         for (id, zone) in [("n1", "a"), ("n2", "a"), ("n3", "b")] {
             let known = inputs.known.servers.get_mut(&ServerId::from(id)).expect("known");
@@ -277,6 +279,7 @@ mod tests {
         let state = autopilot::core::Round::run(&inputs, &Rules::default().promoter()).state;
         let domains = state.domain_tolerance.expect("servers have zones");
         assert_eq!((domains.worst, domains.best), (0, 1), "two of three voters are in zone a");
+        // A zone is expendable if the quorum survives its loss.
         assert!(!domains.domains["a"].expendable && domains.domains["b"].expendable);
     }
 }

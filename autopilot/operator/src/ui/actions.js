@@ -1,7 +1,7 @@
-// Cordon, drain and safe-to-stop.
+// The buttons on a server's card: cordon, drain and safe-to-stop.
 
 import { HttpError, request } from "./api.js";
-import { by, nameOf } from "./format.js";
+import { byId, nameOf } from "./format.js";
 
 const CONSEQUENCES = {
   cordon: "Autopilot will not promote it or transfer leadership to it.",
@@ -11,15 +11,15 @@ const CONSEQUENCES = {
 
 /// Resolves to the reason that the operator entered, or to null if the operator cancels.
 function confirm(title, consequence) {
-  const dialog = by("confirm");
-  by("confirm-title").textContent = title;
-  by("consequence").textContent = consequence;
-  by("why").value = "";
+  const dialog = byId("confirm");
+  byId("confirm-title").textContent = title;
+  byId("consequence").textContent = consequence;
+  byId("why").value = "";
   dialog.showModal();
   return new Promise((resolve) => {
     const close = (why) => { resolve(why); dialog.close(); };
-    dialog.firstElementChild.onsubmit = (event) => { event.preventDefault(); close(by("why").value); };
-    dialog.oncancel = by("cancel").onclick = () => close(null);
+    dialog.firstElementChild.onsubmit = (event) => { event.preventDefault(); close(byId("why").value); };
+    dialog.oncancel = byId("cancel").onclick = () => close(null);
   });
 }
 
@@ -37,7 +37,7 @@ export async function perform({ label, method, action, server }) {
   const isCheck = action === "safe-to-stop";
   const why = method === "DELETE" ? "" : await confirm(isCheck ? `Is ${name} safe to stop?` : `${label} ${name}?`, CONSEQUENCES[action]);
   if (why === null) return false;
-  const show = (text) => { by("answer").textContent = text; };
+  const show = (text) => { byId("answer").textContent = text; };
   show("Waiting for the response…");
   try {
     const body = JSON.parse(await request(method, `operator/autopilot/${action}`, { server: server.ID, why }, isCheck ? { accept: 409 } : {}));

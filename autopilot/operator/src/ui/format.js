@@ -2,9 +2,9 @@
 
 export const HOUR_MS = 3600 * 1000;
 
-export const by = (id) => document.getElementById(id);
+export const byId = (id) => document.getElementById(id);
 
-export function make(tag, properties, ...children) {
+export function createElement(tag, properties, ...children) {
   const element = document.createElement(tag);
   Object.assign(element, properties);
   element.append(...children.filter((part) => part));
@@ -19,11 +19,11 @@ export function setText(element, text) {
 const UNITS_MS = { h: HOUR_MS, m: 60000, s: 1000, ms: 1, "µs": 0.001 };
 
 /// Parses a Go duration such as "3m12.5s".
-export const milliseconds = (duration) =>
+export const parseDurationMs = (duration) =>
   [...duration.matchAll(/([\d.]+)([a-zµ]+)/g)].reduce((sum, [, count, unit]) => sum + count * (UNITS_MS[unit] ?? 0), 0);
 
 /// Formats milliseconds as "12s", "3m" or "1h 59m".
-export function roughly(ms) {
+export function formatDuration(ms) {
   const seconds = Math.round(ms / 1000), minutes = Math.round(seconds / 60);
   if (seconds < 60) return `${seconds}s`;
   if (minutes < 60) return `${minutes}m`;
@@ -33,7 +33,7 @@ export function roughly(ms) {
 const digits = new Intl.NumberFormat(undefined, { maximumSignificantDigits: 3 });
 
 /// Formats milliseconds as "0.4 ms", "170 ms" or "5.04 s".
-export const precisely = (ms) => (ms < 999.5 ? `${digits.format(Math.round(ms * 10) / 10)} ms` : `${digits.format(ms / 1000)} s`);
+export const formatLatency = (ms) => (ms < 999.5 ? `${digits.format(Math.round(ms * 10) / 10)} ms` : `${digits.format(ms / 1000)} s`);
 
 /// Starts a stopwatch. It reads both clocks: the monotonic one may stop during suspend, and the wall clock may be set back.
 export function stopwatch() {
@@ -43,14 +43,14 @@ export function stopwatch() {
 
 export const nameOf = (server) => server.Name || server.ID;
 
-export const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 /// Describes an operator override, as in "Cordoned by alice: new kernel".
-export const attributed = (what, override) => `${what} by ${override.By}${override.Why ? `: ${override.Why}` : ""}`;
+export const describeOverride = (what, override) => `${what} by ${override.By}${override.Why ? `: ${override.Why}` : ""}`;
 
-export function maintenance(override) {
-  const [start, end] = [milliseconds(override.StartsIn), milliseconds(override.Left)];
+export function describeMaintenance(override) {
+  const [start, end] = [parseDurationMs(override.StartsIn), parseDurationMs(override.Left)];
   return start > 0
-    ? `${attributed("Maintenance scheduled", override)} (starts in ${roughly(start)}, lasts ${roughly(end - start)})`
-    : `${attributed("In maintenance", override)} (${roughly(end)} left)`;
+    ? `${describeOverride("Maintenance scheduled", override)} (starts in ${formatDuration(start)}, lasts ${formatDuration(end - start)})`
+    : `${describeOverride("In maintenance", override)} (${formatDuration(end)} left)`;
 }

@@ -2,7 +2,7 @@
 
 import { perform } from "./actions.js";
 import { HttpError, get, hasToken, request, setToken } from "./api.js";
-import { by, make, roughly, setText, stopwatch } from "./format.js";
+import { byId, createElement, formatDuration, setText, stopwatch } from "./format.js";
 import { recordGap, showPlots } from "./plots.js";
 import { showRemoved, showServers } from "./servers.js";
 import { NO_LEADER, showSummary, showUpgrade, verdict } from "./status.js";
@@ -20,7 +20,7 @@ const EVENTS_SHOWN = 40;
 const names = new Map();
 
 /// Replaces server ids with names.
-const named = (text) => [...names].reduce((text, [id, name]) => text.replaceAll(id, () => name), text);
+const withNames = (text) => [...names].reduce((text, [id, name]) => text.replaceAll(id, () => name), text);
 
 function showNext(plan, decisions) {
   const planned = plan.split("\n").slice(1).filter((line) => line && !line.startsWith("   ") && !line.startsWith("No further"));
@@ -28,7 +28,7 @@ function showNext(plan, decisions) {
     .map((decision) => `Cannot remove ${decision.Server}: ${decision.Reason.Text}`);
   // Without steps, the only line says that no changes are needed, which is untrue while one is refused.
   const lines = !planned[0]?.startsWith("1.") && refused.length > 0 ? refused : planned;
-  by("next").replaceChildren(...lines.map((line) => make("li", {}, named(line))));
+  byId("next").replaceChildren(...lines.map((line) => createElement("li", {}, withNames(line))));
 }
 
 let events = [];
@@ -41,11 +41,11 @@ function describe({ Kind, Text }) {
 
 function showEvents(recent) {
   events = [...events, ...recent].slice(-EVENTS_SHOWN);
-  by("events").replaceChildren(...events.toReversed().map((event) => {
+  byId("events").replaceChildren(...events.toReversed().map((event) => {
     const when = new Date(event.TimeUnixMs);
-    return make("li", {},
-      make("time", { dateTime: when.toISOString(), title: when.toLocaleString() }, when.toLocaleTimeString()),
-      make("span", {}, named(`${event.Server} ${describe(event)}`)));
+    return createElement("li", {},
+      createElement("time", { dateTime: when.toISOString(), title: when.toLocaleString() }, when.toLocaleTimeString()),
+      createElement("span", {}, withNames(`${event.Server} ${describe(event)}`)));
   }));
 }
 
@@ -83,15 +83,15 @@ function showStatus() {
   else if (stale) status = { level: "warning", text: "No current data: waiting for the cluster" };
   else status = verdict(latest.state);
 
-  setText(by("verdict"), status.text);
-  by("banner").className = status.level;
+  setText(byId("verdict"), status.text);
+  byId("banner").className = status.level;
   document.title = `${MARKS[status.level]} ${status.text.split(":")[0]} · autopilot`;
-  setText(by("trouble"), status.detail ?? "");
-  by("trouble").hidden = !status.detail;
-  by("login").hidden = !status.denied && !tokenRequested;
+  setText(byId("trouble"), status.detail ?? "");
+  byId("trouble").hidden = !status.detail;
+  byId("login").hidden = !status.denied && !tokenRequested;
   document.querySelector("main").hidden = latest === null;
   document.body.classList.toggle("stale", stale);
-  for (const label of document.querySelectorAll(".age")) setText(label, stale ? `Stale: last updated ${roughly(latest.age())} ago` : "");
+  for (const label of document.querySelectorAll(".age")) setText(label, stale ? `Stale: last updated ${formatDuration(latest.age())} ago` : "");
 }
 
 // ---- Token
@@ -102,17 +102,17 @@ let tokenRequested = false;
 function askForToken() {
   tokenRequested = true;
   showStatus();
-  by("token").focus();
+  byId("token").focus();
 }
 
 function useToken() {
-  setToken(by("token").value.trim());
+  setToken(byId("token").value.trim());
   refreshNow();
 }
 
-by("change-token").addEventListener("click", askForToken);
-by("token").addEventListener("change", useToken);
-by("login").addEventListener("submit", (event) => {
+byId("change-token").addEventListener("click", askForToken);
+byId("token").addEventListener("change", useToken);
+byId("login").addEventListener("submit", (event) => {
   event.preventDefault();
   tokenRequested = false;
   useToken();
@@ -126,7 +126,8 @@ async function act(action) {
 
 // ---- Polling
 
-/// The server responds to this by itself, at once, while requests for the leader may wait for an election.
+/// Checks that the server is reachable and knows a leader. It responds by itself, at once, while requests for the
+/// leader may wait for an election.
 async function probe() {
   try {
     probeProblem = await get("status/leader", {}, { timeout: PROBE_TIMEOUT_MS }) ? null : NO_LEADER;
@@ -161,10 +162,10 @@ async function refresh() {
       get("agent/autopilot/events", { index: events.at(-1)?.Index ?? 0 }));
     const tombstones = await get("operator/autopilot/tombstones");
     for (const member of members) names.set(member.Tags.id, member.Name);
-    showSummary(state, overrides, named);
-    showUpgrade(state.Upgrade, named);
+    showSummary(state, overrides, withNames);
+    showUpgrade(state.Upgrade, withNames);
     showServers(state, explained, overrides, act);
-    showRemoved(state, tombstones, named);
+    showRemoved(state, tombstones, withNames);
     showNext(plan, state.Decisions);
     showPlots(state, history);
     showEvents(recent.filter((event) => event.Index > (events.at(-1)?.Index ?? 0)));

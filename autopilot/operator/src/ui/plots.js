@@ -1,6 +1,6 @@
 // The plots of the last hour.
 
-import { HOUR_MS, by, make, milliseconds, precisely } from "./format.js";
+import { HOUR_MS, byId, createElement, formatLatency, parseDurationMs } from "./format.js";
 import { isVoter } from "./servers.js";
 
 const WIDTH = 320, HEIGHT = 90, LEFT = 60, TOP = 8, BOTTOM = 72;
@@ -38,7 +38,7 @@ function plot(title, format, [start, end], samples, value, steps) {
     svgElement("path", { d: path }),
     svgElement("text", { x: LEFT, y: HEIGHT - 4 }, new Date(start).toLocaleTimeString()),
     svgElement("text", { x: WIDTH, y: HEIGHT - 4, "text-anchor": "end" }, new Date(end).toLocaleTimeString()));
-  return make("figure", {}, make("figcaption", {}, title, make("strong", { className: "if-fresh" }, format(last))), svg);
+  return createElement("figure", {}, createElement("figcaption", {}, title, createElement("strong", { className: "if-fresh" }, format(last))), svg);
 }
 
 /// One sample per refresh. The leader samples less often, and would miss a short dip that the banner has shown.
@@ -51,7 +51,7 @@ export function recordGap() {
 
 export function showPlots(state, history) {
   const now = Date.now();
-  const contacts = Object.values(state.Servers).filter(isVoter).map((server) => milliseconds(server.LastContact));
+  const contacts = Object.values(state.Servers).filter(isVoter).map((server) => parseDurationMs(server.LastContact));
   observed.push({ TimeUnixMs: now, FailureTolerance: state.FailureTolerance, LastContactMs: Math.round(Math.max(0, ...contacts)) });
   observed = observed.filter((sample) => sample.TimeUnixMs > now - HOUR_MS && sample.TimeUnixMs <= now);
   // The leader's samples from its time as a follower have no failure tolerance, and another meaning of contact.
@@ -60,8 +60,8 @@ export function showPlots(state, history) {
   const samples = [...earlier, ...observed];
   const times = [...samples, ...history].map((sample) => sample.TimeUnixMs);
   const period = [Math.min(...times), Math.max(...times)];
-  by("plots").replaceChildren(
+  byId("plots").replaceChildren(
     plot("Failure tolerance", count, period, samples, (sample) => sample.FailureTolerance, true),
-    plot("Last contact with the slowest voter", precisely, period, samples, (sample) => sample.LastContactMs, false),
+    plot("Last contact with the slowest voter", formatLatency, period, samples, (sample) => sample.LastContactMs, false),
     ...(history.some((sample) => sample.CommitIndex > 0) ? [plot("Commit index", count, period, history, (sample) => sample.CommitIndex, false)] : []));
 }

@@ -1,6 +1,6 @@
 // The banner's verdict on a current state, the cluster's notes and the progress of an upgrade.
 
-import { attributed, by, maintenance, make, milliseconds, nameOf, roughly, sentence } from "./format.js";
+import { byId, capitalize, createElement, describeMaintenance, describeOverride, formatDuration, nameOf, parseDurationMs } from "./format.js";
 import { isVoter } from "./servers.js";
 
 export const NO_LEADER = {
@@ -51,35 +51,35 @@ export function verdict(state) {
     const affected = ["down", "unhealthy", "joining"].flatMap((word) => describe(unhealthy.filter((server) => condition(server) === word), word));
     return { level, text: `${title}: ${[...affected, tolerance].join(", ")}` };
   }
-  // Engines choose their own alarm codes, so no other note can be assumed harmless.
+  // Raft implementations choose their own alarm codes, so no other note can be assumed harmless.
   if (notes.length > 0) return { level: "warning", text: `Needs attention: ${notes.length} ${notes.length === 1 ? "warning" : "warnings"}, ${tolerance}` };
   return { level: "good", text: `All is well: ${tolerance}` };
 }
 
 const lastBackup = (backup) => (backup ? ` · last backup ${new Date(backup.TimeUnixMs).toLocaleString()} on ${backup.Node}` : "");
 
-export function showSummary(state, overrides, named) {
-  by("details").textContent = `Leader ${named(state.Leader) || "none"} · ${state.Voters.length} ${state.Voters.length === 1 ? "voter" : "voters"}`
+export function showSummary(state, overrides, withNames) {
+  byId("details").textContent = `Leader ${withNames(state.Leader) || "none"} · ${state.Voters.length} ${state.Voters.length === 1 ? "voter" : "voters"}`
     + ` · quorum ${state.Quorum}${lastBackup(state.LastBackup)} · updated ${new Date().toLocaleTimeString()}`;
   const notes = [
-    ...(state.Notes ?? []).map((note) => sentence(named(note.Text))),
-    ...(overrides.Paused ? [`${attributed("Autopilot is paused", overrides.Paused)} (${roughly(milliseconds(overrides.Paused.Left))} left)`] : []),
-    ...overrides.Maintenance.filter((override) => !override.Server).map((override) => `Whole cluster: ${maintenance(override)}`),
+    ...(state.Notes ?? []).map((note) => capitalize(withNames(note.Text))),
+    ...(overrides.Paused ? [`${describeOverride("Autopilot is paused", overrides.Paused)} (${formatDuration(parseDurationMs(overrides.Paused.Left))} left)`] : []),
+    ...overrides.Maintenance.filter((override) => !override.Server).map((override) => `Whole cluster: ${describeMaintenance(override)}`),
   ];
-  by("notes").replaceChildren(...notes.map((note) => make("li", {}, note)));
+  byId("notes").replaceChildren(...notes.map((note) => createElement("li", {}, note)));
 }
 
-export function showUpgrade(upgrade, named) {
-  by("upgrade").hidden = !upgrade || ["idle", "disabled"].includes(upgrade.Status);
-  if (by("upgrade").hidden) return;
+export function showUpgrade(upgrade, withNames) {
+  byId("upgrade").hidden = !upgrade || ["idle", "disabled"].includes(upgrade.Status);
+  if (byId("upgrade").hidden) return;
   const count = (...keys) => keys.flatMap((key) => upgrade[key] ?? []).length;
-  const bar = (what, done, others) => make("label", {}, `${done} of ${done + others} ${what} on ${upgrade.TargetVersion}`,
-    make("progress", { value: done, max: done + others }));
-  by("upgrade").replaceChildren(
-    make("h2", {}, `Upgrade to ${upgrade.TargetVersion}: ${UPGRADE_PHASES[upgrade.Status] ?? upgrade.Status}`),
-    make("div", { className: "fields" },
+  const bar = (what, done, others) => createElement("label", {}, `${done} of ${done + others} ${what} on ${upgrade.TargetVersion}`,
+    createElement("progress", { value: done, max: done + others }));
+  byId("upgrade").replaceChildren(
+    createElement("h2", {}, `Upgrade to ${upgrade.TargetVersion}: ${UPGRADE_PHASES[upgrade.Status] ?? upgrade.Status}`),
+    createElement("div", { className: "fields" },
       bar("voters", count("TargetVersionVoters"), count("OtherVersionVoters")),
       bar("servers", count("TargetVersionVoters", "TargetVersionNonVoters", "TargetVersionReadReplicas"),
         count("OtherVersionVoters", "OtherVersionNonVoters", "OtherVersionReadReplicas"))),
-    upgrade.Needs ? make("p", {}, `Next: ${named(upgrade.Needs)}`) : "");
+    upgrade.Needs ? createElement("p", {}, `Next: ${withNames(upgrade.Needs)}`) : "");
 }
