@@ -1,5 +1,5 @@
-//! Promotes a server only ten minutes after it last failed, whichever leader saw that. The failures are kept in the
-//! promoter's memory, a key-value map that survives a failover.
+//! A promoter (the policy that selects voters) that promotes a server only ten minutes after it last failed, whichever
+//! leader saw that. The failures are kept in the promoter's memory, a key-value map that survives a failover.
 //!
 //! A `Situation` is a simulated cluster, and `settle` applies autopilot's changes to it until there are no more.
 

@@ -13,6 +13,7 @@ impl Promoter for Zones {
     }
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
+        // Promote as the default promoter does.
         StablePromoter.changes(input)
     }
 
@@ -31,7 +32,7 @@ fn main() {
     if let Some(tolerance) = &state.domain_tolerance {
         println!("zones that may fail: {} at worst, {} at best", tolerance.worst, tolerance.best);
         for (zone, domain) in &tolerance.domains {
-            let outcome = if domain.expendable { "goes on" } else { "stops" };
+            let outcome = if domain.expendable { "keeps its quorum" } else { "loses its quorum" };
             println!("without zone {zone} the cluster {outcome}");
         }
     }

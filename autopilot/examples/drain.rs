@@ -13,7 +13,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let voter = |id: &str| Server::voter(id, format!("{id}.test:8300"));
     let standby = Server::nonvoter("n4", "n4.test:8300");
     let cluster = FakeCluster::new(vec![voter("n1"), voter("n2"), voter("n3"), standby]);
-    cluster.atomic(true); // an engine that changes two members in one step
+    cluster.atomic(true); // a Raft implementation that changes two members in one step
+    // The application reports these servers as alive.
     let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
     let builder = Autopilot::builder(cluster.clone(), application);
     let autopilot = builder.clock(runtime_clock()).start(Term(1)).await;
@@ -25,7 +26,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let mut events = autopilot.events();
     alice.drain("n3", "replace a disk").await?;
     alice.uncordon("n4").await?;
-    println!("safe at once: {}", alice.safe_to_stop("n3").await?.safe);
+    println!("safe before the drain completes: {}", alice.safe_to_stop("n3").await?.safe);
     while events.recv().await?.what != EventKind::DrainDone {}
     println!("voters: {:?}", cluster.voters());
     let response = alice.safe_to_stop("n3").await?;

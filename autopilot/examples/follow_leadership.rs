@@ -45,7 +45,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .transport(MemoryNetwork::new().transport("n1:8300"))
         .start()
         .await?;
-    // A real program implements `ApplicationIntegration`, for example on top of gossip.
+    // This fake reports n1 as alive. A real program implements `ApplicationIntegration`, for example on top of gossip.
     let application = FakeApplication::knowing(&["n1"]);
     let supervisor = supervise(raft.leadership(), Autopilot::builder(raft.clone(), application));
     // Yields the running autopilot, or `None` while this server is not the leader.

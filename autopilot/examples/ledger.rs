@@ -12,7 +12,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let servers = vec![Server::voter("n1", "n1.test:8300"), Server::nonvoter("n2", "n2.test:8300")];
     for stored in [true, false] {
         let cluster = FakeCluster::new(servers.clone());
-        // Stores the ledger. A real application must make it available to every server.
+        // Reports both servers as alive, and stores the ledger. A real application must replicate the ledger.
         let application = FakeApplication::knowing(&["n1", "n2"]);
         let builder = Autopilot::builder(cluster.clone(), application.clone());
         let first = builder.reconciliation(false).clock(runtime_clock()).start(Term(1)).await;
@@ -27,7 +27,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let next = builder.start(Term(2)).await;
         let blocked = next.state().servers[&"n2".into()].blocked_by.clone();
         let blocked = blocked.map_or_else(String::new, |blocked| blocked.to_string());
-        println!("{} ledger: n2 is held up by: {blocked}", if stored { "with a" } else { "without a" });
+        println!(
+            "{} ledger: promotion of n2 is blocked by: {blocked}",
+            if stored { "with a" } else { "without a" }
+        );
         next.stop().await;
     }
     Ok(())

@@ -7,6 +7,7 @@ use autopilot::{Autopilot, NodeStatus, Server, ServerId, Term};
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let voters = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}.test:8300")));
     let cluster = FakeCluster::new(voters.to_vec());
+    // The application reports these servers as alive.
     let application = FakeApplication::knowing(&["n1", "n2", "n3"]);
     application.status("n3", NodeStatus::Left); // left gracefully, so no grace period applies
     // Only operators change this cluster.
@@ -16,11 +17,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     if let Some(explanation) = autopilot.explain(&ServerId::from("n3")) {
         println!("{explanation}");
     }
-    let proposal = autopilot.plan().await?;
-    println!("{proposal}");
-    let report = autopilot.apply(proposal.clone()).await?;
-    println!("performed {} of {} steps", report.performed.len(), proposal.steps.len());
-    if let Err(error) = autopilot.apply(proposal).await {
+    let plan = autopilot.plan().await?;
+    println!("{plan}");
+    let report = autopilot.apply(plan.clone()).await?;
+    println!("performed {} of {} steps", report.performed.len(), plan.steps.len());
+    if let Err(error) = autopilot.apply(plan).await {
         println!("again: {error}");
     }
     autopilot.stop().await;

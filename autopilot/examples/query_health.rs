@@ -11,6 +11,7 @@ async fn main() {
     let cluster = FakeCluster::new(servers.into_iter().chain([Server::nonvoter("n4", "n4:8300")]).collect());
     // The leader last had contact with n3 three seconds ago.
     cluster.silent("n3", Duration::from_secs(3));
+    // The application reports these servers as alive.
     let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
     let autopilot = Autopilot::builder(cluster, application).start(Term(1)).await;
 
@@ -21,7 +22,7 @@ async fn main() {
     );
     for server in state.servers.values() {
         let stable_for = autopilot.now().since(server.health.stable_since);
-        println!("{} is a {}, as it is for {stable_for:?}", server.id, server.raft_state);
+        println!("{} is a {}, health unchanged for {stable_for:?}", server.id, server.raft_state);
         for reason in &server.health.reasons {
             println!("  unhealthy, {}: {reason}", reason.code());
         }

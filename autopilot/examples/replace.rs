@@ -1,7 +1,8 @@
 //! Replaces a dead voter with a standby (a healthy non-voter): in one step if the Raft implementation supports it,
 //! otherwise in two.
 //!
-//! A `Situation` describes a cluster for a test, and `round` runs one iteration of the control loop on it.
+//! A `Situation` describes a cluster for a test, and `round` runs one iteration of the control loop on it with
+//! `StablePromoter`, the default policy for selecting voters.
 
 use std::time::Duration;
 
@@ -13,12 +14,12 @@ fn main() {
     let no_standby = Situation::new("n1").voter("n2").voter("n3").failed("n3");
     let round = no_standby.round(&StablePromoter);
     for decision in &round.plan.decisions {
-        println!("alone: {decision}");
+        println!("without a standby: {decision}");
     }
     for atomic in [true, false] {
         let mut situation = no_standby.clone().nonvoter("n4").healthy_for("n4", Duration::from_secs(60));
         situation.inputs.capabilities.atomic = atomic;
-        println!("{}", if atomic { "In one step." } else { "One by one." });
+        println!("{}", if atomic { "Atomic plan:" } else { "Sequential plan:" });
         println!("{}", DryRunPlan::compute(&situation.inputs, &StablePromoter));
     }
 }

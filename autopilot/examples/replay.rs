@@ -1,8 +1,8 @@
 //! Replays recorded rounds (iterations of the control loop) under another configuration, to see if `min_quorum = 3`
 //! would have prevented an incident.
 //!
-//! A `Situation` describes a cluster for a test. `Situation::plain` and `Config::reference` use the rules of
-//! hashicorp/raft-autopilot.
+//! The incident is built with the test fixture `Situation`. It uses the rules of hashicorp/raft-autopilot
+//! (`Situation::plain`, `Config::reference`) and the default voter selection policy, `StablePromoter`.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ fn main() {
     for round in replay(&records, |_| config.clone(), &StablePromoter) {
         // `then` is the step that was originally chosen.
         if let (true, Some(recorded)) = (round.differs(), &round.then) {
-            println!("then: {}", recorded.step);
+            println!("recorded: {}", recorded.step);
         }
         for decision in &round.decisions {
             println!("with min_quorum 3: {decision}");

@@ -1,7 +1,8 @@
 //! A steady-state round (one iteration of the control loop) makes no per-server allocations: ten thousand servers need
 //! as many as ten.
 //!
-//! `Situation` builds a round's inputs. A promoter is the policy that selects voters.
+//! The tests build a round's inputs with `Situation`, and run it with a promoter (voter selection policy) that proposes
+//! nothing, or with the default `StablePromoter`.
 
 use autopilot::core::{Inputs, Mode, Round, RoundBuffers};
 use autopilot::health::NodeType;
@@ -46,7 +47,7 @@ struct Layout {
     zones: bool,
 }
 
-const PLAIN: Layout = Layout { voters: 5, silent_every: usize::MAX, zones: false };
+const DEFAULT_LAYOUT: Layout = Layout { voters: 5, silent_every: usize::MAX, zones: false };
 
 /// Builds inputs whose configuration is not sorted by id.
 fn cluster(servers: usize, layout: Layout) -> Inputs {
@@ -70,6 +71,7 @@ fn cluster(servers: usize, layout: Layout) -> Inputs {
     members.reverse();
     let mut inputs = situation.inputs;
     inputs.view.configuration = autopilot::membership::Configuration::new(members);
+    // Check health, but plan no change.
     inputs.mode = Mode::Watch;
     inputs
 }
@@ -88,6 +90,7 @@ fn allocations(servers: usize, layout: Layout, promoter: &dyn Promoter) -> u64 {
         assert_eq!(round.state.servers.len(), servers);
         inputs.now = inputs.now + std::time::Duration::from_secs(2);
         buffers.state = round.state;
+        // `memory` is the health history that one round passes to the next.
         buffers.memory = std::mem::replace(&mut inputs.memory, round.memory);
         last_count = Some(measured.count_total);
     }
@@ -96,17 +99,17 @@ fn allocations(servers: usize, layout: Layout, promoter: &dyn Promoter) -> u64 {
 
 #[test]
 fn steady_round_allocations_are_independent_of_cluster_size() {
-    let plain = NoopPromoter { replicas: false };
-    let few = allocations(10, PLAIN, &plain);
+    let noop = NoopPromoter { replicas: false };
+    let few = allocations(10, DEFAULT_LAYOUT, &noop);
     assert!(few < 32, "{few} allocations");
     for servers in [1_000, 10_000] {
-        assert_eq!(allocations(servers, PLAIN, &plain), few, "for {servers} servers");
+        assert_eq!(allocations(servers, DEFAULT_LAYOUT, &noop), few, "for {servers} servers");
     }
 }
 
 #[test]
 fn voters_add_no_allocations() {
-    let voters = Layout { voters: usize::MAX, ..PLAIN };
+    let voters = Layout { voters: usize::MAX, ..DEFAULT_LAYOUT };
     let few = allocations(10, voters, &StablePromoter);
     for servers in [1_000, 10_000] {
         assert_eq!(allocations(servers, voters, &StablePromoter), few, "for {servers} voters");
@@ -115,26 +118,27 @@ fn voters_add_no_allocations() {
 
 #[test]
 fn unhealthy_servers_add_no_allocations() {
-    let plain = NoopPromoter { replicas: false };
-    let silent_every = Layout { silent_every: 7, ..PLAIN };
-    assert_eq!(allocations(1_000, silent_every, &plain), allocations(10, PLAIN, &plain));
+    let noop = NoopPromoter { replicas: false };
+    let silent_every = Layout { silent_every: 7, ..DEFAULT_LAYOUT };
+    assert_eq!(allocations(1_000, silent_every, &noop), allocations(10, DEFAULT_LAYOUT, &noop));
 }
 
 #[test]
 fn failure_domains_allocate_per_domain_not_per_server() {
-    let plain = NoopPromoter { replicas: false };
-    let zones = Layout { zones: true, ..PLAIN };
-    let few = allocations(10, zones, &plain);
-    assert!(few > allocations(10, PLAIN, &plain), "each zone should allocate");
+    let noop = NoopPromoter { replicas: false };
+    let zones = Layout { zones: true, ..DEFAULT_LAYOUT };
+    let few = allocations(10, zones, &noop);
+    assert!(few > allocations(10, DEFAULT_LAYOUT, &noop), "each zone should allocate");
     for servers in [1_000, 10_000] {
-        assert_eq!(allocations(servers, zones, &plain), few, "for {servers} servers");
+        assert_eq!(allocations(servers, zones, &noop), few, "for {servers} servers");
     }
 }
 
 #[test]
 fn server_descriptions_share_one_allocation() {
     let replicas = NoopPromoter { replicas: true };
-    let (few, many) = (allocations(1_000, PLAIN, &replicas), allocations(8_000, PLAIN, &replicas));
+    let (few, many) =
+        (allocations(1_000, DEFAULT_LAYOUT, &replicas), allocations(8_000, DEFAULT_LAYOUT, &replicas));
     // The list doubles a few times as it grows.
     assert!(many <= few + 4, "{few} for 1,000 servers, {many} for 8,000");
 }
@@ -142,7 +146,7 @@ fn server_descriptions_share_one_allocation() {
 /// Checks that the counter works: without buffers to reuse, a round allocates per server.
 #[test]
 fn first_round_allocates_per_server() {
-    let inputs = cluster(1_000, PLAIN);
+    let inputs = cluster(1_000, DEFAULT_LAYOUT);
     let measured = allocation_counter::measure(|| {
         drop(Round::run(&inputs, &NoopPromoter { replicas: false }));
     });
@@ -153,7 +157,8 @@ fn first_round_allocates_per_server() {
 #[test]
 fn dead_server_cleanup_allocations_grow_linearly() {
     let count_allocations = |dead: usize| {
-        let mut inputs = cluster(dead + 5, PLAIN);
+        let mut inputs = cluster(dead + 5, DEFAULT_LAYOUT);
+        // Plan a removal, as for a cleanup request.
         inputs.mode = Mode::Prune;
         for (id, server) in inputs.known.servers.iter_mut().skip(5) {
             server.node_status = NodeStatus::Failed;

@@ -1,9 +1,8 @@
 //! Promoters (the policies that select voters): their composition, settings, details and memory, and the conformance
 //! suite.
 //!
-//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). A promoter's memory is the
-//! data that it keeps between rounds. It is stored in the ledger, autopilot's state that survives a failover.
-//! `Situation::ask` passes the promoter's input to a closure.
+//! A promoter's memory is the data that it keeps between rounds (control loop iterations). It is stored in the ledger,
+//! the autopilot state that survives a failover. The tests run on a `Situation`, a simulated cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,23 +18,25 @@ use serde::{Deserialize, Serialize};
 
 use crate::support::rounds::three_voters;
 
+/// Applies autopilot's changes until there are no more (`settle`), and returns them as text.
 fn steps(situation: &mut Situation, promoter: &dyn Promoter) -> Vec<String> {
     situation.settle(promoter).iter().map(|planned| planned.step.to_string()).collect()
 }
 
+/// The default promoter, restricted so that spot instances never vote.
 fn no_spot() -> impl Promoter {
     StablePromoter.restrict("spot", |server| !server.meta.contains_key("spot"))
 }
 
-/// The first `voters` servers by id vote.
+/// The `voters` servers with the lowest ids vote.
 #[derive(Serialize, Deserialize)]
-struct First {
+struct LowestIds {
     voters: usize,
     label: String,
 }
 
-fn first(voters: usize) -> Configurable<First> {
-    Configurable::new(First { voters, label: String::from("7") })
+fn lowest_ids(voters: usize) -> Configurable<LowestIds> {
+    Configurable::new(LowestIds { voters, label: String::from("7") })
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -44,7 +45,7 @@ struct Label {
     voters: usize,
 }
 
-impl Promoter for First {
+impl Promoter for LowestIds {
     fn name(&self) -> &'static str {
         "first"
     }
@@ -150,6 +151,7 @@ fn promoter_that_demotes_every_leader_moves_nothing() {
 fn candidates_exclude_overrides_and_restrictions() {
     let cluster = ["n4", "n5", "n6", "n7"].iter().fold(three_voters(), |cluster, id| cluster.nonvoter(id));
     let cluster = cluster.cordoned("n4").drained("n5").meta("n6", "spot", "true");
+    // `ask` calls the closure with the input that the promoter would receive.
     let ids =
         cluster.ask(&no_spot(), |input| input.candidates().map(|it| it.id.to_string()).collect::<Vec<_>>());
     assert_eq!(ids, ["n7"]);
@@ -157,19 +159,20 @@ fn candidates_exclude_overrides_and_restrictions() {
 
 #[test]
 fn failed_voter_is_demoted_only_for_a_replacement() {
+    // `stable_size` is the number of voters that the cluster had when all were stable.
     let cluster = three_voters().with(|inputs| inputs.memory.stable_size = Some(3)).failed("n3");
-    assert!(cluster.ask(&first(3), |input| first(3).changes(input).is_empty()));
+    assert!(cluster.ask(&lowest_ids(3), |input| lowest_ids(3).changes(input).is_empty()));
     for atomic in [true, false] {
         let mut cluster = cluster.clone().nonvoter("n4").config(|config| config.cleanup_dead_servers = false);
         cluster.inputs.capabilities.atomic = atomic;
-        cluster.settle(&first(3));
+        cluster.settle(&lowest_ids(3));
         assert_eq!(cluster.voters(), ["n1", "n2", "n4"]);
     }
 }
 
 #[test]
 fn settings_and_details_pass_through_wrappers() {
-    let inner: Arc<dyn Promoter> = Arc::new(first(3));
+    let inner: Arc<dyn Promoter> = Arc::new(lowest_ids(3));
     let promoter = inner.restrict("never", |_| true).extend_with(|_, changes| changes.demotions.truncate(1));
     let changed = promoter.with_settings(r#"{"voters": 1}"#).unwrap();
     assert_eq!(changed.settings().unwrap(), r#"{"voters":1,"label":"7"}"#);
@@ -187,7 +190,7 @@ fn invalid_settings_are_refused() {
         (r#"{"voters": -1}"#, "invalid settings (voters)"),
         ("[1]", "not a JSON object"),
     ] {
-        let error = first(3).with_settings(json).err().expect(json).to_string();
+        let error = lowest_ids(3).with_settings(json).err().expect(json).to_string();
         assert!(error.contains(expected), "{error}");
     }
     assert!(no_spot().with_settings("{}").is_err());
@@ -195,7 +198,7 @@ fn invalid_settings_are_refused() {
 
 #[test]
 fn wrapper_keeps_its_own_and_the_inner_descriptions() {
-    let promoter = Wrapper(Box::new(first(3)), false);
+    let promoter = Wrapper(Box::new(lowest_ids(3)), false);
     let state = three_voters().state(&promoter);
     assert_eq!(state.servers[&"n2".into()].node_type, NodeType::READ_REPLICA);
     assert_eq!(state.details["voters"], "3");
@@ -263,9 +266,10 @@ fn memory_survives_an_outdated_ledger() {
     let ledger =
         Ledger::export(&round.state, round.history(), inputs.overrides(), &Config::default(), inputs.now);
     let mut next = three_voters().with(|inputs| inputs.memory = History::default());
-    let takeover = ledger.import(&next.inputs, Ledger::AGE_MAX * 2).unwrap();
-    assert!(takeover.refused.is_some());
-    next.inputs.memory = takeover.memory;
+    // The state that the next leader imports. It rejects the outdated health history, but not the promoter's memory.
+    let imported = ledger.import(&next.inputs, Ledger::AGE_MAX * 2).unwrap();
+    assert!(imported.refused.is_some());
+    next.inputs.memory = imported.memory;
     let memory = next.state(&COUNTING).promoter_memory();
     assert_eq!((memory.get("rounds"), memory.age("start")), (Some(2), Some(Ledger::AGE_MAX * 2)));
 }

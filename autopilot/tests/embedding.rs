@@ -1,7 +1,5 @@
-//! Starting and querying autopilot as an application does.
-//!
-//! A run is autopilot's task from start to stop, normally one term of leadership. A finding is a reported condition
-//! that needs an operator. A cordon is an operator override that bars a server from gaining a vote or leadership.
+//! Starting and querying autopilot as an application does: one run (instance) of autopilot per server, and the findings
+//! by which it reports conditions that need an operator.
 
 use std::time::Duration;
 
@@ -17,7 +15,7 @@ use raft::Raft;
 use raft::transport::MemoryNetwork;
 use tokio::time::sleep;
 
-use crate::support::fakes::autopilot_for;
+use crate::support::fakes::{autopilot_for, fake_application};
 use crate::support::server::TestServer;
 use crate::support::wait_until;
 
@@ -29,7 +27,7 @@ fn finding_codes(autopilot: &Autopilot) -> Vec<String> {
 
 fn three_voters() -> (FakeCluster, FakeApplication) {
     let voters = IDS[..3].iter().map(|id| Server::voter(*id, format!("{id}.test:8300")));
-    (FakeCluster::new(voters.collect()), FakeApplication::knowing(&IDS[..3]))
+    (FakeCluster::new(voters.collect()), fake_application(&IDS[..3]))
 }
 
 /// Starts four servers, of which the first three vote and n1 leads. Each gets a builder with short intervals.
@@ -76,7 +74,8 @@ async fn one_run_per_server_follows_leadership() {
         (false, false, Severity::Informational)
     );
 
-    // Each leader must see the previous leader's overrides and audit log, also when it leads again.
+    // Each leader must see the previous leader's audit log and operator overrides, also when it leads again. The
+    // override here is a cordon, which bars a server from gaining a vote or leadership.
     let mut leader = 0;
     for turn in 0..4 {
         let (run, next) = (runs[leader].acting_as(Actor::named("ops")), 1 - leader);
@@ -131,7 +130,7 @@ async fn failing_application_makes_health_unknown() {
     assert_eq!((state.severity, cluster.performed().len()), (Severity::Informational, 0));
     assert_eq!(autopilot.findings()[0].text, "the application's `known_servers` failed: database is down");
 
-    // What the engine measures still counts.
+    // What the Raft implementation measures still counts.
     cluster.silent("n3", Duration::from_secs(30));
     sleep(Duration::from_secs(10)).await;
     assert_eq!(autopilot.state().severity, Severity::QuorumAtRisk);
@@ -155,7 +154,7 @@ async fn slow_calls_and_invalid_config_are_findings() {
     assert!(findings.iter().any(|it| it.text.contains("`known_servers` failed: timed out")), "{findings:?}");
 }
 
-/// Implements only the required methods.
+/// Implements only the required methods, so it does not store the ledger (autopilot's state that survives a failover).
 struct Minimal(FakeApplication);
 
 #[async_trait]

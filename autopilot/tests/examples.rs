@@ -1,6 +1,4 @@
-//! Runs the example binaries that `cargo test` built, and checks their output.
-//!
-//! Each example explains its subject in its own header, in `autopilot/examples`.
+//! Runs the example binaries that `cargo test` built, and checks their output. Each test is named after its example.
 
 use std::process::Command;
 
@@ -22,6 +20,7 @@ fn follow_leadership_starts_on_gain_and_stops_on_loss() {
     assert!(output.contains("leading: ") && output.contains("stopped: "), "{output}");
 }
 
+/// A promoter is the policy that selects voters.
 #[test]
 fn custom_promoter_prints_decisions_with_reasons() {
     let output = run("custom_promoter");
@@ -53,32 +52,37 @@ fn plan_and_apply_rejects_stale_plan() {
 #[test]
 fn replay_shows_decisions_under_other_config() {
     let output = run("replay");
-    assert!(output.contains("then: remove failed voter n3"), "{output}");
+    assert!(output.contains("recorded: remove failed voter n3"), "{output}");
     assert!(output.contains("with min_quorum 3: remove n3: refused (min-quorum:"), "{output}");
 }
 
 #[test]
 fn drain_shows_stop_approval_and_audit_log() {
     let output = run("drain");
-    assert!(output.contains("safe at once: false"), "{output}");
+    assert!(output.contains("safe before the drain completes: false"), "{output}");
     assert!(output.contains("voters: [n1, n2, n4]"), "{output}");
     assert!(output.contains("safe now: true, then 1 may fail"), "{output}");
     assert!(output.contains("n3: draining by alice: drained by alice (replace a disk)"), "{output}");
     assert!(output.contains("n4: swapped by autopilot: takes over from n3"), "{output}");
 }
 
+/// The ledger is autopilot's state that survives a failover. The output calls the stabilization time "probation".
 #[test]
-fn ledger_preserves_probation_across_election() {
+fn ledger_preserves_stabilization_time_across_election() {
     let output = run("ledger");
-    assert!(output.contains("with a ledger: n2 is held up by: waiting for the next"), "{output}");
-    assert!(output.contains("without a ledger: n2 is held up by: probation"), "{output}");
+    assert!(
+        output.contains("with a ledger: promotion of n2 is blocked by: waiting for the next"),
+        "{output}"
+    );
+    assert!(output.contains("without a ledger: promotion of n2 is blocked by: probation"), "{output}");
 }
 
+/// A standby is a healthy non-voter, and the floor is the minimum number of voters that cleanup preserves.
 #[test]
 fn replace_shows_atomic_and_sequential_plans() {
     let output = run("replace");
-    assert!(output.contains("alone: remove n3: refused (floor:"), "{output}");
-    let (atomic, sequential) = output.split_once("One by one.").expect("both plans are printed");
+    assert!(output.contains("without a standby: remove n3: refused (floor:"), "{output}");
+    let (atomic, sequential) = output.split_once("Sequential plan:").expect("both plans are printed");
     assert!(atomic.contains("1. replace failed voter n3 with standby n4, now"), "{output}");
     assert!(
         sequential.contains("1. promote server n4") && sequential.contains("2. remove failed voter n3"),
@@ -91,18 +95,19 @@ fn domains_shows_server_and_zone_tolerance() {
     let output = run("domains");
     assert!(output.contains("servers that may fail: 1"), "{output}");
     assert!(output.contains("zones that may fail: 0 at worst, 1 at best"), "{output}");
-    assert!(output.contains("without zone a the cluster stops"), "{output}");
+    assert!(output.contains("without zone a the cluster loses its quorum"), "{output}");
 }
 
+/// A suspension is a period without removals, because the leader itself may be faulty.
 #[test]
 fn steady_health_shows_hysteresis_flapping_and_suspension() {
     let output = run("steady_health");
     let lines: Vec<_> = output.lines().collect();
-    assert_eq!(lines[0], "answered 10 ms ago: healthy true, fine");
-    assert!(lines[1].starts_with("answered 300 ms ago: healthy true, "), "{output}");
-    assert!(lines[2].starts_with("answered 300 ms ago: healthy false, "), "{output}");
-    assert!(lines[3].starts_with("answered 10 ms ago: healthy false, "), "{output}");
-    assert_eq!(lines[4], "answered 10 ms ago: healthy true, fine");
+    assert_eq!(lines[0], "last contact 10 ms ago: healthy true, no failed checks");
+    assert!(lines[1].starts_with("last contact 300 ms ago: healthy true, "), "{output}");
+    assert!(lines[2].starts_with("last contact 300 ms ago: healthy false, "), "{output}");
+    assert!(lines[3].starts_with("last contact 10 ms ago: healthy false, "), "{output}");
+    assert_eq!(lines[4], "last contact 10 ms ago: healthy true, no failed checks");
     assert!(lines[6].ends_with("[probation]") && lines[7].ends_with("[flapping]"), "{output}");
     assert!(lines[8].contains("remove n5: chosen"), "{output}");
     assert!(lines[9].contains("remove n5: deferred (suspended: "), "{output}");

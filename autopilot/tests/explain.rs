@@ -1,8 +1,8 @@
-//! Explanations, dry-run plans and replay.
+//! Explanations of a server's status, dry-run plans, and the replay of recorded rounds (control loop iterations).
 //!
-//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). `Situation::plain` and
-//! `Config::reference()` select the rules of hashicorp/raft-autopilot, the reference. The ledger is autopilot's state
-//! that survives a failover. Probation is the stabilization time before a promotion.
+//! `Situation` builds the inputs of a round, including the history from earlier rounds (`memory`), and
+//! `StablePromoter`, the default voter selection policy, proposes its changes. `Situation::plain` and
+//! `Config::reference()` select the rules of hashicorp/raft-autopilot.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use autopilot::plan::{DryRunPlan, Explanation, Topic};
 use autopilot::testing::{Behaviour, FakeApplication, FakeCluster, Situation};
 use autopilot::{Config, NodeStatus, Server, StablePromoter, Step, Term};
 
-use crate::support::fakes::autopilot_for;
+use crate::support::fakes::{autopilot_for, fake_application};
 use crate::support::id;
 
 fn explained(situation: &Situation, server: &str) -> Explanation {
@@ -25,6 +25,7 @@ fn facts_about(explanation: &Explanation, topic: Topic) -> Vec<(&'static str, &s
     facts.map(|fact| (fact.reason.code(), fact.text.as_str())).collect()
 }
 
+/// Probation is the stabilization time before a promotion.
 #[test]
 fn explanation_shows_when_probation_ends() {
     let situation = Situation::plain("n1").nonvoter("n2").healthy_for("n2", Duration::from_secs(4));
@@ -62,33 +63,34 @@ fn explanation_lists_failed_checks_and_removal_blocker() {
 fn dry_run_lists_all_steps_and_waits() {
     let mut situation = Situation::plain("n1").voter("n2").voter("n3").failed("n3");
     situation = situation.nonvoter("n4").healthy_for("n4", Duration::from_secs(3));
-    let proposal = DryRunPlan::compute(&situation.inputs, &StablePromoter);
-    assert!(proposal.complete);
-    assert_eq!(proposal.configuration_index, situation.inputs.view.configuration_index);
+    let dry_run = DryRunPlan::compute(&situation.inputs, &StablePromoter);
+    assert!(dry_run.complete);
+    assert_eq!(dry_run.configuration_index, situation.inputs.view.configuration_index);
     let steps: Vec<_> =
-        proposal.steps.iter().map(|s| (s.planned.step.to_string(), s.wait.as_secs())).collect();
+        dry_run.steps.iter().map(|s| (s.planned.step.to_string(), s.wait.as_secs())).collect();
     assert_eq!(
         steps,
         [("remove failed voter n3".into(), 0), ("promote server n4 at n4.test:8300".into(), 7)]
     );
     let tolerances: Vec<_> =
-        proposal.steps.iter().map(|s| (s.tolerance_before, s.tolerance_during, s.tolerance_after)).collect();
+        dry_run.steps.iter().map(|s| (s.tolerance_before, s.tolerance_during, s.tolerance_after)).collect();
     assert_eq!(tolerances, [(0, 0, 0), (0, 0, 1)]);
-    let text = serde_json::to_string(&proposal).unwrap();
-    assert_eq!(serde_json::from_str::<DryRunPlan>(&text).unwrap(), proposal);
+    let text = serde_json::to_string(&dry_run).unwrap();
+    assert_eq!(serde_json::from_str::<DryRunPlan>(&text).unwrap(), dry_run);
     let healthy = DryRunPlan::compute(&Situation::plain("n1").inputs, &StablePromoter);
     assert!(healthy.complete && healthy.steps.is_empty());
 }
 
-/// If nothing else changes, the rounds take exactly the steps of the dry run.
+/// If nothing else changes, the rounds take exactly the steps of the dry run. A stale server is a member that the
+/// application does not know.
 #[test]
 fn dry_run_matches_later_rounds() {
     let mut situation =
         Situation::plain("n1").voter("n2").voter("n3").voter("n6").voter("n7").failed("n3").stale("n2");
     situation = situation.nonvoter("n4").nonvoter("n5").stale("n5");
-    let proposal = DryRunPlan::compute(&situation.inputs, &StablePromoter);
-    assert_eq!(proposal.steps.len(), 4);
-    for proposed in &proposal.steps {
+    let dry_run = DryRunPlan::compute(&situation.inputs, &StablePromoter);
+    assert_eq!(dry_run.steps.len(), 4);
+    for proposed in &dry_run.steps {
         let planned = situation.round(&StablePromoter).plan.step.unwrap();
         assert_eq!(planned.step, proposed.planned.step);
         let view = &mut situation.inputs.view;
@@ -97,9 +99,9 @@ fn dry_run_matches_later_rounds() {
     assert_eq!(situation.round(&StablePromoter).plan.step, None);
 }
 
-fn five_with_two_left() -> (FakeCluster, FakeApplication) {
+fn five_voters_two_departed() -> (FakeCluster, FakeApplication) {
     let voters = ["n1", "n2", "n3", "n4", "n5"].map(|id| Server::voter(id, format!("{id}.test:8300")));
-    let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4", "n5"]);
+    let application = fake_application(&["n1", "n2", "n3", "n4", "n5"]);
     application.set_config(Some(Config::reference()));
     application.status("n4", NodeStatus::Left);
     application.status("n5", NodeStatus::Left);
@@ -108,19 +110,19 @@ fn five_with_two_left() -> (FakeCluster, FakeApplication) {
 
 #[tokio::test(start_paused = true)]
 async fn apply_runs_current_plan_and_rejects_stale_plan() {
-    let (cluster, application) = five_with_two_left();
+    let (cluster, application) = five_voters_two_departed();
     let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
     let autopilot = builder.start(Term(1)).await;
-    let proposal = autopilot.plan().await.unwrap();
-    assert_eq!(proposal.steps.len(), 2);
+    let dry_run = autopilot.plan().await.unwrap();
+    assert_eq!(dry_run.steps.len(), 2);
     assert_eq!(cluster.performed(), [], "a dry run must not change the cluster");
-    let other = DryRunPlan { term: Term(2), ..proposal.clone() };
+    let other = DryRunPlan { term: Term(2), ..dry_run.clone() };
     let refused = autopilot.apply(other).await.unwrap_err();
     assert_eq!(refused, ApplyError::OtherTerm { proposed: Term(2), current: Term(1) });
-    let report = autopilot.apply(proposal.clone()).await.unwrap();
+    let report = autopilot.apply(dry_run.clone()).await.unwrap();
     assert_eq!((report.performed.len(), report.left, report.stopped), (2, 0, None));
     assert_eq!(cluster.ids(), [id("n1"), id("n2"), id("n3")]);
-    let refused = autopilot.apply(proposal).await.unwrap_err();
+    let refused = autopilot.apply(dry_run).await.unwrap_err();
     assert!(matches!(refused, ApplyError::Stale { .. }), "{refused}");
     assert_eq!(cluster.performed().len(), 2);
     autopilot.stop().await;
@@ -128,13 +130,14 @@ async fn apply_runs_current_plan_and_rejects_stale_plan() {
 
 #[tokio::test(start_paused = true)]
 async fn apply_skips_step_that_is_no_longer_due() {
-    let (cluster, application) = five_with_two_left();
+    let (cluster, application) = five_voters_two_departed();
     let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
     let autopilot = builder.start(Term(1)).await;
-    let proposal = autopilot.plan().await.unwrap();
+    let dry_run = autopilot.plan().await.unwrap();
     application.status("n4", NodeStatus::Alive);
-    let report = autopilot.apply(proposal).await.unwrap();
+    let report = autopilot.apply(dry_run).await.unwrap();
     assert_eq!((report.performed.len(), report.left), (0, 2));
+    // `overtaken`: the cluster has changed since the plan, so that the step is no longer due.
     assert_eq!(report.stopped.unwrap().code(), "overtaken");
     assert_eq!(cluster.performed(), []);
     autopilot.stop().await;
@@ -142,7 +145,7 @@ async fn apply_skips_step_that_is_no_longer_due() {
 
 #[tokio::test(start_paused = true)]
 async fn requested_removal_starts_cool_down_for_automatic_removals() {
-    let (cluster, application) = five_with_two_left();
+    let (cluster, application) = five_voters_two_departed();
     let mut config = Config { min_quorum: 1, ..Config::default() };
     config.removal.cool_down = Duration::from_secs(120);
     application.set_config(Some(config));
@@ -162,7 +165,7 @@ async fn requested_removal_starts_cool_down_for_automatic_removals() {
 /// Records include the changes made between rounds and the cool-down until the next removal.
 #[tokio::test(start_paused = true)]
 async fn replay_with_same_config_matches() {
-    let (cluster, application) = five_with_two_left();
+    let (cluster, application) = five_voters_two_departed();
     let config = Config { min_quorum: 3, ..Config::default() };
     application.set_config(Some(config));
     let autopilot = autopilot_for(cluster.clone(), application).start(Term(1)).await;
@@ -179,7 +182,7 @@ async fn replay_with_same_config_matches() {
 /// No rounds run while a change is in flight, but that gap is not a process pause.
 #[tokio::test(start_paused = true)]
 async fn replay_does_not_treat_slow_change_as_pause() {
-    let (cluster, application) = five_with_two_left();
+    let (cluster, application) = five_voters_two_departed();
     let mut config = Config { min_quorum: 3, ..Config::default() };
     config.removal.cool_down = Duration::ZERO;
     application.set_config(Some(config));
@@ -200,8 +203,10 @@ async fn replay_does_not_treat_slow_change_as_pause() {
 fn stricter_replay_does_not_treat_slow_change_as_pause() {
     let others = ["n2", "n3", "n4", "n5"];
     let mut situation = others.into_iter().fold(Situation::new("n1"), Situation::voter).failed("n5");
+    // Let cleanup shrink the cluster below its usual size.
     situation = situation.config(|config| config.removal.floor_from_size = false);
     let mut records = Vec::new();
+    // `Watch` only checks health; `Reconcile` also plans a change.
     for (mode, contact) in [(Mode::Watch, 150), (Mode::Reconcile, 10)] {
         situation.inputs.mode = mode;
         let stats = situation.inputs.view.stats.get_mut(&id("n2")).unwrap();
@@ -223,7 +228,7 @@ fn stricter_replay_does_not_treat_slow_change_as_pause() {
     );
 }
 
-/// The previous leader's ledger may be loaded late, in the middle of a run.
+/// The ledger (the state that the previous leader stored) may be loaded late, after several rounds have run.
 #[test]
 fn replay_follows_ledger_loaded_mid_run() {
     let mut situation = Situation::new("n1").nonvoter("n2");
@@ -246,7 +251,7 @@ fn replay_follows_ledger_loaded_mid_run() {
 
 #[tokio::test(start_paused = true)]
 async fn replay_with_other_config_reports_differences() {
-    let (cluster, application) = five_with_two_left();
+    let (cluster, application) = five_voters_two_departed();
     let autopilot = autopilot_for(cluster.clone(), application).start(Term(1)).await;
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert_eq!(cluster.ids().len(), 3);
@@ -258,6 +263,7 @@ async fn replay_with_other_config_reports_differences() {
     let replayed = replay(&records, Config::clone, &StablePromoter);
     assert_eq!(replayed.len(), records.len());
     assert!(replayed.iter().all(|round| !round.differs()), "the same inputs should give the same decisions");
+    // `then` is the step that was originally chosen.
     assert_eq!(replayed.iter().filter(|round| round.then.is_some()).count(), 2);
     let config = Config { min_quorum: 5, ..Config::reference() };
     let stricter = replay(&records, |_| config.clone(), &StablePromoter);
@@ -293,13 +299,13 @@ fn replay_keeps_its_own_health_history() {
 async fn apply_rejects_stale_plan_without_due_steps() {
     let servers = [Server::voter("n1", "n1.test:8300"), Server::nonvoter("n2", "n2.test:8300")];
     let cluster = FakeCluster::new(servers.to_vec());
-    let application = FakeApplication::knowing(&["n1", "n2"]);
+    let application = fake_application(&["n1", "n2"]);
     let builder = autopilot_for(cluster.clone(), application).reconciliation(false);
     let autopilot = builder.start(Term(1)).await;
-    let proposal = autopilot.plan().await.unwrap();
-    assert_eq!((proposal.steps.len(), proposal.due().count()), (1, 0), "the step should not be due yet");
+    let dry_run = autopilot.plan().await.unwrap();
+    assert_eq!((dry_run.steps.len(), dry_run.due().count()), (1, 0), "the step should not be due yet");
     cluster.edit(|view| view.configuration_index = autopilot::LogIndex(7));
-    let stale = autopilot.apply(proposal).await.unwrap_err();
+    let stale = autopilot.apply(dry_run).await.unwrap_err();
     assert!(matches!(stale, ApplyError::Stale { .. }), "{stale}");
     autopilot.stop().await;
 }

@@ -1,8 +1,8 @@
-//! Failover: what a new leader restores, and how it treats servers that have not responded yet. Time is paused.
+//! Failover: what a new leader restores from the ledger (the autopilot state that the previous leader stored), and how
+//! it treats servers that have not responded yet. Time is paused.
 //!
-//! The ledger is autopilot's state that survives a failover. A suspension is a period without removals or demotions,
-//! because the leader itself may be faulty. A suspect server has failed a health check (listed in `doubts`), but is not
-//! yet unhealthy. `Config::reference()` selects the rules of hashicorp/raft-autopilot.
+//! A leader that seems to be partitioned suspends removals and demotions, because it may itself be faulty. A new leader
+//! must neither trigger nor inherit such a suspension.
 
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use autopilot::testing::{Behaviour, FakeApplication, FakeCluster, runtime_clock}
 use autopilot::{Autopilot, Builder, Config, EventKind, NodeStatus, RequestError, Server, Term};
 use tokio::time::sleep;
 
+use crate::support::fakes::fake_application;
 use crate::support::{id, sleep_secs};
 
 /// Five voters, five non-voters, an application that knows them, and a builder on the paused clock.
@@ -21,7 +22,7 @@ fn ten_servers() -> (FakeCluster, FakeApplication, Builder) {
         if id.starts_with('n') { Server::voter(id, address) } else { Server::nonvoter(id, address) }
     };
     let cluster = FakeCluster::new(ids.map(server).to_vec());
-    let application = FakeApplication::knowing(&ids);
+    let application = fake_application(&ids);
     let builder = Autopilot::builder(cluster.clone(), application.clone()).clock(runtime_clock());
     (cluster, application, builder)
 }
@@ -68,6 +69,7 @@ async fn new_leader_does_not_consider_itself_partitioned() {
         let second = builder.start(Term(2)).await;
         let state = second.state();
         assert!(state.servers.values().all(|server| server.health.healthy), "{state:#?}");
+        // `doubts` are failed health checks that do not make a server unhealthy yet.
         assert!(state.servers.values().all(|server| server.health.doubts.is_empty()), "{state:#?}");
         let events = application.events();
         assert!(events.iter().all(|event| event.what != EventKind::Suspended), "{events:#?}");
@@ -92,6 +94,7 @@ async fn suspension_is_not_inherited_by_next_leader() {
         events.iter().filter(|event| event.what == EventKind::Suspended).count()
     };
     assert_eq!(suspended(&application.events()), 1, "the partitioned leader should be suspended");
+    // A cordon is an operator override that bars a server from gaining a vote or leadership.
     first.cordon("n3", "").await.expect("the cordon stores the ledger");
     first.stop().await;
     elect(&cluster, Term(2));
@@ -113,10 +116,11 @@ async fn ledger_is_loaded_only_after_committed_entries_apply() {
     first.cordon("r1", "noisy disk").await.unwrap();
     first.stop().await;
     let stored = application.ledger().map(|ledger| ledger.encode()).unwrap();
-    // The outdated state: no ledger, and a configuration that would promote every server.
+    // The outdated state: no ledger, and hashicorp/raft-autopilot's rules, which would promote every server.
     application.set_ledger(None);
     application.set_config(Some(Config::reference()));
     cluster.edit(|view| view.term = Term(2));
+    // The new leader never finishes applying the committed entries.
     cluster.catches_up(Behaviour::Hang);
     let second = builder.start(Term(2)).await;
     assert!(second.state().healthy, "health checks should continue");
@@ -128,12 +132,13 @@ async fn ledger_is_loaded_only_after_committed_entries_apply() {
         matches!(second.overrides().await, Err(RequestError::LedgerUnread { .. })),
         "expected an error, not an empty list"
     );
+    // Tombstones are the records of removed servers.
     assert!(
         matches!(second.tombstones().await, Err(RequestError::LedgerUnread { .. })),
         "expected an error, not an empty list"
     );
 
-    // The state machine catches up while autopilot waits for the engine.
+    // The state machine catches up while autopilot waits for it.
     cluster.catches_up(Behaviour::Delay(Duration::from_millis(500)));
     let newest = Config { server_stabilization_time: Duration::from_secs(3_600), ..Config::default() };
     let (applied, config) = (application.clone(), newest.clone());
@@ -147,8 +152,9 @@ async fn ledger_is_loaded_only_after_committed_entries_apply() {
     assert_eq!(overrides.cordoned.keys().collect::<Vec<_>>(), [&id("r1"), &id("r2")]);
     assert_eq!(second.overrides().await.unwrap().cordoned, overrides.cordoned);
     sleep_secs(60).await;
-    assert_eq!(cluster.performed(), [], "the latest configuration requires an hour of probation");
+    assert_eq!(cluster.performed(), [], "the latest configuration requires an hour of stabilization");
     let records = second.records().await.unwrap();
+    // `orders_unread` is set until the previous leader's overrides have been loaded.
     let mut decided = records.iter().filter(|record| record.inputs.orders_unread.is_none());
     assert!(decided.all(|record| record.inputs.config.as_ref() == Some(&newest)));
     second.stop().await;

@@ -1,7 +1,5 @@
-//! Fast repair: a standby (a promotable non-voter) replaces a failed voter within seconds, without waiting for the
-//! reconcile interval. No other change is accelerated. Time is paused.
-//!
-//! A swap replaces a voter atomically. `Config::reference()` selects the rules of hashicorp/raft-autopilot.
+//! Fast repair: a standby (a promotable non-voter) replaces a failed voter in one atomic swap within seconds, without
+//! waiting for the reconcile interval. No other change is accelerated. Time is paused.
 
 use std::time::Duration;
 
@@ -11,9 +9,11 @@ use autopilot::{
 };
 use tokio::time::{Instant, sleep};
 
+use crate::support::fakes::fake_application;
+
 const TICK: Duration = Duration::from_millis(50);
 
-/// Keeps three healthy voters.
+/// A promoter (voter selection policy) that keeps three healthy voters.
 struct ThreeVoters;
 
 impl Promoter for ThreeVoters {
@@ -30,12 +30,11 @@ impl Promoter for ThreeVoters {
     }
 }
 
-/// Voters n1 to n3 and the standby n4, on an engine with atomic swaps.
+/// Voters n1 to n3 and the standby n4, on a Raft implementation with atomic swaps.
 fn cluster() -> (FakeCluster, FakeApplication, Builder) {
     let mut servers = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}.test:8300"))).to_vec();
     servers.push(Server::nonvoter("n4", "n4.test:8300"));
-    let (cluster, application) =
-        (FakeCluster::new(servers), FakeApplication::knowing(&["n1", "n2", "n3", "n4"]));
+    let (cluster, application) = (FakeCluster::new(servers), fake_application(&["n1", "n2", "n3", "n4"]));
     cluster.atomic(true);
     let builder = Autopilot::builder(cluster.clone(), application.clone());
     (cluster, application, builder.promoter(ThreeVoters).clock(runtime_clock()))
@@ -131,13 +130,14 @@ async fn approved_ten_second_restart_changes_no_voter() {
     }
 }
 
-/// In each case the voter is still replaced, by a regular reconciliation.
+/// In each case the voter is still replaced, by a regular reconciliation. `Config::reference()` selects the rules of
+/// hashicorp/raft-autopilot.
 #[tokio::test(start_paused = true)]
 async fn ineligible_cases_wait_for_regular_reconciliation() {
-    for case in ["approved stop", "chosen interval", "disabled", "reference", "no atomic swap"] {
+    for case in ["approved stop", "explicit interval", "disabled", "reference", "no atomic swap"] {
         let (cluster, application, mut builder) = cluster();
         match case {
-            "chosen interval" => builder = builder.reconcile_interval(seconds(10.0)),
+            "explicit interval" => builder = builder.reconcile_interval(seconds(10.0)),
             "disabled" => builder = builder.fast_repair(false),
             "reference" => application.set_config(Some(Config::reference())),
             "no atomic swap" => cluster.atomic(false),
@@ -178,16 +178,16 @@ async fn flapping_voter_is_replaced_only_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn steady_cluster_runs_no_extra_rounds() {
+async fn steady_cluster_runs_no_extra_iterations() {
     let (cluster, application, builder) = cluster();
     let autopilot = builder.start(Term(1)).await;
-    let rounds_in_a_minute = async || {
+    let iterations_in_a_minute = async || {
         let before = application.states().len();
         sleep(seconds(60.0)).await;
         application.states().len() - before
     };
-    assert!(rounds_in_a_minute().await <= 30);
+    assert!(iterations_in_a_minute().await <= 30);
     autopilot.disable_reconciliation();
     cluster.silent("n3", seconds(60.0));
-    assert!(rounds_in_a_minute().await <= 32);
+    assert!(iterations_in_a_minute().await <= 32);
 }

@@ -16,6 +16,7 @@ use autopilot::{
 use raft::Raft;
 use raft::transport::MemoryNetwork;
 
+use crate::support::fakes::fake_application;
 use crate::support::server::TestServer;
 use crate::support::wait_until;
 
@@ -49,8 +50,8 @@ async fn start(leader: &Raft, application: impl ApplicationIntegration) -> Autop
     builder.start(leader.current_metrics().term).await
 }
 
-async fn start_knowing_all(servers: &[Raft]) -> (FakeApplication, Autopilot) {
-    let application = FakeApplication::knowing(&IDS[..servers.len()]);
+async fn start_with_all_alive(servers: &[Raft]) -> (FakeApplication, Autopilot) {
+    let application = fake_application(&IDS[..servers.len()]);
     application.set_config(Some(config()));
     (application.clone(), start(&servers[0], application).await)
 }
@@ -62,7 +63,7 @@ fn member_count(leader: &Raft) -> usize {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removal_that_loses_quorum_requires_force() {
     let servers = cluster(3).await;
-    let (_, autopilot) = start_knowing_all(&servers).await;
+    let (_, autopilot) = start_with_all_alive(&servers).await;
     // Neither the application nor a health check has noticed yet.
     servers[2].shutdown().await;
     for needed in ["n1", "n2"] {
@@ -81,9 +82,9 @@ async fn removal_that_loses_quorum_requires_force() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dead_and_expendable_voters_are_removed_on_request() {
+async fn dead_and_surplus_voters_are_removed_on_request() {
     let servers = cluster(4).await;
-    let (_, autopilot) = start_knowing_all(&servers).await;
+    let (_, autopilot) = start_with_all_alive(&servers).await;
     servers[3].shutdown().await;
     for id in ["n3", "n4", "n2"] {
         autopilot.remove_server(id).await.unwrap();
@@ -94,13 +95,14 @@ async fn dead_and_expendable_voters_are_removed_on_request() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cleanup_removes_only_servers_that_stopped_replicating() {
     let servers = cluster(5).await;
-    let (application, autopilot) = start_knowing_all(&servers).await;
+    let (application, autopilot) = start_with_all_alive(&servers).await;
     application.forget("n4");
     application.status("n5", NodeStatus::Failed);
     servers[4].shutdown().await;
     let report = autopilot.remove_dead_servers().await.unwrap();
     let removed: Vec<_> = report.removed.iter().map(|it| it.id.as_str()).collect();
     let kept: Vec<_> = report.kept.iter().map(|it| (it.id.as_str(), it.reason.code())).collect();
+    // n4 is kept because it still responds to the leader.
     assert_eq!((removed, kept), (vec!["n5"], vec![("n4", "still-answers")]));
     assert_eq!(autopilot.force().remove_dead_servers().await.unwrap().removed.len(), 1);
 }
@@ -108,7 +110,7 @@ async fn cleanup_removes_only_servers_that_stopped_replicating() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn server_reported_as_left_stays_while_replicating() {
     let servers = cluster(3).await;
-    let (application, _autopilot) = start_knowing_all(&servers).await;
+    let (application, _autopilot) = start_with_all_alive(&servers).await;
     application.status("n3", NodeStatus::Left);
     let refused = async || {
         application
@@ -125,7 +127,8 @@ async fn server_reported_as_left_stays_while_replicating() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn address_change_requires_old_address_to_be_silent() {
     let servers = cluster(3).await;
-    let (_, autopilot) = start_knowing_all(&servers).await;
+    let (_, autopilot) = start_with_all_alive(&servers).await;
+    // Neither the server's own request to join (`admit`) nor an operator's request may move it.
     for refused in [autopilot.admit("n3", "clone:1", None).await, autopilot.add_server("n3", "typo:1").await]
     {
         assert!(matches!(refused, Err(AddServerError::StillAtAddress { .. })), "{refused:?}");
@@ -163,7 +166,7 @@ impl ApplicationIntegration for AppliedIndexes {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn durable_progress_comes_from_the_engine() {
+async fn durable_progress_comes_from_raft() {
     for hangs in [false, true] {
         let servers = cluster(3).await;
         let autopilot = start(&servers[0], AppliedIndexes { hangs }).await;
@@ -175,7 +178,7 @@ async fn durable_progress_comes_from_the_engine() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn latencies_reach_the_state_and_replay() {
     let servers = cluster(3).await;
-    let (_, autopilot) = start_knowing_all(&servers).await;
+    let (_, autopilot) = start_with_all_alive(&servers).await;
     let is_measured =
         |it: &autopilot::ServerState| it.latency().sync_time.is_some() && it.latency().round_trip.is_some();
     wait_until("all latencies are measured", async || {
@@ -184,6 +187,7 @@ async fn latencies_reach_the_state_and_replay() {
     .await;
     let record = autopilot.records().await.unwrap().pop().unwrap();
     let recorded = serde_json::from_str(&serde_json::to_string(&record.inputs).unwrap()).unwrap();
+    // Replay the recorded control loop iteration with the default voter selection policy.
     let state = autopilot::core::Round::run(&recorded, &autopilot::StablePromoter).state;
     assert!(state.servers.values().all(|it| is_measured(it) && it.meta.is_empty()), "{state:?}");
 }

@@ -1,9 +1,10 @@
-//! Health hysteresis, flapping, suspension (a period without removals or demotions, because the leader itself may be
-//! faulty) and failure tolerance.
+//! Health hysteresis, flapping, failure tolerance, and the suspension of removals and demotions while the leader itself
+//! may be faulty.
 //!
-//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). A suspect server has failed a
-//! health check (listed in `doubts`), but is not yet unhealthy. `Config::reference()` selects the rules of
-//! hashicorp/raft-autopilot.
+//! Each test runs rounds (control loop iterations) on inputs that `Situation` builds, with `StablePromoter`, the
+//! default voter selection policy. `observe` advances time and runs one round with the given last contact in
+//! milliseconds. The standby n4 is a promotable non-voter, and `memory` is the history that one round passes to the
+//! next.
 
 use std::time::Duration;
 
@@ -17,22 +18,23 @@ use autopilot::{
 use crate::support::id;
 use crate::support::rounds::{INTERVAL, decision, observe, three_with_standby};
 
-// consul#7348
+// One late heartbeat must not make a server unhealthy (consul#7348).
 #[test]
 fn two_of_three_late_heartbeats_make_server_unhealthy() {
     let mut situation = three_with_standby();
     let late = observe(&mut situation, "n4", 300, INTERVAL);
     assert!(late.health.healthy);
+    // The server is only suspect: `doubts` lists its failed checks.
     assert_eq!(late.health.doubts[0].code(), "last-contact");
     assert!(!observe(&mut situation, "n4", 300, INTERVAL).health.healthy);
     // Recovery takes two good samples out of three.
     let better = observe(&mut situation, "n4", 10, INTERVAL);
     assert_eq!(better.health.reasons, [HealthReason::RecentMisses { bad: 2, of: 3, limit: 2 }]);
     assert!(observe(&mut situation, "n4", 10, INTERVAL).health.healthy);
-    // Under the reference rules, every sample decides.
-    let mut plain = three_with_standby().config(|config| *config = Config::reference());
-    assert!(!observe(&mut plain, "n4", 300, INTERVAL).health.healthy);
-    assert!(observe(&mut plain, "n4", 10, INTERVAL).health.healthy);
+    // Under the rules of hashicorp/raft-autopilot, every sample decides.
+    let mut reference = three_with_standby().config(|config| *config = Config::reference());
+    assert!(!observe(&mut reference, "n4", 300, INTERVAL).health.healthy);
+    assert!(observe(&mut reference, "n4", 10, INTERVAL).health.healthy);
 }
 
 #[test]
@@ -105,7 +107,7 @@ fn flapping_server_waits_before_promotion() {
         inputs.mode = autopilot::core::Mode::Reconcile;
     });
     let round = soon.round(&StablePromoter);
-    assert_eq!(round.plan.step, None, "flapping should block the promotion after probation");
+    assert_eq!(round.plan.step, None, "flapping should block the promotion after the stabilization time");
     let blocked = round.state.servers[&id("n4")].blocked_by.clone().unwrap();
     assert_eq!((blocked.code(), blocked.earliest), ("flapping", Some(until)));
     let later = soon.with(|inputs| {
@@ -132,6 +134,7 @@ fn leadership_loss_does_not_count_as_flapping() {
 /// A dead voter and a dead non-voter that are due for removal, and a standby that is due for promotion.
 fn pending_cleanup() -> Situation {
     let situation = Situation::new("n1").voter("n2").voter("n3").voter("n4").voter("n5").nonvoter("n6");
+    // Cleanup may shrink the cluster below its usual size.
     situation.nonvoter("n7").failed("n5").failed("n6").config(|config| config.removal.floor_from_size = false)
 }
 
@@ -154,7 +157,7 @@ fn assert_removals_suspended(situation: &Situation) -> Round {
     round
 }
 
-// etcd#6005 and others
+// After its own pause, a leader must not take the other servers for dead (etcd#6005 and others).
 #[test]
 fn process_pause_or_clock_jump_suspends_removals() {
     let before = pending_cleanup().with(|inputs| inputs.memory.last_state_at = Some(inputs.now - INTERVAL));
@@ -179,7 +182,8 @@ fn process_pause_or_clock_jump_suspends_removals() {
     assert_removals_suspended(&backwards);
 }
 
-// A partitioned leader sees all other servers as dead, and must not remove them (catalogue A12, A15).
+// A partitioned leader sees all other servers as dead, and must not remove them.
+// These are cases A12 and A15 of `tests/simulation/catalogue.md`.
 #[test]
 fn partitioned_leader_suspends_removals() {
     let mut situation = pending_cleanup();
@@ -204,6 +208,7 @@ fn partitioned_leader_suspends_removals() {
         many = many.nonvoter(&server);
         let inputs = &mut many.inputs;
         inputs.view.stats.get_mut(&id(&server)).unwrap().last_contact = Some(Duration::from_secs(9));
+        // The latest health check has failed.
         inputs.memory.servers.get_mut(&id(&server)).unwrap().samples = 1;
     }
     let round = many.round(&StablePromoter);
@@ -241,6 +246,7 @@ fn tolerance_is_reported_per_failure_domain() {
     let state = spread.state(&Zones);
     let tolerance = state.domain_tolerance.unwrap();
     assert_eq!((tolerance.worst, tolerance.best, state.failure_tolerance), (1, 1, 1));
+    // A zone is expendable if the quorum survives its loss.
     assert!(tolerance.domains.values().all(|domain| domain.expendable));
     assert_eq!((tolerance.domains["c"].voters, tolerance.domains["c"].standbys), (1, 1));
     // Two of three in one zone: one server may fail, but not that zone.

@@ -1,8 +1,10 @@
-//! Distant, slow, hung and flapping servers. An outlier is a server that is much slower than most voters.
+//! How autopilot treats servers that are distant, hung, flapping, or outliers (much slower than most voters). It may
+//! demote such a voter, swap it atomically for a standby (a promotable non-voter), or report a finding (a condition
+//! that needs an operator).
 //!
-//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). A standby is a promotable
-//! non-voter, and a swap replaces a voter with one atomically. A finding is a reported condition that needs an
-//! operator. `Config::reference()` selects the rules of hashicorp/raft-autopilot.
+//! Each test runs rounds (control loop iterations) on inputs that `Situation` builds, with a promoter (voter selection
+//! policy): `KeepThreeVoters` or the default `StablePromoter`. `memory` is the history that one round passes to the
+//! next.
 
 use std::time::Duration;
 
@@ -21,9 +23,9 @@ const fn ms(count: u64) -> Duration {
 
 /// Promotes standbys until three servers vote, and never demotes. It keeps voters with the metadata key `keep`,
 /// promotes servers with `vote`, and transfers leadership to a server with `lead`.
-struct Three;
+struct KeepThreeVoters;
 
-impl Promoter for Three {
+impl Promoter for KeepThreeVoters {
     fn name(&self) -> &str {
         "three"
     }
@@ -52,8 +54,8 @@ impl Promoter for Three {
     }
 }
 
-/// Three voters on an engine with atomic swaps.
-fn three() -> Situation {
+/// Three voters on a Raft implementation with atomic swaps.
+fn three_atomic() -> Situation {
     three_voters().with(|inputs| inputs.capabilities.atomic = true)
 }
 
@@ -67,7 +69,7 @@ fn with_latency(situation: Situation, id: &str, key: &str, value: &str) -> Situa
 
 /// n3 responds steadily after this round trip, and has failed the earlier samples.
 fn distant(round_trip: u64) -> Situation {
-    with_latency(three(), "n3", "round-trip", &format!("{round_trip}ms")).with(|inputs| {
+    with_latency(three_atomic(), "n3", "round-trip", &format!("{round_trip}ms")).with(|inputs| {
         inputs.view.stats.get_mut(&"n3".into()).unwrap().last_contact = Some(ms(round_trip + 50));
         inputs.memory.servers.get_mut(&"n3".into()).unwrap().healthy = false;
     })
@@ -95,6 +97,7 @@ fn outlier(mut situation: Situation, slow: &str, lasted: &str) -> Situation {
 #[test]
 fn only_the_default_thresholds_allow_for_distance() {
     assert!(distant(300).state(&StablePromoter).healthy);
+    // `Config::reference()` selects the rules of hashicorp/raft-autopilot.
     assert!(!distant(300).config(|config| *config = Config::reference()).state(&StablePromoter).healthy);
     assert!(
         !distant(300).config(|config| config.last_contact_threshold = ms(250)).state(&StablePromoter).healthy
@@ -122,26 +125,33 @@ fn finding_suggests_threshold_for_distant_server() {
 
 #[test]
 fn preview_predicts_unreachable_threshold() {
-    let mut inputs = three().config(|config| config.last_contact_threshold = ms(15)).inputs;
+    let mut inputs = three_atomic().config(|config| config.last_contact_threshold = ms(15)).inputs;
     let view_after = |contact| {
         let mut view = inputs.view.clone();
         view.stats.values_mut().for_each(|stats| stats.last_contact = Some(ms(contact)));
         view
     };
     let views = [5, 15, 25, 35, 45].map(view_after);
+    // Replace the recorded health samples with ones that are typical of these views.
     Preview::settle_health(&mut inputs, &views);
     assert_eq!(Preview::compute(&inputs, &StablePromoter).state.healthy_voters_count(), 1);
 }
 
 #[test]
 fn hung_voters_are_demoted_if_that_raises_tolerance() {
-    let (four, five) = (three().voter("n4"), three().voter("n4").voter("n5"));
+    let (four, five) = (three_atomic().voter("n4"), three_atomic().voter("n4").voter("n5"));
     assert_eq!(step_text(&hung(four.clone(), "n4"), &StablePromoter), "demote server n4");
     assert_eq!(step_text(&hung(hung(five.clone(), "n4"), "n5"), &StablePromoter), "demote server n4");
     assert_eq!(step_text(&hung(five, "n4"), &StablePromoter), "");
-    assert_eq!(step_text(&hung(three(), "n3"), &StablePromoter), "");
-    assert_eq!(step_text(&hung(three().nonvoter("n4"), "n3"), &Three), "replace voter n3 with standby n4");
-    assert_eq!(refusals(&hung(four.clone(), "n4").meta("n4", "keep", "mine"), &Three), ["kept-by-policy"]);
+    assert_eq!(step_text(&hung(three_atomic(), "n3"), &StablePromoter), "");
+    assert_eq!(
+        step_text(&hung(three_atomic().nonvoter("n4"), "n3"), &KeepThreeVoters),
+        "replace voter n3 with standby n4"
+    );
+    assert_eq!(
+        refusals(&hung(four.clone(), "n4").meta("n4", "keep", "pinned"), &KeepThreeVoters),
+        ["kept-by-policy"]
+    );
     assert_eq!(
         refusals(&hung(four, "n4").config(|config| config.min_quorum = 4), &StablePromoter),
         ["min-quorum"]
@@ -150,7 +160,7 @@ fn hung_voters_are_demoted_if_that_raises_tolerance() {
 
 #[test]
 fn flapping_standby_is_promoted_only_if_needed() {
-    let standby = flapping(three().nonvoter("n4"), "n4");
+    let standby = flapping(three_atomic().nonvoter("n4"), "n4");
     assert_eq!(step_text(&standby, &StablePromoter), "");
     assert_eq!(
         step_text(&standby.clone().failed("n3"), &StablePromoter),
@@ -163,36 +173,41 @@ fn flapping_standby_is_promoted_only_if_needed() {
         let zoned = (1..).zip(zones).fold(standby.clone().meta("n4", "vote", ""), |it, (number, zone)| {
             it.meta(&format!("n{number}"), "zone", zone)
         });
-        zoned.state(&Three).servers[&"n4".into()].is_promotable(zoned.inputs.now)
+        zoned.state(&KeepThreeVoters).servers[&"n4".into()].is_promotable(zoned.inputs.now)
     };
     assert!(is_promotable(["a", "a", "b", "c"]));
     assert!(!is_promotable(["a", "b", "c", "c"]));
 
     // The standby would make the number of voters odd, but the promoter does not propose it.
-    let unwanted = standby.voter("n5");
-    assert!(!unwanted.state(&Three).servers[&"n4".into()].is_promotable(unwanted.inputs.now));
+    let not_proposed = standby.voter("n5");
+    assert!(
+        !not_proposed.state(&KeepThreeVoters).servers[&"n4".into()].is_promotable(not_proposed.inputs.now)
+    );
 }
 
 #[test]
 fn lasting_outlier_gives_up_leadership() {
     assert_eq!(
-        step_text(&outlier(three(), "n1", "30s"), &StablePromoter),
+        step_text(&outlier(three_atomic(), "n1", "30s"), &StablePromoter),
         "transfer leadership to server n2"
     );
     assert_eq!(
-        step_text(&outlier(three(), "n1", "30s").cordoned("n2"), &StablePromoter),
+        step_text(&outlier(three_atomic(), "n1", "30s").cordoned("n2"), &StablePromoter),
         "transfer leadership to server n3"
     );
-    assert_eq!(step_text(&outlier(three(), "n1", "10s"), &StablePromoter), "");
-    assert_eq!(refusals(&outlier(three(), "n1", "30s").meta("n1", "lead", ""), &Three), ["kept-by-policy"]);
+    assert_eq!(step_text(&outlier(three_atomic(), "n1", "10s"), &StablePromoter), "");
+    assert_eq!(
+        refusals(&outlier(three_atomic(), "n1", "30s").meta("n1", "lead", ""), &KeepThreeVoters),
+        ["kept-by-policy"]
+    );
 }
 
 #[test]
 fn lasting_outlier_is_swapped_for_faster_standby() {
-    let slow = outlier(three().nonvoter("n4"), "n3", "30s");
-    assert_eq!(step_text(&slow, &Three), "replace voter n3 with standby n4");
-    assert_eq!(step_text(&with_latency(slow.clone(), "n4", "commit-time", "150ms"), &Three), "");
-    assert_eq!(step_text(&slow.clone().meta("n3", "keep", "mine"), &Three), "");
+    let slow = outlier(three_atomic().nonvoter("n4"), "n3", "30s");
+    assert_eq!(step_text(&slow, &KeepThreeVoters), "replace voter n3 with standby n4");
+    assert_eq!(step_text(&with_latency(slow.clone(), "n4", "commit-time", "150ms"), &KeepThreeVoters), "");
+    assert_eq!(step_text(&slow.clone().meta("n3", "keep", "pinned"), &KeepThreeVoters), "");
     assert_eq!(
         step_text(&slow.clone(), &FixedPromoter(Changes::default())),
         "",
@@ -200,7 +215,7 @@ fn lasting_outlier_is_swapped_for_faster_standby() {
     );
     let zoned =
         slow.meta("n1", "zone", "a").meta("n2", "zone", "b").meta("n3", "zone", "c").meta("n4", "zone", "a");
-    assert_eq!(step_text(&zoned, &Three), "");
+    assert_eq!(step_text(&zoned, &KeepThreeVoters), "");
 }
 
 #[test]
@@ -208,7 +223,8 @@ fn demotion_waits_for_paired_promotion() {
     let mut changes = Changes::default();
     changes.promote(&"n9".into(), "nearer");
     changes.demote(&"n3".into(), "further");
-    let early = three().nonvoter("n9").healthy_for("n9", ms(1));
+    let early = three_atomic().nonvoter("n9").healthy_for("n9", ms(1));
+    // n9 is within its stabilization time (probation), so the demotion waits too.
     assert_eq!(refusals(&early, &FixedPromoter(changes.clone())), ["probation", "awaits-promotion"]);
 
     changes.demote(&"n4".into(), "surplus");

@@ -1,9 +1,6 @@
 //! Isolation from an engine (Raft implementation), application or promoter (voter selection policy) that blocks its
-//! thread, panics or returns invalid data: the fault is reported, autopilot does not act on the data, and `stop`
-//! completes.
-//!
-//! A round is one iteration of autopilot's control loop. `Config::reference()` selects the rules of
-//! hashicorp/raft-autopilot.
+//! thread, panics or returns invalid data: the fault is reported, rounds (control loop iterations) continue without
+//! acting on the data, and `stop` completes.
 //!
 //! These tests use real time, because a blocked thread keeps a paused clock from advancing. None depends on timing.
 
@@ -28,7 +25,7 @@ use autopilot::{
 };
 use parking_lot::{Condvar, Mutex};
 
-use crate::support::fakes::TERM;
+use crate::support::fakes::{TERM, fake_application};
 use crate::support::{TIMEOUT, wait_until};
 
 /// Blocks and counts the threads that try to pass while it is closed.
@@ -101,6 +98,7 @@ impl ApplicationIntegration for Gated<FakeApplication> {
         self.inner.notify_events(events).await;
     }
 
+    // The ledger is autopilot's state that survives a failover.
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
         self.gate.pass();
         self.inner.load_ledger().await
@@ -237,7 +235,7 @@ impl Promoter for InvalidPromoter {
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
         let mut changes = Changes::default();
-        let unknown_ids = [ServerId::from("stranger"), ServerId::from("")];
+        let unknown_ids = [ServerId::from("unknown"), ServerId::from("")];
         for id in input.state.servers.keys().chain(&unknown_ids) {
             changes.demote(id, "");
             changes.demote(id, "");
@@ -247,7 +245,7 @@ impl Promoter for InvalidPromoter {
     }
 
     fn keep_failed(&self, _: &PromoterInput<'_>, _: &DeadServers) -> BTreeMap<ServerId, String> {
-        BTreeMap::from([("stranger".into(), String::new())])
+        BTreeMap::from([("unknown".into(), String::new())])
     }
 
     fn optimistic_failure_tolerance(&self, _: &State) -> Option<usize> {
@@ -259,12 +257,12 @@ fn server(id: &str) -> Server {
     Server::voter(id, format!("{id}.test:8300"))
 }
 
-/// Three voters, the standby n4 and the dead non-voter n5.
+/// Three voters, the healthy non-voter n4 and the dead non-voter n5, under the rules of hashicorp/raft-autopilot.
 fn five_servers() -> (FakeCluster, FakeApplication) {
     let nonvoters = ["n4", "n5"].map(|id| Server::nonvoter(id, format!("{id}.test:8300")));
     let cluster = FakeCluster::new(["n1", "n2", "n3"].map(server).into_iter().chain(nonvoters).collect());
     cluster.silent("n5", Duration::from_secs(3_600));
-    let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
+    let application = fake_application(&["n1", "n2", "n3", "n4"]);
     let short = Duration::from_millis(100);
     application.set_config(Some(Config { server_stabilization_time: short, ..Config::reference() }));
     (cluster, application)
@@ -360,9 +358,9 @@ async fn blocked_promoter_is_reported_and_not_called_again() {
         wait_until("rounds continue", async || autopilot.state().at > before + Duration::from_millis(400))
             .await;
         let state = autopilot.state();
-        let standby = state.server(&"n4".into()).unwrap();
-        assert!(standby.health.healthy, "health checks should continue");
-        assert_eq!(standby.blocked_by.as_ref().unwrap().reason.code(), "promoter-fault");
+        let nonvoter = state.server(&"n4".into()).unwrap();
+        assert!(nonvoter.health.healthy, "health checks should continue");
+        assert_eq!(nonvoter.blocked_by.as_ref().unwrap().reason.code(), "promoter-fault");
         assert_eq!(cluster.performed(), [], "no change without the promoter: {method:?}");
         wait_until("a thread blocks", async || guard.0.waiting() > 0).await;
         assert_eq!(guard.0.waiting(), 1, "repeated rounds should block only one thread: {method:?}");
@@ -422,17 +420,18 @@ impl ApplicationIntegration for InvalidApplication {
 
     async fn known_servers(&self) -> Result<Vec<KnownServer>, ApplicationError> {
         // A duplicate leader, unknown ids, empty addresses and missing members.
-        let ids = ["n1", "n1", "", "stranger", "\u{0}", "n2"];
+        let ids = ["n1", "n1", "", "unknown", "\u{0}", "n2"];
         Ok(ids.map(|id| KnownServer::alive(id, "")).into_iter().collect())
     }
 
+    // Witnesses are the servers that confirm or deny another's failure.
     async fn witnesses(&self, _: &[ServerId]) -> BTreeMap<ServerId, Witnesses> {
-        BTreeMap::from([("stranger".into(), Witnesses { dead: usize::MAX, alive: usize::MAX })])
+        BTreeMap::from([("unknown".into(), Witnesses { dead: usize::MAX, alive: usize::MAX })])
     }
 
     async fn load_ledger(&self) -> Result<Option<StoredLedger>, ApplicationError> {
-        let (state, memory, overrides) = (State::default(), History::default(), Overrides::default());
-        let ledger = Ledger::export(&state, &memory, &overrides, &Config::default(), Time::NEVER);
+        let (state, history, overrides) = (State::default(), History::default(), Overrides::default());
+        let ledger = Ledger::export(&state, &history, &overrides, &Config::default(), Time::NEVER);
         Ok(Some(StoredLedger { ledger: ledger.encode(), age: Duration::MAX, age_min: Duration::MAX }))
     }
 
@@ -442,7 +441,7 @@ impl ApplicationIntegration for InvalidApplication {
             last_term: Term(u64::MAX),
             last_index: LogIndex(u64::MAX),
         };
-        Some(["n2", "n3", "n4", "stranger"].map(|id| (id.into(), extreme)).into_iter().collect())
+        Some(["n2", "n3", "n4", "unknown"].map(|id| (id.into(), extreme)).into_iter().collect())
     }
 }
 

@@ -1,8 +1,10 @@
-//! Exporting the ledger (autopilot's state that survives a failover), and importing it on the next leader.
+//! Exporting the ledger (autopilot's state that survives a failover), and importing it on the next leader. It holds the
+//! operator overrides (the field `hand`), and in `memory` the health history, the usage of rate limits and the
+//! tombstones (records of removed servers).
 //!
-//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). The field `hand` holds the
-//! operator overrides, and `memory` the health history and the usage of rate limits. Probation is the stabilization
-//! time before a promotion. A tombstone records a removed server, so that it does not rejoin automatically.
+//! Each test runs rounds (control loop iterations) on inputs that `Situation` builds, with `StablePromoter`, the
+//! default voter selection policy. The standby n4 is a promotable non-voter, and a cordon is an override that bars a
+//! server from gaining a vote.
 
 use std::time::Duration;
 
@@ -17,7 +19,7 @@ use crate::support::rounds::{INTERVAL, observe, three_with_standby};
 fn exported(situation: &Situation) -> Ledger {
     let round = situation.round(&StablePromoter);
     let inputs = &situation.inputs;
-    Ledger::export(&round.state, &round.memory, &inputs.hand, &Config::default(), inputs.now)
+    Ledger::export(&round.state, round.history(), inputs.overrides(), &Config::default(), inputs.now)
 }
 
 /// A leader of the next term, whose clock has just started.
@@ -31,20 +33,20 @@ fn next_leader(situation: &Situation) -> Situation {
     })
 }
 
-// Probation survives an election.
+// Progress through probation (the stabilization time before a promotion) survives an election.
 #[test]
 fn next_leader_restores_health_history() {
     let ledger = exported(&three_with_standby().cordoned("n2").failed("n3"));
     let ledger = Ledger::decode(&ledger.encode()).unwrap();
     let mut next = next_leader(&three_with_standby());
     assert_eq!(next.round(&StablePromoter).plan.step, None, "without history, probation should apply");
-    // The takeover is the state that the new leader restores from the ledger.
-    let takeover = ledger.import(&next.inputs, Duration::from_secs(1)).unwrap();
-    assert_eq!(takeover.refused, None);
-    (next.inputs.memory, next.inputs.hand) = (takeover.memory, takeover.hand);
-    assert!(next.inputs.hand.cordoned.contains_key(&id("n2")));
+    let imported = ledger.import(&next.inputs, Duration::from_secs(1)).unwrap();
+    assert_eq!(imported.refused, None);
+    (next.inputs.memory, next.inputs.hand) = (imported.memory, imported.hand);
+    assert!(next.inputs.overrides().cordoned.contains_key(&id("n2")));
     let round = next.round(&StablePromoter);
     assert!(matches!(round.plan.step.unwrap().step, Step::Promote { .. }), "n4 has been healthy for an hour");
+    // The number of voters that the cluster had when all were stable.
     assert_eq!(round.state.stable_size, Some(3));
     // A server that fails the new leader's first check restarts probation.
     let mut failing = next.clone().status("n4", NodeStatus::Failed);
@@ -57,21 +59,21 @@ fn next_leader_restores_health_history() {
 }
 
 #[test]
-fn ledger_carries_flaps_and_removal_budget() {
-    let mut flapper = three_with_standby();
-    flapper.inputs.memory.removals = vec![flapper.inputs.now - Duration::from_secs(5); 5];
+fn ledger_carries_flap_counts_and_recent_removals() {
+    let mut flapping_server = three_with_standby();
+    flapping_server.inputs.memory.removals = vec![flapping_server.inputs.now - Duration::from_secs(5); 5];
     for _ in 0..3 {
-        flapper = flapper.status("n4", NodeStatus::Failed);
-        observe(&mut flapper, "n4", 0, INTERVAL);
-        flapper = flapper.status("n4", NodeStatus::Alive);
-        observe(&mut flapper, "n4", 0, INTERVAL);
+        flapping_server = flapping_server.status("n4", NodeStatus::Failed);
+        observe(&mut flapping_server, "n4", 0, INTERVAL);
+        flapping_server = flapping_server.status("n4", NodeStatus::Alive);
+        observe(&mut flapping_server, "n4", 0, INTERVAL);
     }
-    let ledger = exported(&flapper);
-    let next = next_leader(&flapper);
-    let takeover = ledger.import(&next.inputs, Duration::ZERO).unwrap();
-    assert!(takeover.memory.servers[&id("n4")].flapping);
-    assert_eq!(takeover.memory.removals.len(), 5);
-    assert!(takeover.memory.removals.iter().all(|at| *at <= next.inputs.now));
+    let ledger = exported(&flapping_server);
+    let next = next_leader(&flapping_server);
+    let imported = ledger.import(&next.inputs, Duration::ZERO).unwrap();
+    assert!(imported.memory.servers[&id("n4")].flapping);
+    assert_eq!(imported.memory.removals.len(), 5);
+    assert!(imported.memory.removals.iter().all(|at| *at <= next.inputs.now));
 }
 
 #[test]
@@ -97,10 +99,10 @@ fn foreign_stale_or_corrupt_ledger_is_refused_with_reason() {
         (&same_term.inputs, Duration::ZERO, "not-earlier"),
         (&behind.inputs, Duration::ZERO, "ahead"),
     ] {
-        let takeover = ledger.import(inputs, age).unwrap();
-        assert_eq!(takeover.refused.unwrap().code(), code);
-        assert!(takeover.memory.servers.is_empty());
-        assert!(takeover.hand.cordoned.contains_key(&id("n2")));
+        let imported = ledger.import(inputs, age).unwrap();
+        assert_eq!(imported.refused.as_ref().unwrap().code(), code);
+        assert!(imported.memory.servers.is_empty());
+        assert!(imported.overrides().cordoned.contains_key(&id("n2")));
     }
 }
 
@@ -114,17 +116,18 @@ fn outdated_ledger_still_restores_limit_usage() {
     let ledger = exported(&leader);
     let next = next_leader(&three_with_standby());
     let usage = |age: u64| {
-        let takeover = ledger.import(&next.inputs, Duration::from_secs(age)).unwrap();
-        assert_eq!(takeover.refused.unwrap().code(), "too-old");
+        let imported = ledger.import(&next.inputs, Duration::from_secs(age)).unwrap();
+        assert_eq!(imported.refused.unwrap().code(), "too-old");
         (
-            takeover.memory.removals.len(),
-            takeover.memory.voter_removed_at.is_some(),
-            takeover.memory.changes.len(),
+            imported.memory.removals.len(),
+            imported.memory.voter_removed_at.is_some(),
+            imported.memory.changes.len(),
         )
     };
     assert_eq!(usage(61), (3, false, 0));
     assert_eq!(usage(120), (2, false, 0), "one removal has left the window");
     assert_eq!(usage(1_000), (0, false, 0));
+    // The ledger's age is known only to lie between these bounds.
     let unknown = ledger.import_between(&next.inputs, Duration::ZERO, Duration::MAX).unwrap().memory;
     assert_eq!((unknown.removals.len(), unknown.changes.len()), (3, 1));
     assert!(unknown.voter_removed_at.is_some_and(|at| at <= next.inputs.now));
@@ -136,10 +139,10 @@ const STORED: &str = include_str!("../testdata/ledger/first.txt");
 #[test]
 fn ledger_from_first_release_is_readable() {
     let ledger = Ledger::decode(STORED.as_bytes()).unwrap();
-    let takeover = ledger.import(&next_leader(&three_with_standby()).inputs, Duration::from_secs(1)).unwrap();
-    assert_eq!(takeover.refused, None);
-    assert!(takeover.hand.cordoned.contains_key(&id("n2")));
-    assert!(takeover.memory.servers[&id("n1")].healthy);
+    let imported = ledger.import(&next_leader(&three_with_standby()).inputs, Duration::from_secs(1)).unwrap();
+    assert_eq!(imported.refused, None);
+    assert!(imported.overrides().cordoned.contains_key(&id("n2")));
+    assert!(imported.memory.servers[&id("n1")].healthy);
     // Missing fields get their defaults, as fields added later will.
     let (_, body) = STORED.split_once('\n').unwrap();
     let mut shorter: serde_json::Value = serde_json::from_str(body).unwrap();
@@ -159,14 +162,17 @@ fn ledger_from_first_release_is_readable() {
 fn overrides_survive_while_any_ledger_voter_remains() {
     let two = exported(&Situation::new("n1").voter("n2").cordoned("n1"));
     let one_left = next_leader(&Situation::new("n1"));
-    let takeover = two.import(&one_left.inputs, Duration::ZERO).unwrap();
-    assert!(takeover.refused.is_none() && takeover.hand.cordoned.contains_key(&id("n1")), "{takeover:?}");
+    let imported = two.import(&one_left.inputs, Duration::ZERO).unwrap();
+    assert!(
+        imported.refused.is_none() && imported.overrides().cordoned.contains_key(&id("n1")),
+        "{imported:?}"
+    );
     let three = exported(&three_with_standby().cordoned("n2"));
     let replaced = next_leader(&Situation::new("x1").voter("x2").voter("n3"));
-    let takeover = three.import(&replaced.inputs, Duration::ZERO).unwrap();
-    assert_eq!(takeover.refused, Some(LedgerError::Foreign { members: 1, voters: 3 }));
-    assert!(takeover.hand.cordoned.contains_key(&id("n2")));
-    assert!(takeover.memory.servers.is_empty(), "the health history should be rejected");
+    let imported = three.import(&replaced.inputs, Duration::ZERO).unwrap();
+    assert_eq!(imported.refused, Some(LedgerError::Foreign { members: 1, voters: 3 }));
+    assert!(imported.overrides().cordoned.contains_key(&id("n2")));
+    assert!(imported.memory.servers.is_empty(), "the health history should be rejected");
 }
 
 #[test]
@@ -179,16 +185,16 @@ fn timed_overrides_expire_by_ledger_age() {
     let ledger = exported(&situation);
     let next = next_leader(&three_with_standby());
     let left = |age: u64| {
-        let takeover = ledger.import(&next.inputs, Duration::from_secs(age)).unwrap();
-        takeover.hand.paused.map(|pause| pause.until.since(next.inputs.now).as_secs())
+        let imported = ledger.import(&next.inputs, Duration::from_secs(age)).unwrap();
+        imported.hand.paused.map(|pause| pause.until.since(next.inputs.now).as_secs())
     };
     assert_eq!([left(0), left(50), left(90), left(1_000)], [Some(90), Some(40), None, None]);
     // If the ledger's age is uncertain, no override expires early.
     let unknown = Ledger::AGE_MAX + Duration::from_secs(1);
-    let takeover = ledger.import_between(&next.inputs, Duration::ZERO, unknown).unwrap();
-    assert_eq!(takeover.hand.paused.unwrap().until.since(next.inputs.now).as_secs(), 90);
+    let imported = ledger.import_between(&next.inputs, Duration::ZERO, unknown).unwrap();
+    assert_eq!(imported.hand.paused.unwrap().until.since(next.inputs.now).as_secs(), 90);
     assert_eq!(
-        takeover.refused,
+        imported.refused,
         Some(LedgerError::TooOld { age: unknown }),
         "the health history should be rejected"
     );

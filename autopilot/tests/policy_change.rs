@@ -1,7 +1,5 @@
-//! An application whose promoter (the policy that selects voters) changes while it runs.
-//!
-//! A round is one iteration of autopilot's control loop. `Config::reference()` selects the rules of
-//! hashicorp/raft-autopilot.
+//! An application that replaces its promoter (the policy that selects voters) between two rounds (iterations of
+//! autopilot's control loop).
 
 use std::sync::Arc;
 
@@ -14,13 +12,14 @@ use autopilot::{
 };
 use parking_lot::Mutex;
 
+use crate::support::fakes::fake_application;
 use crate::support::sleep_secs;
 
 /// Promotes the servers whose ids are listed.
 #[derive(Clone)]
-struct Group(&'static str);
+struct Allowlist(&'static str);
 
-impl Promoter for Group {
+impl Promoter for Allowlist {
     fn name(&self) -> &str {
         "group"
     }
@@ -38,16 +37,17 @@ impl Promoter for Group {
 
 #[derive(Clone)]
 struct Application {
-    known: FakeApplication,
+    inner: FakeApplication,
     /// With `None`, `promoter` never returns.
-    policy: Arc<Mutex<Option<Group>>>,
+    policy: Arc<Mutex<Option<Allowlist>>>,
 }
 
 impl Application {
-    fn new(policy: Option<Group>) -> Self {
-        let known = FakeApplication::knowing(&["n1", "n2", "n3"]);
-        known.set_config(Some(Config::reference()));
-        Self { known, policy: Arc::new(Mutex::new(policy)) }
+    fn new(policy: Option<Allowlist>) -> Self {
+        let inner = fake_application(&["n1", "n2", "n3"]);
+        // The rules of hashicorp/raft-autopilot.
+        inner.set_config(Some(Config::reference()));
+        Self { inner, policy: Arc::new(Mutex::new(policy)) }
     }
 
     async fn start_leader(&self) -> (FakeCluster, Autopilot) {
@@ -63,11 +63,11 @@ impl Application {
 #[async_trait]
 impl ApplicationIntegration for Application {
     async fn config(&self) -> Option<Config> {
-        self.known.config().await
+        self.inner.config().await
     }
 
     async fn known_servers(&self) -> Result<Vec<KnownServer>, ApplicationError> {
-        self.known.known_servers().await
+        self.inner.known_servers().await
     }
 
     async fn promoter(&self) -> Option<Arc<dyn Promoter>> {
@@ -81,11 +81,11 @@ impl ApplicationIntegration for Application {
 
 #[tokio::test(start_paused = true)]
 async fn next_round_uses_the_current_policy() {
-    let application = Application::new(Some(Group("n1 n2")));
+    let application = Application::new(Some(Allowlist("n1 n2")));
     let (cluster, autopilot) = application.start_leader().await;
     sleep_secs(60).await;
     assert_eq!(cluster.voters(), ["n1".into(), "n2".into()]);
-    *application.policy.lock() = Some(Group("n1 n2 n3"));
+    *application.policy.lock() = Some(Allowlist("n1 n2 n3"));
     let steps = autopilot.plan().await.unwrap().steps;
     assert_eq!(steps.first().map(|step| step.planned.step.id().clone()), Some("n3".into()));
     sleep_secs(60).await;
@@ -94,15 +94,18 @@ async fn next_round_uses_the_current_policy() {
     let rounds = autopilot.recorded_rounds().await.unwrap();
     let mut replay = Replay::default();
     let promoter_for = |settings: Option<&str>| match settings {
-        Some("n1 n2") => Group("n1 n2"),
-        other => Group(if other == Some("n1 n2 n3") { "n1 n2 n3" } else { "" }),
+        Some("n1 n2") => Allowlist("n1 n2"),
+        other => Allowlist(if other == Some("n1 n2 n3") { "n1 n2 n3" } else { "" }),
     };
     for round in &rounds {
         let promoter = promoter_for(round.settings.as_deref());
         assert!(!replay.decide(&round.record, Config::clone, &promoter).differs(), "{round:?}");
     }
-    let others =
-        autopilot::core::replay(rounds.iter().map(|round| &*round.record), Config::clone, &Group("n1 n2"));
+    let others = autopilot::core::replay(
+        rounds.iter().map(|round| &*round.record),
+        Config::clone,
+        &Allowlist("n1 n2"),
+    );
     assert_eq!(
         others.iter().filter(|round| round.differs()).count(),
         1,
@@ -117,7 +120,7 @@ async fn no_promotion_until_application_provides_policy() {
     let (cluster, autopilot) = application.start_leader().await;
     sleep_secs(60).await;
     assert_eq!(cluster.voters(), ["n1".into()]);
-    *application.policy.lock() = Some(Group("n1 n2 n3"));
+    *application.policy.lock() = Some(Allowlist("n1 n2 n3"));
     sleep_secs(60).await;
     assert_eq!(cluster.voters().len(), 3);
     *application.policy.lock() = None;

@@ -1,8 +1,8 @@
-//! Write probes (no-op entries that show which servers can persist) and alarms: the driver on an engine (Raft
-//! implementation) whose disks can hang or be slow. Time is paused.
+//! Write probes (no-op entries that show which servers can persist) and alarms, on an engine (Raft implementation)
+//! whose disks can hang or be slow. Time is paused.
 //!
-//! A standby is a healthy non-voter that may be promoted. A finding is a reported condition that needs an operator. A
-//! hold is a stop approval: the server counts as down until it restarts or the hold expires.
+//! A probe decides whether a standby (a healthy non-voter) is promoted and whether a server may stop. A server that
+//! fails to persist it is `unproven`, and a slow disk is reported as a finding, a condition that needs an operator.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use autopilot::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::support::fakes::fake_application;
 use crate::support::sleep_secs;
 
 const HUNG: Duration = Duration::from_secs(1_000_000);
@@ -114,7 +115,7 @@ async fn start(nonvoters: &[&str]) -> (Arc<Engine>, FakeApplication, Autopilot) 
         FakeCluster::new(servers.chain(nonvoters.iter().map(|id| Server::nonvoter(*id, *id))).collect());
     let (latency, appended, alarms) = Default::default();
     let engine = Arc::new(Engine { inner, latency, appended, alarms });
-    let application = FakeApplication::knowing(&[&voters, nonvoters].concat());
+    let application = fake_application(&[&voters, nonvoters].concat());
     let builder = Autopilot::builder(engine.clone(), application.clone()).clock(runtime_clock());
     (engine, application, builder.start(Term(1)).await)
 }
@@ -181,6 +182,7 @@ async fn standby_with_newly_hung_disk_is_not_promoted() {
     engine.set_disk_latency("n4", HUNG);
     sleep_secs(30).await;
     assert_eq!(engine.inner.voters(), ["n1", "n2", "n3", "n5"].map(ServerId::from));
+    // Replaying the recorded control loop iterations with the default policy gives the same decisions.
     let replayed =
         autopilot::core::replay(autopilot.records().await.unwrap(), Config::clone, &StablePromoter);
     assert!(replayed.iter().all(|round| !round.differs()));
@@ -248,8 +250,9 @@ async fn abandoned_joint_configuration_is_reported_and_finished() {
     assert!(autopilot.state().healthy);
 }
 
+/// A server that is approved to stop (`leaving`, `stop-hold`) counts as down until it restarts.
 #[tokio::test(start_paused = true)]
-async fn hold_ends_on_restart_not_on_network_fault() {
+async fn stop_approval_ends_on_restart_not_network_fault() {
     let (engine, application, autopilot) = start(&[]).await;
     let boot = |number| {
         // The `incarnation` is the generation of the process, which each start raises.

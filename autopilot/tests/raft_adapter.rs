@@ -1,7 +1,7 @@
-//! Autopilot on real `raft` servers with an in-memory network and storage.
+//! Autopilot on real `raft` servers with an in-memory network and storage. Each server has a supervisor, which starts a
+//! run of autopilot whenever that server leads.
 //!
-//! A standby is a promotable non-voter, and a swap replaces a voter with one atomically. The ledger is autopilot's
-//! state that survives a failover. `Config::reference()` selects the rules of hashicorp/raft-autopilot.
+//! `reference()` selects the settings of hashicorp/raft-autopilot.
 
 use std::io::{self, Read, Write};
 use std::sync::{Arc, Mutex, RwLock};
@@ -23,6 +23,7 @@ use raft::transport::MemoryNetwork;
 use raft::{Raft, SnapshotWriter, StateMachine, WeakRaft};
 use tokio::time::timeout;
 
+use crate::support::fakes::fake_application;
 use crate::support::server::TestServer;
 use crate::support::{TIMEOUT, poll, wait_until};
 
@@ -77,6 +78,7 @@ async fn autopilot_promotes_removes_and_follows_leadership() {
         state.healthy && state.server(&dead).is_none()
     })
     .await;
+    // The application is asked to forget each failed server that was removed.
     assert_eq!(application.forgotten(), std::slice::from_ref(&dead));
 
     let before = servers[leader].supervisor().current().unwrap();
@@ -110,17 +112,18 @@ fn record_voter_counts(raft: &Raft) -> tokio::task::JoinHandle<Vec<usize>> {
     })
 }
 
-/// A dead voter stays until a standby is promotable, and is then swapped in one joint change through the driver, the
-/// adapter and the engine. There are never two or four voters.
+/// A dead voter stays until a non-voter can be promoted, and the two are then swapped in one joint change. There are
+/// never two or four voters.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_server_replaces_dead_voter_atomically() {
     let network = MemoryNetwork::new();
     let application = FakeApplication::default();
-    let floor = RemovalPolicy { swap: true, floor_from_size: true, ..RemovalPolicy::reference() };
+    // Cleanup preserves the usual number of voters (the floor), which is the `stable_size` once all are stable.
+    let removal = RemovalPolicy { swap: true, floor_from_size: true, ..RemovalPolicy::reference() };
     application.set_config(Some(Config {
         last_contact_threshold: Duration::from_secs(3),
         server_stabilization_time: Duration::from_millis(300),
-        removal: floor,
+        removal,
         ..Config::reference()
     }));
     let mut servers = Vec::new();
@@ -138,7 +141,7 @@ async fn new_server_replaces_dead_voter_atomically() {
     let dead = servers[victim].raft.id().clone();
     servers[victim].raft.shutdown().await;
     application.status(dead.as_str(), NodeStatus::Failed);
-    // Wait until only the floor (the number of voters that cleanup preserves) prevents the removal.
+    // Wait until only the floor prevents the removal.
     let is_kept_by_floor =
         |plan: &Plan| plan.decisions.iter().any(|d| d.server == dead && d.reason.code() == "floor");
     wait_until("the floor keeps the dead voter", async || {
@@ -170,7 +173,7 @@ fn responded_recently(state: &State, id: &ServerId) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dropping_last_handle_stops_server_and_supervisor() {
     let network = MemoryNetwork::new();
-    let server = TestServer::start(&network, "n1").await.supervised(FakeApplication::knowing(&["n1"]));
+    let server = TestServer::start(&network, "n1").await.supervised(fake_application(&["n1"]));
     let (raft, supervisor) = (server.raft, server.supervisor.unwrap());
     raft.bootstrap(Configuration::new(vec![Server::voter("n1", "n1:1")])).await.unwrap();
     let mut runs = supervisor.changes();
@@ -195,7 +198,7 @@ async fn server_owned_by_autopilot_runs_until_supervisor_stops() {
     raft.bootstrap(Configuration::new(vec![Server::voter("n1", "n1:1")])).await.unwrap();
     let (mut metrics, weak) = (raft.metrics(), raft.downgrade());
     let leadership = raft.leadership();
-    let supervisor = supervise(leadership, Autopilot::builder(raft, FakeApplication::knowing(&["n1"])));
+    let supervisor = supervise(leadership, Autopilot::builder(raft, fake_application(&["n1"])));
     let mut runs = supervisor.changes();
     let run = runs.wait_for(Option::is_some).await.unwrap().clone().unwrap();
     assert_eq!((run.voters_count().await, weak.upgrade().is_some()), (Ok(1), true));
@@ -204,7 +207,8 @@ async fn server_owned_by_autopilot_runs_until_supervisor_stops() {
     timeout(TIMEOUT, ended).await.expect("the server should stop with its last handle");
 }
 
-/// A state machine that stores the latest ledger. `apply` blocks while `gate` is write-locked.
+/// A state machine that stores the latest ledger (autopilot's state that survives a failover). `apply` blocks while
+/// `gate` is write-locked.
 #[derive(Clone, Default)]
 struct LedgerMachine {
     newest: Arc<Mutex<Option<Vec<u8>>>>,
@@ -260,7 +264,7 @@ impl ApplicationIntegration for ReplicatedApplication {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn override_survives_failover_to_lagging_state_machine() {
-    let (network, inner) = (MemoryNetwork::new(), FakeApplication::knowing(&["n1", "n2", "n3"]));
+    let (network, inner) = (MemoryNetwork::new(), fake_application(&["n1", "n2", "n3"]));
     let mut servers = Vec::new();
     for id in ["n1", "n2", "n3"] {
         let machine = LedgerMachine::default();
@@ -290,6 +294,7 @@ async fn override_survives_failover_to_lagging_state_machine() {
         let _ = released.recv();
     });
     is_locked.await.unwrap();
+    // A cordon is an operator override that bars a server from gaining a vote or leadership.
     wait_until("the cordon is acknowledged", async || first.cordon("n3", "noisy disk").await.is_ok()).await;
     servers[0].1.raft.transfer_leadership(Some("n2".into())).await.unwrap();
     let second = run(successor).await;
@@ -307,10 +312,10 @@ async fn override_survives_failover_to_lagging_state_machine() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn engine_refusals_explain_foreign_and_unreachable_servers() {
+async fn raft_refusals_explain_foreign_and_unreachable_servers() {
     let network = MemoryNetwork::new();
     let single_node = async |id: &str| {
-        let server = TestServer::start(&network, id).await.supervised(FakeApplication::knowing(&[id]));
+        let server = TestServer::start(&network, id).await.supervised(fake_application(&[id]));
         server.raft.bootstrap(Configuration::new(vec![Server::voter(id, format!("{id}:1"))])).await.unwrap();
         server.raft.metrics().wait_for(|metrics| metrics.ready).await.unwrap();
         server
@@ -330,7 +335,7 @@ async fn engine_refusals_explain_foreign_and_unreachable_servers() {
     }
     assert_eq!(raft.configuration(), before);
 
-    // No server runs at n2's address. Call the engine directly, because autopilot would not promote n2.
+    // No server runs at n2's address. Call `raft` directly, because autopilot would not promote n2.
     servers[0].supervisor().stop().await;
     raft.add_nonvoter("n2".into(), "n2:1".into(), None).await.unwrap();
     // n2 must lag by more entries than one append request holds.
@@ -350,7 +355,7 @@ async fn engine_refusals_explain_foreign_and_unreachable_servers() {
     }
 }
 
-/// `raft` servers for the engine conformance suite.
+/// `raft` servers for the adapter conformance suite.
 struct RaftCluster {
     network: MemoryNetwork,
     running: Vec<TestServer>,
@@ -362,6 +367,7 @@ impl TestCluster for RaftCluster {
         self.running.iter().map(TestServer::adapter).collect()
     }
 
+    /// The new server that the suite adds.
     fn newcomer(&self) -> (ServerId, autopilot::ServerAddress) {
         ("n4".into(), "n4:1".into())
     }

@@ -42,6 +42,7 @@ impl TestCluster for Servers {
         self.running.values().map(TestServer::adapter).collect()
     }
 
+    /// The new server that the suite adds.
     fn newcomer(&self) -> (ServerId, ServerAddress) {
         ("n4".into(), "n4:1".into())
     }
@@ -70,6 +71,7 @@ impl FaultyCluster for Servers {
         self.hung_disks[&server.id].store(true, Ordering::Relaxed);
     }
 
+    /// Partitions the server from all others.
     async fn cut_off(&mut self, server: &Server) {
         self.network.isolate(server.address.clone());
     }

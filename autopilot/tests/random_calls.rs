@@ -1,8 +1,8 @@
-//! Random sequences of public API calls, against an engine and an application that randomly respond, hang, panic or
-//! refuse. Every call must return, every stop must complete, and no state may remain.
+//! Random sequences of public API calls, against a Raft implementation and an application that randomly respond, hang,
+//! panic or refuse. Every call must return, every stop must complete, and no state may remain.
 //!
-//! The engine is the Raft implementation that autopilot controls. A run is autopilot's task from start to stop,
-//! normally one term of leadership.
+//! After a stop or a leadership transfer, a new run (instance) of autopilot starts, with or without the ledger, the
+//! state that the previous one stored.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use autopilot::{
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::support::fakes::autopilot_for;
+use crate::support::fakes::{autopilot_for, fake_application};
 
 /// The default number of histories. The environment variable `HISTORIES` overrides it.
 const HISTORIES: u64 = 100;
@@ -57,6 +57,7 @@ impl Rng {
 fn inject_fault(rng: &mut Rng, cluster: &FakeCluster, application: &FakeApplication) {
     let server = rng.server();
     match rng.below(12) {
+        // How the fake cluster responds to status queries, and to membership changes.
         0 => cluster.views(rng.behaviour()),
         1 => cluster.changes(rng.behaviour()),
         2 => application.behave(rng.behaviour()),
@@ -78,6 +79,7 @@ async fn random_call(rng: &mut Rng, autopilot: &Autopilot) {
     let lasts = Duration::from_secs(rng.below(90));
     match rng.below(22) {
         0 => drop(autopilot.add_server(server.clone(), format!("{server}.test:8300")).await),
+        // The server's own request to join, with the generation of its process.
         1 => drop(autopilot.admit(server.clone(), "elsewhere:1", Some(rng.below(3))).await),
         2 => drop(autopilot.remove_server(server).await),
         3 => drop(autopilot.remove_dead_servers().await),
@@ -87,18 +89,19 @@ async fn random_call(rng: &mut Rng, autopilot: &Autopilot) {
                 drop(autopilot.apply(proposal).await);
             }
         }
-        6 => drop(autopilot.cordon(server, "chance").await),
+        6 => drop(autopilot.cordon(server, "random").await),
         7 => drop(autopilot.uncordon(server).await),
-        8 => drop(autopilot.drain(server, "chance").await),
+        8 => drop(autopilot.drain(server, "random").await),
         9 => drop(autopilot.undrain(server).await),
-        10 => drop(autopilot.pause(lasts, "chance").await),
+        10 => drop(autopilot.pause(lasts, "random").await),
         11 => drop(autopilot.resume().await),
         12 => {
-            let (starts_in, why) = (Duration::from_secs(rng.below(9)), String::from("chance"));
+            let (starts_in, why) = (Duration::from_secs(rng.below(9)), String::from("random"));
             let server = (rng.below(2) == 0).then_some(server);
             drop(autopilot.apply_override(OverrideRequest::Schedule { server, starts_in, lasts, why }).await);
         }
         13 => drop(autopilot.safe_to_stop(server).await),
+        // Tombstones are the records of removed servers.
         14 => drop((autopilot.audit().await, autopilot.tombstones().await)),
         15 => drop((autopilot.ledger().await, autopilot.records().await)),
         16 => drop(autopilot.voters_count().await),
@@ -158,14 +161,14 @@ async fn run_history(seed: u64) -> usize {
     let mut rng = Rng(seed);
     let servers = ["n1", "n2", "n3"].map(|id| Server::voter(id, format!("{id}.test:8300")));
     let cluster = FakeCluster::new(servers.to_vec());
-    let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
+    let application = fake_application(&["n1", "n2", "n3", "n4"]);
     let builder = autopilot_for(cluster.clone(), application.clone());
     let (mut term, mut transfers) = (1, 0);
     let mut autopilot = builder.start(Term(term)).await;
     for number in 0..CALLS {
         let context = format!("seed {seed}, call {number}");
         inject_fault(&mut rng, &cluster, &application);
-        let handle = autopilot.acting_as(Actor::named("chance"));
+        let handle = autopilot.acting_as(Actor::named("random"));
         let mut ended = false;
         match rng.below(12) {
             // Two concurrent calls, one of which may be cancelled.
@@ -221,7 +224,7 @@ async fn supervisor_follows_random_leadership_changes() {
     for seed in 0..100 {
         let mut rng = Rng(seed);
         let cluster = FakeCluster::new(vec![Server::voter("n1", "n1.test:8300")]);
-        let application = FakeApplication::knowing(&["n1"]);
+        let application = fake_application(&["n1"]);
         let (leadership, watched) = watch::channel(Leadership::Follower);
         let builder = autopilot_for(cluster.clone(), application.clone());
         let supervisor = supervise(WatchedLeadership::from(watched), builder);

@@ -1,7 +1,5 @@
-//! A voter that cleanup removed rejoins the cluster. Time is paused.
-//!
-//! `stable_size` is the number of voters that the cluster had before cleanup shrank it. A round is one iteration of
-//! autopilot's control loop.
+//! A voter that dead server cleanup removed rejoins the cluster. Until then it still counts towards `stable_size`, the
+//! number of voters that the cluster had before. Time is paused.
 
 use std::time::Duration;
 
@@ -12,11 +10,14 @@ use autopilot::testing::{FakeApplication, FakeCluster, runtime_clock};
 use autopilot::{Autopilot, Config, EventKind, KnownServer, NodeStatus, Server, ServerId, Term};
 use tokio::time::sleep;
 
+use crate::support::fakes::fake_application;
+
 /// Five voters, of which autopilot has removed the failed n5.
 async fn four_of_five() -> (FakeCluster, FakeApplication, Autopilot) {
     let ids = ["n1", "n2", "n3", "n4", "n5"];
     let cluster = FakeCluster::new(ids.map(|id| Server::voter(id, format!("{id}.test:8300"))).to_vec());
-    let application = FakeApplication::knowing(&ids);
+    let application = fake_application(&ids);
+    // Let cleanup shrink the cluster below its stable size.
     let removal = RemovalPolicy { floor_from_size: false, ..RemovalPolicy::default() };
     application.set_config(Some(Config { removal, ..Config::default() }));
     let builder = Autopilot::builder(cluster.clone(), application.clone()).clock(runtime_clock());
@@ -36,6 +37,7 @@ async fn stable_size_counts_removed_voter_until_operator_confirms() {
     let alice = autopilot.acting_as(Actor::named("alice"));
     alice.remove_server("n5").await.expect("confirming an automatic removal succeeds");
     assert_eq!(autopilot.state().stable_size, Some(4));
+    // A tombstone records who removed a server, and why.
     let tombstones = autopilot.tombstones().await.expect("autopilot is running");
     assert_eq!((tombstones[0].by.as_str(), tombstones[0].why.code()), ("alice", "requested"));
     let again = alice.remove_server("n5").await;
@@ -45,7 +47,7 @@ async fn stable_size_counts_removed_voter_until_operator_confirms() {
 
 /// With the default intervals, the next reconciliation could be ten seconds away.
 #[tokio::test(start_paused = true)]
-async fn returning_voter_is_promoted_before_next_round() {
+async fn returning_voter_is_promoted_before_next_reconciliation() {
     let (cluster, application, autopilot) = four_of_five().await;
     application.know(KnownServer::alive("n5", "n5.test:8300"));
     autopilot.add_server("n5", "n5.test:8300").await.expect("n5 rejoins");

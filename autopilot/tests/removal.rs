@@ -1,12 +1,13 @@
 //! Limits on dead server cleanup, atomic voter swaps, and voters that return after removal.
 //!
-//! `Situation` builds the inputs of a round (one iteration of the control loop), and `Config::reference()` selects the
-//! rules of hashicorp/raft-autopilot.
+//! Cleanup removes failed servers and stale ones (members that the application does not know), and records each removal
+//! in a tombstone. It limits the removals per time window (the budget), and may ask other servers (witnesses) to
+//! confirm a failure. It keeps a minimum number of voters (the floor), by default the `stable_size` that the cluster
+//! had when all were stable, so a dead voter may stay until a standby (a non-voter past its stabilization time, or
+//! probation) replaces it.
 //!
-//! * Cleanup removes failed servers and stale ones (members that the application does not know). It keeps a minimum
-//!   number of voters (the floor), limits the removals per time window (the budget), may ask other servers (witnesses)
-//!   to confirm a failure, and records each removal in a tombstone.
-//! * A non-voter is promoted after the stabilization time (probation). One that may be promoted is a standby.
+//! Each test runs rounds (control loop iterations) on inputs that `Situation` builds, with a promoter (voter selection
+//! policy), by default `StablePromoter`. `memory` is the history that one round passes to the next.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use autopilot::{ClusterView, Config, NodeStatus, Promoter, Reason, ServerId, Sta
 use crate::support::id;
 use crate::support::rounds::{decision, run, step};
 
-fn five() -> Situation {
+fn five_voters() -> Situation {
     Situation::new("n1").voter("n2").voter("n3").voter("n4").voter("n5")
 }
 
@@ -40,6 +41,7 @@ fn perform(inputs: &mut Inputs, planned: &PlannedStep) {
         by: &Actor::AUTOPILOT,
         why: &planned.reason,
         index: None,
+        // The generation of the server's process is unknown.
         incarnation: None,
     };
     inputs.memory.performed(&planned.step, &performed);
@@ -78,10 +80,11 @@ fn revive(situation: &mut Situation, server: &str) {
     situation.inputs.known.servers.get_mut(&id(server)).unwrap().node_status = NodeStatus::Alive;
 }
 
-// Each removal is safe, but together they would leave too few voters (consul#5922, catalogue A01).
+// Each removal is safe, but together they would leave too few voters (consul#5922).
+// This is case A01 of `tests/simulation/catalogue.md`.
 #[test]
 fn floor_prevents_gradual_shrinking_below_stable_size() {
-    let mut situation = five();
+    let mut situation = five_voters();
     for dead in ["n5", "n4"] {
         kill(&mut situation, dead);
         assert_eq!(run_for(&mut situation, Duration::from_secs(600), &StablePromoter), []);
@@ -89,18 +92,18 @@ fn floor_prevents_gradual_shrinking_below_stable_size() {
     let kept = decision(&run(&situation), "n5", Action::Remove);
     assert_eq!((kept.verdict, kept.reason.code()), (Verdict::Refused, "floor"));
     assert_eq!(kept.reason.to_string(), "would leave 4 voters instead of 5, waiting for a replacement");
-    // Under the reference rules both are removed.
-    let mut plain = five().config(|config| *config = Config::reference());
+    // Under the rules of hashicorp/raft-autopilot both are removed.
+    let mut reference = five_voters().config(|config| *config = Config::reference());
     for dead in ["n5", "n4"] {
-        kill(&mut plain, dead);
-        assert_eq!(run_for(&mut plain, Duration::from_secs(600), &StablePromoter).len(), 1);
+        kill(&mut reference, dead);
+        assert_eq!(run_for(&mut reference, Duration::from_secs(600), &StablePromoter).len(), 1);
     }
-    assert_eq!(plain.inputs.view.configuration.voters_count(), 3);
+    assert_eq!(reference.inputs.view.configuration.voters_count(), 3);
 }
 
 #[test]
 fn min_quorum_overrides_observed_stable_size() {
-    let mut situation = five().config(|config| config.min_quorum = 4);
+    let mut situation = five_voters().config(|config| config.min_quorum = 4);
     assert_eq!(run_for(&mut situation, Duration::from_secs(4), &StablePromoter), []);
     kill(&mut situation, "n5");
     let steps = run_for(&mut situation, Duration::from_secs(120), &StablePromoter);
@@ -108,7 +111,7 @@ fn min_quorum_overrides_observed_stable_size() {
     kill(&mut situation, "n4");
     assert_eq!(run_for(&mut situation, Duration::from_secs(120), &StablePromoter), []);
     assert_eq!(removal_verdict(&situation, "n4"), (Verdict::Refused, "min-quorum"));
-    let strict = five().failed("n5").config(|config| {
+    let strict = five_voters().failed("n5").config(|config| {
         config.min_quorum = 3;
         config.removal.only_when_replaced = true;
     });
@@ -117,7 +120,7 @@ fn min_quorum_overrides_observed_stable_size() {
 
 #[test]
 fn graceful_leave_and_requested_cleanup_bypass_floor() {
-    let mut left = five();
+    let mut left = five_voters();
     run_for(&mut left, Duration::from_secs(4), &StablePromoter);
     assert_eq!(left.inputs.memory.stable_size, Some(5));
     kill(&mut left, "n5");
@@ -125,8 +128,8 @@ fn graceful_leave_and_requested_cleanup_bypass_floor() {
     let steps = run_for(&mut left, Duration::from_secs(4), &StablePromoter);
     assert_eq!(steps, [Step::Remove { id: id("n5"), class: DeadClass::FailedVoter }]);
     assert_eq!(left.inputs.memory.stable_size, Some(4));
-    // A requested cleanup ignores the floor.
-    let requested = five().failed("n5").with(|inputs| {
+    // A requested cleanup (`Mode::Prune`) ignores the floor.
+    let requested = five_voters().failed("n5").with(|inputs| {
         inputs.memory.stable_size = Some(5);
         inputs.mode = autopilot::core::Mode::Prune;
     });
@@ -150,7 +153,7 @@ fn removals_respect_cool_down_and_budget() {
         config.removal.window = Duration::from_secs(600);
         config.health.suspension = Duration::ZERO;
     };
-    let mut situation = five().voter("n6").voter("n7").config(config);
+    let mut situation = five_voters().voter("n6").voter("n7").config(config);
     for dead in ["n5", "n6", "n7"] {
         situation = situation.failed(dead);
     }
@@ -183,7 +186,7 @@ fn grace_period_depends_on_role() {
             server.id != id("n9")
         }
     }
-    let situation = five().nonvoter("n8").nonvoter("n9").config(|config| {
+    let situation = five_voters().nonvoter("n8").nonvoter("n9").config(|config| {
         config.removal.floor_from_size = false;
         config.removal.voter_after = Some(Duration::from_secs(90));
         config.removal.nonvoter_after = Some(Duration::from_secs(61));
@@ -198,7 +201,8 @@ fn grace_period_depends_on_role() {
     assert_eq!([required("n5"), required("n8"), required("n9")], [90, 61, 120]);
 }
 
-// Servers that restart in turn must not be taken for dead (consul#8118, catalogue A03).
+// Servers that restart in turn must not be taken for dead (consul#8118).
+// This is case A03 of `tests/simulation/catalogue.md`.
 #[test]
 fn rolling_reboot_removes_no_voter() {
     for pause in [4, 6, 10, 20, 40] {
@@ -216,7 +220,7 @@ fn rolling_reboot_removes_no_voter() {
     }
 }
 
-// vault#16919
+// A long snapshot transfer must not make a new server count as dead (vault#16919).
 #[test]
 fn server_installing_snapshot_is_not_removed() {
     let new = Situation::new("n1").voter("n2").voter("n3").member("n4", Suffrage::Nonvoter).stale("n4");
@@ -262,7 +266,7 @@ fn replication_progress_protects_only_joining_servers() {
 
 #[test]
 fn removal_requires_enough_witnesses() {
-    let situation = five().failed("n5").config(|config| {
+    let situation = five_voters().failed("n5").config(|config| {
         config.health.witnesses = 2;
         config.removal.floor_from_size = false;
     });
@@ -281,7 +285,8 @@ fn removal_requires_enough_witnesses() {
 
 #[test]
 fn dead_voter_is_swapped_atomically_if_supported() {
-    let situation = five().nonvoter("n6").failed("n5").with(|inputs| inputs.capabilities.atomic = true);
+    let situation =
+        five_voters().nonvoter("n6").failed("n5").with(|inputs| inputs.capabilities.atomic = true);
     let round = run(&situation);
     let planned = round.plan.step.clone().unwrap();
     let expected = Step::Swap {
@@ -306,20 +311,22 @@ fn dead_voter_is_swapped_atomically_if_supported() {
 #[test]
 fn swap_requires_promotable_standby_and_confirmed_failure() {
     let atomic = |inputs: &mut Inputs| inputs.capabilities.atomic = true;
-    let new = five().nonvoter("n6").healthy_for("n6", Duration::from_secs(3)).failed("n5").with(atomic);
+    let new =
+        five_voters().nonvoter("n6").healthy_for("n6", Duration::from_secs(3)).failed("n5").with(atomic);
     assert_eq!(step(&new), None, "probation, and the floor");
-    let cordoned = five().nonvoter("n6").cordoned("n6").failed("n5").with(atomic);
+    let cordoned = five_voters().nonvoter("n6").cordoned("n6").failed("n5").with(atomic);
     assert_eq!(step(&cordoned), None);
-    let short = five().nonvoter("n6").failed("n5").with(atomic).with(|inputs| {
+    let short = five_voters().nonvoter("n6").failed("n5").with(atomic).with(|inputs| {
         inputs.memory.servers.get_mut(&id("n5")).unwrap().since = inputs.now - Duration::from_secs(20);
     });
     assert!(matches!(step(&short), Some(Step::Promote { .. })), "the outage may be a reboot");
-    let kept = five().nonvoter("n6").failed("n5").with(atomic).config(|c| c.cleanup_dead_servers = false);
+    let kept =
+        five_voters().nonvoter("n6").failed("n5").with(atomic).config(|c| c.cleanup_dead_servers = false);
     assert!(matches!(step(&kept), Some(Step::Promote { .. })), "cleanup is disabled");
-    let off = five().nonvoter("n6").failed("n5").with(atomic).config(|c| c.removal.swap = false);
+    let off = five_voters().nonvoter("n6").failed("n5").with(atomic).config(|c| c.removal.swap = false);
     assert!(matches!(step(&off), Some(Step::Promote { .. })));
-    // If the engine refuses the swap, autopilot falls back to two separate changes.
-    let refused = five().nonvoter("n6").failed("n5").with(atomic);
+    // If the Raft implementation refuses the swap, autopilot falls back to two separate changes.
+    let refused = five_voters().nonvoter("n6").failed("n5").with(atomic);
     let swap = step(&refused).unwrap();
     let mut refused = refused.with(|inputs| {
         let until = inputs.now + Duration::from_secs(60);
@@ -373,7 +380,7 @@ impl Promoter for Demotes {
 
     fn changes(&self, input: &autopilot::PromoterInput<'_>) -> autopilot::Changes {
         let mut changes = StablePromoter.changes(input);
-        self.0.iter().for_each(|server| changes.demote(&id(server), "told to"));
+        self.0.iter().for_each(|server| changes.demote(&id(server), "scripted"));
         changes
     }
 }
@@ -381,7 +388,7 @@ impl Promoter for Demotes {
 /// One failed check does not make a server unhealthy, but it may already be dead.
 #[test]
 fn no_demotion_while_quorum_depends_on_suspect_voters() {
-    let mut dying = five();
+    let mut dying = five_voters();
     for server in ["n4", "n5"] {
         edit_stats(&mut dying.inputs.view, server, |stats| stats.last_contact = Some(Duration::from_secs(1)));
     }
@@ -394,27 +401,27 @@ fn no_demotion_while_quorum_depends_on_suspect_voters() {
     assert_eq!(refused.reason, Reason::QuorumAfter { healthy: 2, quorum: 3 });
     let drained = dying.clone().drained("n3");
     assert_eq!(step(&drained), None);
-    // `hand` holds the operator overrides.
-    let response = autopilot::core::safe_to_stop(&state, &dying.inputs.hand, &id("n3"), dying.inputs.now);
+    let response =
+        autopilot::core::safe_to_stop(&state, dying.inputs.overrides(), &id("n3"), dying.inputs.now);
     assert_eq!(response.reasons, [Reason::QuorumAfter { healthy: 2, quorum: 3 }]);
     // A swap keeps the number of voters.
     let swap = drained.nonvoter("n6").with(|inputs| inputs.capabilities.atomic = true);
     assert!(matches!(step(&swap), Some(Step::Swap { .. })));
     // An unhealthy but live voter is not demoted either, because the quorum may depend on it.
-    let behind = five().failed("n5").drained("n3").with(|inputs| {
+    let behind = five_voters().failed("n5").drained("n3").with(|inputs| {
         edit_stats(&mut inputs.view, "n4", |stats| stats.last_contact = Some(Duration::from_secs(1)));
         edit_stats(&mut inputs.view, "n3", |stats| stats.last_index = autopilot::LogIndex(1));
         inputs.memory.servers.get_mut(&id("n3")).unwrap().healthy = false;
     });
     assert_eq!(decision(&run(&behind), "n3", Action::Demote).reason.code(), "no-quorum");
     // Once the others respond again, it is demoted.
-    let recovered = five().drained("n3");
+    let recovered = five_voters().drained("n3");
     assert_eq!(step(&recovered), Some(Step::Demote { id: id("n3") }));
 }
 
 #[test]
 fn demotion_of_unhealthy_voter_obeys_removal_limits() {
-    let seven = five().voter("n6").voter("n7").failed("n6").failed("n7").config(|config| {
+    let seven = five_voters().voter("n6").voter("n7").failed("n6").failed("n7").config(|config| {
         config.cleanup_dead_servers = false;
         config.removal.cool_down = Duration::from_secs(20);
         config.removal.budget = 2;
@@ -441,7 +448,7 @@ fn demotion_of_unhealthy_voter_obeys_removal_limits() {
     assert!(matches!(atomic(with_witnesses).round(&promoter).plan.step.unwrap().step, Step::Promote { .. }));
     assert!(matches!(atomic(exhausted).round(&promoter).plan.step.unwrap().step, Step::Swap { .. }));
     // A server that only lags needs no witnesses, because none could confirm that it is dead.
-    let behind = five().config(|config| config.health.witnesses = 2).with(|inputs| {
+    let behind = five_voters().config(|config| config.health.witnesses = 2).with(|inputs| {
         edit_stats(&mut inputs.view, "n5", |stats| stats.last_index = autopilot::LogIndex(1));
         inputs.memory.servers.get_mut(&id("n5")).unwrap().healthy = false;
     });
@@ -492,7 +499,7 @@ fn tombstones_are_bounded() {
 
 /// Five stable voters, in a cluster that cleanup may shrink.
 fn shrinking() -> Situation {
-    let mut situation = five().config(|config| {
+    let mut situation = five_voters().config(|config| {
         (config.removal.floor_from_size, config.removal.voter_after) = (false, None);
     });
     assert_eq!(run_for(&mut situation, Duration::from_secs(4), &StablePromoter), []);

@@ -1,8 +1,9 @@
-//! Rate limits never delay a repair (the replacement of a failed voter), and any other cause of delay is reported as a
-//! finding (a condition that needs an operator).
+//! Rate limits never delay a repair (the replacement of a failed voter by a standby, a promotable non-voter), and any
+//! other cause of delay is reported as a finding (a condition that needs an operator).
 //!
-//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). The budget limits the removals
-//! per time window. A swap replaces a voter atomically.
+//! Each test runs rounds (control loop iterations) on inputs that `Situation` builds, with a promoter (voter selection
+//! policy): `ReplaceUnhealthy` or the default `StablePromoter`. `memory` is the history that one round passes to the
+//! next.
 
 use std::time::Duration;
 
@@ -19,9 +20,9 @@ use crate::support::rounds::step_text;
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Promotes stable servers and demotes unhealthy voters.
-struct Replacing;
+struct ReplaceUnhealthy;
 
-impl Promoter for Replacing {
+impl Promoter for ReplaceUnhealthy {
     fn name(&self) -> &str {
         "replacing"
     }
@@ -35,7 +36,8 @@ impl Promoter for Replacing {
     }
 }
 
-/// Three stable voters on an engine without atomic swaps.
+/// Three voters, which is the usual size of the cluster (`stable_size`), on a Raft implementation that cannot swap a
+/// voter atomically.
 fn three() -> Situation {
     Situation::new("n1")
         .voter("n2")
@@ -43,7 +45,8 @@ fn three() -> Situation {
         .with(|inputs| (inputs.memory.stable_size, inputs.capabilities.atomic) = (Some(3), false))
 }
 
-/// Three voters, with budget and rate exhausted and the removal cool-down running.
+/// Three voters, with the removal limit (the budget) and the change rate limit exhausted, and the removal cool-down
+/// running.
 fn exhausted() -> Situation {
     three().with(|inputs| {
         (inputs.memory.removals, inputs.memory.changes) = (vec![inputs.now; 5], vec![inputs.now; 30]);
@@ -59,12 +62,12 @@ fn findings(situation: &Situation) -> String {
 #[test]
 fn exhausted_limits_delay_no_step_of_a_replacement() {
     let broken = exhausted().failed("n3").nonvoter("n4");
-    assert_eq!(step_text(&broken, &Replacing), "promote server n4 at n4.test:8300");
+    assert_eq!(step_text(&broken, &ReplaceUnhealthy), "promote server n4 at n4.test:8300");
     let atomic = broken.with(|inputs| inputs.capabilities.atomic = true);
-    assert_eq!(step_text(&atomic, &Replacing), "replace voter n3 with standby n4");
+    assert_eq!(step_text(&atomic, &ReplaceUnhealthy), "replace voter n3 with standby n4");
     assert_eq!(step_text(&atomic, &StablePromoter), "replace failed voter n3 with standby n4");
     let replaced = exhausted().failed("n3").voter("n4");
-    assert_eq!(step_text(&replaced, &Replacing), "demote server n3");
+    assert_eq!(step_text(&replaced, &ReplaceUnhealthy), "demote server n3");
     assert_eq!(step_text(&replaced, &StablePromoter), "remove failed voter n3");
     let promoted_early =
         three().failed("n3").voter("n4").config(|config| config.min_quorum = 3).with(|inputs| {
@@ -75,8 +78,8 @@ fn exhausted_limits_delay_no_step_of_a_replacement() {
 
 #[test]
 fn exhausted_limits_still_delay_growth_and_shrinking() {
-    assert_eq!(step_text(&exhausted().nonvoter("n4"), &Replacing), "");
-    assert_eq!(step_text(&exhausted().failed("n3"), &Replacing), "");
+    assert_eq!(step_text(&exhausted().nonvoter("n4"), &ReplaceUnhealthy), "");
+    assert_eq!(step_text(&exhausted().failed("n3"), &ReplaceUnhealthy), "");
 }
 
 #[test]
@@ -96,6 +99,7 @@ fn server_counts_once_against_budget() {
     let performed = Performed { at, term, by, why, index: None, incarnation: None };
     let swap = Step::Swap { id: "n4".into(), address: "n4".into(), out: "n3".into(), class: None };
     for first in [swap, Step::Demote { id: "n3".into() }] {
+        // `Run` is the state that autopilot keeps during one term of leadership.
         let mut run = Run::new(term, at, MINUTE, MINUTE);
         run.memory = inputs.memory.clone();
         run.performed(&first, &performed);
@@ -128,6 +132,7 @@ fn low_tolerance_is_reported_with_cause_and_remedy() {
 
 #[test]
 fn unreachable_leader_transfers_leadership() {
+    // Witnesses are the other servers, which report whether they consider n1 dead or alive.
     let witnessed = |dead, alive| {
         exhausted().with(|inputs| inputs.witnesses = [("n1".into(), Witnesses { dead, alive })].into())
     };

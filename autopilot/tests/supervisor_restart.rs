@@ -45,6 +45,7 @@ async fn crashed_run_restarts_with_exponential_backoff() {
     tracing::subscriber::set_global_default(PanickingSubscriber(3.into())).expect("no subscriber is set yet");
     let (_leadership, watched) = watch::channel(Leadership::Leader { term: Term(1) });
     let cluster = FakeCluster::new(vec![Server::voter("n1", "n1.test:8300")]);
+    // The application reports n1 as alive.
     let builder = Autopilot::builder(cluster, FakeApplication::knowing(&["n1"])).clock(runtime_clock());
     let supervisor = supervise(WatchedLeadership::from(watched), builder);
     let start = tokio::time::Instant::now();

@@ -1,6 +1,7 @@
-//! An engine (the Raft implementation) or application that is slow, hangs or panics.
+//! Autopilot with an engine (the Raft implementation) or an application that is slow, hangs or panics.
 //!
-//! A round is one iteration of autopilot's control loop. Probation is the stabilization time before a promotion.
+//! `cluster.views` and `cluster.changes` set how the fake engine responds to status queries and to membership changes.
+//! `reference_application` reports the given servers as alive, and selects the rules of hashicorp/raft-autopilot.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +30,7 @@ async fn hung_or_panicking_application_only_delays_autopilot() {
         application.behave(Behaviour::Answer);
         sleep_secs(30).await;
         assert!(autopilot.state().healthy, "{behaviour:?}: {:#?}", autopilot.state());
-        assert_eq!(cluster.ids().len(), 3, "the stale server should be removed");
+        assert_eq!(cluster.ids().len(), 3, "n4, unknown to the application, should be removed");
         application.behave(behaviour);
         timeout(Duration::from_secs(5), autopilot.stop()).await.expect("stop is bounded");
         assert!(autopilot.state().is_empty());
@@ -135,7 +136,8 @@ async fn outdated_step_is_skipped_and_reported() {
     cluster.silent("n5", Duration::from_secs(60));
     let (query_delay, notify_delay) = (Duration::from_millis(700), Duration::ZERO);
     let application = SlowApplication { inner: application, query_delay, notify_delay };
-    // A round takes longer than the interval, but two in a row do not yet count as a process pause.
+    // A control loop iteration takes longer than the interval, so its inputs are outdated by the time it plans a
+    // change. Two in a row do not yet count as a process pause.
     let short = Duration::from_secs(1);
     let intervals = autopilot::config::Intervals {
         update: short,
@@ -177,14 +179,14 @@ async fn retried_change_is_audited_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_change_does_not_restart_probation() {
+async fn slow_change_does_not_restart_stabilization_time() {
     let cluster = fake_cluster(&["n1"], &["n2", "n3"]);
     let short = Duration::from_millis(500);
     let autopilot =
         autopilot_for(cluster.clone(), reference_application(&["n1", "n2", "n3"])).update_interval(short);
     let autopilot = autopilot.start(TERM).await;
     cluster.changes(Behaviour::Delay(short * 4));
-    wait_until("the first standby is promoted", async || cluster.voters().len() >= 2).await;
+    wait_until("the first non-voter is promoted", async || cluster.voters().len() >= 2).await;
     sleep_secs(4).await;
     assert_eq!(cluster.voters().len(), 3, "{:?}", autopilot.last_plan());
     autopilot.stop().await;

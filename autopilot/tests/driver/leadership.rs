@@ -1,7 +1,8 @@
-//! Changes that coincide with a loss of leadership or a new term.
+//! Changes that coincide with a loss of leadership or a new term in the engine, the Raft implementation that autopilot
+//! controls.
 //!
-//! The engine is the Raft implementation that autopilot controls. A run is autopilot's task from start to stop,
-//! normally one term of leadership.
+//! A supervisor starts autopilot whenever the server leads, and each such run ends with its term.
+//! `reference_application` reports the given servers as alive, and selects the rules of hashicorp/raft-autopilot.
 
 use std::time::Duration;
 
@@ -118,6 +119,7 @@ async fn change_that_ends_leadership_still_emits_event() {
         let autopilot = changes.wait_for(Option::is_some).await.unwrap().clone().unwrap();
         let expected = match drained {
             true => {
+                // Draining the leader makes it transfer leadership.
                 autopilot.drain("n1", "").await.unwrap();
                 EventKind::Transferred
             }
@@ -131,6 +133,7 @@ async fn change_that_ends_leadership_still_emits_event() {
         let events = application.events();
         let last = events.last().unwrap();
         assert_eq!(last.what, expected);
+        // The event names the configuration index and the inputs on which the change was decided.
         assert!(last.decided_on.is_some() && last.inputs.is_some());
         supervisor.stop().await;
     }
@@ -171,9 +174,9 @@ async fn uncommitted_configuration_blocks_changes() {
 // The change is planned before the leader is deposed, and reaches the engine after its re-election.
 #[tokio::test(start_paused = true)]
 async fn change_from_earlier_term_requires_unchanged_configuration() {
-    for moved in [false, true] {
+    for configuration_changed in [false, true] {
         let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
-        let engine = ReelectedEngine { inner: cluster.clone(), moved };
+        let engine = ReelectedEngine { inner: cluster.clone(), configuration_changed };
         let autopilot =
             autopilot_for(engine, reference_application(&["n1", "n2", "n3", "n4"])).start(TERM).await;
         let mut events = autopilot.events();
@@ -181,18 +184,21 @@ async fn change_from_earlier_term_requires_unchanged_configuration() {
         sleep_secs(30).await;
         let view = cluster.view().await.unwrap();
         let refused = drain_events(&mut events).into_iter().any(|(what, ..)| what == EventKind::Failed);
-        assert_eq!((refused, view.configuration.is_voter(&id("n4"))), (moved, !moved));
-        assert_eq!(view.configuration.voters_count(), if moved { 2 } else { 4 });
+        assert_eq!(
+            (refused, view.configuration.is_voter(&id("n4"))),
+            (configuration_changed, !configuration_changed)
+        );
+        assert_eq!(view.configuration.voters_count(), if configuration_changed { 2 } else { 4 });
         assert!(view.term > before.term);
         autopilot.stop().await;
     }
 }
 
-/// An engine that is deposed and re-elected while a change is in flight. If `moved`, the interim leader removes a
-/// voter.
+/// An engine that is deposed and re-elected while a change is in flight. If `configuration_changed`, the interim leader
+/// removes a voter.
 struct ReelectedEngine {
     inner: FakeCluster,
-    moved: bool,
+    configuration_changed: bool,
 }
 
 #[async_trait::async_trait]
@@ -211,7 +217,7 @@ impl Cluster for ReelectedEngine {
         address: ServerAddress,
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ClusterError> {
-        if self.moved {
+        if self.configuration_changed {
             self.inner.remove_server("n3".into(), None).await?;
         }
         self.inner.edit(|view| view.term = Term(3));

@@ -1,7 +1,9 @@
 //! Starting and stopping a run (autopilot's task for one term of leadership), its published state, and the supervisor
 //! that starts a run whenever the server leads.
 //!
-//! Test prefixes such as `s2_` are the ids of defects of hashicorp/raft-autopilot (see `../reference/README.md`).
+//! `reference_application` reports the given servers as alive, and selects the rules of hashicorp/raft-autopilot. A
+//! test name that starts with an id such as `s2_` guards against that defect of hashicorp/raft-autopilot (listed in
+//! `../reference/README.md`), and goes on to state the correct behaviour.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,11 +44,11 @@ async fn new_leader_awaits_first_responses_before_reporting_health() {
     for voter in ["n2", "n3"] {
         cluster.edit(|view| view.stats.get_mut(&id(voter)).unwrap().last_contact = None);
     }
-    let engine = cluster.clone();
+    let delayed = cluster.clone();
     tokio::spawn(async move {
         sleep(Duration::from_millis(100)).await;
-        engine.in_contact("n2");
-        engine.in_contact("n3");
+        delayed.in_contact("n2");
+        delayed.in_contact("n3");
     });
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
     let first = application.states().first().cloned().unwrap();
@@ -92,7 +94,7 @@ async fn s2_stop_clears_state_and_restart_begins_fresh() {
     sleep_secs(9).await;
     let second_run = builder.start(TERM).await;
     sleep_secs(9).await;
-    assert_eq!(cluster.performed(), [], "a new run should restart probation");
+    assert_eq!(cluster.performed(), [], "a new run should restart the stabilization time");
     second_run.stop().await;
 }
 
@@ -144,6 +146,7 @@ async fn s8_on_demand_state_is_fresh_and_not_stored() {
     let (cluster, application) = (fake_cluster(&["n1"], &[]), reference_application(&["n1"]));
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
     let (before, notifications) = (autopilot.state(), application.states().len());
+    // Each regular control loop iteration leaves a record of its inputs.
     let records = autopilot.records().await.unwrap().len();
     sleep(Duration::from_millis(100)).await;
     cluster.edit(|view| view.configuration = Configuration::new(vec![Server::voter("n1", "moved:1")]));
@@ -157,9 +160,9 @@ async fn s8_on_demand_state_is_fresh_and_not_stored() {
     sleep_secs(2).await;
     let next = autopilot.records().await.unwrap().last().unwrap().inputs.clone();
     assert_eq!(
-        next.memory.last_state_at,
+        next.history().last_state_at,
         Some(before.at),
-        "the next round should follow the last regular one"
+        "the next iteration should follow the last regular one"
     );
     autopilot.stop().await;
 }
@@ -195,7 +198,7 @@ async fn supervisor_starts_and_stops_with_leadership() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn application_stats_override_engine_stats() {
+async fn application_stats_override_raft_stats() {
     struct EmptyStats(FakeApplication);
 
     #[async_trait::async_trait]

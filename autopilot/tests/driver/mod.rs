@@ -1,4 +1,5 @@
-//! The driver with a fake engine (Raft implementation) and application. Time is paused, so no test waits for the clock.
+//! Autopilot's async driver on a fake Raft implementation and a fake application. Time is paused, so no test waits for
+//! the clock.
 
 mod faults;
 mod leadership;
@@ -10,10 +11,12 @@ use autopilot::testing::FakeApplication;
 use autopilot::{Config, EventKind};
 use tokio::sync::broadcast;
 
-/// An application that knows `ids` and uses `Config::reference()`, the rules of hashicorp/raft-autopilot. The
-/// `overrides` tests cover the default rules.
+use crate::support::fakes::fake_application;
+
+/// An application that reports `ids` as alive and uses `Config::reference()`, the rules of hashicorp/raft-autopilot.
+/// The `overrides` tests cover the default rules.
 fn reference_application(ids: &[&str]) -> FakeApplication {
-    let application = FakeApplication::knowing(ids);
+    let application = fake_application(ids);
     application.set_config(Some(Config::reference()));
     application
 }

@@ -1,7 +1,7 @@
-//! Automatic promotions and removals.
+//! Automatic promotions, which follow probation (the stabilization time), and automatic removals.
 //!
-//! Probation is the stabilization time before a promotion. The engine is the Raft implementation that autopilot
-//! controls.
+//! `reference_application` reports the given servers as alive, and selects the rules of hashicorp/raft-autopilot. The
+//! reason `engine-refused` means that the Raft implementation rejected a change.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use autopilot::config::Clock;
 use autopilot::membership::AddServerOutcome;
-use autopilot::testing::{FakeApplication, runtime_clock};
+use autopilot::testing::runtime_clock;
 use autopilot::{Autopilot, ClusterError, EventKind, LogIndex, NodeStatus};
 
 use super::{drain_events, reference_application};
-use crate::support::fakes::{TERM, autopilot_for, fake_cluster};
+use crate::support::fakes::{TERM, autopilot_for, fake_application, fake_cluster};
 use crate::support::{id, sleep_secs};
 
 #[tokio::test(start_paused = true)]
@@ -78,14 +78,16 @@ async fn cleanup_removes_dead_servers_and_notifies_application() {
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
     sleep_secs(20).await;
     assert_eq!(cluster.ids(), [id("n1"), id("n2")]);
+    // The application is asked to forget each failed server that was removed.
     assert_eq!(application.forgotten(), [id("n3")]);
     autopilot.stop().await;
 }
 
+/// A leader whose clock has jumped may itself be faulty, so it removes no server for a while.
 #[tokio::test(start_paused = true)]
 async fn clock_jump_suspends_removals() {
     let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
-    let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
+    let application = fake_application(&["n1", "n2", "n3", "n4"]);
     let (time, jump_secs) = (runtime_clock(), Arc::new(AtomicU64::new(0)));
     let offset = jump_secs.clone();
     let clock = Clock::new(move || time.now() + Duration::from_secs(offset.load(Ordering::Relaxed)));

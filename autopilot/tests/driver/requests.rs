@@ -1,8 +1,8 @@
-//! Membership changes on request, and their audit log.
+//! Membership changes that are requested from autopilot and carried out by the engine (the Raft implementation), and
+//! their audit log.
 //!
-//! The engine is the Raft implementation that autopilot controls. `Config::reference()` selects the rules of
-//! hashicorp/raft-autopilot. A stale server is a member that the application does not know. A tombstone records a
-//! removed server, so that it does not rejoin automatically.
+//! `reference_application` reports the given servers as alive, and selects the rules of hashicorp/raft-autopilot. A
+//! member that it does not report is stale.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +38,7 @@ async fn requested_cleanup_reports_removed_and_kept_servers() {
     );
     let kept: Vec<_> = report.kept.iter().map(|k| (k.id.as_str(), k.reason.code())).collect();
     assert_eq!(kept, [("n3", "min-quorum")]);
+    // The application is asked to forget each failed server that was removed.
     assert_eq!(application.forgotten(), [id("n4")]);
     autopilot.stop().await;
 }
@@ -82,7 +83,7 @@ async fn address_takeover_protects_live_servers_and_quorum() {
     let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
     let application = reference_application(&["n1", "n2", "n3"]);
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
-    // n9 claims the address of a server that still responds.
+    // n9 asks to join (`admit`) at the address of a server that still responds.
     let refused = autopilot.admit("n9", "n2.test:8300", Some(1)).await.unwrap_err();
     let AddServerError::AddressTaken { id: new_id, server, reason } = &refused else { panic!("{refused}") };
     assert_eq!((new_id, server, reason.code()), (&id("n9"), &id("n2"), "still-answers"));
@@ -133,6 +134,7 @@ async fn requests_are_audited_with_inputs_even_on_failure() {
     let kinds: Vec<_> = audit.iter().map(|event| (event.what, event.server.as_str())).collect();
     use EventKind::{Added, Failed, Removed, Transferred};
     assert_eq!(kinds, [(Added, "n4"), (Removed, "n4"), (Failed, "n3"), (Failed, "n5"), (Transferred, "n3")]);
+    // Each event names the hash of its recorded inputs, and the configuration index on which it was decided.
     let records = autopilot.records().await.unwrap();
     for event in &audit {
         let has_hash =
@@ -150,7 +152,7 @@ async fn removal_with_unknown_outcome_is_recorded_once_observed() {
         let application = reference_application(&["n1", "n2", "n3", "n4", "n5"]);
         let builder = autopilot_for(cluster.clone(), application.clone());
         let autopilot = builder.start(TERM).await;
-        let unknown = ClusterError::OutcomeUnknown { reason: String::from("no answer") };
+        let unknown = ClusterError::OutcomeUnknown { reason: String::from("no response") };
         cluster.fail_next(unknown);
         match automatic {
             true => {
@@ -159,6 +161,7 @@ async fn removal_with_unknown_outcome_is_recorded_once_observed() {
             }
             false => drop(autopilot.remove_server("n5").await.unwrap_err()),
         }
+        // A tombstone records a removed server, so that it does not rejoin automatically.
         assert_eq!(autopilot.tombstones().await.unwrap(), []);
         cluster.edit(|view| {
             let removal = autopilot::membership::ConfigurationChange::RemoveServer { id: id("n5") };
@@ -174,8 +177,12 @@ async fn removal_with_unknown_outcome_is_recorded_once_observed() {
         let kinds: Vec<_> = audit.iter().map(|event| event.what).collect();
         assert_eq!(kinds, [EventKind::Failed, EventKind::Removed]);
         assert_eq!(audit[0].decided_on, audit[1].decided_on);
-        let memory = autopilot.records().await.unwrap().last().unwrap().inputs.memory.clone();
-        assert_eq!(memory.removals.len(), 1, "requested and automatic removals both use the budget");
+        let history = autopilot.records().await.unwrap().last().unwrap().inputs.history().clone();
+        assert_eq!(
+            history.removals.len(),
+            1,
+            "requested and automatic removals both count against the removal limit"
+        );
         autopilot.stop().await;
     }
 }

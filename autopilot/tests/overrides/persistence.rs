@@ -1,8 +1,8 @@
 //! Operator overrides and tombstones (records of removed servers) are stored in the ledger, autopilot's state that
 //! survives a failover. Time is paused.
 //!
-//! A cordon is an operator override that bars a server from gaining a vote or leadership. An override's `order` field
-//! says who set it and why. A run is autopilot's task from start to stop, normally one term of leadership.
+//! Most tests set a cordon, the override that bars a server from gaining a vote or leadership, then stop that run of
+//! autopilot and start another in the next term.
 
 use std::time::Duration;
 
@@ -14,13 +14,13 @@ use autopilot::testing::{Behaviour, FakeApplication, FakeCluster};
 use autopilot::{Autopilot, ClusterError, Config, EventKind, NodeStatus, RequestError, Term};
 use tokio::time::sleep;
 
-use crate::support::fakes::{TERM, autopilot_for, fake_cluster};
+use crate::support::fakes::{TERM, autopilot_for, fake_application, fake_cluster};
 use crate::support::{id, sleep_secs};
 
 #[tokio::test(start_paused = true)]
 async fn cleanup_tombstones_survive_failover() {
     let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
-    let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
+    let application = fake_application(&["n1", "n2", "n3", "n4"]);
     application.status("n4", NodeStatus::Failed);
     cluster.silent("n4", Duration::from_secs(60));
     let builder = autopilot_for(cluster.clone(), application.clone());
@@ -31,6 +31,7 @@ async fn cleanup_tombstones_survive_failover() {
     autopilot.stop().await;
     cluster.edit(|view| view.term = Term(2));
     let next = builder.start(Term(2)).await;
+    // The removed server asks to join again.
     let error = next.admit("n4", "n4.test:8300", None).await.unwrap_err();
     let AddServerError::Removed { tombstone } = error else { panic!("{error}") };
     assert_eq!((tombstone.by, tombstone.why.code()), (Actor::AUTOPILOT, "failed"));
@@ -47,7 +48,7 @@ async fn cleanup_tombstones_survive_failover() {
 async fn hung_or_panicking_ledger_store_does_not_prevent_stop() {
     for behaviour in [Behaviour::Hang, Behaviour::Panic] {
         let cluster = fake_cluster(&["n1"], &["n2"]);
-        let application = FakeApplication::knowing(&["n1", "n2"]);
+        let application = fake_application(&["n1", "n2"]);
         let autopilot = autopilot_for(cluster, application.clone()).start(TERM).await;
         application.set_config(Some(Config::default()));
         application.behave(behaviour);
@@ -60,7 +61,7 @@ async fn hung_or_panicking_ledger_store_does_not_prevent_stop() {
 /// Cordons n4 and fails over. The new leader's `load_ledger` behaves as `on_load`.
 async fn next_leader(on_load: Behaviour) -> (FakeCluster, FakeApplication, Autopilot) {
     let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
-    let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
+    let application = fake_application(&["n1", "n2", "n3", "n4"]);
     let builder = autopilot_for(cluster.clone(), application.clone());
     let autopilot = builder.start(TERM).await;
     autopilot.cordon("n4", "bad disk").await.unwrap();
@@ -80,6 +81,7 @@ async fn overrides_survive_delayed_ledger_load() {
         let state = next.state();
         assert!(next.now().since(state.at) < Duration::from_secs(10), "health checks should continue");
         let deferred = state.servers[&id("n4")].blocked_by.as_ref().unwrap();
+        // The overrides ("orders") have not been loaded.
         assert_eq!(deferred.reason.code(), "orders-unread");
         for refused in [next.cordon("n2", "").await, next.uncordon("n4").await] {
             let Err(OverrideError::Request(error)) = refused else { panic!("{refused:?}") };
@@ -117,7 +119,7 @@ async fn tombstone_created_before_ledger_load_is_kept() {
 #[tokio::test(start_paused = true)]
 async fn overrides_and_ledger_export_require_cluster_view() {
     let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
-    let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
+    let application = fake_application(&["n1", "n2", "n3", "n4"]);
     let builder = autopilot_for(cluster.clone(), application.clone());
     let autopilot = builder.start(TERM).await;
     autopilot.cordon("n4", "bad disk").await.unwrap();
@@ -128,6 +130,7 @@ async fn overrides_and_ledger_export_require_cluster_view() {
         assert!(autopilot.ledger().await.is_err(), "an empty ledger would replace the stored one");
         assert_eq!(application.ledger(), stored);
     };
+    // Every query for the cluster's status now panics.
     cluster.views(Behaviour::Panic);
     sleep_secs(60).await;
     assert_refuses(&autopilot).await;
@@ -148,7 +151,7 @@ async fn overrides_and_ledger_export_require_cluster_view() {
 async fn override_is_acknowledged_only_once_stored() {
     for behaviour in [Behaviour::Hang, Behaviour::Panic] {
         let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-        let application = FakeApplication::knowing(&["n1", "n2", "n3"]);
+        let application = fake_application(&["n1", "n2", "n3"]);
         let builder = autopilot_for(cluster.clone(), application.clone());
         let autopilot = builder.start(TERM).await;
         application.behave_on_store(behaviour);
@@ -169,6 +172,7 @@ async fn override_is_acknowledged_only_once_stored() {
         cluster.edit(|view| view.term = Term(2));
         let next = builder.start(Term(2)).await;
         assert_eq!(next.last_overrides().cordoned[&id("n2")].why, "bad disk");
+        // `leaving` lists the servers that are approved to stop.
         assert_eq!(next.last_overrides().leaving.len(), 1);
         next.stop().await;
     }
@@ -177,7 +181,7 @@ async fn override_is_acknowledged_only_once_stored() {
 #[tokio::test(start_paused = true)]
 async fn requested_removal_tombstones_survive_failover() {
     let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
-    let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
+    let application = fake_application(&["n1", "n2", "n3", "n4"]);
     let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
     let mut removed = Vec::new();
     for (term, server) in [(1, "n4"), (2, "n3")] {
@@ -206,7 +210,7 @@ async fn requested_removal_tombstones_survive_failover() {
 #[tokio::test(start_paused = true)]
 async fn undecodable_ledger_pauses_autopilot_until_resumed() {
     let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
-    let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
+    let application = fake_application(&["n1", "n2", "n3", "n4"]);
     let builder = autopilot_for(cluster.clone(), application.clone());
     let age = Duration::from_secs(1);
     let ledger = b"autopilot ledger 9: from the future".to_vec();
@@ -219,6 +223,7 @@ async fn undecodable_ledger_pauses_autopilot_until_resumed() {
             .paused
             .clone()
             .expect("autopilot pauses when the overrides are unknown");
+        // `order` holds the author and reason of the pause.
         assert_eq!(pause.order.by, Actor::AUTOPILOT);
         assert!(pause.order.why.contains("failed to decode the ledger"), "{}", pause.order.why);
         assert_eq!(cluster.performed(), []);
@@ -240,7 +245,7 @@ async fn follower_run_leaves_overrides_and_ledger_to_leader() {
     let leading = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
     let following = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
     following.edit(|view| (view.id, view.is_leader) = (id("n2"), false));
-    let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
+    let application = fake_application(&["n1", "n2", "n3", "n4"]);
     let builder = autopilot_for(leading.clone(), application.clone());
     let leader = builder.start(TERM).await;
     sleep_secs(1).await;
@@ -267,8 +272,9 @@ async fn follower_run_leaves_overrides_and_ledger_to_leader() {
 #[tokio::test(start_paused = true)]
 async fn ledger_timestamps_keep_their_age_across_failover() {
     let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4", "n5"]);
-    let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4", "n5"]);
+    let application = fake_application(&["n1", "n2", "n3", "n4", "n5"]);
     let mut config = Config::default();
+    // Allow one removal in ten minutes.
     (config.removal.budget, config.removal.window) = (1, Duration::from_secs(600));
     application.set_config(Some(config));
     let kill = |server: &str| {
@@ -286,7 +292,7 @@ async fn ledger_timestamps_keep_their_age_across_failover() {
     let next = builder.start(Term(2)).await;
     kill("n5");
     sleep_secs(120).await;
-    assert_eq!(cluster.ids().len(), 3, "the budget is free again ten minutes after the removal");
+    assert_eq!(cluster.ids().len(), 3, "the next removal is allowed ten minutes after the first");
     let age = next.now().since(next.last_overrides().cordoned[&id("n5")].at);
     assert!(age > Duration::from_secs(640), "the cordon is only {age:?} old");
     next.stop().await;
@@ -298,7 +304,7 @@ async fn ledger_timestamps_keep_their_age_across_failover() {
 async fn overrides_of_removed_servers_expire_with_tombstones() {
     let names: Vec<String> = (0..History::TOMBSTONES_MAX + 9).map(|number| format!("old{number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let (cluster, application) = (fake_cluster(&["n1"], &names), FakeApplication::knowing(&["n1"]));
+    let (cluster, application) = (fake_cluster(&["n1"], &names), fake_application(&["n1"]));
     let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
     let autopilot = builder.start(TERM).await;
     autopilot.cordon("new", "not before its disk is checked").await.unwrap();
@@ -328,7 +334,7 @@ async fn overrides_of_removed_servers_expire_with_tombstones() {
 #[tokio::test(start_paused = true)]
 async fn evicted_server_keeps_tombstone_when_add_fails() {
     let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
-    let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
+    let application = fake_application(&["n1", "n2", "n3", "n4"]);
     let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
     let autopilot = builder.start(TERM).await;
     let error = autopilot.add_server("", "n4.test:8300").await.unwrap_err();

@@ -1,10 +1,9 @@
-//! How operator overrides and stop approvals affect the plan of a single round (one iteration of the control loop),
-//! whose inputs `Situation` builds.
+//! How operator overrides affect the plan of a single round (one iteration of the control loop). A cordoned server
+//! gains no vote or leadership; a drained one also gives them up, if possible in an atomic swap with a standby (a
+//! promotable non-voter). A server that is approved to stop counts as down until it restarts or the approval expires.
 //!
-//! A cordoned server gains no vote or leadership; a drained one also gives them up. A hold is a stop approval: the
-//! server counts as down until it restarts or the hold expires. The field `hand` has the overrides, and `hand.leaving`
-//! the expiry of each hold. A standby is a promotable non-voter, and a swap replaces a voter with one atomically.
-//! `Situation::plain` uses the rules of hashicorp/raft-autopilot, the reference.
+//! `Situation` builds a round's inputs, in which `hand` holds the overrides, `hand.leaving` the expiry of each stop
+//! approval, and `memory` the history of earlier rounds. `Situation::plain` uses the rules of hashicorp/raft-autopilot.
 
 use std::time::Duration;
 
@@ -18,14 +17,23 @@ use autopilot::{EventKind, Overrides, Reason, Step, Time};
 use crate::support::id;
 use crate::support::rounds::{decision, run, step, three_voters};
 
+fn override_as_alice(situation: &mut Situation, request: OverrideRequest) {
+    let inputs = &mut situation.inputs;
+    inputs.hand.apply(request, &Actor::named("alice"), inputs.now).expect("the override is valid");
+}
+
 #[test]
 fn cordoned_server_gets_no_vote_or_leadership() {
-    let situation = three_voters().nonvoter("n4").cordoned("n4");
+    let mut situation = three_voters().nonvoter("n4");
+    override_as_alice(
+        &mut situation,
+        OverrideRequest::Cordon { server: id("n4"), why: String::from("new disk") },
+    );
     let round = run(&situation);
     assert_eq!(round.plan.step, None);
     let refused = decision(&round, "n4", Action::Promote);
     assert_eq!((refused.verdict, refused.reason.code()), (Verdict::Refused, "cordoned"));
-    assert_eq!(refused.reason.to_string(), "cordoned by somebody (told to)");
+    assert_eq!(refused.reason.to_string(), "cordoned by alice (new disk)");
     assert_eq!(round.state.servers[&id("n4")].blocked_by.as_ref().unwrap().code(), "cordoned");
     assert_eq!(round.state.optimistic_failure_tolerance, 1, "a cordoned server is not a standby");
     // A drained leader transfers leadership, but not to a cordoned server.
@@ -103,16 +111,17 @@ fn maintenance_window_defers_changes_to_server_or_cluster() {
 #[test]
 fn pause_expires_and_allows_requests() {
     let mut paused = Situation::plain("n1").voter("n2").voter("n3").failed("n3").nonvoter("n4");
-    paused.apply_override(OverrideRequest::Pause {
-        lasts: Duration::from_secs(90),
-        why: String::from("audit"),
-    });
+    override_as_alice(
+        &mut paused,
+        OverrideRequest::Pause { lasts: Duration::from_secs(90), why: String::from("audit") },
+    );
     let round = run(&paused);
     assert_eq!(round.plan.step, None);
     let deferred = decision(&round, "n4", Action::Promote);
     assert_eq!((deferred.verdict, deferred.reason.code()), (Verdict::Deferred, "paused"));
-    assert_eq!(deferred.reason.to_string(), "paused by somebody (audit), 90.0s left");
+    assert_eq!(deferred.reason.to_string(), "paused by alice (audit), 90.0s left");
     assert_eq!(round.next_wake, Some(paused.inputs.now + Duration::from_secs(90)));
+    // `Prune` is an operator's request to remove dead servers.
     let requested = paused.clone().with(|inputs| inputs.mode = autopilot::core::Mode::Prune);
     assert!(matches!(step(&requested), Some(Step::Remove { .. })), "a request should bypass the pause");
     let expired = paused.with(|inputs| inputs.now = inputs.now + Duration::from_secs(90));
@@ -143,7 +152,7 @@ fn rate_limit_defers_steps() {
 fn safe_to_stop_depends_on_remaining_servers() {
     let check = |situation: &Situation, server: &str| {
         let state = run(situation).state;
-        let response = safe_to_stop(&state, &situation.inputs.hand, &id(server), situation.inputs.now);
+        let response = safe_to_stop(&state, situation.inputs.overrides(), &id(server), situation.inputs.now);
         let codes: Vec<_> = response.reasons.iter().map(Reason::code).collect();
         assert_eq!(response.safe, codes.is_empty());
         (codes, response.failure_tolerance)
@@ -151,7 +160,7 @@ fn safe_to_stop_depends_on_remaining_servers() {
     assert_eq!(check(&three_voters(), "n2"), (vec![], 0));
     assert_eq!(check(&three_voters(), "n1"), (vec!["is-leader"], 0));
     assert_eq!(check(&three_voters().nonvoter("n4"), "n4"), (vec![], 1));
-    assert_eq!(check(&three_voters(), "stranger"), (vec![], 1), "a non-member may always stop");
+    assert_eq!(check(&three_voters(), "unknown"), (vec![], 1), "a non-member may always stop");
     assert_eq!(check(&three_voters().failed("n3"), "n2"), (vec!["quorum-after"], 0));
     assert_eq!(check(&three_voters().failed("n3"), "n3"), (vec![], 0), "n3 is already down");
     assert_eq!(check(&three_voters().drained("n2"), "n2").0, ["draining"]);
@@ -173,7 +182,7 @@ fn safe_to_stop_depends_on_remaining_servers() {
 
 /// An approval that is not recorded could not be counted against the next request.
 #[test]
-fn stop_is_refused_when_hold_table_is_full() {
+fn stop_is_refused_when_approval_table_is_full() {
     let mut situation = three_voters();
     let until = situation.inputs.now + Duration::from_secs(30);
     for number in 0..Overrides::OVERRIDES_MAX {
@@ -182,21 +191,21 @@ fn stop_is_refused_when_hold_table_is_full() {
     let state = run(&situation).state;
     let check =
         |overrides: &Overrides, server| safe_to_stop(&state, overrides, &id(server), situation.inputs.now);
-    let refused = check(&situation.inputs.hand, "n2");
+    let refused = check(situation.inputs.overrides(), "n2");
     assert_eq!(refused.reasons, [Reason::TooManyLeaving { leaving: Overrides::OVERRIDES_MAX }]);
-    let mut with_capacity = situation.inputs.hand.clone();
+    let mut with_capacity = situation.inputs.overrides().clone();
     with_capacity.leaving.remove(&id("gone7"));
     assert!(check(&with_capacity, "n2").safe);
     with_capacity.leaving.insert(id("n2"), until);
     assert!(check(&with_capacity, "n2").safe, "n2 is already recorded");
     let expiry = Time::ZERO + until.since(Time::ZERO);
-    let after_expiry = safe_to_stop(&state, &situation.inputs.hand, &id("n2"), expiry);
-    assert!(after_expiry.safe, "the holds should have expired");
+    let after_expiry = safe_to_stop(&state, situation.inputs.overrides(), &id("n2"), expiry);
+    assert!(after_expiry.safe, "the approvals should have expired");
 }
 
-/// A server with a stop approval may go down at any moment, so no step may rely on it until the hold expires.
+/// A server with a stop approval may go down at any moment, so no step may rely on it until the approval expires.
 #[test]
-fn steps_do_not_rely_on_held_servers() {
+fn steps_do_not_rely_on_stopping_servers() {
     let leaving = |situation: Situation, server: &str| {
         situation.with(|inputs| {
             inputs.hand.leaving.insert(id(server), inputs.now + Duration::from_secs(30));
@@ -206,14 +215,14 @@ fn steps_do_not_rely_on_held_servers() {
     assert_eq!(step(&drained), None, "only n1 would remain of the voters n1 and n2");
     assert_eq!(decision(&run(&drained), "n3", Action::Demote).reason.code(), "quorum-after");
     let later = drained.with(|inputs| inputs.now = inputs.now + Duration::from_secs(30));
-    assert_eq!(step(&later), Some(Step::Demote { id: id("n3") }), "the hold on n2 has expired");
+    assert_eq!(step(&later), Some(Step::Demote { id: id("n3") }), "the approval of n2 has expired");
     let dead = leaving(Situation::plain("n1").voter("n2").voter("n3").failed("n3"), "n2");
     assert_eq!(step(&dead), None);
     let same_server = leaving(three_voters().drained("n2"), "n2");
     assert_eq!(
         step(&same_server),
         Some(Step::Demote { id: id("n2") }),
-        "the held server itself may be demoted"
+        "the stopping server itself may be demoted"
     );
 
     let joined = leaving(Situation::new("n1").nonvoter("n2"), "n2");
@@ -223,16 +232,17 @@ fn steps_do_not_rely_on_held_servers() {
     assert_eq!((deferred.verdict, deferred.reason.code()), (Verdict::Deferred, "leaving"));
     assert_eq!(deferred.reason.to_string(), "approved to stop, 30.0s left");
     assert_eq!(round.next_wake, Some(joined.inputs.now + Duration::from_secs(30)));
-    assert_eq!(round.state.optimistic_failure_tolerance, 0, "a held server is not a standby");
+    assert_eq!(round.state.optimistic_failure_tolerance, 0, "a stopping server is not a standby");
     let drained_leader =
         leaving(Situation::new("n1").voter("n2").voter("n3").voter("n4").drained("n1"), "n2");
     assert_eq!(
         step(&drained_leader),
         Some(Step::Transfer { id: id("n3") }),
-        "a held server must not become leader"
+        "a stopping server must not become leader"
     );
 }
 
+/// An eviction removes a member to free its address for a new server.
 #[test]
 fn evictions_are_checked_cumulatively() {
     let seven = ["n2", "n3", "n4", "n5", "n6", "n7"].into_iter().fold(Situation::new("n1"), Situation::voter);
@@ -254,7 +264,7 @@ fn repeated_maintenance_window_is_merged() {
     situation.apply_override(window(0, "disk"));
     situation.inputs.now = situation.inputs.now + Duration::from_secs(5);
     situation.apply_override(window(0, "disk"));
-    let windows = &situation.inputs.hand.windows;
+    let windows = &situation.inputs.overrides().windows;
     assert_eq!(windows.len(), 1);
     assert_eq!(
         windows[0].until,
@@ -264,7 +274,7 @@ fn repeated_maintenance_window_is_merged() {
     // A different time or reason makes a separate window.
     situation.apply_override(window(3_600, "disk"));
     situation.apply_override(window(0, "memory"));
-    assert_eq!(situation.inputs.hand.windows.len(), 3);
+    assert_eq!(situation.inputs.overrides().windows.len(), 3);
 }
 
 #[test]
@@ -290,6 +300,7 @@ fn overrides_are_bounded() {
     assert_eq!(refused, Err(InvalidOverride::TooLong { bytes: Overrides::TEXT_BYTES_MAX + 1 }));
     for lasts in [Duration::ZERO, Overrides::SPAN_MAX + Duration::from_secs(1)] {
         let refused = overrides.apply(OverrideRequest::Pause { lasts, why: String::new() }, &by, now);
+        // The duration is zero or too long.
         assert_eq!(refused, Err(InvalidOverride::Span));
     }
     let json = serde_json::to_string(&cordon(1, "why")).unwrap();

@@ -1,24 +1,21 @@
-//! Drains, pauses, stop approvals and graceful leaves through the driver. Time is paused.
-//!
-//! A drained server gives up its vote and leadership. A hold is a stop approval: the server counts as down until it
-//! restarts or the hold expires. A server's `incarnation` is its generation, a number that each start of the process
-//! raises.
+//! Requests to a running autopilot: drains (a server gives up its vote and leadership), pauses, graceful leaves and
+//! stop approvals. A server that is approved to stop counts as down until it restarts or the approval expires after
+//! `Overrides::LEAVING`. Time is paused.
 
 use std::time::Duration;
 
 use autopilot::error::OverrideError;
 use autopilot::overrides::{Actor, InvalidOverride, LeaveResponse};
-use autopilot::testing::FakeApplication;
 use autopilot::{EventKind, KnownServer, NodeStatus, Overrides, Reason, Step, Term};
 use tokio::time::sleep;
 
-use crate::support::fakes::{TERM, autopilot_for, fake_cluster};
+use crate::support::fakes::{TERM, autopilot_for, fake_application, fake_cluster};
 use crate::support::{id, sleep_secs};
 
 #[tokio::test(start_paused = true)]
 async fn drain_is_executed_audited_and_lifted() {
     let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-    let application = FakeApplication::knowing(&["n1", "n2", "n3"]);
+    let application = fake_application(&["n1", "n2", "n3"]);
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
     let alice = autopilot.acting_as(Actor::named("alice"));
     let overrides = alice.drain("n3", "new disk").await.unwrap();
@@ -42,12 +39,14 @@ async fn drain_is_executed_audited_and_lifted() {
             (EventKind::Draining, "alice"),
             (EventKind::Demoted, "autopilot"),
             (EventKind::DrainDone, "autopilot"),
+            // The stop approval.
             (EventKind::Released, "alice"),
             (EventKind::Undrained, "alice"),
             (EventKind::Promoted, "autopilot"),
         ]
     );
     let demoted = &audit[1];
+    // `decided_on` is the index of the configuration on which the change was based.
     assert_eq!((demoted.decided_on, demoted.term), (Some(autopilot::LogIndex(1)), TERM));
     assert!(demoted.index > demoted.decided_on);
     assert_eq!(demoted.reason.to_string(), "drained by alice (new disk)");
@@ -71,7 +70,7 @@ async fn drain_is_executed_audited_and_lifted() {
 #[tokio::test(start_paused = true)]
 async fn drained_leader_transfers_leadership() {
     let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-    let application = FakeApplication::knowing(&["n1", "n2", "n3"]);
+    let application = fake_application(&["n1", "n2", "n3"]);
     let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
     autopilot.drain("n1", "").await.unwrap();
     sleep_secs(3).await;
@@ -84,7 +83,7 @@ async fn drained_leader_transfers_leadership() {
 #[tokio::test(start_paused = true)]
 async fn pause_expiry_is_audited() {
     let cluster = fake_cluster(&["n1"], &["n2"]);
-    let application = FakeApplication::knowing(&["n1", "n2"]);
+    let application = fake_application(&["n1", "n2"]);
     let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
     autopilot.pause(Duration::from_secs(60), "release").await.unwrap();
     sleep_secs(55).await;
@@ -97,6 +96,7 @@ async fn pause_expiry_is_audited() {
     let kinds: Vec<_> = audit.iter().map(|event| event.what).collect();
     assert_eq!(kinds, [EventKind::Paused, EventKind::Resumed, EventKind::Promoted]);
     let refused = autopilot.pause(Duration::ZERO, "").await.unwrap_err();
+    // A duration of zero is invalid.
     assert_eq!(refused, OverrideError::Refused(InvalidOverride::Span));
     autopilot.stop().await;
 }
@@ -104,21 +104,21 @@ async fn pause_expiry_is_audited() {
 #[tokio::test(start_paused = true)]
 async fn concurrent_stop_requests_are_not_both_approved() {
     let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-    let application = FakeApplication::knowing(&["n1", "n2", "n3"]);
+    let application = fake_application(&["n1", "n2", "n3"]);
     let autopilot = autopilot_for(cluster, application).start(TERM).await;
     let (first, second) = tokio::join!(autopilot.safe_to_stop("n2"), autopilot.safe_to_stop("n3"));
     assert!(first.unwrap().safe);
     assert_eq!(second.unwrap().reasons[0].code(), "quorum-after");
     assert!(autopilot.safe_to_stop("n2").await.unwrap().safe, "the request should be idempotent");
     sleep(Overrides::LEAVING).await;
-    assert!(autopilot.safe_to_stop("n3").await.unwrap().safe, "the hold on n2 has expired");
+    assert!(autopilot.safe_to_stop("n3").await.unwrap().safe, "the approval of n2 has expired");
     autopilot.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn stop_approval_survives_failover() {
     let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-    let application = FakeApplication::knowing(&["n1", "n2", "n3"]);
+    let application = fake_application(&["n1", "n2", "n3"]);
     let builder = autopilot_for(cluster.clone(), application);
     let autopilot = builder.start(TERM).await;
     assert!(autopilot.safe_to_stop("n2").await.unwrap().safe);
@@ -127,14 +127,14 @@ async fn stop_approval_survives_failover() {
     let next = builder.start(Term(2)).await;
     assert_eq!(next.safe_to_stop("n3").await.unwrap().reasons[0].code(), "quorum-after");
     sleep(Overrides::LEAVING).await;
-    assert!(next.safe_to_stop("n3").await.unwrap().safe, "the hold on n2 has expired");
+    assert!(next.safe_to_stop("n3").await.unwrap().safe, "the approval of n2 has expired");
     next.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn readding_a_server_clears_its_hold() {
+async fn readding_a_server_clears_its_stop_approval() {
     let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-    let application = FakeApplication::knowing(&["n1", "n2", "n3"]);
+    let application = fake_application(&["n1", "n2", "n3"]);
     let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
     assert!(autopilot.safe_to_stop("n3").await.unwrap().safe);
     autopilot.remove_server("n3").await.unwrap();
@@ -147,7 +147,9 @@ async fn readding_a_server_clears_its_hold() {
 #[tokio::test(start_paused = true)]
 async fn removed_server_cannot_rejoin_until_restarted_or_added() {
     let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-    let application = FakeApplication::knowing(&["n1", "n2", "n3"]);
+    let application = fake_application(&["n1", "n2", "n3"]);
+    // Each start of a server's process raises its `incarnation`. The tombstone (the record of a removal) keeps the
+    // removed one from joining by its own request (`admit`).
     application.know(KnownServer { incarnation: Some(7), ..KnownServer::alive("n3", "n3.test:8300") });
     let builder = autopilot_for(cluster.clone(), application.clone());
     let autopilot = builder.start(TERM).await;
@@ -172,7 +174,7 @@ async fn removed_server_cannot_rejoin_until_restarted_or_added() {
 
 #[tokio::test(start_paused = true)]
 async fn pause_expiry_is_audited_before_next_override() {
-    let application = FakeApplication::knowing(&["n1", "n2"]);
+    let application = fake_application(&["n1", "n2"]);
     let autopilot = autopilot_for(fake_cluster(&["n1"], &["n2"]), application).start(TERM).await;
     autopilot.pause(Duration::from_secs(1), "").await.unwrap();
     sleep(Duration::from_millis(1_500)).await;
@@ -186,18 +188,23 @@ async fn pause_expiry_is_audited_before_next_override() {
 #[tokio::test(start_paused = true)]
 async fn needed_voter_leaves_only_with_a_replacement() {
     let cluster = fake_cluster(&["n1", "n2", "n3"], &["n4"]);
-    let application = FakeApplication::knowing(&["n1", "n2", "n3", "n4"]);
+    let application = fake_application(&["n1", "n2", "n3", "n4"]);
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
     autopilot.cordon("n4", "").await.unwrap();
     cluster.silent("n3", Duration::from_secs(5));
     application.status("n3", NodeStatus::Failed);
     let reason = Reason::QuorumAfter { healthy: 1, quorum: 2 };
+    // The quorum needs n2, and the cordon keeps n4 from replacing it.
     let refusal = LeaveResponse::Needed { reason, soon: false };
     assert_eq!(autopilot.leave("n2").await.unwrap(), refusal);
     assert_eq!(cluster.performed(), []);
     autopilot.uncordon("n4").await.unwrap();
     assert_eq!(autopilot.leave("n2").await.unwrap(), LeaveResponse::Left);
-    assert_eq!(cluster.voters(), [id("n1"), id("n3"), id("n4")], "the replacement should skip probation");
+    assert_eq!(
+        cluster.voters(),
+        [id("n1"), id("n3"), id("n4")],
+        "the replacement should skip the stabilization time"
+    );
     assert_eq!(autopilot.leave("n2").await.unwrap(), LeaveResponse::Left, "the request should be idempotent");
     autopilot.stop().await;
 }
@@ -205,8 +212,9 @@ async fn needed_voter_leaves_only_with_a_replacement() {
 #[tokio::test(start_paused = true)]
 async fn leaving_leader_is_blocked_until_leave_is_cancelled() {
     let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
-    let application = FakeApplication::knowing(&["n1", "n2", "n3"]);
+    let application = fake_application(&["n1", "n2", "n3"]);
     let autopilot = autopilot_for(cluster.clone(), application).start(TERM).await;
+    // n1 may leave, but must transfer leadership first.
     assert_eq!(autopilot.leave("n1").await.unwrap(), LeaveResponse::Leads);
     let blocker =
         || autopilot.last_overrides().blocked_by(&id("n1"), autopilot.now()).map(|reason| reason.code());

@@ -23,10 +23,11 @@ fn check(case: &Value) -> BTreeSet<&'static str> {
         .collect();
     let kind = text(&case["expected"]["error_kind"]);
     if case["raft_config_error"] == true {
-        // Neither implementation plans anything without the engine's configuration.
+        // Neither implementation plans anything without the Raft configuration.
         assert!(calls.is_empty() && kind == "raft_config", "{name}");
         return BTreeSet::new();
     }
+    // The names of the allowed differences from the reference (see `README.md`) that this case needs.
     let mut rules = BTreeSet::new();
     let configuration = Configuration::new(members(&case["raft_config"]));
     let server = &case["server"];

@@ -1,8 +1,6 @@
 //! Replays recorded decisions of hashicorp/raft-autopilot, the reference. Each deliberate difference has a rule here
 //! and a rationale in `README.md`. Any other difference fails.
 //!
-//! A family is the set of recordings for one operation.
-//!
 //! The recordings are in `autopilot/testdata/reference`, or in the directory that `AUTOPILOT_VECTORS` names.
 //! `cargo test -p autopilot --test main reference -- --nocapture` prints how many cases match.
 
@@ -48,16 +46,16 @@ const RULES: &[&str] = &[
     "twice",
 ];
 
-/// How many cases of a family match, and how many differ under each rule.
+/// How many cases of an operation match, and how many differ under each rule.
 struct Tally {
-    family: &'static str,
+    operation: &'static str,
     same: usize,
     differ: BTreeMap<&'static str, usize>,
 }
 
 impl Tally {
-    fn new(family: &'static str) -> Self {
-        Self { family, same: 0, differ: BTreeMap::new() }
+    fn new(operation: &'static str) -> Self {
+        Self { operation, same: 0, differ: BTreeMap::new() }
     }
 
     fn count(&mut self, rules: &BTreeSet<&'static str>) {
@@ -69,23 +67,24 @@ impl Tally {
     }
 }
 
-/// Replays a family of recordings. `check` returns the rules that a case needed, and panics on any other difference.
-fn replay(family: &'static str, mut check: impl FnMut(&Value) -> BTreeSet<&'static str>) -> Tally {
+/// Replays the recordings of an operation. `check` returns the rules that a case needed, and panics on any other
+/// difference.
+fn replay(operation: &'static str, mut check: impl FnMut(&Value) -> BTreeSet<&'static str>) -> Tally {
     let dir = std::env::var_os("AUTOPILOT_VECTORS")
         .map_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("testdata/reference"), PathBuf::from);
-    let path = dir.join(format!("{family}.jsonl"));
+    let path = dir.join(format!("{operation}.jsonl"));
     let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    let mut tally = Tally::new(family);
+    let mut tally = Tally::new(operation);
     let mut cases = 0;
     for line in text.lines() {
         let case: Value = serde_json::from_str(line).unwrap();
         tally.count(&check(&case));
         cases += 1;
     }
-    println!("{}: {cases} cases, {} the same, by rule: {:?}", tally.family, tally.same, tally.differ);
-    assert!(cases >= 60, "{family}: only {cases} cases");
+    println!("{}: {cases} cases, {} the same, by rule: {:?}", tally.operation, tally.same, tally.differ);
+    assert!(cases >= 60, "{operation}: only {cases} cases");
     // Guards against a rule that excuses every case.
-    assert!(tally.same * 3 > cases, "{family}: only {} of {cases} cases match", tally.same);
+    assert!(tally.same * 3 > cases, "{operation}: only {} of {cases} cases match", tally.same);
     tally
 }
 
@@ -151,7 +150,8 @@ fn stats(value: &Value) -> ServerStats {
     }
 }
 
-/// Builds a server state in which only the recorded fields matter.
+/// Builds a server state in which only the recorded fields matter. The others come from the test fixture `Situation`
+/// and `StablePromoter`, the default voter selection policy.
 fn member(id: &str, recorded: &Value) -> ServerState {
     let mut server = Situation::new(id).state(&StablePromoter).servers.remove(&ServerId::from(id)).unwrap();
     server.raft_state = raft_state(&recorded["state"]);
@@ -176,7 +176,8 @@ fn server_order_matches_reference() {
     });
 }
 
-/// Builds inputs from the recorded servers. The recording names no leader, which affects no other server.
+/// Builds the inputs of a round (one control loop iteration) from the recorded servers, whose health history goes
+/// into `memory`. The recording names no leader, which affects no other server.
 fn promoter_inputs(case: &Value) -> Inputs {
     let mut inputs = Situation::new("the leader").inputs;
     inputs.now = time(&case["now"]);
@@ -227,7 +228,8 @@ fn stable_promoter_matches_reference_after_probation() {
         let promoted: Vec<_> = changes.promotions.iter().map(|change| change.server.as_str()).collect();
         let expected = texts(&case["expected"]["promotions"]);
         assert!(promoted.iter().all(|id| expected.contains(id)), "{name}");
-        // The reference skips probation for a while after an election. This crate always applies it to non-voters.
+        // The reference skips probation (the stabilization time) for a while after an election. This crate always
+        // applies it to non-voters.
         let early: Vec<_> = expected.iter().filter(|id| !promoted.contains(*id)).collect();
         for id in &early {
             let stable_at = time(&case["servers"][**id]["stable_since"]) + config.server_stabilization_time;

@@ -1,8 +1,8 @@
-//! Dead server cleanup: applies each planned removal until no more are planned, and compares the result.
+//! Compares dead server cleanup with the recorded decisions of hashicorp/raft-autopilot, the reference. Each allowed
+//! difference is a named rule in `README.md`.
 //!
-//! The reference is hashicorp/raft-autopilot, whose recorded decisions are replayed here. A rule names an allowed
-//! difference from it (see `README.md`). `Situation` builds the inputs of a round (one iteration of autopilot's control
-//! loop). A stale server is a member that the application does not know.
+//! Each case runs rounds (control loop iterations) until no more removals are planned. A dead server is either failed,
+//! or stale: a member that the application does not know.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -20,7 +20,7 @@ use serde_json::Value;
 
 use super::{config, members, replay, text, texts};
 
-/// Keeps the listed servers, and records which servers are dead.
+/// A promoter (voter selection policy) that keeps the listed servers, and records which servers are dead.
 struct ScriptedPromoter {
     keep: BTreeSet<ServerId>,
     voting: BTreeMap<ServerId, bool>,
@@ -64,6 +64,7 @@ fn status(case: &Value, id: &ServerId) -> Option<NodeStatus> {
 
 /// The recordings name no leader, so this picks the first alive voter, or else the first voter.
 fn inputs(case: &Value) -> Inputs {
+    // Start from the inputs of the test fixture `Situation`. Their `memory` is the health history from earlier rounds.
     let mut inputs = Situation::new("elsewhere").inputs;
     inputs.config = (!case["config"].is_null()).then(|| config(&case["config"]));
     if let Some(config) = &mut inputs.config {
@@ -118,7 +119,7 @@ fn prune_until_done(case: &Value, inputs: &mut Inputs, promoter: &mut ScriptedPr
         };
         let Step::Remove { id, class } = &planned.step else { panic!("{planned:?}") };
         tried.push((id.clone(), *class));
-        assert!(tried.len() <= 100, "{}: no end", case["{}: cleanup does not terminate"]);
+        assert!(tried.len() <= 100, "{}: cleanup does not terminate", case["case"]);
         if fails.contains(&id.as_str()) {
             promoter.keep.insert(id.clone());
             continue;
@@ -147,11 +148,7 @@ fn is_safe_removal(case: &Value, configuration: &Configuration, id: &ServerId) -
 }
 
 fn check_step(case: &Value, inputs: &Inputs, id: &ServerId) {
-    assert!(
-        !texts(&case["filter_drop"]).contains(&id.as_str()),
-        "{}: {id} is to be kept",
-        case["{}: {id} should be kept"]
-    );
+    assert!(!texts(&case["filter_drop"]).contains(&id.as_str()), "{}: {id} should be kept", case["case"]);
     assert!(is_safe_removal(case, &inputs.view.configuration, id), "{}: {id} was removed", case["case"]);
     assert_ne!(Some(id), inputs.view.leader.as_ref(), "{}", case["case"]);
     assert_ne!(status(case, id), Some(NodeStatus::Alive), "{}: {id}", case["case"]);
@@ -172,7 +169,7 @@ fn check(case: &Value) -> BTreeSet<&'static str> {
         .map(|call| (text(&call["op"]), text(&call["id"]).into()))
         .collect();
     if case["raft_config_error"] == true {
-        // Neither implementation runs a round without the engine's configuration.
+        // Neither implementation runs a round without the Raft configuration.
         assert!(calls.is_empty(), "{name}");
         return BTreeSet::new();
     }
@@ -198,9 +195,9 @@ fn check(case: &Value) -> BTreeSet<&'static str> {
     for id in actual.difference(&expected) {
         // `check_step` showed that the removal is safe. Check that one of the reference's rules prevented it.
         rules.insert(match model.kept.get(*id) {
-            Some(Kept::MinQuorum) if !start.is_voter(id) => "nonvoters-are-free",
-            Some(Kept::MinQuorum | Kept::Cap) if start.is_voter(id) => "one-budget",
-            Some(Kept::LaterPhase) => "later-phases",
+            Some(KeepReason::MinQuorum) if !start.is_voter(id) => "nonvoters-are-free",
+            Some(KeepReason::MinQuorum | KeepReason::Cap) if start.is_voter(id) => "one-budget",
+            Some(KeepReason::LaterPhase) => "later-phases",
             other => panic!("{name}: {id} was removed, but the reference keeps it: {other:?}"),
         });
     }
@@ -237,11 +234,11 @@ fn check_classes(name: &str, case: &Value, dead: &DeadServers, rules: &mut BTree
 #[derive(Default)]
 struct ReferenceModel<'a> {
     calls: Vec<(&'a str, ServerId)>,
-    kept: BTreeMap<ServerId, Kept>,
+    kept: BTreeMap<ServerId, KeepReason>,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Kept {
+enum KeepReason {
     /// It is a potential voter, and too few would remain.
     MinQuorum,
     /// The cap on removals of its phase is used up.
@@ -276,11 +273,11 @@ fn model_reference(case: &Value) -> ReferenceModel<'static> {
         let earlier_failed = failed;
         for id in ids {
             let kept = if earlier_failed {
-                Some(Kept::LaterPhase)
+                Some(KeepReason::LaterPhase)
             } else if could_vote(id) && remaining < min_quorum + 1 {
-                Some(Kept::MinQuorum)
+                Some(KeepReason::MinQuorum)
             } else if votes(id) && cap < 1 {
-                Some(Kept::Cap)
+                Some(KeepReason::Cap)
             } else {
                 None
             };

@@ -1,8 +1,8 @@
-//! The order in which the changes that a promoter (voter selection policy) proposes are considered, ignoring safety
-//! checks and the one-step limit.
+//! Compares the order in which a round (control loop iteration) considers the changes of a promoter (voter selection
+//! policy) with the recorded decisions of hashicorp/raft-autopilot, the reference.
 //!
-//! The reference is hashicorp/raft-autopilot, whose recorded decisions are replayed here. `Situation` builds the inputs
-//! of a round (one iteration of autopilot's control loop).
+//! Safety checks and the limit of one change per round are ignored. Each allowed difference is a named rule in
+//! `README.md`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,13 +21,14 @@ use crate::support::rounds::FixedPromoter;
 /// Builds inputs in which each server has its recorded health. Unhealthy servers are silent.
 fn inputs(case: &Value) -> Inputs {
     let state = &case["state"];
+    // Start from the inputs of the test fixture `Situation`. Their `memory` is the health history from earlier rounds.
     let mut inputs = Situation::new("elsewhere").inputs;
     let servers = state["servers"].as_object().unwrap();
     let times = servers.values().map(|server| time(&server["stable_since"]));
     inputs.now = times.max().unwrap_or(Time::ZERO) + Duration::from_secs(3_600);
     inputs.config = (!case["config"].is_null()).then(|| config(&case["config"]));
     if let Some(config) = &mut inputs.config {
-        // Probation is a safety check, and the `prune` family covers dead servers.
+        // The stabilization time is a safety check, and `prune.rs` covers dead servers.
         config.server_stabilization_time = Duration::ZERO;
         config.cleanup_dead_servers = false;
         config.last_contact_threshold = Duration::from_secs(1);
@@ -118,8 +119,9 @@ fn check(case: &Value) -> BTreeSet<&'static str> {
             (operation(op), id.to_owned())
         })
         .collect();
-    let gated = inputs.config.is_none() || !inputs.reconciliation_enabled || inputs.view.leader.is_none();
-    if gated {
+    let is_disabled =
+        inputs.config.is_none() || !inputs.reconciliation_enabled || inputs.view.leader.is_none();
+    if is_disabled {
         assert!(calls.is_empty() && round.plan.step.is_none(), "{name}: {:#?}", round.plan);
         return BTreeSet::new();
     }
@@ -173,12 +175,12 @@ impl Phases {
         let demotable = |id: &str| known(id) && state_of(case, id) != "non-voter";
         let promotable = |id: &str| known(id) && !votes(case, id) && is_healthy(case, id);
         let leader = text(&case["changes"]["leader"]);
-        let moves = !leader.is_empty() && leader != text(&case["state"]["leader"]) && known(leader);
+        let transfers = !leader.is_empty() && leader != text(&case["state"]["leader"]) && known(leader);
         Self {
             first: early_demotion(case, demotable),
             promotions: proposed_calls(case, "promotions", "add_voter", promotable),
             demotions: proposed_calls(case, "demotions", "demote_voter", demotable),
-            transfer: moves.then(|| ("leadership_transfer", leader.to_owned())),
+            transfer: transfers.then(|| ("leadership_transfer", leader.to_owned())),
         }
     }
 
@@ -194,12 +196,12 @@ impl Phases {
         let mut demotions = dedup(proposed_calls(case, "demotions", "demote_voter", demotable));
         demotions.retain(|call| Some(call) != first.as_ref());
         let leader = text(&case["changes"]["leader"]);
-        let moves = state_of(case, leader) == "voter" && is_healthy(case, leader);
+        let transfers = state_of(case, leader) == "voter" && is_healthy(case, leader);
         Self {
             first,
             promotions: dedup(proposed_calls(case, "promotions", "add_voter", promotable)),
             demotions,
-            transfer: moves.then(|| ("leadership_transfer", leader.to_owned())),
+            transfer: transfers.then(|| ("leadership_transfer", leader.to_owned())),
         }
     }
 

@@ -1,7 +1,5 @@
-//! State computation: each state follows from the previous one.
-//!
-//! The reference is hashicorp/raft-autopilot, whose recorded decisions are replayed here. `Situation` builds the inputs
-//! of a round (one iteration of autopilot's control loop).
+//! Compares the state that a round (control loop iteration) computes with the recordings of hashicorp/raft-autopilot,
+//! the reference. Each state follows from the previous one, and each allowed difference is a named rule in `README.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,10 +16,10 @@ use serde_json::Value;
 
 use super::{config, members, raft_state, replay, stats, text, texts, time};
 
-/// Assigns node types and proposes no changes.
-struct Types(BTreeMap<ServerId, NodeType>);
+/// A promoter (voter selection policy) that assigns node types and proposes no changes.
+struct FixedNodeTypes(BTreeMap<ServerId, NodeType>);
 
-impl Promoter for Types {
+impl Promoter for FixedNodeTypes {
     fn name(&self) -> &str {
         "types"
     }
@@ -46,10 +44,12 @@ fn known(step: &Value) -> KnownServers {
 }
 
 fn inputs(step: &Value, memory: History) -> Inputs {
+    // Start from the inputs of the test fixture `Situation`. Their `memory` is the health history from earlier rounds.
     let mut inputs = Situation::new("elsewhere").inputs;
     inputs.now = time(&step["now"]);
     inputs.config = Some(config(&step["config"]));
     inputs.known = known(step);
+    // Compute the state, but plan no change.
     inputs.mode = Mode::Watch;
     // The reference never expires stats.
     inputs.stats_age_max = Duration::from_secs(u64::from(u32::MAX));
@@ -87,7 +87,7 @@ fn state_matches_documented_reference_behaviour() {
     replay("state", |case| {
         let mut rules = BTreeSet::new();
         let mut memory = initial_history(&case["initial_state"]);
-        let mut corrected = Corrected::new(&case["initial_state"]);
+        let mut corrected = CorrectedHealth::new(&case["initial_state"]);
         let mut types = BTreeMap::new();
         for (id, server) in case["initial_state"]["servers"].as_object().into_iter().flatten() {
             types.insert(ServerId::from(id.as_str()), NodeType::new(text(&server["node_type"]).to_owned()));
@@ -95,8 +95,8 @@ fn state_matches_documented_reference_behaviour() {
         for (number, step) in case["chain"].as_array().unwrap().iter().enumerate() {
             let name = format!("{} step {number}", text(&case["case"]));
             update_node_types(step, &mut types);
-            let round = Round::run(&inputs(step, memory), &Types(types.clone()));
-            corrected.follow(&name, step, &mut rules);
+            let round = Round::run(&inputs(step, memory), &FixedNodeTypes(types.clone()));
+            corrected.advance(&name, step, &mut rules);
             check_servers(&name, step, &round.state, &corrected, &mut rules);
             check_summary(&name, step, &round.state, &corrected, &mut rules);
             memory = round.memory;
@@ -120,21 +120,21 @@ fn update_node_types(step: &Value, types: &mut BTreeMap<ServerId, NodeType>) {
 }
 
 /// The reference's health and `stable_since`, corrected for integer overflow, which also affects later steps.
-struct Corrected {
+struct CorrectedHealth {
     servers: BTreeMap<String, (bool, Time)>,
     /// Whether any step overflowed.
-    wrapped: bool,
+    overflowed: bool,
 }
 
-impl Corrected {
+impl CorrectedHealth {
     fn new(initial: &Value) -> Self {
         let servers = initial["servers"].as_object().into_iter().flatten();
         let health = |server: &Value| (server["healthy"].as_bool().unwrap(), time(&server["stable_since"]));
         let servers = servers.map(|(id, server)| (id.clone(), health(server))).collect();
-        Self { servers, wrapped: false }
+        Self { servers, overflowed: false }
     }
 
-    fn follow(&mut self, name: &str, step: &Value, rules: &mut BTreeSet<&'static str>) {
+    fn advance(&mut self, name: &str, step: &Value, rules: &mut BTreeSet<&'static str>) {
         let limit = config(&step["config"]).max_trailing_logs;
         let mut servers = BTreeMap::new();
         for (id, server) in step["expected"]["servers"].as_object().unwrap() {
@@ -144,7 +144,7 @@ impl Corrected {
             let healthy = if wraps { would_be_healthy(step, server) } else { recorded };
             assert!(healthy || !recorded, "{name}: {id}");
             if healthy != recorded {
-                self.wrapped = true;
+                self.overflowed = true;
                 rules.insert("overflow");
             }
             let before = self.servers.get(id).filter(|(before, _)| *before == healthy);
@@ -201,9 +201,10 @@ fn check_servers(
     name: &str,
     step: &Value,
     state: &State,
-    corrected: &Corrected,
+    corrected: &CorrectedHealth,
     rules: &mut BTreeSet<&'static str>,
 ) {
+    // `documented` holds what the reference's documentation promises, where its behaviour differs.
     let documented = step["documented"]["stable_since"].as_object();
     let expected = step["expected"]["servers"].as_object().unwrap();
     assert_eq!(state.servers.len(), expected.len(), "{name}");
@@ -214,7 +215,7 @@ fn check_servers(
             corrected.servers[id],
             "{name}: {id}"
         );
-        if !corrected.wrapped {
+        if !corrected.overflowed {
             let since = documented.and_then(|since| since.get(id)).unwrap_or(&server["stable_since"]);
             assert_eq!(actual.health.stable_since, time(since), "{name}: {id}");
         }
@@ -230,7 +231,7 @@ fn check_servers(
         let contact = actual.stats.last_contact.unwrap_or_default();
         assert_eq!(contact, stats(&server["stats"]).last_contact.unwrap_or_default(), "{name}: {id}");
         if actual.is_leader() != server["is_leader"].as_bool().unwrap() {
-            // In the reference, the application sets this flag and it is never cleared. This crate asks the engine.
+            // In the reference, the application sets this flag and it is never cleared. This crate asks Raft.
             assert_eq!(actual.is_leader(), step["leader_id"] == id.as_str(), "{name}: {id}");
             rules.insert("leader-flag");
         }
@@ -257,7 +258,7 @@ fn check_summary(
     name: &str,
     step: &Value,
     state: &State,
-    corrected: &Corrected,
+    corrected: &CorrectedHealth,
     rules: &mut BTreeSet<&'static str>,
 ) {
     let expected = &step["expected"];
@@ -276,7 +277,7 @@ fn check_summary(
     if state.leader.as_ref().is_some_and(|id| !state.servers[id].is_voter()) {
         // The reference counts a non-voting leader as a voter.
         rules.insert("leader-suffrage");
-    } else if !corrected.wrapped {
+    } else if !corrected.overflowed {
         let voters = texts(step["documented"].get("voters").unwrap_or(&expected["voters"]));
         assert_eq!(actual, voters, "{name}");
         assert_eq!(Some(state.failure_tolerance as u64), expected["failure_tolerance"].as_u64(), "{name}");

@@ -1,9 +1,12 @@
-//! Which dead servers are removed, and in which order.
+//! Which dead servers a round (one control loop iteration) removes, and in which order. A dead server is either failed,
+//! or stale: a member that the application does not know.
 //!
-//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). A stale server is a member
-//! that the application does not know. A promoter is the policy that selects voters. Test prefixes `s4_` and `l9_` are
-//! the ids of defects of hashicorp/raft-autopilot (see `../reference/README.md`); `a08_` refers to
-//! `tests/simulation/catalogue.md`. `Situation::plain` uses the rules of hashicorp/raft-autopilot, the reference.
+//! `Situation` builds the inputs, including the health history (`memory`); `Situation::plain` and `reference_cluster`
+//! use the rules of hashicorp/raft-autopilot. `settle` applies steps until none is left, with a promoter (voter
+//! selection policy), and `Mode::Prune` is a requested cleanup.
+//!
+//! A test name that starts with an id such as `s4_` guards against that defect of hashicorp/raft-autopilot (listed in
+//! `../reference/README.md`), and goes on to state the correct behaviour.
 
 use std::time::Duration;
 
@@ -13,7 +16,7 @@ use autopilot::plan::{Action, Verdict};
 use autopilot::testing::Situation;
 use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, Reason, ServerState, StablePromoter, Step};
 
-use super::{refused, settle, three};
+use super::{reference_cluster, refused, settle};
 use crate::support::id;
 use crate::support::rounds::{decision, run, step};
 
@@ -23,7 +26,7 @@ fn removal(text: &str, class: DeadClass) -> Option<Step> {
 
 #[test]
 fn dead_servers_are_removed_in_class_order() {
-    let situation = three()
+    let situation = reference_cluster()
         .voter("n4")
         .voter("n5")
         .nonvoter("n6")
@@ -53,7 +56,7 @@ fn dead_servers_are_removed_in_class_order() {
 
 #[test]
 fn disabled_cleanup_still_runs_on_request() {
-    let off = three().failed("n3").config(|config| config.cleanup_dead_servers = false);
+    let off = reference_cluster().failed("n3").config(|config| config.cleanup_dead_servers = false);
     assert_eq!(step(&off), None);
     assert_eq!(refused(&run(&off), "n3", Action::Remove), "cleanup-disabled");
     let requested = off.with(|inputs| {
@@ -66,7 +69,7 @@ fn disabled_cleanup_still_runs_on_request() {
 #[test]
 fn short_outage_does_not_cause_removal() {
     let down_for = |seconds: u64| {
-        three().nonvoter("n4").failed("n3").stale("n4").with(|inputs| {
+        reference_cluster().nonvoter("n4").failed("n3").stale("n4").with(|inputs| {
             let now = inputs.now;
             for server in ["n3", "n4"] {
                 let history = inputs.memory.servers.get_mut(&server.into()).unwrap();
@@ -90,7 +93,7 @@ fn short_outage_does_not_cause_removal() {
 
 #[test]
 fn leader_outside_configuration_is_reported() {
-    let outside = three().failed("n3").with(|inputs| {
+    let outside = reference_cluster().failed("n3").with(|inputs| {
         let others = inputs.view.configuration.servers().iter().filter(|s| s.id != id("n1")).cloned();
         inputs.view.configuration = autopilot::membership::Configuration::new(others.collect());
     });
@@ -101,7 +104,8 @@ fn leader_outside_configuration_is_reported() {
 
 #[test]
 fn s4_stale_voters_count_against_min_quorum() {
-    let situation = three().voter("n4").voter("n5").stale("n4").stale("n5").config(|c| c.min_quorum = 5);
+    let situation =
+        reference_cluster().voter("n4").voter("n5").stale("n4").stale("n5").config(|c| c.min_quorum = 5);
     assert_eq!(step(&situation), None);
     assert_eq!(refused(&run(&situation), "n4", Action::Remove), "min-quorum");
 }
@@ -144,7 +148,7 @@ impl Promoter for Ineligible {
 
 #[test]
 fn s4_voters_count_even_if_promoter_deems_them_ineligible() {
-    let situation = three().voter("n4").voter("n5").voter("n6").voter("n7");
+    let situation = reference_cluster().voter("n4").voter("n5").voter("n6").voter("n7");
     let situation = situation.failed("n4").failed("n5").failed("n6").failed("n7");
     let round = situation.round(&Ineligible(&["n4", "n5", "n6", "n7"]));
     assert_eq!(round.plan.step, None);
@@ -155,22 +159,26 @@ fn s4_voters_count_even_if_promoter_deems_them_ineligible() {
 fn l9_dead_voter_is_removed_regardless_of_node_type() {
     // The application reports no node types, and the promoter considers every server ineligible.
     let promoter = Ineligible(&["n1", "n2", "n3", "n4", "n5"]);
-    let failed = three().voter("n4").voter("n5").failed("n5").round(&promoter);
+    let failed = reference_cluster().voter("n4").voter("n5").failed("n5").round(&promoter);
     assert_eq!(failed.plan.step.map(|planned| planned.step), removal("n5", DeadClass::FailedVoter));
-    let stale = three().voter("n4").voter("n5").stale("n5").round(&promoter);
+    let stale = reference_cluster().voter("n4").voter("n5").stale("n5").round(&promoter);
     assert_eq!(stale.plan.step.map(|planned| planned.step), removal("n5", DeadClass::StaleVoter));
 }
 
 #[test]
 fn s4_leader_is_never_removed() {
     for status in [NodeStatus::Failed, NodeStatus::Left, NodeStatus::Unknown] {
-        let situation = three().status("n1", status);
+        let situation = reference_cluster().status("n1", status);
         assert_eq!(step(&situation), None, "{status}");
     }
-    assert_eq!(refused(&run(&three().status("n1", NodeStatus::Left)), "n1", Action::Remove), "is-leader");
+    assert_eq!(
+        refused(&run(&reference_cluster().status("n1", NodeStatus::Left)), "n1", Action::Remove),
+        "is-leader"
+    );
 }
 
-/// However long the application misreports it, a server that responds to the leader is not dead.
+/// However long the application misreports it, a server that responds to the leader is not dead. This is case A08
+/// of `tests/simulation/catalogue.md`.
 #[test]
 fn a08_responsive_server_stays_unless_left_or_requested() {
     let long_unhealthy = |situation: Situation| {
@@ -179,14 +187,18 @@ fn a08_responsive_server_stays_unless_left_or_requested() {
             (history.healthy, history.since) = (false, inputs.now - Duration::from_secs(600));
         })
     };
-    let unknown = long_unhealthy(three().with(|inputs| drop(inputs.known.servers.remove(&id("n3")))));
+    let unknown =
+        long_unhealthy(reference_cluster().with(|inputs| drop(inputs.known.servers.remove(&id("n3")))));
     assert_eq!(step(&unknown), None);
     assert_eq!(refused(&run(&unknown), "n3", Action::Remove), "still-answers");
-    let reported_dead = long_unhealthy(three().status("n3", NodeStatus::Failed));
+    let reported_dead = long_unhealthy(reference_cluster().status("n3", NodeStatus::Failed));
     assert_eq!(refused(&run(&reported_dead), "n3", Action::Remove), "still-answers");
     let requested = reported_dead.clone().with(|inputs| inputs.mode = Mode::Prune);
     assert_eq!(step(&requested), removal("n3", DeadClass::FailedVoter));
-    assert_eq!(step(&three().status("n3", NodeStatus::Left)), removal("n3", DeadClass::FailedVoter));
+    assert_eq!(
+        step(&reference_cluster().status("n3", NodeStatus::Left)),
+        removal("n3", DeadClass::FailedVoter)
+    );
 
     // Reported as failed for ten minutes, but silent for only five seconds.
     let silent = reported_dead.with(|inputs| {
@@ -200,42 +212,43 @@ fn a08_responsive_server_stays_unless_left_or_requested() {
 
 #[test]
 fn s4_incomplete_application_data_blocks_cleanup() {
-    let none_known = three().nonvoter("n4").with(|inputs| inputs.known.servers.clear());
+    let none_known = reference_cluster().nonvoter("n4").with(|inputs| inputs.known.servers.clear());
     assert_eq!(step(&none_known), None);
     assert_eq!(refused(&run(&none_known), "n4", Action::Remove), "application-knows-nobody");
-    let leader_missing = three().nonvoter("n4").stale("n1").failed("n4");
+    let leader_missing = reference_cluster().nonvoter("n4").stale("n1").failed("n4");
     assert_eq!(step(&leader_missing), None);
     assert_eq!(refused(&run(&leader_missing), "n4", Action::Remove), "application-misses-leader");
-    let failing = three().failed("n3").with(|inputs| inputs.known.error = Some("gossip is down".into()));
+    let failing =
+        reference_cluster().failed("n3").with(|inputs| inputs.known.error = Some("gossip is down".into()));
     assert_eq!(refused(&run(&failing), "n3", Action::Remove), "application-error");
 }
 
 #[test]
 fn s4_stale_and_failed_voters_are_removed_alike() {
-    assert_eq!(step(&three().stale("n3")), removal("n3", DeadClass::StaleVoter));
-    assert_eq!(step(&three().failed("n3")), removal("n3", DeadClass::FailedVoter));
+    assert_eq!(step(&reference_cluster().stale("n3")), removal("n3", DeadClass::StaleVoter));
+    assert_eq!(step(&reference_cluster().failed("n3")), removal("n3", DeadClass::FailedVoter));
 }
 
 #[test]
 fn s4_failed_nonvoter_is_removed_despite_min_quorum() {
-    let situation = three().nonvoter("n4").failed("n4").config(|config| config.min_quorum = 4);
+    let situation = reference_cluster().nonvoter("n4").failed("n4").config(|config| config.min_quorum = 4);
     assert_eq!(step(&situation), removal("n4", DeadClass::FailedNonvoter));
 }
 
 #[test]
 fn s4_cleanup_of_seven_voters_preserves_quorum() {
-    let base = || three().voter("n4").voter("n5").voter("n6").voter("n7");
+    let base = || reference_cluster().voter("n4").voter("n5").voter("n6").voter("n7");
     let (after, steps) = settle(base().failed("n5").stale("n6").failed("n7"), &StablePromoter);
     assert_eq!((steps.len(), after.inputs.view.configuration.voters_count()), (3, 4));
     let (after, steps) = settle(base().failed("n4").failed("n5").stale("n6").failed("n7"), &StablePromoter);
     assert_eq!((steps.len(), after.inputs.view.configuration.voters_count()), (0, 7));
-    let floor = base().failed("n5").stale("n6").failed("n7").config(|config| config.min_quorum = 5);
-    assert_eq!(settle(floor, &StablePromoter).0.inputs.view.configuration.voters_count(), 5);
+    let at_minimum = base().failed("n5").stale("n6").failed("n7").config(|config| config.min_quorum = 5);
+    assert_eq!(settle(at_minimum, &StablePromoter).0.inputs.view.configuration.voters_count(), 5);
 }
 
 #[test]
 fn server_of_unknown_status_is_kept_with_reason() {
-    let situation = three().failed("n3").status("n3", NodeStatus::Unknown);
+    let situation = reference_cluster().failed("n3").status("n3", NodeStatus::Unknown);
     assert_eq!(step(&situation), None);
     assert_eq!(refused(&run(&situation), "n3", Action::Remove), "status-unknown");
 }

@@ -1,7 +1,8 @@
-//! Health checks, and the state that a round (one iteration of the control loop) computes from the inputs that
-//! `Situation` builds.
+//! Health checks, and the state that a round (one iteration of the control loop) computes. `Situation` builds its
+//! inputs, including the health history from earlier rounds (`memory`).
 //!
-//! Test prefixes such as `s1_` are the ids of defects of hashicorp/raft-autopilot (see `../reference/README.md`).
+//! A test name that starts with an id such as `s1_` guards against that defect of hashicorp/raft-autopilot (listed in
+//! `../reference/README.md`), and goes on to state the correct behaviour.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use autopilot::health::RaftState;
 use autopilot::testing::Situation;
 use autopilot::{HealthReason, LogIndex, NodeStatus, Reason, Severity, StablePromoter, State, Term};
 
-use super::three;
+use super::reference_cluster;
 use crate::support::id;
 use crate::support::rounds::{run, step};
 
@@ -20,7 +21,7 @@ fn health_code(situation: &Situation, server: &str) -> Option<&'static str> {
 
 #[test]
 fn healthy_cluster_has_correct_counts_and_no_step() {
-    let round = run(&three().nonvoter("n4").meta("n2", "zone", "b"));
+    let round = run(&reference_cluster().nonvoter("n4").meta("n2", "zone", "b"));
     let state = &round.state;
     assert!(state.healthy);
     assert_eq!(state.severity, Severity::Healthy);
@@ -29,7 +30,7 @@ fn healthy_cluster_has_correct_counts_and_no_step() {
     assert_eq!(state.servers[&id("n1")].raft_state, RaftState::Leader);
     assert_eq!(state.servers[&id("n4")].raft_state, RaftState::Nonvoter);
     assert_eq!(state.by_metadata("zone")["b"][0].id, id("n2"));
-    assert_eq!(step(&three()), None);
+    assert_eq!(step(&reference_cluster()), None);
 }
 
 #[test]
@@ -62,7 +63,7 @@ fn every_health_rule_has_its_code() {
         }),
     ];
     for (code, edit) in cases {
-        assert_eq!(health_code(&three().with(edit), "n2"), Some(code));
+        assert_eq!(health_code(&reference_cluster().with(edit), "n2"), Some(code));
     }
     let covered: Vec<_> =
         cases.iter().map(|(code, _)| *code).chain(["recent-misses", "stalled", "unreachable"]).collect();
@@ -71,7 +72,7 @@ fn every_health_rule_has_its_code() {
 
 #[test]
 fn values_at_the_limits_are_healthy() {
-    let at_the_limits = three().with(|inputs| {
+    let at_the_limits = reference_cluster().with(|inputs| {
         let stats = inputs.view.stats.get_mut(&"n2".into()).unwrap();
         stats.last_contact = Some(Duration::from_millis(200));
         stats.last_index = LogIndex(750);
@@ -81,7 +82,7 @@ fn values_at_the_limits_are_healthy() {
 
 #[test]
 fn reasons_render_as_text_with_numbers() {
-    let trailing = three().nonvoter("n4").with(|inputs| {
+    let trailing = reference_cluster().nonvoter("n4").with(|inputs| {
         inputs.view.stats.get_mut(&"n4".into()).unwrap().last_index = LogIndex(188);
     });
     let blocked = run(&trailing).state.servers[&id("n4")].blocked_by.clone().unwrap();
@@ -89,8 +90,9 @@ fn reasons_render_as_text_with_numbers() {
         (blocked.code(), blocked.to_string().as_str()),
         ("trailing-logs", "trailing 812 entries, limit 250")
     );
-    let new = three().nonvoter("n4").healthy_for("n4", Duration::from_millis(3_800));
+    let new = reference_cluster().nonvoter("n4").healthy_for("n4", Duration::from_millis(3_800));
     let blocked = run(&new).state.servers[&id("n4")].blocked_by.clone().unwrap();
+    // Probation is the stabilization time before a promotion.
     assert_eq!(blocked.to_string(), "probation, 6.2s left of 10.0s");
     assert_eq!(blocked.earliest, Some(new.inputs.now + Duration::from_millis(6_200)));
     assert_eq!(run(&new).next_wake, blocked.earliest);
@@ -110,9 +112,10 @@ fn reasons_and_rounds_round_trip_through_json() {
         assert!(Reason::CODES.contains(&reason.code()));
         assert_eq!(serde_json::from_str::<Reason>(&text).unwrap(), reason);
     }
-    let situation = three().nonvoter("n4").failed("n2").stale("n3");
+    let situation = reference_cluster().nonvoter("n4").failed("n2").stale("n3");
     let text = serde_json::to_string(&situation.inputs).unwrap();
     let parsed: autopilot::core::Inputs = serde_json::from_str(&text).unwrap();
+    // `run` uses `StablePromoter`, the default voter selection policy.
     assert_eq!(Round::run(&parsed, &StablePromoter), run(&situation));
     let round = run(&situation);
     let text = serde_json::to_string(&round).unwrap();
@@ -121,7 +124,7 @@ fn reasons_and_rounds_round_trip_through_json() {
 
 #[test]
 fn s1_stable_since_resets_on_health_change() {
-    let mut situation = three().nonvoter("n4").healthy_for("n4", Duration::from_secs(600));
+    let mut situation = reference_cluster().nonvoter("n4").healthy_for("n4", Duration::from_secs(600));
     let mut since = Vec::new();
     for status in [NodeStatus::Alive, NodeStatus::Failed, NodeStatus::Failed, NodeStatus::Alive] {
         situation = situation.status("n4", status).with(|inputs| {
@@ -141,7 +144,7 @@ fn s1_stable_since_resets_on_health_change() {
 #[test]
 fn s3_server_without_fresh_stats_becomes_unhealthy() {
     let aged = |seconds: u64| {
-        three().nonvoter("n4").with(|inputs| {
+        reference_cluster().nonvoter("n4").with(|inputs| {
             inputs.view.stats.remove(&"n4".into());
             let now = inputs.now;
             let history = inputs.memory.servers.get_mut(&"n4".into()).unwrap();
@@ -167,9 +170,9 @@ fn missing_stats_report_only_no_stats() {
 
 #[test]
 fn s10_trailing_log_check_does_not_overflow() {
-    let situation = three().config(|config| config.max_trailing_logs = u64::MAX);
+    let situation = reference_cluster().config(|config| config.max_trailing_logs = u64::MAX);
     assert_eq!(health_code(&situation, "n2"), None);
-    let ahead = three().with(|inputs| {
+    let ahead = reference_cluster().with(|inputs| {
         inputs.view.stats.get_mut(&"n2".into()).unwrap().last_index = LogIndex(u64::MAX);
     });
     assert_eq!(health_code(&ahead, "n2"), None);
@@ -177,7 +180,7 @@ fn s10_trailing_log_check_does_not_overflow() {
 
 #[test]
 fn s11_nonvoting_leader_is_not_counted_as_voter() {
-    let situation = three().nonvoter("n4").with(|inputs| inputs.view.leader = Some("n4".into()));
+    let situation = reference_cluster().nonvoter("n4").with(|inputs| inputs.view.leader = Some("n4".into()));
     let state = run(&situation).state;
     assert_eq!((state.voters.len(), state.quorum), (3, 2));
     assert!(state.servers[&id("n4")].is_leader() && !state.servers[&id("n4")].is_voter());
@@ -187,10 +190,10 @@ fn s11_nonvoting_leader_is_not_counted_as_voter() {
 #[test]
 fn l8_unhealthy_nonvoter_is_less_severe_than_voter() {
     let severity = |situation: Situation| run(&situation).state.severity;
-    let replica = three().nonvoter("n4").failed("n4");
-    assert!(!run(&replica).state.healthy, "`healthy` should match the reference");
+    let replica = reference_cluster().nonvoter("n4").failed("n4");
+    assert!(!run(&replica).state.healthy, "`healthy` should match hashicorp/raft-autopilot");
     assert_eq!(severity(replica), Severity::Informational);
-    assert_eq!(severity(three().failed("n3")), Severity::QuorumAtRisk);
-    assert_eq!(severity(three().voter("n4").voter("n5").failed("n3")), Severity::Degraded);
+    assert_eq!(severity(reference_cluster().failed("n3")), Severity::QuorumAtRisk);
+    assert_eq!(severity(reference_cluster().voter("n4").voter("n5").failed("n3")), Severity::Degraded);
     assert_eq!(State::default().severity, Severity::QuorumAtRisk);
 }

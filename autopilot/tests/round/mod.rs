@@ -1,7 +1,7 @@
 //! The rules of a single round (one iteration of the control loop), and regression tests for the defects of
 //! hashicorp/raft-autopilot.
 //!
-//! `Situation` builds a round's inputs, and `Config::reference()` selects that library's rules.
+//! `Situation` builds a round's inputs, and a promoter (voter selection policy) proposes its changes.
 
 mod cleanup;
 mod health;
@@ -15,8 +15,8 @@ use autopilot::{Promoter, Step};
 
 use crate::support::rounds::decision;
 
-/// Three voters under the rules of `Config::reference()`.
-fn three() -> Situation {
+/// Three voters under the rules of hashicorp/raft-autopilot, which `Situation::plain` selects.
+fn reference_cluster() -> Situation {
     Situation::plain("n1").voter("n2").voter("n3")
 }
 

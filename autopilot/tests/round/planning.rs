@@ -1,8 +1,10 @@
-//! Choosing the next step: preconditions, probation (the stabilization time before a promotion), back-off and
-//! determinism.
+//! How a round (one iteration of the control loop) chooses its step: preconditions, probation (the stabilization time
+//! before a promotion), back-off and determinism.
 //!
-//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). Test prefixes such as `s6_`
-//! are the ids of defects of hashicorp/raft-autopilot, the reference (see `../reference/README.md`).
+//! `Situation` builds the inputs, including the health history from earlier rounds (`memory`), and `StablePromoter`,
+//! the default voter selection policy, proposes the changes. A test name that starts with an id such as `s6_` guards
+//! against that defect of hashicorp/raft-autopilot (listed in `../reference/README.md`), and goes on to state the
+//! correct behaviour.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,13 +14,13 @@ use autopilot::plan::{Action, Verdict};
 use autopilot::testing::Situation;
 use autopilot::{LogIndex, NodeStatus, ServerId, StablePromoter, Step, Term};
 
-use super::three;
+use super::reference_cluster;
 use crate::support::id;
 use crate::support::rounds::{decision, run, step};
 
 #[test]
 fn stable_nonvoters_are_promoted_one_at_a_time() {
-    let round = run(&three().nonvoter("n4").nonvoter("n5"));
+    let round = run(&reference_cluster().nonvoter("n4").nonvoter("n5"));
     assert_eq!(round.plan.configuration_index, LogIndex(900));
     let first = decision(&round, "n4", Action::Promote);
     assert_eq!((first.verdict, first.reason.code()), (Verdict::Chosen, "policy"));
@@ -37,10 +39,11 @@ fn unmet_preconditions_defer_all_changes() {
         ("leader-not-ready", |inputs| inputs.view.ready = false),
         ("change-in-progress", |inputs| inputs.view.configuration_committed = false),
         ("reconciliation-disabled", |inputs| inputs.reconciliation_enabled = false),
+        // `Watch` only checks health.
         ("next-round", |inputs| inputs.mode = Mode::Watch),
     ];
     for (code, edit) in cases {
-        let situation = three().nonvoter("n4").nonvoter("n5").failed("n5").with(edit);
+        let situation = reference_cluster().nonvoter("n4").nonvoter("n5").failed("n5").with(edit);
         let round = run(&situation);
         assert_eq!(round.plan.step, None, "{code}");
         for (server, action) in [("n4", Action::Promote), ("n5", Action::Remove)] {
@@ -52,7 +55,7 @@ fn unmet_preconditions_defer_all_changes() {
 
 #[test]
 fn failed_step_backs_off_while_others_proceed() {
-    let situation = three().nonvoter("n4").nonvoter("n5");
+    let situation = reference_cluster().nonvoter("n4").nonvoter("n5");
     let failed = step(&situation).unwrap();
     let situation = situation.with(|inputs| {
         let until = inputs.now + Duration::from_secs(5);
@@ -78,15 +81,16 @@ fn s6_add_to_voterless_configuration_is_allowed() {
 
 #[test]
 fn l6_plan_has_one_step_and_configuration_index() {
-    let round = run(&three().nonvoter("n4").nonvoter("n5").failed("n3"));
+    let round = run(&reference_cluster().nonvoter("n4").nonvoter("n5").failed("n3"));
     assert_eq!(round.plan.configuration_index, LogIndex(900));
     assert_eq!(round.plan.decisions.iter().filter(|d| d.verdict == Verdict::Chosen).count(), 1);
 }
 
-// The reference skips probation for all servers after an election.
+// hashicorp/raft-autopilot skips probation for all servers after an election.
 #[test]
 fn new_leader_skips_probation_only_for_voters() {
-    let situation = three().nonvoter("n4").with(|inputs| inputs.memory = autopilot::core::History::default());
+    let situation =
+        reference_cluster().nonvoter("n4").with(|inputs| inputs.memory = autopilot::core::History::default());
     let first = run(&situation);
     let now = situation.inputs.now;
     assert!(first.state.servers[&id("n2")].is_stable(now));
@@ -106,16 +110,17 @@ fn new_leader_skips_probation_only_for_voters() {
 
 #[test]
 fn round_is_deterministic() {
-    let situation = three().nonvoter("n4").failed("n3").stale("n2");
+    // A stale server is a member that the application does not know.
+    let situation = reference_cluster().nonvoter("n4").failed("n3").stale("n2");
     assert_eq!(run(&situation), run(&situation));
 }
 
-/// A run reuses the buffers of earlier rounds, whatever they contain.
+/// Autopilot reuses the buffers of earlier rounds, whatever they contain.
 #[test]
 fn reused_buffers_do_not_affect_results() {
-    let four = || three().nonvoter("n4");
+    let four = || reference_cluster().nonvoter("n4");
     let rounds = [
-        three(),
+        reference_cluster(),
         four().failed("n3").stale("n2"),
         four().drained("n2").cordoned("n4"),
         four().with(|inputs| inputs.view.leader = None),

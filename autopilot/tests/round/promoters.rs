@@ -1,8 +1,10 @@
 //! Custom promoters (the policies that select voters) whose proposals are unsafe or invalid, or that panic.
 //!
-//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). Probation is the stabilization
-//! time before a promotion. Test prefixes such as `s5_` are the ids of defects of hashicorp/raft-autopilot (see
-//! `../reference/README.md`). `Situation::plain` uses the rules of hashicorp/raft-autopilot, the reference.
+//! Each test runs rounds (control loop iterations) on inputs that `Situation` builds; `Situation::plain` and
+//! `reference_cluster` use the rules of hashicorp/raft-autopilot, and `settle` applies steps until none is left.
+//!
+//! A test name that starts with an id such as `s5_` guards against that defect of hashicorp/raft-autopilot (listed in
+//! `../reference/README.md`), and goes on to state the correct behaviour.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +15,7 @@ use autopilot::promoter::DeadServers;
 use autopilot::testing::Situation;
 use autopilot::{Changes, Promoter, PromoterInput, ServerId, ServerState, State, Step};
 
-use super::{refused, settle, three};
+use super::{reference_cluster, refused, settle};
 use crate::support::id;
 use crate::support::rounds::decision;
 
@@ -34,58 +36,66 @@ impl Promoter for Scripted {
 
     fn changes(&self, _: &PromoterInput<'_>) -> Changes {
         let mut changes = Changes::default();
-        self.promote.iter().for_each(|server| changes.promote(&id(server), "told to"));
-        self.demote.iter().for_each(|server| changes.demote(&id(server), "told to"));
-        self.leader.iter().for_each(|server| changes.transfer_to(&id(server), "told to"));
+        self.promote.iter().for_each(|server| changes.promote(&id(server), "scripted"));
+        self.demote.iter().for_each(|server| changes.demote(&id(server), "scripted"));
+        self.leader.iter().for_each(|server| changes.transfer_to(&id(server), "scripted"));
         changes
     }
 
     fn keep_failed(&self, _: &PromoterInput<'_>, _: &DeadServers) -> BTreeMap<ServerId, String> {
-        self.keep.iter().map(|server| (id(server), String::from("told to"))).collect()
+        self.keep.iter().map(|server| (id(server), String::from("scripted"))).collect()
     }
 }
 
 #[test]
 fn s5_unhealthy_voter_is_demoted_once_before_promotion() {
     let promoter = Scripted { promote: &["n4"], demote: &["n3"], ..NO_CHANGES };
-    let situation = three().nonvoter("n4").failed("n3");
+    let situation = reference_cluster().nonvoter("n4").failed("n3");
     let round = situation.round(&promoter);
     assert_eq!(round.plan.step.as_ref().unwrap().step, Step::Demote { id: id("n3") });
     let about_n3 = round.plan.decisions.iter().filter(|d| d.server == id("n3") && d.action == Action::Demote);
     assert_eq!(about_n3.count(), 1);
-    let healthy = three().nonvoter("n4").round(&promoter);
+    let healthy = reference_cluster().nonvoter("n4").round(&promoter);
     assert!(matches!(healthy.plan.step.unwrap().step, Step::Promote { .. }), "a healthy voter waits");
-    let floor = situation.config(|config| config.min_quorum = 3).round(&promoter);
-    assert!(matches!(floor.plan.step.unwrap().step, Step::Promote { .. }), "min_quorum: promote first");
+    let at_minimum = situation.config(|config| config.min_quorum = 3).round(&promoter);
+    assert!(matches!(at_minimum.plan.step.unwrap().step, Step::Promote { .. }), "min_quorum: promote first");
 }
 
 #[test]
 fn s5_unsafe_demotions_and_transfers_are_refused() {
     let demote = Scripted { demote: &["n1"], ..NO_CHANGES };
-    assert_eq!(three().round(&demote).plan.step.unwrap().step, Step::Transfer { id: id("n2") });
+    assert_eq!(reference_cluster().round(&demote).plan.step.unwrap().step, Step::Transfer { id: id("n2") });
     assert_eq!(refused(&Situation::plain("n1").round(&demote), "n1", Action::Demote), "is-leader");
     let transfer = Scripted { leader: Some("n4"), ..NO_CHANGES };
-    assert_eq!(refused(&three().nonvoter("n4").round(&transfer), "n4", Action::Transfer), "not-voter");
-    let silent = three().voter("n4").failed("n4").config(|config| config.cleanup_dead_servers = false);
+    assert_eq!(
+        refused(&reference_cluster().nonvoter("n4").round(&transfer), "n4", Action::Transfer),
+        "not-voter"
+    );
+    let silent =
+        reference_cluster().voter("n4").failed("n4").config(|config| config.cleanup_dead_servers = false);
     assert_eq!(refused(&silent.round(&transfer), "n4", Action::Transfer), "not-alive");
-    let healthy = three().voter("n4").round(&transfer);
+    let healthy = reference_cluster().voter("n4").round(&transfer);
     assert_eq!(healthy.plan.step.unwrap().step, Step::Transfer { id: id("n4") });
     let demote = Scripted { demote: &["n2", "n3"], ..NO_CHANGES };
-    let (after, steps) = settle(three(), &demote);
+    let (after, steps) = settle(reference_cluster(), &demote);
     assert_eq!((steps.len(), after.inputs.view.configuration.voters_count()), (2, 1));
-    let unhealthy = three().failed("n2").failed("n3").round(&demote);
+    let unhealthy = reference_cluster().failed("n2").failed("n3").round(&demote);
     assert_eq!(refused(&unhealthy, "n2", Action::Demote), "no-quorum");
 }
 
+/// Probation is the stabilization time before a promotion.
 #[test]
 fn custom_promoter_cannot_skip_probation_or_health() {
     let promote = Scripted { promote: &["n4"], ..NO_CHANGES };
-    let new = three().nonvoter("n4").healthy_for("n4", Duration::from_secs(9));
+    let new = reference_cluster().nonvoter("n4").healthy_for("n4", Duration::from_secs(9));
     let deferred = decision(&new.round(&promote), "n4", Action::Promote);
     assert_eq!((deferred.verdict, deferred.reason.code()), (Verdict::Deferred, "probation"));
-    let down = three().nonvoter("n4").failed("n4").round(&promote);
+    let down = reference_cluster().nonvoter("n4").failed("n4").round(&promote);
     assert_eq!(refused(&down, "n4", Action::Promote), "not-alive");
-    assert_eq!(refused(&three().voter("n4").round(&promote), "n4", Action::Promote), "already-voter");
+    assert_eq!(
+        refused(&reference_cluster().voter("n4").round(&promote), "n4", Action::Promote),
+        "already-voter"
+    );
 }
 
 struct Panics;
@@ -111,19 +121,19 @@ impl Promoter for Panics {
 #[test]
 fn s7_invalid_promoter_output_is_reported_and_ignored() {
     let promoter = Scripted {
-        promote: &["ghost", "n4", "n4"],
-        demote: &["nobody"],
-        leader: Some("no"),
-        keep: &["n1", "ghost"],
+        promote: &["unknown1", "n4", "n4"],
+        demote: &["unknown2"],
+        leader: Some("unknown3"),
+        keep: &["n1", "unknown1"],
     };
-    let round = three().nonvoter("n4").round(&promoter);
+    let round = reference_cluster().nonvoter("n4").round(&promoter);
     assert!(matches!(round.plan.step.as_ref().unwrap().step, Step::Promote { .. }));
     for (server, action) in [
-        ("ghost", Action::Promote),
-        ("nobody", Action::Demote),
-        ("no", Action::Transfer),
+        ("unknown1", Action::Promote),
+        ("unknown2", Action::Demote),
+        ("unknown3", Action::Transfer),
         ("n1", Action::Remove),
-        ("ghost", Action::Remove),
+        ("unknown1", Action::Remove),
     ] {
         assert_eq!(refused(&round, server, action), "promoter-fault");
     }
@@ -133,7 +143,7 @@ fn s7_invalid_promoter_output_is_reported_and_ignored() {
 
 #[test]
 fn s7_promoter_panic_is_reported_and_blocks_removals() {
-    let round = three().failed("n3").round(&Panics);
+    let round = reference_cluster().failed("n3").round(&Panics);
     assert_eq!(round.plan.step, None);
     assert!(round.state.servers[&id("n2")].health.healthy, "the state should still be computed");
     assert_eq!(refused(&round, "n3", Action::Remove), "promoter-fault");
@@ -164,7 +174,7 @@ impl Promoter for PanicsOnN2 {
 
 #[test]
 fn panic_describing_one_server_does_not_affect_others() {
-    let servers = three().state(&PanicsOnN2).servers;
+    let servers = reference_cluster().state(&PanicsOnN2).servers;
     let types: Vec<&NodeType> = servers.values().map(|server| &server.node_type).collect();
     assert_eq!(types, [&NodeType::READ_REPLICA, &NodeType::VOTER, &NodeType::READ_REPLICA]);
 }
@@ -172,5 +182,8 @@ fn panic_describing_one_server_does_not_affect_others() {
 #[test]
 fn promoter_can_keep_dead_server() {
     let promoter = Scripted { keep: &["n3"], ..NO_CHANGES };
-    assert_eq!(refused(&three().failed("n3").round(&promoter), "n3", Action::Remove), "kept-by-policy");
+    assert_eq!(
+        refused(&reference_cluster().failed("n3").round(&promoter), "n3", Action::Remove),
+        "kept-by-policy"
+    );
 }

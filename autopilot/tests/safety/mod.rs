@@ -62,7 +62,7 @@ impl Sample {
 }
 
 /// Visits every multiset of kinds for `count` further servers, in order. Servers of one kind are interchangeable.
-fn choices<T: Copy>(
+fn for_each_multiset<T: Copy>(
     count: usize,
     from: usize,
     kinds: &[T],
@@ -75,7 +75,7 @@ fn choices<T: Copy>(
     }
     for (number, kind) in kinds.iter().enumerate().skip(from) {
         chosen.push(*kind);
-        choices(count - 1, number, kinds, chosen, visit);
+        for_each_multiset(count - 1, number, kinds, chosen, visit);
         chosen.pop();
     }
 }

@@ -1,8 +1,9 @@
-//! Checks every small cluster under drains and cordons, with and without atomic voter swaps.
+//! Checks every small cluster under cordons (a server gains no vote or leadership) and drains (it also gives them up),
+//! with and without atomic voter swaps.
 //!
-//! A cordoned server gains no vote or leadership; a drained one also gives them up. The floor is the number of voters
-//! that dead server cleanup preserves. `Situation` builds the inputs of a round (one iteration of autopilot's control
-//! loop).
+//! Each test runs rounds (control loop iterations) on inputs that `Situation` builds, with a promoter (voter selection
+//! policy). A server's kind is its suffrage and its condition, such as failed or stale (a member that the application
+//! does not know).
 
 use std::collections::BTreeSet;
 
@@ -13,8 +14,8 @@ use autopilot::{Config, Promoter, ServerId, StablePromoter, Step};
 
 use super::cluster::Condition::{Failed, Healthy, Lagging, Left, Silent, Stale, Suspect, Unknown};
 use super::cluster::{Cluster, Kind, kinds};
-use super::promoters::{Random, Reckless};
-use super::{choices, is_selected};
+use super::promoters::{ProposeAll, Random};
+use super::{for_each_multiset, is_selected};
 
 /// The operator override on a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +25,7 @@ enum ServerOverride {
     Cordoned,
 }
 
-/// The override on each server by index, with the engine's capability and the `min_quorum` to test.
+/// The override on each server by index, with whether swaps are atomic and the `min_quorum` to test.
 #[derive(Clone, Debug)]
 struct OverrideCase {
     overrides: Vec<ServerOverride>,
@@ -60,7 +61,8 @@ fn beneficiary(step: &Step) -> Option<&ServerId> {
     }
 }
 
-/// Runs a cluster with overrides, and checks each step against them and the floor. Returns the actions performed.
+/// Runs a cluster with overrides, and checks each step against them and the floor (the number of voters that dead
+/// server cleanup preserves). Returns the actions performed.
 fn run_with_overrides(
     cluster: &Cluster<'_>,
     case: &OverrideCase,
@@ -84,7 +86,8 @@ fn run_with_overrides(
             );
         }
         if let (Step::Remove { class, .. }, 0) = (step, case.min_quorum) {
-            // No stable size has been observed, so only an even number of voters may shrink.
+            // Autopilot has not yet observed the usual size of the cluster, so only an even number of voters may
+            // shrink.
             let floor = (before.voters_count() - 1) | 1;
             assert!(!class.is_voter() || after.voters_count() >= floor, "below the floor: {}", context());
         }
@@ -127,7 +130,7 @@ fn overrides_and_swaps_keep_quorum() {
             _ => 3001,
         };
         for leader in leaders.into_iter().flat_map(with_overrides) {
-            choices(others, 0, &override_kinds, &mut vec![leader], &mut |chosen| {
+            for_each_multiset(others, 0, &override_kinds, &mut vec![leader], &mut |chosen| {
                 number += 1;
                 if !number.is_multiple_of(stride) {
                     return;
@@ -141,7 +144,7 @@ fn overrides_and_swaps_keep_quorum() {
                     taken.append(&mut run_with_overrides(&cluster, &case, &StablePromoter));
                     if (number / stride).is_multiple_of(16) {
                         run_with_overrides(&cluster, &case, &Random(number as u64));
-                        run_with_overrides(&cluster, &case, &Reckless);
+                        run_with_overrides(&cluster, &case, &ProposeAll);
                     }
                 }
             });

@@ -6,21 +6,21 @@ use autopilot::promoter::DeadServers;
 use autopilot::{Changes, Promoter, PromoterInput, ServerId, ServerState};
 
 /// Proposes to demote and to promote every server, and a leadership transfer.
-pub(super) struct Reckless;
+pub(super) struct ProposeAll;
 
-impl Promoter for Reckless {
+impl Promoter for ProposeAll {
     fn name(&self) -> &str {
-        "reckless"
+        "propose-all"
     }
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
         let mut changes = Changes::default();
         for server in input.state.servers.keys() {
-            changes.demote(server, "wild");
-            changes.promote(server, "wild");
+            changes.demote(server, "test");
+            changes.promote(server, "test");
         }
         let last = input.state.servers.keys().next_back();
-        last.into_iter().for_each(|server| changes.transfer_to(server, "wild"));
+        last.into_iter().for_each(|server| changes.transfer_to(server, "test"));
         changes
     }
 }
@@ -35,7 +35,7 @@ impl Promoter for DemoteAll {
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
         let mut changes = Changes::default();
-        input.state.servers.keys().for_each(|server| changes.demote(server, "wild"));
+        input.state.servers.keys().for_each(|server| changes.demote(server, "test"));
         changes
     }
 }
@@ -50,15 +50,15 @@ impl Promoter for Random {
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
         let mut changes = Changes::default();
-        let unknown_id = ServerId::from("stranger");
+        let unknown_id = ServerId::from("unknown");
         let ids: Vec<_> = input.state.servers.keys().chain([&unknown_id]).collect();
         let mut number = self.0;
         for id in ids.iter().chain(ids.iter().rev()) {
             number = number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             match number >> 61 {
-                0 | 1 => changes.demote(id, "wild"),
-                2 | 3 => changes.promote(id, "wild"),
-                4 => changes.transfer_to(id, "wild"),
+                0 | 1 => changes.demote(id, "test"),
+                2 | 3 => changes.promote(id, "test"),
+                4 => changes.transfer_to(id, "test"),
                 _ => {}
             }
         }
@@ -87,13 +87,13 @@ impl Promoter for Scripted {
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
         let mut changes = Changes::default();
-        let unknown_id = ServerId::from("stranger");
+        let unknown_id = ServerId::from("unknown");
         for (kind, number) in &self.0 {
             let server = input.state.servers.keys().nth(*number).unwrap_or(&unknown_id);
             match kind {
-                ChangeKind::Promote => changes.promote(server, "few"),
-                ChangeKind::Demote => changes.demote(server, "few"),
-                ChangeKind::Transfer => changes.transfer_to(server, "few"),
+                ChangeKind::Promote => changes.promote(server, "scripted"),
+                ChangeKind::Demote => changes.demote(server, "scripted"),
+                ChangeKind::Transfer => changes.transfer_to(server, "scripted"),
             }
         }
         changes
@@ -101,9 +101,9 @@ impl Promoter for Scripted {
 }
 
 /// Like `Random`, but also pseudo-randomly denies votes and keeps servers, including live and unknown ones.
-pub(super) struct Hostile(pub(super) u64);
+pub(super) struct RandomWithVetoes(pub(super) u64);
 
-impl Hostile {
+impl RandomWithVetoes {
     pub(super) fn hash_bit(&self, id: &ServerId, bit: u32) -> bool {
         let bytes = id.as_str().bytes().map(u64::from);
         let number = bytes.fold(self.0, |number, byte| {
@@ -113,9 +113,9 @@ impl Hostile {
     }
 }
 
-impl Promoter for Hostile {
+impl Promoter for RandomWithVetoes {
     fn name(&self) -> &str {
-        "hostile"
+        "random-with-vetoes"
     }
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
@@ -127,8 +127,8 @@ impl Promoter for Hostile {
     }
 
     fn keep_failed(&self, input: &PromoterInput<'_>, _: &DeadServers) -> BTreeMap<ServerId, String> {
-        let unknown_id = ServerId::from("stranger");
+        let unknown_id = ServerId::from("unknown");
         let ids = input.state.servers.keys().chain([&unknown_id]);
-        ids.filter(|id| self.hash_bit(id, 11)).map(|id| (id.clone(), String::from("mine"))).collect()
+        ids.filter(|id| self.hash_bit(id, 11)).map(|id| (id.clone(), String::from("pinned"))).collect()
     }
 }

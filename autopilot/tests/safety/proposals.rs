@@ -1,7 +1,8 @@
-//! Checks every small cluster against every kind of change that a promoter (voter selection policy) can propose.
+//! Checks every small cluster against every kind of change that a promoter (voter selection policy) can propose, under
+//! the default rules and the reference rules of hashicorp/raft-autopilot.
 //!
-//! `Situation` builds the inputs of a round (one iteration of autopilot's control loop). A stale server is a member
-//! that the application does not know. `Config::reference()` selects the rules of hashicorp/raft-autopilot.
+//! Each test runs rounds (control loop iterations) on inputs that `Situation` builds. A server's kind is its suffrage
+//! and its condition, such as failed or stale (a member that the application does not know).
 
 use std::collections::BTreeSet;
 
@@ -13,8 +14,8 @@ use autopilot::{Config, Promoter, ServerId, StablePromoter, Step};
 
 use super::cluster::Condition::{Failed, Healthy, Lagging, Left, Silent, Stale, Suspect, Unknown};
 use super::cluster::{Cluster, Condition, Kind, kinds};
-use super::promoters::{CHANGE_KINDS, ChangeKind, DemoteAll, Hostile, Random, Reckless, Scripted};
-use super::{Sample, choices};
+use super::promoters::{CHANGE_KINDS, ChangeKind, DemoteAll, ProposeAll, Random, RandomWithVetoes, Scripted};
+use super::{Sample, for_each_multiset};
 
 /// Checks up to `steps` steps. Returns the final configuration, and whether the cluster converged.
 fn run_steps(
@@ -50,6 +51,7 @@ fn check_cluster(cluster: &Cluster<'_>, number: usize, taken: &mut BTreeSet<Acti
         assert!(converged, "{cluster:?} does not converge");
         check_cleanup(cluster, min_quorum, &start, &end);
     }
+    // A requested cleanup of dead servers.
     start.inputs.mode = Mode::Prune;
     for min_quorum in [0, number % (servers.len() + 1)] {
         let (_, converged) = run_steps(cluster, &mut start, min_quorum, &StablePromoter, steps, taken);
@@ -82,22 +84,27 @@ fn check_cluster(cluster: &Cluster<'_>, number: usize, taken: &mut BTreeSet<Acti
     let one = number % (servers.len() + 1);
     let min_quorums = if servers.len() <= 4 { every } else { one..=one };
     for min_quorum in min_quorums {
-        for promoter in [&Reckless as &dyn Promoter, &DemoteAll, &Random(seed)] {
+        for promoter in [&ProposeAll as &dyn Promoter, &DemoteAll, &Random(seed)] {
             run_steps(cluster, &mut start, min_quorum, promoter, steps, taken);
         }
-        run_hostile(cluster, &mut start, min_quorum, &Hostile(seed));
+        run_with_vetoes(cluster, &mut start, min_quorum, &RandomWithVetoes(seed));
     }
     check_no_step_during_change(cluster, start);
 }
 
 /// Checks that kept servers are not removed, and that ineligible servers are not promoted.
-fn run_hostile(cluster: &Cluster<'_>, start: &mut Situation, min_quorum: usize, promoter: &Hostile) {
+fn run_with_vetoes(
+    cluster: &Cluster<'_>,
+    start: &mut Situation,
+    min_quorum: usize,
+    promoter: &RandomWithVetoes,
+) {
     start.inputs.config.as_mut().unwrap().min_quorum = min_quorum;
     let first = start.inputs.view.configuration.clone();
     for _ in 0..cluster.servers.len() * 2 {
         let Some(planned) = start.round(promoter).plan.step else { break };
         let view = &mut start.inputs.view;
-        let context = || format!("{:?} in {cluster:?}, hostile {}", planned.step, promoter.0);
+        let context = || format!("{:?} in {cluster:?}, seed {}", planned.step, promoter.0);
         match &planned.step {
             Step::Promote { id, .. } => {
                 assert!(promoter.hash_bit(id, 7), "promoted an ineligible server: {}", context());
@@ -122,7 +129,7 @@ fn run_hostile(cluster: &Cluster<'_>, start: &mut Situation, min_quorum: usize, 
 
 fn check_no_step_during_change(cluster: &Cluster<'_>, mut start: Situation) {
     let assert_no_step = |situation: &Situation, what: &str| {
-        for promoter in [&StablePromoter as &dyn Promoter, &Reckless] {
+        for promoter in [&StablePromoter as &dyn Promoter, &ProposeAll] {
             let step = situation.round(promoter).plan.step;
             assert!(step.is_none(), "{step:?} while {what} in {cluster:?}");
         }
@@ -164,7 +171,7 @@ fn check_all_clusters(leader: Condition) {
     for (name, config) in [("reference", Config::reference()), ("default", Config::default())] {
         let (mut clusters, mut taken) = (0_usize, BTreeSet::new());
         for others in 0..=6 {
-            choices(others, 0, &kinds(), &mut vec![(Suffrage::Voter, leader)], &mut |servers| {
+            for_each_multiset(others, 0, &kinds(), &mut vec![(Suffrage::Voter, leader)], &mut |servers| {
                 clusters += 1;
                 // These allow a demotion under any leader, and a sample may miss them all.
                 let all_vote = servers[1..].iter().all(|kind| *kind == (Suffrage::Voter, Healthy));
@@ -233,13 +240,13 @@ fn steps_keep_quorum_under_leader_of_unknown_status() {
     check_all_clusters(Unknown);
 }
 
-/// Checks that safe cleanup does happen, because a gate that refuses everything would pass the other checks. Applies
-/// only under the reference rules, since the default rules add reasons to wait.
+/// Checks that safe cleanup does happen, because an autopilot that refuses everything would pass the other checks.
+/// Applies only under the reference rules, since the default rules add reasons to wait.
 fn check_cleanup(cluster: &Cluster<'_>, min_quorum: usize, start: &Situation, end: &Configuration) {
     let leader_healthy = cluster.condition(&cluster.leader()) == Healthy;
     let start = &start.inputs.view.configuration;
-    let plain = cluster.config == Config::reference();
-    if !plain || min_quorum > 0 || !leader_healthy || !cluster.quorum(start, &[Healthy]) {
+    let is_reference = cluster.config == Config::reference();
+    if !is_reference || min_quorum > 0 || !leader_healthy || !cluster.quorum(start, &[Healthy]) {
         return;
     }
     let dead = |id: &ServerId| matches!(cluster.condition(id), Failed | Left | Stale);

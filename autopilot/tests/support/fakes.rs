@@ -1,6 +1,6 @@
-//! Fixtures for running the driver on a fake engine (Raft implementation), with time paused.
+//! Fixtures for running autopilot on a fake Raft implementation and a fake application, with time paused.
 
-use autopilot::testing::{FakeCluster, runtime_clock};
+use autopilot::testing::{FakeApplication, FakeCluster, runtime_clock};
 use autopilot::{ApplicationIntegration, Autopilot, Builder, Cluster, Server, Term};
 
 /// The initial term of a `FakeCluster`.
@@ -11,10 +11,15 @@ pub(crate) fn autopilot_for(cluster: impl Cluster, application: impl Application
     Autopilot::builder(cluster, application).clock(runtime_clock())
 }
 
-/// A fake engine whose first voter is the leader. Each server has the address `ID.test:8300`.
+/// A fake Raft cluster whose first voter is the leader. Each server has the address `ID.test:8300`.
 pub(crate) fn fake_cluster(voters: &[&str], nonvoters: &[&str]) -> FakeCluster {
     let address = |id: &str| format!("{id}.test:8300");
     let voters = voters.iter().map(|id| Server::voter(*id, address(id)));
     let nonvoters = nonvoters.iter().map(|id| Server::nonvoter(*id, address(id)));
     FakeCluster::new(voters.chain(nonvoters).collect())
+}
+
+/// A fake application that reports these servers as alive. Each has the address `ID.test:8300`.
+pub(crate) fn fake_application(alive: &[&str]) -> FakeApplication {
+    FakeApplication::knowing(alive)
 }

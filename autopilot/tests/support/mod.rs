@@ -20,11 +20,11 @@ pub(crate) async fn sleep_secs(seconds: u64) {
     sleep(Duration::from_secs(seconds)).await;
 }
 
-/// Calls `probe` until it returns a value. Returns `None` after [`TIMEOUT`].
-pub(crate) async fn poll<T>(mut probe: impl AsyncFnMut() -> Option<T>) -> Option<T> {
+/// Calls `attempt` until it returns a value. Returns `None` after [`TIMEOUT`].
+pub(crate) async fn poll<T>(mut attempt: impl AsyncFnMut() -> Option<T>) -> Option<T> {
     let polling = async {
         loop {
-            if let Some(value) = probe().await {
+            if let Some(value) = attempt().await {
                 return value;
             }
             sleep(Duration::from_millis(10)).await;
