@@ -108,8 +108,8 @@ async fn left_server_is_removed_and_shown_as_left() {
     let (id, name) = (leaver.id().to_string(), leaver.id().as_str()[3..].to_owned());
     let left = leave(&leaver).await;
     assert_eq!(left.status, StatusCode::OK, "{}", left.text());
-    let new_leader = agents.iter().find(|agent| agent.raft().current_metrics().role == raft::Role::Leader);
-    assert!(!members(new_leader.expect("a new leader")).contains(&id));
+    let new_leader = &agents[wait_for_leader(&agents).await];
+    assert!(!members(new_leader).contains(&id));
     for agent in &agents {
         wait_for_json(agent, "/v1/agent/members", |body| {
             let mut list = body.as_array().expect("a JSON array").iter();

@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 
-use super::fixtures::{Response, get, start, wait_for};
+use super::fixtures::{Response, start, wait_for};
 use crate::Agent;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -20,7 +20,9 @@ async fn eighth_voter_is_reported_but_not_demoted() {
     });
     let text = health.await.json()["Notes"][0]["Text"].as_str().expect("a JSON string").to_owned();
     assert!(text.starts_with("the cluster has 8 voters"), "{text}");
-    let state = get(&agents[0], "/v1/operator/autopilot/state").await;
+    let state =
+        wait_for(&agents[0], "/v1/operator/autopilot/state", |response| response.status == StatusCode::OK)
+            .await;
     assert!(has_note(&state), "{}", state.text());
     assert_eq!(state.json()["Voters"].as_array().map(Vec::len), Some(8));
     for agent in agents {

@@ -205,7 +205,9 @@ fn leader_with_blocked_runtime_serves_probes_and_steps_down() {
         for (_, node) in &servers {
             node.ready().await.expect("a cluster");
         }
-        let index = servers.iter().position(|(_, node)| node.is_leader()).expect("a leader");
+        let leader_index = || servers.iter().position(|(_, node)| node.is_leader());
+        wait_until("a server leads", async || leader_index().is_some()).await;
+        let index = leader_index().expect("a leader");
         let ((runtime, leader), (_, follower)) = (&servers[index], &servers[(index + 1) % 3]);
         runtime.spawn(async move { released.recv() });
         assert_eq!(follower.propose(&Command::Add).await, Ok(1));

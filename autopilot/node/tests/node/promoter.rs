@@ -36,6 +36,11 @@ async fn settings_memory_and_audit_survive_a_crash() {
         TestCluster::start(4, || counter().promoter(Configurable::new(FixedSize { voters: 5 }))).await;
     let leader = cluster.leader().await;
     let (first, address) = (cluster.node(leader).raft().id().clone(), cluster.node(leader).addresses().http);
+    let voters = || cluster.node(leader).raft().configuration().configuration.voters_count();
+    wait_until("autopilot reports four healthy voters", async || {
+        voters() == 4 && http(address, "GET /v1/operator/autopilot/health", b"").await.0 == 200
+    })
+    .await;
     let put = async |path: &str, settings: Value| {
         let (_, current) = http(address, "GET /v1/operator/autopilot/configuration", b"").await;
         let mut body: Value = serde_json::from_slice(&current).expect("JSON");
@@ -50,10 +55,9 @@ async fn settings_memory_and_audit_survive_a_crash() {
     }
     let (_, preview) = put("preview", json!({ "voters": 3 })).await;
     assert!(preview.contains("demote") && !preview.contains("policy-ignored"), "{preview}");
-    assert_eq!(cluster.node(leader).raft().configuration().configuration.voters_count(), 4);
+    assert_eq!(voters(), 4);
 
     assert_eq!(put("configuration", json!({ "voters": 3 })).await.0, 200);
-    let voters = || cluster.node(leader).raft().configuration().configuration.voters_count();
     wait_until("three voters remain", async || voters() == 3).await;
     // A cordon returns only once autopilot's state, with the promoter's memory, is replicated.
     cluster.node(leader).autopilot().expect("the leader").cordon("spare", "").await.expect("stored");
