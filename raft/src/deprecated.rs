@@ -1,4 +1,5 @@
-//! The names of earlier releases. They keep compiling, and rustdoc does not show them.
+//! Deprecated aliases for items that were renamed or moved; each forwards to its current name. They are hidden from
+//! rustdoc.
 
 #[cfg(feature = "tokio")]
 use std::ops::RangeInclusive;

@@ -29,7 +29,7 @@ impl Digest {
     }
 }
 
-/// The result of a comparison. Only [`Verdict::Diverged`] justifies a rebuild.
+/// The result of a comparison. Only [`Verdict::Diverged`] justifies replacing a server's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Verdict {

@@ -28,8 +28,8 @@ pub enum StartError {
     /// The state machine cannot read its checkpoint (its applied index). Nothing was changed; a retry is safe.
     #[error("the state machine cannot load its checkpoint: {0}")]
     Checkpoint(#[source] std::io::Error),
-    /// A durable state machine holds entries that this server's log never had. Nothing was changed; a retry
-    /// fails again.
+    /// Foreign state: a durable state machine holds entries that this server's log never had. Nothing was changed; a
+    /// retry fails again.
     #[error(
         "the state machine has applied entry {applied}, which is not in the Raft log; use the data directory that belongs to it, or remove both and rejoin the cluster"
     )]
@@ -155,7 +155,8 @@ pub enum ReadError {
     /// Called from this server's state machine, which would deadlock. A retry from there fails again.
     #[error("a state machine cannot wait for its own server to be up to date")]
     WithinStateMachine,
-    /// The local state has diverged and is [quarantined](crate::Raft::set_quarantined). Read from another server.
+    /// The local state has diverged, so the server is [out of service](crate::Raft::set_quarantined). Read from another
+    /// server.
     #[error("the state of this server differs from the cluster's, so it serves no reads until it is rebuilt")]
     Quarantined,
 }

@@ -160,7 +160,7 @@ impl fmt::Display for Recovery {
     }
 }
 
-/// One member in the newer form.
+/// One member in the newer format of `peers.json`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NamedPeer {
@@ -197,7 +197,7 @@ fn read_peers_on(fs: &dyn FileSystem, path: &Path) -> Result<Configuration, Peer
 }
 
 fn parse_peers(bytes: &[u8]) -> serde_json::Result<Configuration> {
-    // The forms are told apart by the first element, so that the error is about the form that was meant.
+    // The first element selects the format, so that a parse error refers to the intended one.
     let first_is_text =
         bytes.iter().filter(|byte| !byte.is_ascii_whitespace()).nth(1).is_some_and(|byte| *byte == b'"');
     let servers = if first_is_text {
@@ -267,7 +267,8 @@ pub fn recover_cluster(
 /// The contents of a stopped server's stores.
 struct Stored {
     hard_state: HardState,
-    /// The newest snapshot, or the later position of a state machine on disk.
+    /// Where a restart continues: the newest snapshot, or the later checkpoint (applied index) of a state machine on
+    /// disk.
     origin: Origin,
     /// The entries after the origin.
     tail: Vec<Entry>,

@@ -449,7 +449,7 @@ impl<S: StateMachine> StateMachine for SessionStateMachine<S> {
         Some(crate::digest::with_bytes(inner, numbers.flat_map(u64::to_le_bytes).collect()))
     }
 
-    /// Without its sessions it would refuse what the other servers apply.
+    /// Without its sessions, this server would refuse requests that the others apply.
     fn needs_restore(&self) -> bool {
         true
     }

@@ -19,7 +19,7 @@ use crate::core::Entry;
 /// # State on disk
 /// A *durable* state machine keeps its state in a database. It implements [`StateMachine::try_apply`],
 /// [`StateMachine::load_checkpoint`] and [`StateMachine::commit_checkpoint`]. At start it is restored only if
-/// it is behind the newest snapshot, and it receives only the entries after its checkpoint.
+/// it is behind the newest snapshot, and it receives only the entries after its checkpoint (its applied index).
 /// `docs/guides/durable-state.md` is the guide.
 ///
 /// # Memory

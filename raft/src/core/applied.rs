@@ -28,9 +28,10 @@ impl ApplyTarget {
     }
 }
 
-/// Tracks the latest time at which everything that the leader had committed is now applied.
+/// Measures staleness: the latest time for which this server has applied everything that the leader had committed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Freshness {
+    /// The latest time whose commit index is applied.
     reached: Option<Time>,
     /// A later time and the commit index at that time. It is kept until that index is applied; otherwise a
     /// server that always lags slightly would never advance.
@@ -59,7 +60,8 @@ impl RaftCore {
         }
     }
 
-    /// The features that this server advertises.
+    /// The flags that this server advertises: the protocol extensions that it supports, and `APPLIED` if it has applied
+    /// every committed entry.
     pub(super) fn features(&self) -> Features {
         let applied = if self.applied >= self.commit { Features::APPLIED.0 } else { 0 };
         Features(Features::OURS.0 | applied)

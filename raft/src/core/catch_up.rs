@@ -7,8 +7,8 @@
 //! Promotion fails after ten rounds, or after ten election timeouts without progress, and the server remains
 //! a non-voter.
 //!
-//! An unchecked promotion allows the server to lag. It still waits for a first response, which identifies the
-//! incarnation (a random number that identifies the server's disk) to promote.
+//! An unchecked promotion allows the server to lag. It still waits for a first response, because the configuration
+//! must record the server's incarnation, a random number that identifies its disk.
 
 use raft_types::{ConfigurationChange, LogIndex, ServerAddress, ServerId, Suffrage, Time};
 
@@ -136,7 +136,7 @@ impl RaftCore {
             catch_up.rounds += 1;
             (catch_up.round_end, catch_up.round_start) = (last, now);
         }
-        // A snapshot may take its time as long as its receiver answers heartbeats.
+        // A snapshot transfer has no time limit as long as its receiver responds to heartbeats.
         let unresponsive =
             now.since(progress.contact.max(catch_up.round_start)) > timeout * STALL_TIMEOUTS_MAX;
         let stalled = now.since(catch_up.last_progress) > timeout * STALL_TIMEOUTS_MAX;

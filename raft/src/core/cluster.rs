@@ -16,8 +16,6 @@
 //! * hashicorp/raft stores no id. A configuration that it wrote inherits the id of the previous one. A server
 //!   that got its state from hashicorp/raft learns the id from a leader, or from a member that rejects it for
 //!   having none.
-//!
-//! The field `ExpectedPeer::epoch` is the sender's cluster id.
 
 use raft_types::{ClusterId, Configuration, LogIndex, ServerId};
 use rand::RngExt;
@@ -135,7 +133,7 @@ impl RaftCore {
     }
 
     /// Whether this server and the leader were bootstrapped separately and nothing is committed here, so that
-    /// the leader's log replaces this one.
+    /// the leader's log replaces the local one.
     pub(super) fn was_bootstrapped_separately(&self, expected_peer: Option<ExpectedPeer>) -> bool {
         let theirs =
             expected_peer.map(|expected| ClusterId(expected.epoch)).filter(|id| id.is_bootstrapped());

@@ -7,10 +7,10 @@
 //!                                                         evicted          last
 //! ```
 //!
-//! The *origin* is the state from which a restart continues: the newest snapshot, or a later *checkpoint* (the log
-//! position that a state machine on disk has made durable). The disk keeps every entry after it. Memory may *evict*
-//! applied entries beyond it, so that a large state is written rarely. A follower that needs an evicted entry gets a
-//! new snapshot.
+//! A restart continues from the *origin*: the newest snapshot or, if it is later, the checkpoint, which is the applied
+//! index that a state machine on disk has made durable. The disk keeps every entry after the origin. Applied entries
+//! can be *evicted* earlier, that is, dropped from memory only, so that a large state needs fewer snapshots. A follower
+//! that needs an evicted entry gets a new snapshot.
 
 use std::time::Duration;
 
@@ -26,7 +26,8 @@ const COMPACT_STEP_ENTRIES: u64 = 4096;
 /// The pause between compaction steps. A busy server runs many core steps per client batch.
 const COMPACT_PAUSE: Duration = Duration::from_millis(1);
 
-/// What lies between the snapshot and the entries of a [`Persisted`](super::Persisted).
+/// Describes the log prefix that is not loaded at startup: the part between the snapshot and the entries of a
+/// [`Persisted`](super::Persisted).
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Prefix {
@@ -42,7 +43,7 @@ pub struct Prefix {
 pub(super) struct Compaction {
     /// The origin, if it is not the snapshot.
     checkpoint: Option<SnapshotMeta>,
-    /// Memory needs no entry up to this one.
+    /// Entries up to this index may be dropped from memory.
     evicted: LogIndex,
     /// The entries up to this one were submitted for deletion from the disk.
     disk_base: LogIndex,
@@ -61,7 +62,7 @@ impl Compaction {
         Self { checkpoint, evicted, disk_base, bytes, target: LogIndex::ZERO, due: now }
     }
 
-    /// The log is empty and starts after `base`.
+    /// Resets the state for an empty log that starts after `base`.
     pub(super) fn reset(&mut self, base: LogIndex) {
         *self = Self::new(Prefix::default(), base, self.due);
     }
@@ -156,9 +157,9 @@ impl RaftCore {
         self.origin().index.max(self.compaction.evicted)
     }
 
-    /// The index after which followers still need entries: responsive ones, and those that are receiving a snapshot,
-    /// are about to or may resume. Compacting these would force another snapshot, and under load the follower would
-    /// never catch up.
+    /// The index after which followers still need entries. This covers responsive followers, and those with a snapshot
+    /// transfer that is running, due or resumable. Compacting their entries would force another snapshot, and under
+    /// load the follower would never catch up.
     fn needed_by_followers(&self) -> LogIndex {
         let RoleState::Leader(leader) = &self.role else { return LogIndex(u64::MAX) };
         let (base, snapshot) = (self.log.base().index, self.snapshot_last().index);

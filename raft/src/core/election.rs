@@ -11,10 +11,9 @@
 //! * of two simultaneous pre-votes, one is abandoned;
 //! * the range of the timeout widens after each election without a leader.
 //!
-//! An *incarnation* is a random number that identifies a server's disk. A *restore* replaces the cluster's state
-//! with a user snapshot. The field `regard` of a request is the identity that its sender expects of the receiver.
-//! `Leader::counted` skips a follower whose disk was replaced since it became a voter. `vote_floor` is the last
-//! entry that a candidate's log must reach.
+//! A vote is tied to the voter's *incarnation*, a random number that identifies its disk, so a server whose disk was
+//! replaced does not count as the voter that it was. A server does not campaign while it stores a user snapshot
+//! that is to replace the cluster's state (a restore), or while it rolls back such a restore.
 
 use std::time::Duration;
 
@@ -28,7 +27,7 @@ use super::quorum;
 use super::role::{Candidate, Leader, Reader, RoleState};
 use super::{Input, RaftCore};
 
-/// The longest election timeout doubles at most this often, to eight times the configured one.
+/// The upper bound of the election timeout doubles at most this many times, to eight times the configured timeout.
 const BACKOFF_MAX: u32 = 2;
 
 impl RaftCore {

@@ -17,6 +17,7 @@ use super::message::{Entry, EntryKind};
 pub(crate) struct StoredEntry {
     pub(crate) id: EntryId,
     data: Bytes,
+    /// The entry's kind and extensions (opaque metadata); `None` for a command without extensions.
     rest: Option<Box<(EntryKind, Bytes)>>,
     /// The total size of all earlier entries, including removed ones. May wrap around.
     offset: usize,
@@ -28,7 +29,7 @@ impl StoredEntry {
     }
 }
 
-/// Entries in a block.
+/// The number of entries per block.
 const BLOCK: usize = 256;
 
 /// Every block is full but the first and the last. None is empty.
@@ -83,7 +84,7 @@ impl Entries {
         self.blocks_from(position).flatten()
     }
 
-    /// The entries at these positions, which must be here.
+    /// Copies the entries at these positions, which must exist.
     pub(crate) fn copy(&self, positions: Range<usize>) -> Vec<Entry> {
         let mut entries = Vec::with_capacity(positions.len());
         for block in self.blocks_from(positions.start) {
@@ -92,7 +93,7 @@ impl Entries {
             if part.is_empty() {
                 break;
             }
-            // In two passes, so that the first builds each entry in its place.
+            // Two passes, so that the first can construct each entry in place.
             entries.extend(
                 part.iter().map(|stored| Entry::new(stored.id, EntryKind::Command, stored.data.clone())),
             );
@@ -130,7 +131,7 @@ impl Entries {
                     }));
                 }
                 Some(_) => self.blocks.push_back(Vec::with_capacity(BLOCK)),
-                // The log of a small cluster may never fill one.
+                // Do not preallocate the first block: a short log may never fill it.
                 None => self.blocks.push_back(Vec::new()),
             }
         }

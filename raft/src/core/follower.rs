@@ -1,7 +1,7 @@
 //! The follower's side of replication.
 //!
-//! An *incarnation* is a random number that identifies a server's disk. The *base* of the log is its last compacted
-//! entry.
+//! A follower that joins with an empty disk, or finds that it has lost acknowledged entries, picks a new
+//! *incarnation*: the random number that identifies its disk to the leader. `log.base()` is the last compacted entry.
 
 use raft_types::{EntryId, LogIndex, Term};
 
@@ -26,7 +26,6 @@ impl RaftCore {
     /// stale or already has another leader.
     pub(super) fn follow(&mut self, header: RequestHeader, refusal: Response) -> bool {
         let RequestHeader { from, term, expected_peer, reply } = header;
-        // Whether this server has no Raft state yet.
         let blank = self.is_blank();
         if term < self.hard_state.term {
             self.respond_after_hard_state(reply, refusal);
@@ -108,7 +107,7 @@ impl RaftCore {
         }
         if self.was_bootstrapped_separately(expected_peer) {
             if prev.index > LogIndex::ZERO {
-                // Ask for the leader's whole log. Keep ours until it arrives, because a bootstrap member
+                // Request the leader's whole log. Keep the local one until it arrives, because a bootstrap member
                 // without a log could not take part in elections.
                 let refusal = self.append_refusal(LogIndex::ZERO);
                 self.respond_after_hard_state(reply, refusal);
@@ -136,7 +135,7 @@ impl RaftCore {
             self.acknowledge(matched, reply);
             return;
         };
-        // Where the request begins before the base, the base takes the place of `prev`: both are committed.
+        // If `prev` is already compacted, match at the last compacted entry instead: both are committed.
         let at = if prev.index < self.log.base().index { self.log.base() } else { prev };
         if self.log.term_at(at.index) != Some(at.term) {
             let hint = self.log.conflict_hint(prev, self.commit);

@@ -7,10 +7,8 @@
 //!
 //! Every read completes: it is confirmed, or rejected on a leader change, a lost request, a storage failure
 //! or a timeout. The RPC is sent only to a leader that advertises it, because other implementations would
-//! close the connection. Reads wait until the leader's first heartbeat reveals its features.
-//!
-//! A *restore* replaces the cluster's state with a user snapshot. The field `regard` of a request is the identity
-//! that its sender expects of the receiver.
+//! close the connection. Reads wait until the leader's first heartbeat reveals its features, and fail with
+//! `ReadNotSpoken` if it does not support follower reads.
 
 use std::collections::VecDeque;
 
@@ -188,8 +186,8 @@ impl RaftCore {
         }
     }
 
-    /// Rejects reads whose state was replaced by a snapshot. The snapshot may come from a restore that no
-    /// quorum has yet, so it cannot stand in for their index.
+    /// Rejects reads whose state was replaced by a snapshot. It may be a user snapshot that the leader is restoring and
+    /// no quorum has yet, so it cannot stand in for their index.
     pub(super) fn reject_superseded_reads(&mut self) {
         let superseded = self.follower_reads.take_committed(self.restore.installed());
         self.refuse_reads(superseded.into_iter().map(|(_, read)| read).collect(), &Refusal::ReadUnconfirmed);

@@ -1,6 +1,6 @@
 //! Detects servers that have lost their persistent state, by their *incarnation*: a random number that identifies a
-//! server's disk. Each request names the incarnation that the sender expects and its match index
-//! (`ExpectedPeer::held`).
+//! server's disk. Each request carries an [`ExpectedPeer`], with the incarnation and the match index that the sender
+//! has recorded for the receiver.
 //!
 //! Quorums count pairs of server id and [`Incarnation`]. Bootstrap members, and servers that report no
 //! incarnation, have [`Incarnation::BOOTSTRAP`]. A server starts a new incarnation when a running cluster
@@ -97,7 +97,7 @@ impl RaftCore {
     pub(super) fn detects_lost_entries(&self, term: Term, expected_peer: Option<ExpectedPeer>) -> bool {
         let expected =
             expected_peer.filter(|peer| peer.incarnation == self.hard_state.incarnation && !self.is_blank());
-        // After an abandoned restore, entries acknowledged before it are expected to be missing for a while.
+        // After a user snapshot restore is rolled back, entries acknowledged before it are missing for a while.
         term >= self.hard_state.term
             && !self.is_abandoning_restore()
             && expected.is_some_and(|peer| self.log.last().index < peer.held)
@@ -160,7 +160,7 @@ impl RaftCore {
     /// Records the committed index that each follower holds. Committed entries are never truncated.
     pub(super) fn save_match_indexes(&mut self, leader: &Leader) {
         if self.may_hold_uncommitted_restore() {
-            // The snapshot may come from a restore that never commits.
+            // The local snapshot may be a user snapshot whose restore never commits.
             return;
         }
         for (id, progress) in &leader.followers {

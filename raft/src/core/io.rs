@@ -110,7 +110,7 @@ pub enum Input {
     /// Prepare to replace the state of the whole cluster with an external snapshot.
     BeginRestore {
         request: RequestId,
-        /// The highest log index that the snapshot's state refers to, or zero.
+        /// The snapshot gets an index above this one: the highest that its state refers to, or zero.
         above: LogIndex,
     },
     /// Reports whether the snapshot of [`Outcome::RestoreBegun`] was stored durably, or is not on disk and

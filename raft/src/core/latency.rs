@@ -1,4 +1,4 @@
-//! Estimates of round trips and sync times, by which timeouts grow.
+//! Estimates round-trip and sync times, which are added to timeouts to allow for slow links and disks.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use raft_types::Time;
 /// An estimate covers one to two windows.
 const WINDOW: Duration = Duration::from_secs(1);
 
-/// The shortest recent sample. Queueing and pauses only lengthen a sample, so the minimum shows the lasting latency.
-/// It stays in force until the next sample.
+/// A windowed minimum of recent samples. Queueing and pauses only lengthen a sample, so the minimum reflects the
+/// underlying latency. The estimate does not expire until the next sample arrives.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Latency {
     current: Option<Duration>,

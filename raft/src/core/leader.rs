@@ -1,7 +1,8 @@
 //! The leader's side of replication: appending, sending and committing entries.
 //!
-//! `Leader::counted` skips a follower whose disk was replaced since it became a voter. The field `regard` of a
-//! request is the identity that its sender expects of the receiver.
+//! Followers normally get entries from the log. One that has *diverged*, by restoring a user snapshot that was never
+//! committed, gets a snapshot instead. Heartbeats advertise the protocol extensions that this version supports
+//! (`Features::OURS`).
 
 use std::time::Duration;
 

@@ -2,10 +2,7 @@
 //!
 //! A server that responds to a leader promises not to vote for another server for one election timeout. The
 //! promises of a quorum, shortened by the maximum clock drift, form the leader's lease. Each lease read
-//! carries the lease's expiry time.
-//!
-//! `Leader::counted` skips a follower whose disk was replaced since it became a voter. A *restore* replaces the
-//! cluster's state with a user snapshot.
+//! carries the lease's expiry time. There is no lease while a user snapshot is about to replace the state.
 
 use raft_types::{Server, ServerId, Term, Time};
 

@@ -31,7 +31,7 @@ impl Log {
         self.entries.last().map_or(self.base, |entry| entry.id)
     }
 
-    /// Bytes of all entries here.
+    /// The total size of the entries in memory.
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
     }
@@ -94,7 +94,7 @@ impl Log {
         self.count_bytes();
     }
 
-    /// Drops the entries up to and including `index`, which must be here.
+    /// Drops the entries up to and including `index`, which must be in memory.
     pub(super) fn compact_through(&mut self, index: LogIndex) {
         let base = self.get(index).expect("only entries that are here are compacted").id;
         self.entries.drop_first(self.count_through(index));

@@ -1,8 +1,8 @@
 //! Membership changes: one server at a time (Raft dissertation, chapter 4), or several through joint
 //! consensus (Raft paper, section 6).
 //!
-//! An *incarnation* is a random number that identifies a server's disk. `Leader::counted` skips a follower whose
-//! disk was replaced since it became a voter.
+//! A configuration records each voter's *incarnation*, a random number that identifies its disk. A change is refused
+//! unless a quorum of the new voters has responded with the recorded incarnations.
 
 use raft_types::{Configuration, ConfigurationChange, LogIndex, ServerId};
 
@@ -19,7 +19,7 @@ use super::role::RoleState;
 pub(super) struct Configurations(Vec<(LogIndex, Configuration)>);
 
 impl Configurations {
-    /// `evicted` are the configurations between the snapshot and the log in memory, which are only on disk.
+    /// `evicted` holds the configurations in entries after the snapshot that are on disk but not in memory.
     pub(super) fn recompute(
         snapshot: Option<&SnapshotMeta>,
         evicted: &[(LogIndex, Configuration)],
@@ -173,6 +173,7 @@ impl RaftCore {
         let next = self
             .check_change(expected)
             .and_then(|current| current.apply_all(changes).map_err(Refusal::Invalid));
+        // Joint consensus needs the support of every member.
         let next = next.and_then(|next| match self.member_without_joint(&next) {
             Some(server) => Err(Refusal::NotSpoken { server }),
             None => Ok(next),
@@ -216,6 +217,7 @@ impl RaftCore {
                 if self.can_commit_with(&next) {
                     self.begin_change(request, next);
                 } else {
+                    // No quorum of the new configuration is reachable.
                     self.refuse(request, Refusal::VotersUnheard);
                 }
             }

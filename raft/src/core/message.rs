@@ -144,7 +144,7 @@ pub struct ExpectedPeer {
     /// The match index: that incarnation is known to have stored the log durably up to here, with no truncation
     /// since. A receiver with a shorter log has lost data.
     pub held: LogIndex,
-    /// The cluster id of the sender ([`Configuration::raw_cluster_id`]).
+    /// The sender's cluster id ([`Configuration::raw_cluster_id`]); zero if it has none.
     pub epoch: u64,
 }
 

@@ -10,9 +10,10 @@
 //!
 //! Threads, sockets, files and the state machine belong to the driver, [`crate::Raft`].
 //!
-//! Beyond the Raft paper: an *incarnation* is a random number that identifies a server's disk; a request's `regard` is
-//! the identity that its sender expects of the receiver; a *checkpoint* is the log position that a state machine on
-//! disk has made durable; *evicted* entries are on disk but not in memory.
+//! Three things go beyond the Raft paper. Each server has an *incarnation*, a random number that identifies its disk,
+//! so that a server that lost its data is not counted as a voter. An operator can *restore* a user snapshot, which
+//! replaces the state of the whole cluster. And a state machine on disk can report a *checkpoint*, its durable applied
+//! index, which replaces a snapshot for compaction.
 //!
 //! Reading order: [`Input`] and [`Effect`], [`Request`] and [`Response`], this file, `election`, `follower`,
 //! `leader`, `membership`, `cluster`, `incarnation`, `catch_up`, `transfer`, `applied`, `read`,
@@ -150,13 +151,16 @@ pub struct RaftCore {
     last_leader_term: Term,
     /// The number of elections since then that this server voted in and that ended without a leader.
     failed_elections: u32,
+    /// The state of leader leases.
     lease: Lease,
     log: Log,
     commit: LogIndex,
     applied: LogIndex,
+    /// Detects a stalled state machine.
     apply_target: ApplyTarget,
     snapshot: Option<SnapshotMeta>,
     compaction: Compaction,
+    /// The state of user snapshot restores.
     restore: Restore,
     configurations: Configurations,
     writes: Writes,
@@ -164,6 +168,7 @@ pub struct RaftCore {
     follower_reads: FollowerReads,
     /// The last leader that this server followed, if it advertised joint consensus.
     joint_leader: Option<ServerId>,
+    /// Measures how far the state machine lags behind the leader, in time.
     freshness: Freshness,
     next_sequence: u64,
     storage_failed: bool,
@@ -192,8 +197,9 @@ impl RaftCore {
         Self::restore_with(me, config, seed, now, (Prefix::default(), persisted), effects)
     }
 
-    /// Like [`RaftCore::restore`], for entries that do not follow the snapshot directly. The state machine must hold
-    /// the checkpoint, if there is one.
+    /// Like [`RaftCore::restore`], for entries that do not follow the snapshot directly. `prefix` describes the part of
+    /// the log in between: a checkpoint, which the state machine must hold, and *evicted* entries, which are on disk
+    /// but were not loaded.
     ///
     /// # Errors
     /// Entries are missing before the log, and the prefix does not account for them.
@@ -304,7 +310,7 @@ impl RaftCore {
         self.finish(effects);
     }
 
-    /// Like a step with [`Input::Barrier`], for an entry with extensions. Versions that do not know them ignore them.
+    /// Like a step with [`Input::Barrier`], for an entry with extensions (opaque metadata). Older versions ignore them.
     #[cfg(feature = "tokio")]
     pub(crate) fn step_barrier_with_extensions(
         &mut self,
@@ -366,6 +372,7 @@ impl RaftCore {
                 self.assign_cluster_id();
                 self.readmit_restarted_voters();
             }
+            // `regard` is the identity that the sender expects this server to have.
             Input::Request { from, request, reply, regard: expected_peer } => {
                 self.on_request(from, request, reply, expected_peer);
             }
@@ -480,7 +487,7 @@ impl RaftCore {
         let released = self.writes.persisted(through, self.now);
         self.out.extend(released);
         if voting && !self.is_persisting_vote() {
-            // The vote or the vote requests leave only now.
+            // The vote or the vote requests are sent only now.
             self.reset_election_deadline();
         }
         self.count_own_vote();

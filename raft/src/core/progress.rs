@@ -58,7 +58,7 @@ pub(super) struct Progress {
     pub(super) mode: Mode,
     /// The next entry to send.
     pub(super) next: LogIndex,
-    /// The match index: the follower's log is durable and equal to ours up to here.
+    /// The match index: the follower's log is durable and equal to the leader's up to here.
     pub(super) matched: LogIndex,
     /// The newest commit index sent.
     pub(super) commit_sent: LogIndex,
@@ -67,13 +67,13 @@ pub(super) struct Progress {
     pub(super) paused: bool,
     /// The earliest time to retry after a failed snapshot.
     pub(super) snapshot_after: Time,
-    /// The last index of the snapshot that it has begun to receive, kept after an interruption.
+    /// The last index of the snapshot that the follower has begun to receive, kept after an interruption.
     pub(super) transfer: Option<LogIndex>,
     /// The features that the follower has advertised.
     pub(super) features: Features,
     /// The last contact: when the latest acknowledged request was **sent**. The response may have been delayed.
     pub(super) contact: Time,
-    /// The newest request that the follower has responded to.
+    /// The sequence number of the newest request that the follower has responded to.
     pub(super) acknowledged: Sequence,
     /// The response time of heartbeats, which do not touch the disk.
     pub(super) round_trip: Latency,

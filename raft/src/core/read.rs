@@ -3,8 +3,6 @@
 //!
 //! Only responses to requests sent after the read arrived can confirm it; sequence numbers identify them. All
 //! reads that arrive during a round of heartbeats share the next one.
-//!
-//! `Leader::counted` skips a follower whose disk was replaced since it became a voter.
 
 use raft_types::Server;
 

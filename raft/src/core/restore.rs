@@ -8,8 +8,8 @@
 //! quorum to have the snapshot. No reads are served until then.
 //!
 //! A leader that fails earlier may be left with state that the others lack. [`RaftCore::contradicts_base`]
-//! keeps it from acknowledging their entries as matching, and [`RaftCore::matches_leader_log`] from serving reads
-//! from that state. The next section describes how it recovers.
+//! keeps it from acknowledging their entries as matching, and [`RaftCore::matches_leader_log`] from serving
+//! reads from that state. The next section describes how it recovers.
 //!
 //! While the snapshot is being stored, a restart may already load it and discard the log. So until the driver
 //! reports the result, this server makes no promise that such a restart would break: it acknowledges nothing
@@ -87,7 +87,7 @@ impl Restore {
         }
     }
 
-    /// The state was replaced at this index, so lower read indexes do not apply to it.
+    /// The index at which a snapshot last replaced the state. Lower read indexes do not apply to that state.
     pub(super) const fn installed(&self) -> LogIndex {
         self.installed
     }
@@ -110,8 +110,8 @@ impl RaftCore {
             self.refuse(request, refusal);
             return;
         }
-        // A change of members may follow an entry that only gives the cluster its id. A snapshot may not: it
-        // would make that id permanent here, although the others may never commit it.
+        // A membership change may follow an uncommitted entry that only assigns the cluster id. A snapshot may not:
+        // it would make that id permanent here, although the other servers may never commit it.
         let index = self.configuration_index();
         if index > self.commit {
             self.refuse(request, Refusal::ChangeInProgress { index });
@@ -260,11 +260,12 @@ impl RaftCore {
     /// Handles entries that diverge from the compacted prefix of the log.
     pub(super) fn on_divergence(&mut self, reply: ReplyToken) {
         if !self.may_hold_uncommitted_restore() {
-            // No leader of this cluster sends that.
+            // No leader of this cluster would send such entries.
             self.out.push(Effect::Ignore { reply });
             return;
         }
         self.restore.diverged_in = self.hard_state.term;
+        // Report the divergence, along with the supported features and the incarnation that identifies this disk.
         let refusal = Response::Append {
             term: self.hard_state.term,
             success: false,

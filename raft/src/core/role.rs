@@ -42,7 +42,7 @@ pub(super) struct Candidate {
 #[derive(Debug)]
 pub(super) struct Leader {
     pub(super) followers: BTreeMap<ServerId, Progress>,
-    /// This leader's first entry.
+    /// The index of this leader's first entry.
     pub(super) first: LogIndex,
     /// Whether that entry is committed.
     pub(super) ready: bool,

@@ -1,7 +1,8 @@
 //! Sending and installing snapshots.
 //!
-//! An *incarnation* is a random number that identifies a server's disk. The field `regard` of a request is the
-//! identity that its sender expects of the receiver.
+//! A follower that has *diverged*, by restoring a user snapshot that was never committed, rolls back to the leader's
+//! snapshot even if that is older. Responses carry the follower's *incarnation*, a random number that identifies its
+//! disk. `log.base()` is the last compacted entry.
 
 use raft_types::{EntryId, ServerId};
 
@@ -143,7 +144,7 @@ impl RaftCore {
         self.out.extend(self.writes.after_entries(last, effect));
     }
 
-    /// Whether this log does not hold a snapshot's last entry.
+    /// Whether the log lacks a snapshot's last entry.
     pub(super) fn contradicts(&self, snapshot: EntryId) -> bool {
         self.log.term_at(snapshot.index) != Some(snapshot.term)
     }

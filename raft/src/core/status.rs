@@ -1,6 +1,4 @@
 //! Read-only accessors, for applications that drive the core themselves.
-//!
-//! An *incarnation* is a random number that identifies a server's disk.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -60,7 +58,7 @@ pub struct FollowerView {
     pub replicating: bool,
     /// Whether a snapshot is being sent to the follower.
     pub snapshotting: bool,
-    /// The follower's incarnation; `None` until it responds in this term.
+    /// The follower's incarnation, a random number that identifies its disk; `None` until it responds in this term.
     pub incarnation: Option<Incarnation>,
     /// Counts towards quorums, if it is a voter: whether its incarnation matches the configuration.
     pub counted: bool,
@@ -81,7 +79,7 @@ impl RaftCore {
         &self.me
     }
 
-    /// This server's incarnation.
+    /// This server's incarnation, a random number that identifies its disk.
     #[must_use]
     pub const fn incarnation(&self) -> Incarnation {
         self.hard_state.incarnation

@@ -1,7 +1,4 @@
 //! Leadership transfer (Raft dissertation, section 3.10).
-//!
-//! A *restore* replaces the cluster's state with a user snapshot. The field `regard` of a request is the identity
-//! that its sender expects of the receiver.
 
 use std::time::Duration;
 
@@ -30,6 +27,7 @@ impl RaftCore {
             self.refuse(request, Refusal::TransferInProgress);
             return;
         }
+        // A user snapshot is replacing the cluster's state.
         if self.is_restoring() {
             self.refuse(request, Refusal::RestoreInProgress);
             return;

@@ -15,7 +15,7 @@ struct InFlight {
     last: LogIndex,
 }
 
-/// One per core. Between `pending` being filled and [`Writes::flush`], everything belongs to the next write.
+/// The core's write pipeline. All changes of one step go into the pending write, which [`Writes::flush`] closes.
 #[derive(Debug)]
 pub(super) struct Writes {
     next: WriteId,

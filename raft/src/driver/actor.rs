@@ -3,8 +3,8 @@
 //! Each iteration waits for input, drains every queue in batches, steps the core and performs the effects.
 //! The disk and the state machine get one batch at a time; work that arrives meanwhile forms the next.
 //!
-//! A *quarantined* server has a diverged state and serves no clients. A *probe* checks which cluster a new server
-//! belongs to. The field `regard` of a request is the identity that its sender expects of the receiver.
+//! While the server is *quarantined*, because its state machine has diverged from the cluster's, the actor serves no
+//! reads and sends no snapshots.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -123,6 +123,7 @@ impl Actor {
     /// The deadline of the next iteration if no input arrives.
     fn wake(&self) -> Time {
         if self.waits_for_state_machine() && !self.apply.request_report() {
+            // The state machine has just finished, so run again at once.
             return Time::ZERO;
         }
         let has_unapplied =
@@ -161,6 +162,7 @@ impl Actor {
                 }
             }
             Report::SnapshotTaken { result } => self.on_snapshot_taken(result),
+            // A state machine on disk has made its applied index durable.
             Report::CheckpointStored { meta, removed_before, stored } => {
                 self.on_checkpoint_stored(meta, removed_before, stored);
             }
@@ -199,6 +201,8 @@ impl Actor {
     }
 
     fn on_incoming(&mut self, incoming: Incoming) {
+        // `regard` is the identity that the sender expects this server to have, and `wanted` its request for the offset
+        // from which to resume a snapshot transfer.
         match incoming {
             Incoming::Request { from, request, regard: expected_peer, responder } => {
                 self.on_request(from, request, expected_peer, responder);
@@ -335,7 +339,7 @@ impl Actor {
         self.drain_effects();
     }
 
-    /// Performs effects until none is left, and keeps disk and state machine busy.
+    /// Performs all pending effects, then submits the next batches to the disk and the state machine.
     pub(super) fn perform(&mut self) {
         self.drain_effects();
         self.feed_disk();

@@ -1,7 +1,7 @@
-//! The apply thread: runs the state machine. If that never blocks, the actor applies entries itself.
+//! The apply thread, which runs the state machine. If the state machine never blocks, the actor applies entries itself.
 //!
-//! A *checkpoint* is the log position that a state machine on disk has made durable. A *digest* is a hash of the
-//! state.
+//! A state machine on disk commits a *checkpoint*, its applied index, with each batch. At a barrier entry that requests
+//! it, the thread also starts computing a *digest*, a hash of the state by which replicas are compared.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -29,7 +29,7 @@ use crate::telemetry::{self, Saturation};
 const SPIN_AFTER_ENTRIES: u32 = 8;
 const SPIN_TIMEOUT: Duration = Duration::from_micros(100);
 
-/// The actions in the errors of the state machine.
+/// The `action` values that mark a [`StorageError`] as a failure of the state machine.
 const RUN: &str = "run";
 const APPLY: &str = "apply the commands through";
 const RESTORE: &str = "restore";
@@ -52,7 +52,8 @@ pub(super) enum Work {
     Replay(Replay),
 }
 
-/// The lock is uncontended, because one work item runs at a time.
+/// Reads the committed entries that are on disk but not in memory. The lock is uncontended, because one work item runs
+/// at a time.
 pub(super) type Replay = Arc<Mutex<Evicted>>;
 
 thread_local! {
@@ -156,7 +157,7 @@ pub(super) struct Apply {
     pub(super) digests: Digests,
 }
 
-/// The state machine and what its work needs.
+/// The state machine and the resources needed to run it.
 struct ApplyWorker {
     state_machine: Box<dyn StateMachine>,
     persistence: Persistence,
@@ -244,8 +245,8 @@ impl Apply {
         let _ = self.work.try_send(work);
     }
 
-    /// Submits entries with their replies, or applies them if it can. `has_backlog` says that a backlog follows,
-    /// which must not keep the actor from its messages.
+    /// Submits entries with their replies, or applies them inline if possible. With `has_backlog`, more entries follow,
+    /// so they go to the thread and the actor stays free to handle messages.
     pub(super) fn submit_entries(
         &self,
         entries: Vec<Entry>,
@@ -349,14 +350,15 @@ impl ApplyWorker {
         })
     }
 
-    /// The state may end in entries that are not commands. Without this checkpoint, the state machine would seem to be
-    /// behind `meta`.
+    /// Commits a checkpoint at `meta`. The last applied entries may not be commands, so without it the state machine
+    /// would seem to be behind `meta`.
     fn commit(&mut self, meta: &SnapshotMeta) -> Result<(), StorageError> {
         let committed = self.persistence.commit(&mut *self.state_machine, meta.last);
         committed.map_err(|error| StorageError::io("commit the checkpoint at", meta.last, error))
     }
 
-    /// Only recent entries can hold a digest request that a leader still waits for.
+    /// Applies a batch. Digest requests are served only if the entries `are_recent`, because the leader no longer waits
+    /// for those that are replayed from the disk.
     fn apply(&mut self, entries: &[Entry], are_recent: bool) -> Result<WorkResult, StorageError> {
         let is_command = |entry: &Entry| matches!(entry.kind, EntryKind::Command);
         let mut position = 0;
@@ -372,7 +374,7 @@ impl ApplyWorker {
                 }
                 EntryKind::Noop => {}
                 EntryKind::Barrier => {
-                    // A replay passes many old requests.
+                    // Serve only the last request of the batch.
                     if are_recent
                         && digest_worker::is_request(&run[0])
                         && !entries[position + 1..].iter().any(digest_worker::is_request)

@@ -1,5 +1,5 @@
-//! Decides what the state machine gets next: a restore, entries from the disk, a snapshot request or committed
-//! entries.
+//! Schedules the state machine's next work item: restoring a snapshot, replaying entries from the disk, taking a
+//! snapshot, or applying committed entries.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::state_machine::persistence::Persistence;
 use crate::storage::StorageError;
 use crate::telemetry;
 
-/// Bytes of entries handed to the state machine at a time, beyond the first.
+/// The maximum size of a batch for the state machine, not counting its first entry.
 const APPLY_BYTES: usize = 4 << 20;
 /// A follower delays fewer than `APPLY_FEW` committed entries for up to this long, to wake its state machine
 /// less often.
@@ -20,8 +20,8 @@ const APPLY_WAIT: Duration = Duration::from_millis(2);
 const APPLY_FEW: u64 = 64;
 
 impl Actor {
-    /// The last entry that may be applied. A durable state machine never gets ahead of the local log, so that
-    /// the next start can check its checkpoint against the log.
+    /// The last entry that may be applied. A state machine on disk never gets ahead of the local log, so that the next
+    /// start can check its checkpoint (its stored applied index) against the log.
     pub(super) fn applicable(&self) -> LogIndex {
         match self.persistence {
             _ if self.repair.is_paused() => self.dispatched_index,

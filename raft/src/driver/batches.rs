@@ -67,7 +67,8 @@ impl Raft {
     /// command, as [`Raft::propose`] would.
     ///
     /// The batch may have any size: it waits for capacity, and fails with [`ProposeError::Overloaded`] only
-    /// during a restore or if the leader frees none for 30 s. Commands of other callers may come in between.
+    /// while a user snapshot is restored, or if the leader frees none for 30 s. Commands of other callers may come in
+    /// between.
     ///
     /// **The applied commands are a prefix of the batch**, also among those whose outcome is unknown. To
     /// continue, propose the rest from the first command that was not applied. The one exception is a command

@@ -57,7 +57,7 @@ impl fmt::Debug for StartFailure {
 }
 
 impl RaftBuilder {
-    /// Sets the settings. Default: [`Config::default`].
+    /// Sets the server's settings. Default: [`Config::default`].
     #[must_use]
     pub fn config(mut self, config: Config) -> Self {
         self.config = config;

@@ -10,7 +10,7 @@ use crate::core::{Entry, EntryKind};
 use crate::error::DigestError;
 use crate::state_machine::{Digester, StateMachine};
 
-/// The extensions of a barrier that requests digests.
+/// The `extensions` (opaque metadata) that mark a barrier entry as a digest request.
 pub(super) const DIGEST_REQUEST: &[u8] = b"RDg1";
 
 /// The latest digest and its index.
@@ -20,7 +20,7 @@ pub(super) fn is_request(entry: &Entry) -> bool {
     entry.kind == EntryKind::Barrier && entry.extensions == DIGEST_REQUEST
 }
 
-/// The state machine's side. One digest is computed at a time, and only the newest request waits.
+/// Computes digests in the background, one at a time. Only the newest request is queued.
 #[derive(Clone)]
 pub(super) struct Digests {
     latest: watch::Sender<LatestDigest>,

@@ -9,7 +9,7 @@ use crate::error::{DigestError, ProposeError};
 
 impl Raft {
     /// Appends an entry at which every server computes the [digest](crate::digest) of its state. Only on the leader.
-    /// Servers of other versions and implementations take it for an ordinary barrier.
+    /// Servers of other versions and implementations treat it as an ordinary barrier entry.
     ///
     /// # Errors
     /// See [`ProposeError`]. A retry is safe.

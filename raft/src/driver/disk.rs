@@ -44,7 +44,7 @@ impl Disk {
         reports: mpsc::Sender<Report>,
         jobs: &Jobs,
     ) -> Result<Self, StorageError> {
-        // A test may inject a write delay.
+        // Write inline if the store never blocks, except in tests, which may inject a write delay.
         let is_inline = store.never_waits() && !jobs.are_tasks();
         let store = Arc::new(Mutex::new(store));
         if is_inline {
@@ -64,12 +64,13 @@ impl Disk {
         }
         let through = record_batch(&batch);
         let since = std::time::Instant::now();
+        // `take` writes a batch that is passed by value.
         let result = catch_panic("write to", "the log", || lock(&self.store).take(batch)).flatten();
         telemetry::took(telemetry::DISPATCH_LOG, since);
         Some(write_report(through, result))
     }
 
-    /// Like [`Disk::submit`], for the state after all submitted batches.
+    /// Like [`Disk::submit`], but rewrites the log files from `state`, which must include all submitted batches.
     pub(super) fn submit_rewrite(&self, state: Recovered, reply: RepairReply) -> Option<Report> {
         let Some(thread) = &self.thread else { return Some(rewrite(&self.store, &state, reply)) };
         let _ = thread.try_send(Job::Rewrite(Box::new(state), reply));

@@ -18,7 +18,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::storage::StorageError;
 
-/// Where a server runs its disk, its state machine and its snapshots.
+/// Selects where a server runs its blocking work: log writes, the state machine and snapshots.
 ///
 /// By default each has its own thread, so that blocking delays nothing else. For tests with a paused clock
 /// ([`Executor::tasks`]) they are runtime tasks: the server has no threads and uses the runtime's clock. On a
@@ -185,7 +185,7 @@ impl Jobs {
         started.map_err(|error| StorageError::io("start", format_args!("the thread {name}"), error))
     }
 
-    /// Whether jobs run as tasks, as in a deterministic test.
+    /// Whether jobs run as runtime tasks instead of threads, as in a deterministic test.
     pub(super) const fn are_tasks(&self) -> bool {
         matches!(self.executor.kind, Kind::Tasks(_))
     }
@@ -234,7 +234,7 @@ pub(super) fn catch_panic<T>(
     })
 }
 
-/// The same for a future.
+/// Like [`catch_panic`], for a future.
 pub(super) async fn catch_panic_async<T>(
     action: &'static str,
     target: &'static str,

@@ -3,8 +3,6 @@
 //!
 //! A server is probed with a harmless request before it is added. If it belongs to another cluster, the
 //! change is refused. If it does not respond in time, it is added anyway, because it may not be running yet.
-//!
-//! The field `ExpectedPeer::epoch` is the sender's cluster id.
 
 use raft_types::{ClusterId, ConfigurationChange, ServerAddress, ServerId, Term};
 use tracing::warn;
@@ -38,6 +36,7 @@ impl Actor {
         }
     }
 
+    /// Whether a member without a cluster id may still adopt it from the rejection. It gets one election timeout.
     fn is_learning_cluster_id(&mut self, server: &ServerId) -> bool {
         let (now, members) = (self.now(), self.core.configuration());
         self.foreign_peers.learning.retain(|id, _| members.server(id).is_some());
@@ -58,7 +57,7 @@ impl Actor {
         self.foreign_peers.known.insert(server.id.clone(), theirs);
         let own = self.core.cluster();
         warn!(
-            // Log filters use this target.
+            // The module's former name, which existing log filters use.
             target: "raft::driver::strangers",
             server = %server.id,
             address = %server.address,
@@ -136,7 +135,7 @@ impl Actor {
         };
         let expected_peer = ExpectedPeer { epoch: members.raw_cluster_id(), ..ExpectedPeer::default() };
         let sequence = Sequence(PROBE_SEQUENCES | self.allocate_id());
-        // A pre-vote for term 0 changes nothing, and every implementation knows it.
+        // A pre-vote for term 0 changes nothing, and every implementation supports it.
         let pre_vote = Request::PreVote { term: Term(0), last: raft_types::EntryId::default() };
         probe.probed.push(id.clone());
         probe.to = id.clone();

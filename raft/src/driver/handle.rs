@@ -51,7 +51,7 @@ use crate::transport::SnapshotState;
 /// | `sessions` | applies each request exactly once. A session is identified by its opening index and a client-chosen random number. Its last request and response are replicated |
 /// | `metrics`, `leadership` | show the latest state, at least as recent as any completed call. Readers never block the server |
 /// | `observe` | a bounded event stream; slow readers miss the oldest events and are told how many |
-/// | `request_digests`, `digest` | hash every state machine at one index. The request is a barrier with the extension `RDg1`, which older servers ignore. `set_quarantined` and `begin_rebuild` replace a state that differs |
+/// | `request_digests`, `digest` | hash every state machine at one index. The request is a barrier with the extension `RDg1`, which older servers ignore. `set_quarantined` takes a server whose state differs out of service, and `begin_rebuild` replaces its state |
 /// | `verify_leader` | confirms leadership with a quorum, without waiting for the state machine |
 /// | `reload_config` | changes timeouts and snapshot thresholds until shutdown |
 /// | `propose_all` | proposes a batch at lower cost, waiting for capacity. The applied commands are always a prefix, except that commands above `command_bytes_max` fail individually |
@@ -69,12 +69,13 @@ pub(super) struct Inner {
     /// Released when the server stops, so that its directory can be reopened.
     pub(super) snapshots: Weak<dyn SnapshotStore>,
     pub(super) commands: mpsc::Sender<Command>,
-    /// Commands that may wait in batches.
+    /// One permit for each command of `propose_all` that may be queued.
     pub(super) batched: Arc<Semaphore>,
     pub(super) batch_max: usize,
-    /// The bytes of a batch that are appended at once.
+    /// The maximum number of bytes that `propose_all` appends at once.
     pub(super) chunk_bytes: usize,
     pub(super) clock: Clock,
+    /// The state that the actor publishes, readable without a request.
     pub(super) views: Views,
     pub(super) stop: CancellationToken,
     pub(super) stopped: watch::Receiver<bool>,

@@ -124,7 +124,7 @@ pub enum Leadership {
 /// A stream of [`Leadership`]. A slow reader may miss intermediate states, but never the latest.
 #[derive(Clone)]
 pub struct LeadershipWatch {
-    /// The actor writes to it, so it is locked for no longer than a copy takes.
+    /// The actor writes to this channel, so borrow it only to copy the value.
     receiver: watch::Receiver<Option<Leadership>>,
     first: bool,
 }

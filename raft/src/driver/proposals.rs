@@ -17,7 +17,7 @@ use crate::telemetry;
 /// A command that is in the leader's log, see [`Raft::submit`]. Dropping it changes nothing.
 #[derive(Debug)]
 pub struct Proposed {
-    /// Its entry, if it is committed.
+    /// The id that its entry will have if it is committed.
     pub id: EntryId,
     done: oneshot::Receiver<ProposalResult>,
     reentry_guard: ReentryGuard,
@@ -46,7 +46,7 @@ pub(super) struct ProposalBatch {
 }
 
 impl ProposalBatch {
-    /// Adds commands, each with its extensions, and the clients that wait for them.
+    /// Adds commands, each with its extensions (opaque metadata), and the clients that wait for them.
     pub(super) fn add(
         &mut self,
         commands: impl IntoIterator<Item = (Bytes, Bytes)>,
@@ -66,6 +66,7 @@ impl Actor {
         self.resubmit_deferred();
         for command in commands.drain(..) {
             match command {
+                // A quarantined server, whose state has diverged, accepts no proposals.
                 Command::Propose { .. } | Command::ProposeAll(_) if self.repair.is_quarantined => {
                     let leader = self.core.leader().filter(|leader| *leader != self.core.me()).cloned();
                     command.refuse(ProposeError::NotLeader { leader });
@@ -99,7 +100,7 @@ impl Actor {
 
     pub(super) fn propose(&mut self, ProposalBatch { commands, clients, .. }: ProposalBatch) {
         if self.core.is_transferring_leadership() {
-            // During a transfer the batch contains no chunk, so each client has one command.
+            // Chunks of `propose_all` are deferred separately during a transfer, so each client has one command.
             for ((data, extensions), client) in commands.into_iter().zip(clients) {
                 self.defer(Command::Propose { data, extensions, client });
             }
@@ -111,6 +112,7 @@ impl Actor {
         }
     }
 
+    /// Holds a proposal back until a leadership transfer has ended.
     pub(super) fn defer(&mut self, command: Command) {
         let until = self.now() + 2 * self.config.election_timeout;
         let deferred = &mut self.deferred;
@@ -204,7 +206,7 @@ impl Raft {
         let done = self.queue(command.into(), Bytes::new(), Some(appended), None)?;
         match position.await {
             Ok(id) => Ok(Proposed { id, done, reentry_guard: self.inner.views.reentry_guard }),
-            // The reason was sent before.
+            // The proposal was refused, and the error is already in `done`.
             Err(_) => {
                 let error = done.await.ok().and_then(Result::err).unwrap_or(ProposeError::OutcomeUnknown);
                 self.sync_metrics_on_error(Err(error)).await

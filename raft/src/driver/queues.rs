@@ -21,6 +21,7 @@ use crate::transport::Responder;
 pub(super) enum Command {
     Propose {
         data: Bytes,
+        /// Opaque metadata stored with the command.
         extensions: Bytes,
         client: Client,
     },
@@ -74,7 +75,9 @@ pub(super) enum Command {
     Compact {
         reply: oneshot::Sender<()>,
     },
+    /// Replaces the cluster's state with an external snapshot.
     Restore(Box<ExternalSnapshot>),
+    /// Repairs this server's state or files, or recovers from quorum loss.
     Repair(Box<RepairCommand>),
 }
 
@@ -138,7 +141,7 @@ impl Chunk {
 
 /// Why a request got no reply.
 pub(super) enum NoReply {
-    /// The server never got it.
+    /// The request never reached the server.
     Unsent,
     /// The server stopped while the request was pending.
     Dropped,
@@ -174,10 +177,11 @@ pub(super) enum Report {
     SnapshotTaken {
         result: Result<SnapshotMeta, StorageError>,
     },
+    /// A checkpoint, the applied index of a state machine on disk, was stored in place of a snapshot.
     CheckpointStored {
         meta: SnapshotMeta,
         removed_before: LogIndex,
-        /// False if the store keeps no checkpoints (log positions of a state machine on disk).
+        /// False if the snapshot store does not support checkpoints.
         stored: Result<bool, StorageError>,
     },
     /// The log on disk could not be read. The state machine is unchanged.
@@ -223,10 +227,11 @@ pub(super) enum RestoreOutcome {
     Failed(RestoreError),
 }
 
-/// A leader's snapshot once its state was read.
+/// A leader's snapshot, after the attempt to store it.
 pub(super) struct ReceivedSnapshot {
     pub(super) from: Peer,
     pub(super) request: Request,
+    /// The identity that the sender expects this server to have.
     pub(super) expected_peer: Option<ExpectedPeer>,
     pub(super) last: EntryId,
     pub(super) responder: Responder,

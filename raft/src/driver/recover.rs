@@ -37,7 +37,8 @@ impl Raft {
     /// # Errors
     /// See [`RepairError`]. Dropping the future does not undo the call.
     pub async fn recover(&self, expected: EntryId, configuration: Configuration) -> Result<(), RepairError> {
-        // The recovery changes the database before it is durable itself, so a crash needs a snapshot to fall back to.
+        // A state machine on disk may have only a checkpoint (its applied index) and no current snapshot. The recovery
+        // changes that database before it is durable itself, so a crash needs a snapshot to fall back to.
         if self.current_metrics().checkpoint_index > LogIndex::ZERO
             && let Err(SnapshotError::Storage(error)) = self.snapshot().await
         {
@@ -147,6 +148,7 @@ impl Actor {
             .restart(self.jobs.clock().now(), persisted, &mut self.effects)
             .map_err(|error| failed(std::io::Error::other(error)))?;
         (self.dispatched_index, self.membership) = (last.index, Membership::Unknown);
+        // The state is replaced, so the server no longer counts as diverged (quarantined), and its state hash is stale.
         (self.repair.is_quarantined, self.repair.pause) = (false, None);
         self.apply.digests.replaced(last.index);
         warn!(%last, cluster = %format_cluster_id(self.core.cluster()), "continuing in a recovered cluster");
@@ -183,7 +185,7 @@ impl Actor {
         })
     }
 
-    /// Ends everything that waits for the old core.
+    /// Fails all requests that wait for the old core.
     fn fail_requests(&mut self) {
         self.replies.clear();
         for waiter in std::mem::take(&mut self.waiters).into_values() {

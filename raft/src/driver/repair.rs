@@ -1,7 +1,7 @@
 //! Repairs a running server: rewrites its files from memory, and replaces a state that has diverged.
 //!
-//! The log stays intact throughout, so the server keeps its vote and goes on acknowledging entries. A diverged server
-//! is *quarantined* (it serves no clients) until a *rebuild* has replaced its state with another server's snapshot.
+//! The log stays intact throughout, so the server keeps voting and acknowledging entries. A diverged server is
+//! *quarantined* (it serves no clients) until a *rebuild* has replaced its state with another server's snapshot.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -76,7 +76,7 @@ impl Raft {
         self.repair(Action::RewriteLog).await
     }
 
-    /// Stores a new checkpoint (the log position) of a [durable state machine](crate::StateMachine), and deletes the
+    /// Stores a new checkpoint (the applied index) of a [durable state machine](crate::StateMachine), and deletes the
     /// log and the snapshots before it. This frees disk space, and repairs a damaged checkpoint.
     ///
     /// # Errors
@@ -158,7 +158,7 @@ impl Actor {
         self.publish_now();
     }
 
-    /// Submits a requested rewrite once the submitted writes add up to the core's state.
+    /// Submits a requested rewrite once no write is waiting and the whole log is in memory.
     pub(super) fn begin_rewrite(&mut self) {
         let is_submitted = self.writes.is_empty() && self.effects.is_empty() && !self.core.has_evicted();
         let Some(reply) = self.repair.rewrite.take_if(|_| is_submitted) else { return };
@@ -217,7 +217,7 @@ impl Actor {
         match result {
             Ok(meta) if self.is_newer_than_state(meta.last.index) => {
                 self.step(Input::SnapshotTaken { meta: meta.clone() });
-                // No start may fall back to an older snapshot, which may be wrong.
+                // A restart must not fall back to an older snapshot, which may hold the diverged state.
                 self.core.compact_to_snapshot();
                 self.pending.fail_through(meta.last.index, &ProposeError::OutcomeUnknown);
                 self.snapshot_tasks.fail_superseded_requests();

@@ -63,6 +63,7 @@ impl Raft {
 impl Actor {
     pub(super) fn begin_restore(&mut self, external: Box<ExternalSnapshot>) {
         metrics::counter!(telemetry::RESTORE).increment(1);
+        // The snapshot gets an index above the one that it had in its source cluster.
         let above = external.meta.last.index;
         let request = self.add_waiter(Waiter::BeginRestore(external));
         self.step(Input::BeginRestore { request, above });
@@ -74,6 +75,7 @@ impl Actor {
         let ExternalSnapshot { meta: source_meta, state, reply } = external;
         let (last, size) = (meta.last, source_meta.size);
         let request = self.add_waiter(Waiter::Restore(reply));
+        // The storing job sets this flag to make the snapshot durable, and the actor to cancel it. The first one wins.
         let decided = Arc::new(AtomicBool::new(false));
         self.pending_restore = Some(PendingRestore { request, last, decided: Arc::clone(&decided) });
         let snapshots = Arc::clone(&self.snapshots);

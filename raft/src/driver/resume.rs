@@ -1,7 +1,8 @@
 //! Reads the stores at start and decides whether the state machine must be restored.
 //!
-//! A *checkpoint* is the log position that a state machine on disk has made durable. The *origin* is the newer of
-//! snapshot and checkpoint. *Evicted* entries are on disk but not in memory.
+//! A server resumes from its *origin*: the newest snapshot or, if it is later, the checkpoint, which is the applied
+//! index that a state machine on disk has made durable. Only the recent part of a long log is loaded. The older,
+//! *evicted* entries stay on disk and are replayed from there.
 
 use std::time::Instant;
 
@@ -17,6 +18,7 @@ use crate::telemetry;
 
 /// The state from which a server continues.
 pub(super) struct Resumed {
+    /// A description of the part of the log that was not loaded, and the state that was.
     pub(super) persisted: (Prefix, Persisted),
     /// The last entry that the state machine includes.
     pub(super) applied: LogIndex,
@@ -32,16 +34,17 @@ pub(super) struct Storage {
     pub(super) is_log_lazy: bool,
 }
 
-/// Brings the state machine to the newest snapshot, unless there is evidence that it holds it.
+/// Loads the stores, and restores the state machine from the newest snapshot unless it is known to include it.
 pub(super) fn resume(
     log_store: &mut dyn LogStore,
     snapshots: &dyn SnapshotStore,
     machine: &mut dyn StateMachine,
     config: &Config,
 ) -> Result<Resumed, StartError> {
-    // As much as a running server holds, trailing entries included.
+    // Load as many bytes as a running server keeps in memory, trailing entries included.
     let log = log_store.recover_lazily(config.snapshot_threshold_bytes / 2 * 3)?;
-    // As in `RaftCore::restore`, but first, so that a gap neither changes the state machine nor counts as its failure.
+    // `RaftCore::restore` checks for a log gap too. Check first, so that a gap neither changes the state machine nor
+    // counts as its failure.
     let origin = log.origin(snapshots)?.map_err(log_gap_error)?;
     let (last, from, term) = (log.recent.last(), origin.last(), log.recent.hard_state.term);
     tracing::info!(%last, snapshot = %from, %term, "loaded the Raft state from disk");
@@ -69,7 +72,8 @@ pub(super) fn resume(
     // Only committed entries are ever applied.
     let persisted =
         Persisted { hard_state, snapshot: origin.snapshot, base, entries, commit: commit.max(applied) };
-    let replay = replay.filter(|evicted| !evicted.is_read());
+    let has_unapplied_entries = |evicted: &Evicted| !evicted.is_read();
+    let replay = replay.filter(has_unapplied_entries);
     let storage = Storage { persistence, replay, is_log_lazy: is_lazy };
     Ok(Resumed { persisted: (prefix, persisted), applied, storage })
 }
@@ -91,6 +95,7 @@ fn prepare(
         Some(applied) if applied == from || includes_origin(applied) => {
             (Persistence::Checkpointed, Some(applied))
         }
+        // The state machine holds entries that this server's log never had.
         Some(applied) if from == EntryId::default() => return Err(StartError::ForeignState { applied }),
         Some(_) => (Persistence::Checkpointed, None),
         None if restore_on_start || machine.needs_restore() => (Persistence::Memory, None),

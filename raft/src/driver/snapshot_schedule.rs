@@ -1,17 +1,19 @@
 //! Decides when and how the log is compacted.
 //!
 //! A custom threshold is used exactly. With the defaults, a large state is written again only once the log has grown by
-//! as much, and servers take turns, because writing a snapshot slows a server down. A state on disk is written only on
-//! demand, as long as another voter has a copy: a *checkpoint* (its durable log position) replaces the snapshot.
-//! The core's *origin* is the newer of snapshot and checkpoint.
+//! its size, and servers take turns, because writing a snapshot slows a server down.
+//!
+//! A state machine on disk takes snapshots only on demand, as long as another voter has a copy of the state. It stores
+//! a *checkpoint*, its durable applied index, instead. Log growth is measured from `core.origin()`, the later of
+//! snapshot and checkpoint.
 
 use raft_types::LogIndex;
 
 use super::state::Actor;
 use crate::config::{SNAPSHOT_THRESHOLD, SNAPSHOT_THRESHOLD_BYTES};
 
-/// How long a restart may apply the log, per byte of state: about as long as a restore takes. Small commands reach this
-/// before the log is as large as the state.
+/// The time budget for replaying the log at a restart, per byte of state: about as long as restoring a snapshot takes.
+/// With small commands it is used up before the log is as large as the state.
 const REPLAY_NANOS_PER_BYTE: u128 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +21,7 @@ pub(super) enum Due {
     Snapshot,
     /// Compact up to the position of a state machine on disk.
     Checkpoint,
-    /// Free the memory of the applied entries.
+    /// Drop the applied entries from memory, but keep them on disk.
     Eviction,
 }
 
@@ -62,8 +64,8 @@ impl LogGrowth {
         self.entries() >= entry_threshold || interval_number(self.to) > interval_number(self.from)
     }
 
-    /// Whether the log is as large as the state. Each server adds another share of up to a quarter, so that they drift
-    /// apart.
+    /// Whether the log is as large as the state. Each server adds a different margin of up to a quarter, so that their
+    /// snapshots are staggered.
     fn exceeds_state(self, state_bytes: u64, slot: impl FnOnce() -> (u64, u64)) -> bool {
         self.bytes >= state_bytes && {
             let (rank, servers) = slot();

@@ -1,7 +1,7 @@
 //! Takes, sends and receives snapshots.
 //!
-//! A *checkpoint* is the log position that a state machine on disk has made durable. To *evict* entries is to drop
-//! them from memory while the disk keeps them.
+//! Two cheaper forms of compaction start here too: a *checkpoint* stores only the applied index of a state machine on
+//! disk, and *eviction* drops applied entries from memory while the disk keeps them.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use crate::transport::{ResumeOffset, SnapshotState};
 const RETRY: Duration = Duration::from_secs(5);
 
 impl Actor {
-    /// Whether the sender can be the leader: of a newer term, or the one that is known.
+    /// Whether the sender may be the leader: it has a higher term, or no other leader is known.
     fn is_from_leader(&self, from: &Peer, request: &Request) -> bool {
         let newer = request.term().is_some_and(|term| term > self.core.term());
         newer || self.core.leader().is_none_or(|leader| leader.id == from.id)
@@ -43,6 +43,7 @@ impl Actor {
         let IncomingSnapshot { from, request, expected_peer, meta, .. } = &incoming;
         let term = request.term().unwrap_or_default();
         let stale = term < self.core.term() || !meta.is_valid_in(term);
+        // A server that restored a user snapshot that was never committed rolls back to the leader's snapshot.
         let rolls_back = self.core.should_roll_back(meta.last);
         if rolls_back && self.snapshot_tasks.is_taking {
             // The local snapshot in progress belongs to the abandoned history, and would be stored after this
@@ -314,9 +315,9 @@ async fn store_snapshot(
     resume: Option<ResumeOffset>,
 ) -> Result<(), StorageError> {
     let (mut sink, mut received) = match resume {
-        Some(ResumeOffset { checksum, from }) => {
+        Some(ResumeOffset { checksum, from: offset_sender }) => {
             let (sink, offset) = snapshots.resume(meta, checksum)?;
-            if from.send(offset).is_err() {
+            if offset_sender.send(offset).is_err() {
                 let error = io::Error::from(io::ErrorKind::ConnectionAborted);
                 return Err(StorageError::io("receive", "a snapshot", error));
             }

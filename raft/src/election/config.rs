@@ -64,7 +64,7 @@ pub enum ElectionError {
 }
 
 impl ElectionConfig {
-    /// The defaults, which are those of mailgun/holster.
+    /// Creates a configuration with the defaults of the Go library mailgun/holster.
     pub fn new(id: impl Into<String>, peers: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self {
             id: id.into(),

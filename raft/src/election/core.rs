@@ -6,8 +6,8 @@
 //! such heartbeat was sent. Any two majorities overlap, so two leaders coexist for at most the difference
 //! between the two timeouts.
 //!
-//! Votes and terms only speed up convergence. They follow the rules of holster, where a leader adopts any
-//! higher term that it sees.
+//! Votes and terms only speed up convergence. They follow the rules of the Go library mailgun/holster, where a leader
+//! adopts any higher term that it sees.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -78,8 +78,8 @@ pub struct ElectionCore {
     /// The remaining startup delay. Until it ends this server acknowledges no heartbeat, because it may have
     /// promised to follow another leader before it restarted.
     startup_delay: Duration,
-    /// Whether it has postponed its own campaign for a candidate since it last heard a leader or asked for
-    /// votes. It does so only once, or a candidate that cannot win would block all others.
+    /// Whether this server has postponed its own campaign for a candidate since its last leader contact or vote
+    /// request. It does so only once, or a candidate that cannot win would block all others.
     deferred: bool,
     out: Vec<Effect>,
 }
@@ -93,18 +93,18 @@ enum RoleState {
         /// The votes received; `None` until it requests them.
         votes: Option<BTreeSet<String>>,
     },
-    /// It won the vote.
+    /// Won the election.
     Leader(LeaderState),
     Stopped,
 }
 
 #[derive(Debug)]
 struct LeaderState {
-    /// The term in which it won.
+    /// The term in which it was elected.
     term: u64,
-    /// When it won.
+    /// When it was elected.
     elected_at: Time,
-    /// When it was elected, or its last quorum contact under an earlier peer list.
+    /// The start of the quorum timeout: the election, or the last quorum contact under an earlier peer list.
     since: Time,
     /// Whether a majority has acknowledged a heartbeat. Only then is it reported as leader.
     confirmed: bool,
@@ -207,7 +207,7 @@ impl ElectionCore {
 
     fn advance_time(&mut self, now: Time) {
         let went_back = now < self.now;
-        // Cap the elapsed time, so that after a clock jump or a process pause the leader can still be heard.
+        // Cap the elapsed time, so that after a clock jump or a process pause a heartbeat can still arrive in time.
         let elapsed = now.since(self.now).min(self.tick());
         self.now = now;
         self.waited += elapsed;

@@ -7,7 +7,7 @@ use serde_json::{from_str, to_string};
 
 use super::*;
 
-/// The JSON strings come from holster's own tests.
+/// The JSON strings come from the tests of mailgun/holster, the Go library whose election protocol this is.
 #[test]
 fn json_format_matches_holster() {
     let (from, candidate, term) = (String::from("node1"), String::from("node1"), 1);

@@ -1,4 +1,5 @@
-//! Tests of recovery from quorum loss. The id prefixes of test names refer to `tests/simulation/catalogue.md`.
+//! Tests of recovery from quorum loss. The prefix `m16` is the id, in `tests/simulation/catalogue.md`, of the rule that
+//! clusters that were recovered separately must not merge.
 
 use std::io::{Read, Write as IoWrite};
 use std::sync::Arc;
@@ -184,7 +185,7 @@ fn survivor_leads_despite_old_incarnation_and_joint_configuration() {
     }
 }
 
-/// Survivors with equal logs and equal forced members form one cluster; all others stay separate (M16).
+/// Survivors with equal logs and equal forced members form one cluster; all others stay separate.
 #[test]
 fn m16_cluster_id_depends_on_log_and_members() {
     let recovered = |members: &Configuration, extra_entries: u64| {
@@ -321,6 +322,9 @@ fn log_superseded_by_snapshot_is_not_applied() {
     assert_eq!(start_core(&mut log, &snapshots).1, ["theirs"]);
 }
 
+/// A crash that loses all unsynced file contents (`kept`) and directory entries (`names`).
+const LOSE_UNSYNCED: Always = Always { kept: Kept::NOTHING, names: false };
+
 const DATA: &str = "data";
 const PEERS: &str = r#"[{"id": "a", "address": "a:1"}]"#;
 
@@ -336,8 +340,7 @@ fn disk() -> MemoryFileSystem {
     file.sync_data().expect("no injected fault");
     fs.sync_dir(Path::new(DATA)).expect("no injected fault");
     drop((log, directory));
-    // Crash, and lose all unsynced data and directory entries.
-    fs.crash(&mut Always { kept: Kept::NOTHING, names: false });
+    fs.crash(&mut LOSE_UNSYNCED.clone());
     fs
 }
 
@@ -350,7 +353,8 @@ fn run(fs: &MemoryFileSystem) -> Result<Option<Recovery>, RecoverError> {
     recover_from_file(&mut directory, &"a".into(), LogOptions::default(), 2, &mut Lines::default())
 }
 
-/// A crash that keeps none (mode 0), all (mode 1) or half of the unsynced data and directory entries (`name`).
+/// A crash that keeps none (mode 0), all (mode 1) or half of the unsynced changes. `file` selects how many of a file's
+/// unsynced bytes (`units`) survive, and `name` whether a directory entry does.
 struct CrashMode {
     mode: u32,
     dir_entry_count: u32,
@@ -421,7 +425,7 @@ fn check_after_crash(fs: &MemoryFileSystem, cluster_id: u64, context: &str) {
         run(fs).unwrap_or_else(|error| panic!("{context}: {error}")).is_none(),
         "{context}: the file remains"
     );
-    fs.crash(&mut Always { kept: Kept::NOTHING, names: false });
+    fs.crash(&mut LOSE_UNSYNCED.clone());
     assert!(
         run(fs).unwrap_or_else(|error| panic!("{context}: {error}")).is_none(),
         "{context}: the file is back"
@@ -446,8 +450,8 @@ fn peers_json_without_this_server_fails_and_is_kept() {
     assert!(run(&fs).expect("the file lists server a").is_some());
 }
 
-/// The other servers sent a snapshot, and lack the user snapshot that only this server restored. A start drops
-/// the log for theirs, so recovery continues from it too.
+/// The leader sent a snapshot that lacks the user snapshot that only this server restored. A restart would replace
+/// the log with the leader's snapshot, so recovery continues from it too.
 #[test]
 fn recovery_uses_snapshot_that_supersedes_abandoned_restore() {
     let (mut log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());

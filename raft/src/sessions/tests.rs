@@ -1,3 +1,6 @@
+//! Tests of client sessions, which deduplicate requests. The session header travels in an entry's `extensions` (opaque
+//! metadata), and `answer_bytes_max` limits the size of a cached response.
+
 use proptest::prelude::*;
 use raft_types::EntryId;
 

@@ -9,12 +9,12 @@ use super::{Checkpoint, StateMachine};
 use crate::core::{Entry, SnapshotMeta};
 use crate::storage::{SnapshotStore, StorageError};
 
-/// What remains of a state machine after a restart.
+/// What a state machine keeps across a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Persistence {
     /// Nothing, so the snapshot is always restored.
     Memory,
-    /// Its state, but it reports no position. The snapshot store records which snapshots it holds.
+    /// Its state, but not its applied index. The snapshot store records which snapshots the state includes.
     #[cfg(feature = "tokio")]
     Unreported,
     /// Its state and a checkpoint: its applied index, committed in the same transaction.

@@ -582,7 +582,7 @@ impl FileSystem for MemoryFileSystem {
         self.disk().sync_dir(path)
     }
 
-    // For wrappers that forward the earlier name.
+    // The deprecated name of `spawn_background`, which existing wrappers may still forward to.
     fn run_beside(&self, work: Box<dyn FnOnce() + Send>) {
         self.spawn_background(work);
     }

@@ -3,7 +3,8 @@ use std::fmt;
 /// Identifies a cluster. Generated at bootstrap, stored in every configuration, and displayed as 16
 /// hexadecimal digits.
 ///
-/// The last four digits encode the id's origin, which determines when other servers accept it.
+/// The last four digits encode how the id was created (at bootstrap, for a running cluster or by a recovery), which
+/// determines when other servers accept it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct ClusterId(pub u64);

@@ -61,7 +61,7 @@ pub struct Configuration {
     /// The members of the old configuration; empty unless joint.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Vec::is_empty"))]
     outgoing: Vec<Server>,
-    /// The cluster id, under its stored field name. See [`Configuration::raw_cluster_id`].
+    /// See [`Configuration::raw_cluster_id`].
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "is_zero"))]
     epoch: u64,
 }

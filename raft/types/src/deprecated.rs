@@ -1,4 +1,4 @@
-//! The names of earlier releases. They keep compiling, and rustdoc does not show them.
+//! Deprecated aliases for items that were renamed; each forwards to its current name. They are hidden from rustdoc.
 
 use crate::{ClusterId, Configuration, Incarnation, Server};
 

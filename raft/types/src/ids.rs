@@ -72,7 +72,7 @@ impl Incarnation {
     /// Placeholder that matches no server: the member has yet to report its incarnation.
     pub const PENDING: Self = Self(u64::MAX);
 
-    /// Whether this is [`Incarnation::BOOTSTRAP`], the bootstrap incarnation.
+    /// Whether this is [`Incarnation::BOOTSTRAP`].
     #[must_use]
     pub const fn is_bootstrap(&self) -> bool {
         self.0 == 0
@@ -85,7 +85,7 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// A term: Raft's logical time, at most one leader each (Raft paper, section 5.1). Zero is before the first election.
+/// Raft's logical time (Raft paper, section 5.1). A term has at most one leader. Zero is before the first election.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct Term(pub u64);

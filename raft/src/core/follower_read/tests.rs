@@ -1,5 +1,5 @@
-//! Tests of follower reads. The field `regard` of a request is the identity that its sender expects of the
-//! receiver. `ReadNotSpoken` means that the leader does not support them.
+//! Tests of follower reads. A leader advertises its protocol extensions in heartbeats: `Features::OURS` are all that
+//! this version supports. Under a leader without follower reads, they fail with `ReadNotSpoken`.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Leadership transfer when the leader's state machine stalls.
 //!
-//! The id prefixes of test names refer to `tests/simulation/catalogue.md`.
+//! The prefix `l12` is the id of this fault, a stalled state machine on the leader, in `tests/simulation/catalogue.md`.
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Clocks that go backwards, which violates the contract of `RaftCore::step`.
 //!
-//! The id prefixes of test names refer to `tests/simulation/catalogue.md`.
+//! The prefix `l06` is the id of this fault, clock errors under leases, in `tests/simulation/catalogue.md`.
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Cluster ids, and which senders a server accepts.
 //!
-//! A request carries the sender's cluster id in `regard.epoch`. An id is either generated at bootstrap, or
-//! *assigned* later to a cluster that an older version created without one.
+//! Every request carries the sender's cluster id. An id is either generated at bootstrap, or *assigned* later to a
+//! cluster that an older version created without one. A *legacy* leader runs hashicorp/raft, which has no ids.
 
 use raft_types::ClusterId;
 
@@ -175,7 +175,7 @@ fn candidate_without_id_accepts_id_reported_by_member() {
     assert!(accepts(&core, "c", 0));
 }
 
-/// The restored snapshot would make the id permanent here, although the others may never commit it.
+/// A restored user snapshot would make the id permanent here, although the others may never commit it.
 #[test]
 fn restore_waits_until_cluster_id_is_committed() {
     let mut cluster = Cluster::new(&["a", "b", "c"], &[]);

@@ -1,6 +1,4 @@
 //! Snapshots, log compaction, and the entries that are retained for lagging followers.
-//!
-//! The field `regard` of a request is the identity that its sender expects of the receiver.
 
 use super::*;
 

@@ -1,7 +1,5 @@
 //! Incarnations (random numbers that identify a server's disk) of wiped servers, and under a legacy (hashicorp/raft)
 //! leader that ignores them. The initial members share the fixed *bootstrap* incarnation.
-//!
-//! The field `regard` of a request is the identity that its sender expects of the receiver.
 
 use super::*;
 
@@ -74,7 +72,8 @@ fn incarnation_is_kept_until_legacy_commits_arrive() {
     }
 }
 
-/// Under this load the follower always lags by more entries than fit in one request.
+/// The leader readmits a wiped voter by demoting it and promoting it again once it keeps up. Under this load the
+/// follower always lags by more entries than fit in one request.
 #[test]
 fn wiped_voter_is_readmitted_under_load() {
     let mut cluster = Cluster::new(&["a", "b", "c"], &[]);

@@ -1,8 +1,5 @@
 //! Quorum reads, leader leases, and the followers' promise behind a lease: to vote for no other server for one
 //! election timeout.
-//!
-//! A *restore* replaces the cluster's state with a user snapshot. The field `regard` of a request is the identity
-//! that its sender expects of the receiver.
 
 use super::*;
 
@@ -82,7 +79,7 @@ fn timeout_now_without_term_is_ignored_with_leases() {
 }
 
 /// Clients of a previous leader may read its state until their lease expires, however briefly the successor led.
-/// A restore could reach that server before a quorum has it.
+/// A user snapshot that the new leader restores could reach that server before a quorum has it.
 #[test]
 fn restore_waits_for_previous_leaders_lease() {
     for successors in [&["b"][..], &["b", "a"]] {

@@ -88,6 +88,7 @@ fn joint_change_requires_advertised_support() {
     let changes = vec![voter("d"), voter("e")];
     let request =
         cluster.request("a", |request| Input::ChangeMembership { request, changes, expected: None });
+    // d is not a member yet, so it has not advertised that it supports joint consensus.
     assert_eq!(cluster.outcomes[&request], Outcome::Refused(Refusal::NotSpoken { server: "d".into() }));
 }
 

@@ -1,7 +1,5 @@
 //! Unit tests of the core, on a single-threaded cluster with instant message delivery and controllable disks.
 //! The simulator covers more.
-//!
-//! The field `regard` of a request is the identity that its sender expects of the receiver.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -132,6 +130,7 @@ impl Cluster {
             Effect::Send { request: Request::TimeoutNow { .. }, sequence, .. } if self.hold_timeout_now => {
                 self.held_requests.push(sequence);
             }
+            // `regard` is the identity that the sender expects the receiver to have.
             Effect::Send { to, sequence, request, regard: expected_peer } => {
                 let partitioned = self.isolated.contains(id) || self.isolated.contains(&to.id);
                 if partitioned || !self.cores.contains_key(&to.id) {

@@ -1,7 +1,6 @@
-//! Promotion to voter, with and without (*unchecked*) waiting for the server to catch up.
-//!
-//! An *incarnation* is a random number that identifies a server's disk. The id prefixes of test names refer to
-//! `tests/simulation/catalogue.md`.
+//! Promotion to voter. `Input::AddVoter` waits for the server to catch up. An *unchecked* promotion, through
+//! `Input::Change`, waits only for a first response, which carries the server's incarnation (a random number that
+//! identifies its disk).
 
 use super::*;
 
@@ -104,6 +103,7 @@ fn new_server_is_promoted_after_catching_up() {
     assert!(cluster.core("b").last().index >= index);
 }
 
+/// Fault `m06` of `tests/simulation/catalogue.md`: a server that never responds becomes a voter.
 #[test]
 fn m06_unresponsive_server_is_not_promoted_and_blocks_nothing() {
     let mut cluster = Cluster::new(&["a", "b"], &["n"]);

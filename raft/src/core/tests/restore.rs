@@ -1,6 +1,5 @@
-//! Restoring the cluster from an external (user) snapshot. The snapshot gets an index greater than `above`.
-//!
-//! The id prefixes of test names refer to `tests/simulation/catalogue.md`.
+//! Restoring the cluster from an external (user) snapshot, which gets an index greater than `above`. A server has
+//! *diverged* if it restored one that the rest of the cluster never committed.
 
 use super::*;
 
@@ -15,6 +14,8 @@ fn restore(cluster: &mut Cluster, above: u64) -> (SnapshotMeta, RequestId) {
     (meta, request)
 }
 
+/// A restore must reach every server (`d15` in `tests/simulation/catalogue.md`), and must not bring back the
+/// membership of the backup (`p06`).
 #[test]
 fn d15_p06_restore_reaches_all_servers_and_keeps_configuration() {
     let mut cluster = Cluster::new(&["a", "b", "c"], &["n"]);

@@ -1,8 +1,8 @@
 //! A server that has diverged because it restored a user snapshot that was never committed, under a leader that
 //! lacks the snapshot.
 //!
-//! An *incarnation* is a random number that identifies a server's disk. A request's `regard` is the identity that
-//! its sender expects of the receiver, with the match index in `held`.
+//! It rolls back to the leader's snapshot. That is not data loss, so it keeps its *incarnation*, the random number
+//! that identifies its disk and is replaced when acknowledged entries are lost.
 
 use super::*;
 
@@ -135,6 +135,7 @@ fn new_incarnation_drops_pending_vote_requests() {
         panic!("{:?}", server.effects)
     };
     let through = campaign.id;
+    // A heartbeat with all supported features, whose match index shows that this server has lost entries.
     let heartbeat = Request::Heartbeat { term, features: Features::OURS };
     let expected_peer = Some(ExpectedPeer { held: LogIndex(1000), ..ExpectedPeer::default() });
     let from = Peer::new("a", "a:1");

@@ -1,6 +1,4 @@
 //! Leadership transfer.
-//!
-//! The field `regard` of a request is the identity that its sender expects of the receiver.
 
 use super::*;
 
@@ -22,12 +20,9 @@ fn pending_transfer() -> (Cluster, RequestId) {
 #[test]
 fn higher_term_from_non_target_reports_leadership_lost() {
     let (mut cluster, request) = pending_transfer();
-    let response = cluster.core("c").append_response(false, LogIndex(0));
-    let Response::Append { success, last_log, features, incarnation, .. } = response else {
-        panic!("{response:?}");
-    };
-    let term = cluster.core("a").term().next();
-    let response = Response::Append { term, success, last_log, features, incarnation };
+    let mut response = cluster.core("c").append_response(false, LogIndex(0));
+    let Response::Append { term, .. } = &mut response else { panic!("{response:?}") };
+    *term = cluster.core("a").term().next();
     cluster
         .queue
         .push_back(("a".into(), Input::Response { from: "c".into(), sequence: Sequence(0), response }));

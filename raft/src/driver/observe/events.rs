@@ -1,7 +1,7 @@
 //! Logs the core's events and passes them to the observers.
 //!
-//! An *incarnation* is a random number that identifies a server's disk. `NotCounted` reports a voter with an
-//! unexpected one, and `StartedOver` that this server has a new one.
+//! Two events concern a server's *incarnation*, a random number that identifies its disk: `NotCounted` reports a voter
+//! that responds with an unexpected one, and `StartedOver` that this server has picked a new one.
 
 use raft_types::{LogIndex, ServerId};
 use tracing::{debug, info, warn};

@@ -11,7 +11,7 @@ use tracing::warn;
 use crate::core::{Peer, Role};
 use crate::transport::SendError;
 
-/// Observations that are kept for an observer that is behind; beyond it the oldest are dropped.
+/// The number of observations buffered for a slow observer; beyond it the oldest are dropped.
 const BACKLOG: usize = 256;
 
 /// An event in a server.
@@ -139,7 +139,7 @@ pub enum Observation {
         server: Peer,
         /// This server's cluster.
         own: Option<ClusterId>,
-        /// Its cluster.
+        /// The other server's cluster.
         theirs: Option<ClusterId>,
     },
 }
@@ -152,7 +152,7 @@ pub struct Observer {
 }
 
 impl Observer {
-    /// The next one that passes the filter. `None` once the server has stopped and everything was read.
+    /// Returns the next observation that passes the filter. `None` once the server has stopped and everything was read.
     /// Cancel safe.
     pub async fn next(&mut self) -> Option<Observation> {
         loop {
@@ -165,7 +165,7 @@ impl Observer {
         }
     }
 
-    /// How many were missed up to the last one read, before the filter.
+    /// The number of observations missed so far, counted before the filter.
     #[must_use]
     pub const fn dropped(&self) -> u64 {
         self.dropped
@@ -186,14 +186,14 @@ impl Source {
     pub(in crate::driver) fn observe(&self, filter: Box<dyn FnMut(&Observation) -> bool + Send>) -> Observer {
         let receiver = match self.0.upgrade() {
             Some(sender) => sender.subscribe(),
-            // Stopped: a stream without a source ends at once.
+            // The server has stopped, so return a stream that ends immediately.
             None => broadcast::channel(1).1,
         };
         Observer { receiver, filter, dropped: 0 }
     }
 }
 
-/// The server's side.
+/// The actor's end of the event stream. Derives peer events from configuration changes and RPC results.
 pub(in crate::driver) struct Observers {
     sender: broadcast::Sender<Observation>,
     members: Vec<Server>,
@@ -247,7 +247,7 @@ impl Observers {
         }
         if self.unresponsive.insert(id.clone(), reason.to_string()).is_none() {
             if matches!(reason, SendError::Refused(_)) {
-                // There is a connection, so the transport has nothing to warn of.
+                // The connection works, so the transport has logged no warning.
                 warn!(peer = %id, %reason, "peer rejects requests");
             }
             self.notify(Observation::ContactFailed { id: id.clone() });

@@ -11,7 +11,7 @@ use crate::telemetry;
 
 /// The interval of routine metrics updates.
 const METRICS_INTERVAL: Duration = Duration::from_millis(20);
-/// The interval at which a busy server updates the metrics that callers poll. That wakes no watcher, so it is cheap.
+/// The interval at which a busy server updates the metrics that callers poll. It wakes no subscriber, so it is cheap.
 const POLLED_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Actor {
@@ -38,6 +38,7 @@ impl Actor {
 
     pub(in crate::driver) fn current_metrics(&self) -> Metrics {
         let metrics = metrics_of(&self.core, &self.observers, self.snapshot_tasks.failure.as_deref());
+        // A quarantined server serves no clients, because its state has diverged.
         Metrics { quarantined: self.repair.is_quarantined, ..metrics }
     }
 

@@ -16,7 +16,10 @@ pub(in crate::driver) struct Views {
     pub(in crate::driver) leadership: watch::Receiver<Option<Leadership>>,
     pub(in crate::driver) reloadable: watch::Receiver<ReloadableConfig>,
     pub(in crate::driver) observations: Source,
+    /// The latest lease read, which handles can reuse.
     pub(in crate::driver) lease: SharedLease,
+    /// The latest hash of the state machine.
     pub(in crate::driver) digests: watch::Receiver<LatestDigest>,
+    /// Detects calls from the server's own state machine, which would deadlock.
     pub(in crate::driver) reentry_guard: ReentryGuard,
 }

@@ -16,7 +16,7 @@ struct PendingEntries {
     reply: ApplyReply,
 }
 
-/// In the order of the log.
+/// The pending replies, in log order.
 #[derive(Default)]
 pub(in crate::driver) struct Pending(VecDeque<PendingEntries>);
 

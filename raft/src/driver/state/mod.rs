@@ -48,12 +48,17 @@ pub(super) struct Actor {
     pub(super) spare_effects: Vec<Effect>,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) snapshots: Arc<dyn SnapshotStore>,
+    /// The background threads or tasks.
     pub(super) jobs: Jobs,
     pub(super) disk: Disk,
     pub(super) disk_busy: bool,
+    /// The writes for the disk's next batch.
     pub(super) writes: Vec<Write>,
+    /// The repairs of the state machine or the log files that are in progress.
     pub(super) repair: Repair,
+    /// The handle of the apply thread.
     pub(super) apply: Apply,
+    /// What the state machine keeps across a restart.
     pub(super) persistence: Persistence,
     pub(super) apply_busy: bool,
     /// When the state machine was given entries or a snapshot request, or when its stall was last handled.
@@ -62,6 +67,7 @@ pub(super) struct Actor {
     pub(super) apply_due: Time,
     /// The last entry passed to the state machine, or the end of the snapshot that it is restoring.
     pub(super) dispatched_index: LogIndex,
+    /// The snapshot that the state machine must restore next.
     pub(super) restore: Option<SnapshotMeta>,
     /// The entries up to `dispatched_index` that are still to be applied from the disk.
     pub(super) replay: Option<Replay>,
@@ -71,16 +77,24 @@ pub(super) struct Actor {
     /// Whether this server is or was a member, and when it was removed.
     pub(super) membership: Membership,
     next_id: u64,
+    /// The incoming RPCs that await a response from the core.
     pub(super) replies: BTreeMap<ReplyToken, Responder>,
+    /// The client requests that await an outcome from the core.
     pub(super) waiters: BTreeMap<RequestId, Waiter>,
+    /// The servers known to belong to other clusters.
     pub(super) foreign_peers: ForeignPeers,
     /// The external snapshot that is being stored, and its request.
     pub(super) pending_restore: Option<PendingRestore>,
+    /// Proposals that are in the log but not applied yet.
     pub(super) pending: Pending,
+    /// Proposals held back during a leadership transfer.
     pub(super) deferred: Deferred,
+    /// Batched proposals that wait for capacity in the log.
     pub(super) backlog: Backlog,
+    /// Confirmed reads that wait for the state machine.
     pub(super) reads: Reads,
     pub(super) lease: LeaseSource,
+    /// Completion reports from the background jobs.
     pub(super) reports: mpsc::Receiver<Report>,
     pub(super) report_sender: mpsc::Sender<Report>,
     pub(super) metrics: Publisher,
@@ -115,6 +129,7 @@ pub(super) struct Parts {
 }
 
 impl Actor {
+    /// Creates the actor, and the views through which the handle reads its state, such as metrics and state hashes.
     pub(super) fn new(
         core: RaftCore,
         config: Config,
@@ -146,6 +161,7 @@ impl Actor {
             apply_busy: false,
             applying_since: None,
             apply_due: Time::NEVER,
+            // Entries that were evicted from memory are replayed from the disk first.
             dispatched_index: replay.as_ref().map_or(core.applied_index(), |evicted| evicted.last.index),
             restore: None,
             replay: replay.map(|evicted| Arc::new(evicted.into())),
@@ -190,8 +206,8 @@ impl Actor {
         Ok((actor, views))
     }
 
-    /// The start of this iteration. It is later than the sending of every input and earlier than every output,
-    /// which is what leases need.
+    /// The time at which this event loop iteration began. Every input was sent before it and every output is sent after
+    /// it, which is what leases need.
     pub(super) const fn now(&self) -> Time {
         self.now
     }

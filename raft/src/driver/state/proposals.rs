@@ -27,7 +27,7 @@ impl Deferred {
 #[derive(Default)]
 pub(in crate::driver) struct Backlog {
     pub(in crate::driver) chunks: VecDeque<Chunk>,
-    /// When they are refused, unless one is appended before.
+    /// When the chunks are refused, unless one is appended before then.
     pub(in crate::driver) deadline: Time,
 }
 

@@ -7,6 +7,7 @@ use crate::driver::requests::repair::{Recovery, RepairReply};
 use crate::error::RepairError;
 use crate::storage::StorageError;
 
+/// The server cannot compact its log to a checkpoint, the applied index of a state machine on disk.
 pub(in crate::driver) const NO_CHECKPOINTS: RepairError =
     RepairError::Refused("this server compacts its log with snapshots");
 pub(in crate::driver) const STALE_SNAPSHOT: RepairError =
@@ -17,14 +18,15 @@ pub(in crate::driver) const STALE_SNAPSHOT: RepairError =
 pub(in crate::driver) struct Repair {
     /// Whether the state has diverged, so that the server serves no clients.
     pub(in crate::driver) is_quarantined: bool,
+    /// No entries are applied while its receiver exists.
     pub(in crate::driver) pause: Option<oneshot::Sender<()>>,
-    /// The replacement that the state machine is restoring.
+    /// The last entry of the snapshot that is replacing a diverged state, and its request.
     pub(in crate::driver) restoring: Option<(EntryId, RepairReply)>,
     /// A log rewrite that waits until all writes are submitted, and a snapshot covers the entries that are only on
     /// disk.
     pub(in crate::driver) rewrite: Option<RepairReply>,
     pub(in crate::driver) is_rewriting: bool,
-    /// Runs at the end of this iteration.
+    /// A recovery from quorum loss, which runs at the end of this event loop iteration.
     pub(in crate::driver) recovery: Option<Box<(Recovery, RepairReply)>>,
 }
 

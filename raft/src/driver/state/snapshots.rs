@@ -61,6 +61,7 @@ pub(in crate::driver) struct InboundTransfer {
 pub(in crate::driver) struct IncomingSnapshot {
     pub(in crate::driver) from: Peer,
     pub(in crate::driver) request: Request,
+    /// The identity that the sender expects this server to have; `None` from other Raft implementations.
     pub(in crate::driver) expected_peer: Option<ExpectedPeer>,
     pub(in crate::driver) meta: SnapshotMeta,
     pub(in crate::driver) state: mpsc::Receiver<io::Result<Bytes>>,
