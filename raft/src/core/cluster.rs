@@ -40,19 +40,20 @@ impl RaftCore {
     pub fn accepts_cluster(&self, expected_peer: Option<ExpectedPeer>) -> bool {
         let Some(expected) = expected_peer else { return true };
         self.configuration().is_empty()
-            || self.configurations.since(self.commit).any(|known| wire_cluster_id(known) == expected.epoch)
+            || self
+                .configurations
+                .since(self.commit)
+                .any(|known| wire_cluster_id(known) == expected.raw_cluster_id())
     }
 
     /// Whether requests from `from` are accepted: [`RaftCore::accepts_cluster`] accepts them, or the sender is a
     /// member with a legitimate reason to have a different cluster id.
     #[must_use]
     pub fn accepts_sender(&self, from: &ServerId, expected_peer: Option<ExpectedPeer>) -> bool {
-        let Some(ExpectedPeer { epoch: sender_id, .. }) =
-            expected_peer.filter(|_| !self.accepts_cluster(expected_peer))
-        else {
+        let Some(expected) = expected_peer.filter(|_| !self.accepts_cluster(expected_peer)) else {
             return true;
         };
-        let (own, theirs) = (self.configuration(), ClusterId(sender_id));
+        let (own, theirs) = (self.configuration(), ClusterId(expected.raw_cluster_id()));
         let is_member = own.server(from).is_some();
         // A server in contact with its leader may have acknowledged entries that are committed by now.
         let bootstrapping =
@@ -87,7 +88,7 @@ impl RaftCore {
     /// Adopts the leader's cluster id, but only if this server got its state from an implementation that
     /// stores none. In other cases the leader's id may be a newly assigned one that never commits.
     pub(super) fn learn_cluster(&mut self, expected_peer: Option<ExpectedPeer>) {
-        let theirs = expected_peer.map_or(0, |expected| expected.epoch);
+        let theirs = expected_peer.map_or(0, ExpectedPeer::raw_cluster_id);
         if self.configuration().raw_cluster_id() == ClusterId::UNKNOWN.0 && theirs != 0 {
             self.configurations.learn_cluster_id(theirs);
         }
@@ -135,8 +136,9 @@ impl RaftCore {
     /// Whether this server and the leader were bootstrapped separately and nothing is committed here, so that
     /// the leader's log replaces the local one.
     pub(super) fn was_bootstrapped_separately(&self, expected_peer: Option<ExpectedPeer>) -> bool {
-        let theirs =
-            expected_peer.map(|expected| ClusterId(expected.epoch)).filter(|id| id.is_bootstrapped());
+        let theirs = expected_peer
+            .map(|expected| ClusterId(expected.raw_cluster_id()))
+            .filter(|id| id.is_bootstrapped());
         let first = self.log.get(LogIndex(1)).filter(|_| self.commit == LogIndex::ZERO);
         let Some(EntryKind::Configuration(configuration)) = first.map(StoredEntry::kind) else {
             return false;

@@ -124,7 +124,7 @@ impl RaftCore {
                 Request::Vote { term, last, transfer }
             };
             let expected_peer = self.expected_peer(&to.id);
-            let effect = Effect::Send { to, sequence, request, regard: expected_peer };
+            let effect = Effect::send(to, sequence, request, expected_peer);
             self.out.extend(self.writes.after_hard_state(effect));
         }
         if pre_vote {

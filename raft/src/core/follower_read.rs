@@ -117,7 +117,7 @@ impl RaftCore {
         self.follower_reads.in_flight = Some(sequence);
         self.follower_reads.requested = self.follower_reads.waiting.len();
         let (request, expected_peer) = (Request::ReadIndex, self.expected_peer(&leader.id));
-        self.out.push(Effect::Send { to: leader.clone(), sequence, request, regard: expected_peer });
+        self.out.push(Effect::send(leader.clone(), sequence, request, expected_peer));
     }
 
     /// Records the features advertised in the leader's heartbeat.

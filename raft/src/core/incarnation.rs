@@ -100,7 +100,7 @@ impl RaftCore {
         // After a user snapshot restore is rolled back, entries acknowledged before it are missing for a while.
         term >= self.hard_state.term
             && !self.is_abandoning_restore()
-            && expected.is_some_and(|peer| self.log.last().index < peer.held)
+            && expected.is_some_and(|peer| self.log.last().index < peer.match_index())
     }
 
     /// Whether the log conflicts with `prev` at an index that the leader knows to have matched. A stale disk
@@ -112,7 +112,7 @@ impl RaftCore {
     ) -> bool {
         let expected =
             expected_peer.filter(|peer| peer.incarnation == self.hard_state.incarnation && !self.is_blank());
-        expected.is_some_and(|peer| prev.index <= peer.held)
+        expected.is_some_and(|peer| prev.index <= peer.match_index())
             && self.log.term_at(prev.index).is_some_and(|term| term != prev.term)
     }
 
@@ -154,7 +154,7 @@ impl RaftCore {
         let matched = not_diverged.map_or(LogIndex::ZERO, |progress| progress.matched);
         let saved_match_indexes = self.saved_match_indexes.get(id).filter(|(known, _)| *known == incarnation);
         let held = saved_match_indexes.map_or(matched, |(_, index)| matched.max(*index));
-        ExpectedPeer { incarnation, held, epoch: wire_cluster_id(configuration) }
+        ExpectedPeer::new(incarnation, held, wire_cluster_id(configuration))
     }
 
     /// Records the committed index that each follower holds. Committed entries are never truncated.

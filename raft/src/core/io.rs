@@ -138,6 +138,19 @@ pub enum Input {
     },
 }
 
+#[cfg(any(feature = "tokio", test))]
+impl Input {
+    /// Creates an [`Input::Request`].
+    pub(crate) const fn request(
+        from: Peer,
+        request: Request,
+        reply: ReplyToken,
+        expected_peer: Option<ExpectedPeer>,
+    ) -> Self {
+        Self::Request { from, request, reply, regard: expected_peer }
+    }
+}
+
 /// The persistent term and vote, and the incarnation they belong to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
@@ -332,6 +345,18 @@ pub enum Effect {
     Abandon { from: LogIndex },
     /// Notify observers.
     Notify(Event),
+}
+
+impl Effect {
+    /// Creates an [`Effect::Send`].
+    pub(super) const fn send(
+        to: Peer,
+        sequence: Sequence,
+        request: Request,
+        expected_peer: ExpectedPeer,
+    ) -> Self {
+        Self::Send { to, sequence, request, regard: expected_peer }
+    }
 }
 
 /// A server's Raft role.

@@ -178,7 +178,7 @@ impl RaftCore {
         let to = progress.peer.clone();
         let request = Request::Append { term, prev, entries, commit };
         let expected_peer = self.expected_peer(id);
-        self.out.push(Effect::Send { to, sequence, request, regard: expected_peer });
+        self.out.push(Effect::send(to, sequence, request, expected_peer));
     }
 
     fn send_heartbeats(&mut self) {
@@ -195,7 +195,7 @@ impl RaftCore {
             progress.record_sent(sequence, now, Sent::Heartbeat);
             let to = progress.peer.clone();
             let request = Request::Heartbeat { term, features: Features::OURS };
-            self.out.push(Effect::Send { to, sequence, request, regard: expected_peer });
+            self.out.push(Effect::send(to, sequence, request, expected_peer));
         }
     }
 

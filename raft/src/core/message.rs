@@ -148,6 +148,26 @@ pub struct ExpectedPeer {
     pub epoch: u64,
 }
 
+impl ExpectedPeer {
+    pub(crate) const fn new(incarnation: Incarnation, match_index: LogIndex, cluster_id: u64) -> Self {
+        Self { incarnation, held: match_index, epoch: cluster_id }
+    }
+
+    /// Expects only that the receiver belongs to this cluster.
+    #[cfg(any(feature = "tokio", test))]
+    pub(crate) const fn in_cluster(cluster_id: u64) -> Self {
+        Self::new(Incarnation::BOOTSTRAP, LogIndex::ZERO, cluster_id)
+    }
+
+    pub(crate) const fn match_index(self) -> LogIndex {
+        self.held
+    }
+
+    pub(crate) const fn raw_cluster_id(self) -> u64 {
+        self.epoch
+    }
+}
+
 /// Bit flags for extensions to the hashicorp/raft protocol. Other implementations set none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Features(pub u64);

@@ -55,7 +55,7 @@ impl RaftCore {
         progress.record_sent(sequence, now, Sent::Snapshot { last: meta.last });
         let to = progress.peer.clone();
         let (request, expected_peer) = (Request::InstallSnapshot { term, meta }, self.expected_peer(id));
-        self.out.push(Effect::Send { to, sequence, request, regard: expected_peer });
+        self.out.push(Effect::send(to, sequence, request, expected_peer));
     }
 
     /// Whether the follower has advertised that it can resume a snapshot transfer from a byte offset.

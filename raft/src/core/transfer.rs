@@ -108,7 +108,7 @@ impl RaftCore {
         let to = progress.peer.clone();
         let request = Request::TimeoutNow { term: Some(term) };
         let expected_peer = self.expected_peer(&to.id);
-        self.out.push(Effect::Send { to, sequence, request, regard: expected_peer });
+        self.out.push(Effect::send(to, sequence, request, expected_peer));
         sequence
     }
 

@@ -266,7 +266,7 @@ impl Actor {
         }
         let reply = ReplyToken(self.allocate_id());
         self.replies.insert(reply, responder);
-        self.step(Input::Request { from, request, reply, regard: expected_peer });
+        self.step(Input::request(from, request, reply, expected_peer));
     }
 
     pub(super) fn on_command(&mut self, command: Command) {

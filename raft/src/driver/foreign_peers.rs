@@ -28,8 +28,7 @@ impl Actor {
         expected_peer: Option<ExpectedPeer>,
         responder: Responder,
     ) {
-        let theirs = expected_peer
-            .and_then(|expected_peer| (expected_peer.epoch != 0).then_some(ClusterId(expected_peer.epoch)));
+        let theirs = expected_peer.map(ExpectedPeer::raw_cluster_id).filter(|id| *id != 0).map(ClusterId);
         responder.refuse(self.core.cluster());
         if theirs.is_some() || !self.is_learning_cluster_id(&from.id) {
             self.report_foreign_peer(from, theirs);
@@ -133,7 +132,7 @@ impl Actor {
             self.step(probe.change);
             return self.drain_effects();
         };
-        let expected_peer = ExpectedPeer { epoch: members.raw_cluster_id(), ..ExpectedPeer::default() };
+        let expected_peer = ExpectedPeer::in_cluster(members.raw_cluster_id());
         let sequence = Sequence(PROBE_SEQUENCES | self.allocate_id());
         // A pre-vote for term 0 changes nothing, and every implementation supports it.
         let pre_vote = Request::PreVote { term: Term(0), last: raft_types::EntryId::default() };

@@ -222,8 +222,7 @@ fn recovery_moves_cluster_to_new_addresses() {
     let (first, second) = (recovered(), recovered());
     assert_eq!((first.last(), first.hard_state()), (second.last(), second.hard_state()));
     let id = first.configuration().raw_cluster_id();
-    let expected_peer =
-        |id| Some(crate::core::ExpectedPeer { epoch: id, ..crate::core::ExpectedPeer::default() });
+    let expected_peer = |id| Some(crate::core::ExpectedPeer::in_cluster(id));
     assert!(
         second.accepts_cluster(expected_peer(id)) && !second.accepts_cluster(expected_peer(0)),
         "both should have the same new cluster id"

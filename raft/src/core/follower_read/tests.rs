@@ -57,7 +57,7 @@ impl Follower {
         self.tokens += 1;
         let reply = ReplyToken(self.tokens);
         let from = Peer::new(from, format!("{from}:1"));
-        self.step(Input::Request { from, request, reply, regard: None })
+        self.step(Input::request(from, request, reply, None))
     }
 
     fn heartbeat(&mut self, leader: &str, term: u64, features: Features) -> Vec<Effect> {

@@ -30,7 +30,7 @@ fn restored_core(cluster_id: u64, commit: u64) -> RaftCore {
 }
 
 fn accepts(core: &RaftCore, from: &str, cluster_id: u64) -> bool {
-    core.accepts_sender(&from.into(), Some(ExpectedPeer { epoch: cluster_id, ..ExpectedPeer::default() }))
+    core.accepts_sender(&from.into(), Some(ExpectedPeer::in_cluster(cluster_id)))
 }
 
 /// Sends an append from a leader of term 3 with this cluster id. Returns `success` and `last_log` of the response.
@@ -40,12 +40,10 @@ fn append(
     prev: EntryId,
     entries: Vec<Entry>,
 ) -> Option<(bool, LogIndex)> {
-    let expected_peer =
-        cluster_id.map(|cluster_id| ExpectedPeer { epoch: cluster_id, ..ExpectedPeer::default() });
+    let expected_peer = cluster_id.map(ExpectedPeer::in_cluster);
     let request = Request::Append { term: Term(3), prev, entries, commit: LogIndex(0) };
     let (mut effects, mut result) = (Vec::new(), None);
-    let input =
-        Input::Request { from: Peer::new("b", "b:1"), request, reply: ReplyToken(1), regard: expected_peer };
+    let input = Input::request(Peer::new("b", "b:1"), request, ReplyToken(1), expected_peer);
     core.step(Time::from_millis(1), input, &mut effects);
     while let Some(effect) = (!effects.is_empty()).then(|| effects.remove(0)) {
         match effect {

@@ -87,7 +87,7 @@ fn snapshot_conflicting_with_committed_entries_is_ignored() {
     let reply = ReplyToken(1 << 40);
     let request = Request::InstallSnapshot { term: core.term(), meta };
     let mut effects = Vec::new();
-    let input = Input::Request { from: Peer::new("a", "a:1"), request, reply, regard: None };
+    let input = Input::request(Peer::new("a", "a:1"), request, reply, None);
     cluster.cores.get_mut(&ServerId::from("b")).expect("a server").step(cluster.now, input, &mut effects);
     assert!(matches!(effects[..], [Effect::Ignore { reply: to }] if to == reply), "{effects:?}");
     let core = cluster.core("b");

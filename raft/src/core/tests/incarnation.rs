@@ -19,7 +19,7 @@ fn append_from_legacy_leader(cluster: &mut Cluster, to: &[&str], committed: u64)
         let commit = LogIndex(last.index.0 + committed);
         let request = Request::Append { term, prev: last, entries: entries.clone(), commit };
         let from = Peer::new("g", "g:1");
-        cluster.queue.push_back(((*id).into(), Input::Request { from, request, reply, regard: None }));
+        cluster.queue.push_back(((*id).into(), Input::request(from, request, reply, None)));
     }
     cluster.run();
     configuration

@@ -9,7 +9,7 @@ pub(super) fn granted(cluster: &mut Cluster, at: &str, from: &str, request: Requ
     let core = cluster.cores.get_mut(&at.into()).expect("a server");
     let (from, reply) = (Peer::new(from, format!("{from}:1")), ReplyToken(u64::MAX));
     let mut effects = Vec::new();
-    core.step(now, Input::Request { from, request, reply, regard: None }, &mut effects);
+    core.step(now, Input::request(from, request, reply, None), &mut effects);
     let through = effects.iter().find_map(|effect| match effect {
         Effect::Persist(write) => Some(write.id),
         _ => None,
@@ -72,7 +72,7 @@ fn timeout_now_without_term_is_ignored_with_leases() {
         let reply = ReplyToken(u64::MAX);
         cluster.replies.insert(reply, ("a".into(), Sequence(u64::MAX), "b".into()));
         let (from, request) = (Peer::new("a", "a:1"), Request::TimeoutNow { term: None });
-        cluster.queue.push_back(("b".into(), Input::Request { from, request, reply, regard: None }));
+        cluster.queue.push_back(("b".into(), Input::request(from, request, reply, None)));
         cluster.run();
         assert_eq!(cluster.leader(), if leases { "a" } else { "b" });
     }
@@ -162,8 +162,7 @@ fn restarted_server_withholds_votes_for_lease_duration() {
     let mut grants_vote = |now: Time, transfer| {
         let request = Request::Vote { term: Term(2), last: EntryId::new(1, 1), transfer };
         let mut effects = Vec::new();
-        let input =
-            Input::Request { from: Peer::new("c", "c:1"), request, reply: ReplyToken(1), regard: None };
+        let input = Input::request(Peer::new("c", "c:1"), request, ReplyToken(1), None);
         core.step(now, input, &mut effects);
         core.hard_state().voted_for.is_some()
     };

@@ -141,8 +141,7 @@ impl Cluster {
                 self.next += 1;
                 self.replies.insert(reply, (id.clone(), sequence, to.id.clone()));
                 let from = Peer::new(id.as_str(), format!("{id}:1"));
-                self.queue
-                    .push_back((to.id, Input::Request { from, request, reply, regard: Some(expected_peer) }));
+                self.queue.push_back((to.id, Input::request(from, request, reply, Some(expected_peer))));
             }
             Effect::Respond { reply, response } => {
                 let (to, sequence, from) = self.replies.remove(&reply).expect("one reply per request");

@@ -40,9 +40,9 @@ impl TestServer {
 
     /// Delivers a request, completes the resulting write, and returns the response.
     fn handle(&mut self, from: &str, request: Request, match_index: u64) -> Option<Response> {
-        let expected_peer = ExpectedPeer { held: LogIndex(match_index), ..ExpectedPeer::default() };
+        let expected_peer = ExpectedPeer::new(Incarnation::BOOTSTRAP, LogIndex(match_index), 0);
         let from = Peer::new(from, format!("{from}:1"));
-        self.step(Input::Request { from, request, reply: ReplyToken(1), regard: Some(expected_peer) });
+        self.step(Input::request(from, request, ReplyToken(1), Some(expected_peer)));
         let mut all = std::mem::take(&mut self.effects);
         let through = all.iter().find_map(|effect| match effect {
             Effect::Persist(write) => Some(write.id),
@@ -137,9 +137,9 @@ fn new_incarnation_drops_pending_vote_requests() {
     let through = campaign.id;
     // A heartbeat with all supported features, whose match index shows that this server has lost entries.
     let heartbeat = Request::Heartbeat { term, features: Features::OURS };
-    let expected_peer = Some(ExpectedPeer { held: LogIndex(1000), ..ExpectedPeer::default() });
+    let expected_peer = Some(ExpectedPeer::new(Incarnation::BOOTSTRAP, LogIndex(1000), 0));
     let from = Peer::new("a", "a:1");
-    server.step(Input::Request { from, request: heartbeat, reply: ReplyToken(1), regard: expected_peer });
+    server.step(Input::request(from, heartbeat, ReplyToken(1), expected_peer));
     assert!(!server.core.incarnation().is_bootstrap());
     let incarnation_write = WriteId(through.0 + 1);
     server.step(Input::Persisted { through: incarnation_write });

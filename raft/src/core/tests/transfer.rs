@@ -126,7 +126,7 @@ fn forged_timeout_now_is_ignored() {
         cluster.replies.insert(reply, ("c".into(), Sequence(u64::MAX), "b".into()));
         let from = Peer::new(from, "x:1");
         let request = Request::TimeoutNow { term };
-        cluster.queue.push_back(("b".into(), Input::Request { from, request, reply, regard: None }));
+        cluster.queue.push_back(("b".into(), Input::request(from, request, reply, None)));
         cluster.run();
     }
     assert_eq!((cluster.leader().as_str(), cluster.core("b").term()), ("a", term));
