@@ -422,10 +422,14 @@ pub enum ReloadError {
     Stopped,
 }
 
-fn other_cluster(server: &ServerId, own: Option<ClusterId>, theirs: Option<ClusterId>) -> String {
-    let (own, theirs) = (format_cluster_id(own), format_cluster_id(theirs));
+fn other_cluster(
+    server: &ServerId,
+    local_cluster: Option<ClusterId>,
+    peer_cluster: Option<ClusterId>,
+) -> String {
+    let (local, peer) = (format_cluster_id(local_cluster), format_cluster_id(peer_cluster));
     format!(
-        "{server} belongs to another cluster ({theirs}, this one is {own}); clear its data directory to let it join this one"
+        "{server} belongs to another cluster ({peer}, this one is {local}); clear its data directory to let it join this one"
     )
 }
 

@@ -37,12 +37,12 @@ pub struct MetricDescription {
 }
 
 macro_rules! define_metrics {
-    ($($constant:ident $name:literal $kind:ident $meaning:literal;)*) => {
+    ($($constant:ident $name:literal $kind:ident $help:literal;)*) => {
         $(pub(crate) const $constant: &str = $name;)*
 
         /// All metrics that a server reports.
         pub const METRICS: &[MetricDescription] =
-            &[$(MetricDescription { name: $name, kind: Kind::$kind, meaning: $meaning }),*];
+            &[$(MetricDescription { name: $name, kind: Kind::$kind, meaning: $help }),*];
     };
 }
 
@@ -87,33 +87,33 @@ pub(crate) const DISPATCH_BATCH: [&str; 3] =
 
 /// Describes all metrics and creates the counters at 0, so that a scraper sees their first increment.
 pub(crate) fn register() {
-    for &MetricDescription { name, kind, meaning } in METRICS {
+    for &MetricDescription { name, kind, meaning: help } in METRICS {
         match kind {
             Kind::Counter => {
-                metrics::describe_counter!(name, meaning);
+                metrics::describe_counter!(name, help);
                 metrics::counter!(name).increment(0);
             }
-            Kind::Gauge => metrics::describe_gauge!(name, meaning),
-            Kind::Histogram => metrics::describe_histogram!(name, meaning),
+            Kind::Gauge => metrics::describe_gauge!(name, help),
+            Kind::Histogram => metrics::describe_histogram!(name, help),
         }
     }
 }
 
 /// Reports the size of a batch: as a gauge, as hashicorp/raft does, and in two counters that give the mean.
-pub(crate) fn batch_size([last, entries, batches]: [&'static str; 3], size: usize) {
+pub(crate) fn record_batch_size([last, entries, batches]: [&'static str; 3], size: usize) {
     metrics::gauge!(last).set(count(size));
     metrics::counter!(entries).increment(size as u64);
     metrics::counter!(batches).increment(1);
 }
 
 /// Records the time elapsed since `since`.
-pub(crate) fn took(name: &'static str, since: Instant) {
+pub(crate) fn record_elapsed(name: &'static str, since: Instant) {
     metrics::histogram!(name).record(millis(since.elapsed()));
 }
 
 /// Records the duration of a snapshot restore that began at `since`.
-pub(crate) fn restored(since: Instant) {
-    took(FSM_RESTORE, since);
+pub(crate) fn record_restore(since: Instant) {
+    record_elapsed(FSM_RESTORE, since);
     metrics::gauge!(FSM_LAST_RESTORE).set(millis(since.elapsed()));
 }
 

@@ -79,14 +79,14 @@ impl RaftCore {
     pub(super) fn transfer_if_apply_stalls(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
         if leader.transferred_for_apply_stall
-            || !leader.ready
+            || !leader.committed_in_term
             || leader.transfer.is_some()
             || self.is_restoring()
         {
             return;
         }
         let Some(stalled) = self.apply_stalled() else { return };
-        let Some(to) = self.best_applied_voter() else { return };
+        let Some(to) = self.most_up_to_date_applied_voter() else { return };
         if let Some(leader) = self.leader_mut() {
             leader.transferred_for_apply_stall = true;
         }
@@ -95,11 +95,11 @@ impl RaftCore {
     }
 
     /// The other voter with the longest log among those that are responsive and fully applied.
-    fn best_applied_voter(&self) -> Option<ServerId> {
-        self.best_voter(|progress| {
+    fn most_up_to_date_applied_voter(&self) -> Option<ServerId> {
+        self.most_up_to_date_voter(|progress| {
             progress.features.contains(Features::APPLIED)
                 && progress.matched >= self.apply_target.through
-                && self.now.since(progress.contact) < self.config.election_timeout
+                && self.now.since(progress.last_contact) < self.config.election_timeout
         })
     }
 

@@ -138,7 +138,7 @@ impl RaftCore {
         }
         // A snapshot transfer has no time limit as long as its receiver responds to heartbeats.
         let unresponsive =
-            now.since(progress.contact.max(catch_up.round_start)) > timeout * STALL_TIMEOUTS_MAX;
+            now.since(progress.last_contact.max(catch_up.round_start)) > timeout * STALL_TIMEOUTS_MAX;
         let stalled = now.since(catch_up.last_progress) > timeout * STALL_TIMEOUTS_MAX;
         if unresponsive || (stalled && !receiving_snapshot && !catch_up.done) {
             return self.abort_catch_up();
@@ -210,5 +210,5 @@ impl RaftCore {
 
 /// Whether the follower has responded in this term.
 fn has_responded(progress: &Progress) -> bool {
-    progress.acknowledged > Sequence(0)
+    progress.acked_sequence > Sequence(0)
 }

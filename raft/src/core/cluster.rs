@@ -53,16 +53,16 @@ impl RaftCore {
         let Some(expected) = expected_peer.filter(|_| !self.accepts_cluster(expected_peer)) else {
             return true;
         };
-        let (own, theirs) = (self.configuration(), ClusterId(expected.raw_cluster_id()));
-        let is_member = own.server(from).is_some();
+        let (local, remote) = (self.configuration(), ClusterId(expected.raw_cluster_id()));
+        let is_member = local.server(from).is_some();
         // A server in contact with its leader may have acknowledged entries that are committed by now.
         let bootstrapping =
-            self.commit == LogIndex::ZERO && theirs.is_bootstrapped() && !self.bound_to_another_leader(from);
-        let id_unknown = own.raw_cluster_id() == ClusterId::UNKNOWN.0;
+            self.commit == LogIndex::ZERO && remote.is_bootstrapped() && !self.bound_to_another_leader(from);
+        let id_unknown = local.raw_cluster_id() == ClusterId::UNKNOWN.0;
         // A joining server replays old configurations that may not contain its leader.
         let joining = self.configurations.never_contained(&self.me.id);
-        let id_newly_assigned = own.raw_cluster_id() == 0 && theirs.is_assigned();
-        let reported = self.reported_cluster == Some(theirs);
+        let id_newly_assigned = local.raw_cluster_id() == 0 && remote.is_assigned();
+        let reported = self.reported_cluster == Some(remote);
         (is_member && (bootstrapping || id_unknown))
             || (id_newly_assigned && (is_member || joining || reported))
             || (bootstrapping && reported && self.log.last() == BOOTSTRAP_ENTRY)
@@ -88,9 +88,9 @@ impl RaftCore {
     /// Adopts the leader's cluster id, but only if this server got its state from an implementation that
     /// stores none. In other cases the leader's id may be a newly assigned one that never commits.
     pub(super) fn learn_cluster(&mut self, expected_peer: Option<ExpectedPeer>) {
-        let theirs = expected_peer.map_or(0, ExpectedPeer::raw_cluster_id);
-        if self.configuration().raw_cluster_id() == ClusterId::UNKNOWN.0 && theirs != 0 {
-            self.configurations.learn_cluster_id(theirs);
+        let remote = expected_peer.map_or(0, ExpectedPeer::raw_cluster_id);
+        if self.configuration().raw_cluster_id() == ClusterId::UNKNOWN.0 && remote != 0 {
+            self.configurations.learn_cluster_id(remote);
         }
     }
 
@@ -103,23 +103,23 @@ impl RaftCore {
     /// A candidate that missed the entry that assigned the id, or the first leader, only starts to accept requests
     /// with that id, because it may not know the current leader as a member. It takes the id itself from the log: if
     /// the rejection came from another cluster at a wrong address, using its id would merge the two clusters.
-    pub fn learn_from_refusal(&mut self, member: &ServerId, theirs: Option<ClusterId>) -> bool {
-        let own = self.configuration();
-        let missed_id = theirs.is_some_and(|theirs| match own.raw_cluster_id() {
-            0 => theirs.is_assigned(),
+    pub fn learn_from_refusal(&mut self, member: &ServerId, remote: Option<ClusterId>) -> bool {
+        let local = self.configuration();
+        let missed_id = remote.is_some_and(|remote| match local.raw_cluster_id() {
+            0 => remote.is_assigned(),
             _ => {
-                theirs.is_bootstrapped()
+                remote.is_bootstrapped()
                     && self.commit == LogIndex::ZERO
                     && self.log.last() == BOOTSTRAP_ENTRY
             }
         });
-        if missed_id && own.server(member).is_some() && matches!(self.role, RoleState::Candidate(_)) {
-            self.reported_cluster = theirs;
+        if missed_id && local.server(member).is_some() && matches!(self.role, RoleState::Candidate(_)) {
+            self.reported_cluster = remote;
             return true;
         }
-        let lacks_id = own.raw_cluster_id() == ClusterId::UNKNOWN.0 && own.server(member).is_some();
-        let Some(theirs) = theirs.filter(|_| lacks_id) else { return false };
-        self.configurations.learn_cluster_id(theirs.0);
+        let lacks_id = local.raw_cluster_id() == ClusterId::UNKNOWN.0 && local.server(member).is_some();
+        let Some(remote) = remote.filter(|_| lacks_id) else { return false };
+        self.configurations.learn_cluster_id(remote.0);
         true
     }
 
@@ -136,22 +136,22 @@ impl RaftCore {
     /// Whether this server and the leader were bootstrapped separately and nothing is committed here, so that
     /// the leader's log replaces the local one.
     pub(super) fn was_bootstrapped_separately(&self, expected_peer: Option<ExpectedPeer>) -> bool {
-        let theirs = expected_peer
+        let remote = expected_peer
             .map(|expected| ClusterId(expected.raw_cluster_id()))
             .filter(|id| id.is_bootstrapped());
         let first = self.log.get(LogIndex(1)).filter(|_| self.commit == LogIndex::ZERO);
         let Some(EntryKind::Configuration(configuration)) = first.map(StoredEntry::kind) else {
             return false;
         };
-        let own = configuration.cluster().filter(|id| id.is_bootstrapped());
+        let local = configuration.cluster().filter(|id| id.is_bootstrapped());
         // Other implementations send no cluster id. Assume a separate bootstrap if this log has no entries
         // from a leader.
         let ids_differ = if expected_peer.is_some() {
-            theirs.is_some() && own != theirs
+            remote.is_some() && local != remote
         } else {
             self.log.last() == BOOTSTRAP_ENTRY
         };
-        own.is_some() && ids_differ
+        local.is_some() && ids_differ
     }
 
     /// Assigns an id to a cluster that has none, once all members support ids and have this leader's first
@@ -165,7 +165,7 @@ impl RaftCore {
         let is_prepared = |id: &ServerId| {
             leader.followers.get(id).is_some_and(|progress| {
                 progress.features.contains(Features::CLUSTER)
-                    && progress.matched >= leader.first
+                    && progress.matched >= leader.first_index
                     && self.is_responsive(progress)
             })
         };

@@ -90,7 +90,7 @@ impl RaftCore {
     /// Bytes of the applied entries that [`RaftCore::evict_applied`] would free, if no follower needed them.
     #[must_use]
     pub fn evictable_bytes(&self) -> usize {
-        self.log.bytes_between(self.droppable(), self.applied)
+        self.log.bytes_between(self.droppable_index(), self.applied)
     }
 
     /// Whether a restart needs entries that are only on disk.
@@ -153,7 +153,7 @@ impl RaftCore {
     }
 
     /// The last index that this server does not need in memory.
-    pub(super) fn droppable(&self) -> LogIndex {
+    pub(super) fn droppable_index(&self) -> LogIndex {
         self.origin().index.max(self.compaction.evicted)
     }
 
@@ -165,7 +165,9 @@ impl RaftCore {
         let (base, snapshot) = (self.log.base().index, self.snapshot_last().index);
         let needed = leader.followers.values().filter_map(|progress| match progress.mode {
             Mode::Snapshot => progress.snapshot_in_flight(),
-            _ if self.needs_snapshot(progress) || progress.transfer == Some(snapshot) => Some(snapshot),
+            _ if self.needs_snapshot(progress) || progress.snapshot_transfer_index == Some(snapshot) => {
+                Some(snapshot)
+            }
             // Without a known match index, keeping entries may not help.
             Mode::Probe | Mode::Replicate => (progress.matched > LogIndex::ZERO
                 && self.is_responsive(progress))
@@ -178,7 +180,7 @@ impl RaftCore {
     /// The last index that may be compacted. Trailing entries are kept for slightly lagging followers, within
     /// limits on count and bytes.
     fn compaction_limit(&self) -> LogIndex {
-        let droppable = self.droppable();
+        let droppable = self.droppable_index();
         let base = self.log.base().index;
         let trailing = LogIndex(droppable.0.saturating_sub(self.config.trailing_logs));
         let first_within = |mut through: LogIndex, limit: usize| {

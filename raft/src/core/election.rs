@@ -81,7 +81,7 @@ impl RaftCore {
         let previous = self.configurations.at(self.configuration_index().previous()).1;
         let was_voter = self.configuration_index() > self.commit && self.votes_in(previous);
         let is_voter = self.votes_in(self.configuration()) || was_voter;
-        is_voter && !self.disk_stalled() && !self.is_storing_restore() && !self.is_abandoning_restore()
+        is_voter && !self.disk_stalled() && !self.is_storing_user_snapshot() && !self.is_abandoning_restore()
     }
 
     /// Whether this incarnation is a voter in `configuration`. It must not use another incarnation's vote,
@@ -197,8 +197,8 @@ impl RaftCore {
         self.begin_lease();
         self.role = RoleState::Leader(Box::new(Leader {
             followers,
-            first: last.next(),
-            ready: false,
+            first_index: last.next(),
+            committed_in_term: false,
             heartbeat_due: self.now,
             commit_due: Time::NEVER,
             commit_to_announce: LogIndex::ZERO,
@@ -215,7 +215,7 @@ impl RaftCore {
         self.leader_contact = None;
         self.set_leader(Some(self.me.clone()));
         self.notify_role();
-        self.append_own(EntryKind::Noop, bytes::Bytes::new(), bytes::Bytes::new());
+        self.append_as_leader(EntryKind::Noop, bytes::Bytes::new(), bytes::Bytes::new());
         self.run_leader_timers();
         self.advance_commit();
     }
@@ -372,7 +372,7 @@ impl RaftCore {
     ) {
         let granted = eligible
             && term >= self.hard_state.term
-            && last >= self.vote_floor()
+            && last >= self.min_candidate_last_entry()
             && !self.bound_to_another_leader(&from.id)
             && !self.is_persisting_vote();
         // The server with the longer log, or else the lower id, continues.
@@ -417,7 +417,8 @@ impl RaftCore {
         }
         let can_vote = self.hard_state.voted_for.as_ref().is_none_or(|id| *id == from.id);
         // The candidate's log must be at least as up to date as ours (Raft paper, section 5.4.1).
-        let granted = can_vote && last >= self.vote_floor() && !matches!(self.role, RoleState::Leader(_));
+        let granted =
+            can_vote && last >= self.min_candidate_last_entry() && !matches!(self.role, RoleState::Leader(_));
         if granted {
             if self.hard_state.voted_for.is_none() {
                 self.save_vote(Some(from.id.clone()));
@@ -486,7 +487,7 @@ impl RaftCore {
                     return now;
                 }
                 leader
-                    .counted(server)
+                    .progress_for_quorum(server)
                     .map_or(Time::ZERO, |progress| progress.adjusted_contact(round_trip_max))
             };
             quorum::reached_by_quorum(self.configuration(), last_contact)

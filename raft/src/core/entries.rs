@@ -18,19 +18,19 @@ pub(crate) struct StoredEntry {
     pub(crate) id: EntryId,
     data: Bytes,
     /// The entry's kind and extensions (opaque metadata); `None` for a command without extensions.
-    rest: Option<Box<(EntryKind, Bytes)>>,
+    metadata: Option<Box<(EntryKind, Bytes)>>,
     /// The total size of all earlier entries, including removed ones. May wrap around.
     offset: usize,
 }
 
 impl StoredEntry {
     pub(crate) fn kind(&self) -> &EntryKind {
-        self.rest.as_ref().map_or(&EntryKind::Command, |rest| &rest.0)
+        self.metadata.as_ref().map_or(&EntryKind::Command, |metadata| &metadata.0)
     }
 }
 
 /// The number of entries per block.
-const BLOCK: usize = 256;
+const BLOCK_LEN: usize = 256;
 
 /// Every block is full but the first and the last. None is empty.
 #[derive(Clone, Debug, Default)]
@@ -55,7 +55,7 @@ impl Entries {
         let first = self.blocks.front().map_or(0, Vec::len);
         match position.checked_sub(first) {
             None => (0, position),
-            Some(after) => (1 + after / BLOCK, after % BLOCK),
+            Some(after) => (1 + after / BLOCK_LEN, after % BLOCK_LEN),
         }
     }
 
@@ -98,8 +98,8 @@ impl Entries {
                 part.iter().map(|stored| Entry::new(stored.id, EntryKind::Command, stored.data.clone())),
             );
             for (entry, stored) in entries[start..].iter_mut().zip(part) {
-                if let Some(rest) = &stored.rest {
-                    (entry.kind, entry.extensions) = (**rest).clone();
+                if let Some(metadata) = &stored.metadata {
+                    (entry.kind, entry.extensions) = (**metadata).clone();
                 }
             }
         }
@@ -107,7 +107,7 @@ impl Entries {
     }
 
     /// Appends clones of the entries.
-    pub(crate) fn share(&mut self, entries: &[Entry]) {
+    pub(crate) fn extend_from_slice(&mut self, entries: &[Entry]) {
         self.extend(entries.iter().map(|entry| (entry.size(), entry.data.clone(), entry)));
     }
 
@@ -120,17 +120,18 @@ impl Entries {
         self.len += entries.len();
         while entries.len() > 0 {
             match self.blocks.back_mut() {
-                Some(block) if block.len() < BLOCK => {
-                    let batch = entries.by_ref().take(BLOCK - block.len());
+                Some(block) if block.len() < BLOCK_LEN => {
+                    let batch = entries.by_ref().take(BLOCK_LEN - block.len());
                     block.extend(batch.map(|(size, data, Entry { id, kind, extensions, .. })| {
                         let is_plain_command = matches!(kind, EntryKind::Command) && extensions.is_empty();
-                        let rest = (!is_plain_command).then(|| Box::new((kind.clone(), extensions.clone())));
+                        let metadata =
+                            (!is_plain_command).then(|| Box::new((kind.clone(), extensions.clone())));
                         let offset = self.end;
                         self.end = offset.wrapping_add(size);
-                        StoredEntry { id: *id, data, rest, offset }
+                        StoredEntry { id: *id, data, metadata, offset }
                     }));
                 }
-                Some(_) => self.blocks.push_back(Vec::with_capacity(BLOCK)),
+                Some(_) => self.blocks.push_back(Vec::with_capacity(BLOCK_LEN)),
                 // Do not preallocate the first block: a short log may never fill it.
                 None => self.blocks.push_back(Vec::new()),
             }
@@ -184,11 +185,11 @@ mod tests {
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(3);
         let mut entries = Entries { end: usize::MAX - 100, ..Entries::default() };
         let mut model: Vec<Entry> = (0..9).map(entry).collect();
-        entries.share(&model);
+        entries.extend_from_slice(&model);
         for round in 1..1000 {
             assert_eq!(entries.bytes(0..usize::MAX), model.iter().map(Entry::size).sum::<usize>());
             // Often ends exactly at a block boundary.
-            let count = [0, 1, BLOCK, rng.random_range(0..BLOCK * 2)][rng.random_range(0..4)];
+            let count = [0, 1, BLOCK_LEN, rng.random_range(0..BLOCK_LEN * 2)][rng.random_range(0..4)];
             let batch: Vec<Entry> = (0..count).map(|number| entry(round * 1000 + number)).collect();
             match rng.random_range(0..4) {
                 0 => {
@@ -200,7 +201,7 @@ mod tests {
                     entries.truncate(model.len());
                 }
                 2 => {
-                    entries.share(&batch);
+                    entries.extend_from_slice(&batch);
                     model.extend(batch);
                 }
                 _ => {

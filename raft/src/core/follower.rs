@@ -26,7 +26,7 @@ impl RaftCore {
     /// stale or already has another leader.
     pub(super) fn follow(&mut self, header: RequestHeader, refusal: Response) -> bool {
         let RequestHeader { from, term, expected_peer, reply } = header;
-        let blank = self.is_blank();
+        let had_no_state = self.has_no_state();
         if term < self.hard_state.term {
             self.respond_after_hard_state(reply, refusal);
             return false;
@@ -48,7 +48,7 @@ impl RaftCore {
         self.learn_cluster(expected_peer);
         self.reset_election_deadline();
         // An empty server contacted by the leader of a running cluster is not a bootstrap member.
-        let is_joining = blank && expected_peer.is_some();
+        let is_joining = had_no_state && expected_peer.is_some();
         if is_joining || self.detects_lost_entries(term, expected_peer) {
             self.start_new_incarnation();
         }
@@ -100,7 +100,7 @@ impl RaftCore {
         if !self.follow(header, refusal) {
             return;
         }
-        if self.is_storing_restore() {
+        if self.is_storing_user_snapshot() {
             // A user snapshot is being stored, so entries acknowledged now could be lost on restart.
             self.out.push(Effect::Ignore { reply });
             return;
@@ -117,7 +117,7 @@ impl RaftCore {
                 self.truncate_from(LogIndex(1));
             }
         }
-        if self.any_contradicts_base(prev, &entries) {
+        if self.any_conflicts_with_compacted(prev, &entries) {
             self.on_divergence(reply);
             return;
         }
@@ -160,10 +160,10 @@ impl RaftCore {
         self.acknowledge(matched, reply);
     }
 
-    fn any_contradicts_base(&self, prev: EntryId, entries: &[Entry]) -> bool {
+    fn any_conflicts_with_compacted(&self, prev: EntryId, entries: &[Entry]) -> bool {
         let base = self.log.base().index;
         let early = entries.iter().map(|entry| entry.id).take_while(|id| id.index <= base);
-        prev.index < base && std::iter::once(prev).chain(early).any(|id| self.contradicts_base(id))
+        prev.index < base && std::iter::once(prev).chain(early).any(|id| self.conflicts_with_compacted(id))
     }
 
     /// Whether the in-memory log is too full to grow, because the state machine or snapshots lag. The leader

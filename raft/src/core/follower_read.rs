@@ -157,7 +157,7 @@ impl RaftCore {
         match index {
             // An index below an installed snapshot refers to replaced state, and the new state may not be on
             // a quorum yet.
-            Some(index) if index >= self.restore.installed() => {
+            Some(index) if index >= self.restore.installed_index() => {
                 self.confirm_follower_reads(index, reads);
             }
             Some(_) | None => self.refuse_reads(reads, &Refusal::ReadUnconfirmed),
@@ -189,7 +189,7 @@ impl RaftCore {
     /// Rejects reads whose state was replaced by a snapshot. It may be a user snapshot that the leader is restoring and
     /// no quorum has yet, so it cannot stand in for their index.
     pub(super) fn reject_superseded_reads(&mut self) {
-        let superseded = self.follower_reads.take_committed(self.restore.installed());
+        let superseded = self.follower_reads.take_committed(self.restore.installed_index());
         self.refuse_reads(superseded.into_iter().map(|(_, read)| read).collect(), &Refusal::ReadUnconfirmed);
     }
 

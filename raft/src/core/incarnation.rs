@@ -41,7 +41,7 @@ pub(super) type SavedMatchIndexes = BTreeMap<ServerId, (Incarnation, LogIndex)>;
 
 impl RaftCore {
     /// Whether this server has no Raft state and has not been contacted by a cluster.
-    pub(super) fn is_blank(&self) -> bool {
+    pub(super) fn has_no_state(&self) -> bool {
         self.hard_state.term.0 == 0
             && self.hard_state.incarnation.is_bootstrap()
             && self.log.last().index == LogIndex::ZERO
@@ -95,8 +95,8 @@ impl RaftCore {
     /// a voter requesting a vote. Do not act on an unknown sender, or on a pre-vote, which must not change
     /// state.
     pub(super) fn detects_lost_entries(&self, term: Term, expected_peer: Option<ExpectedPeer>) -> bool {
-        let expected =
-            expected_peer.filter(|peer| peer.incarnation == self.hard_state.incarnation && !self.is_blank());
+        let expected = expected_peer
+            .filter(|peer| peer.incarnation == self.hard_state.incarnation && !self.has_no_state());
         // After a user snapshot restore is rolled back, entries acknowledged before it are missing for a while.
         term >= self.hard_state.term
             && !self.is_abandoning_restore()
@@ -110,8 +110,8 @@ impl RaftCore {
         expected_peer: Option<ExpectedPeer>,
         prev: EntryId,
     ) -> bool {
-        let expected =
-            expected_peer.filter(|peer| peer.incarnation == self.hard_state.incarnation && !self.is_blank());
+        let expected = expected_peer
+            .filter(|peer| peer.incarnation == self.hard_state.incarnation && !self.has_no_state());
         expected.is_some_and(|peer| prev.index <= peer.match_index())
             && self.log.term_at(prev.index).is_some_and(|term| term != prev.term)
     }
@@ -136,7 +136,7 @@ impl RaftCore {
     /// election after bootstrap.
     pub(super) fn may_vote_for(&self, last: EntryId, expected_peer: Option<ExpectedPeer>) -> bool {
         let is_addressee = expected_peer.is_none_or(|peer| peer.incarnation == self.hard_state.incarnation);
-        is_addressee && (!self.is_blank() || last == BOOTSTRAP_ENTRY)
+        is_addressee && (!self.has_no_state() || last == BOOTSTRAP_ENTRY)
     }
 
     /// The expected identity to send with a request to `id`.
@@ -153,8 +153,8 @@ impl RaftCore {
         let not_diverged = progress.filter(|progress| progress.divergence == Divergence::No);
         let matched = not_diverged.map_or(LogIndex::ZERO, |progress| progress.matched);
         let saved_match_indexes = self.saved_match_indexes.get(id).filter(|(known, _)| *known == incarnation);
-        let held = saved_match_indexes.map_or(matched, |(_, index)| matched.max(*index));
-        ExpectedPeer::new(incarnation, held, wire_cluster_id(configuration))
+        let match_index = saved_match_indexes.map_or(matched, |(_, index)| matched.max(*index));
+        ExpectedPeer::new(incarnation, match_index, wire_cluster_id(configuration))
     }
 
     /// Records the committed index that each follower holds. Committed entries are never truncated.
@@ -165,10 +165,13 @@ impl RaftCore {
         }
         for (id, progress) in &leader.followers {
             let Some(incarnation) = progress.incarnation else { continue };
-            let held = progress.matched.min(self.commit);
-            let known = self.saved_match_indexes.entry(id.clone()).or_insert((incarnation, held));
-            *known =
-                if known.0 == incarnation { (incarnation, known.1.max(held)) } else { (incarnation, held) };
+            let match_index = progress.matched.min(self.commit);
+            let known = self.saved_match_indexes.entry(id.clone()).or_insert((incarnation, match_index));
+            *known = if known.0 == incarnation {
+                (incarnation, known.1.max(match_index))
+            } else {
+                (incarnation, match_index)
+            };
         }
         let members = self.configurations.latest().1;
         self.saved_match_indexes.retain(|id, _| members.server(id).is_some());
@@ -291,7 +294,9 @@ impl RaftCore {
                 });
                 let has_live_quorum = quorum::has_quorum(&demoted, |other| {
                     other.id == self.me.id
-                        || leader.counted(other).is_some_and(|progress| self.is_responsive(progress))
+                        || leader
+                            .progress_for_quorum(other)
+                            .is_some_and(|progress| self.is_responsive(progress))
                 });
                 has_live_quorum.then_some(demoted)
             }
@@ -310,7 +315,7 @@ impl RaftCore {
 
 impl Leader {
     /// A member's progress, unless it responded with a different incarnation than the configuration records.
-    pub(super) fn counted(&self, server: &Server) -> Option<&Progress> {
+    pub(super) fn progress_for_quorum(&self, server: &Server) -> Option<&Progress> {
         let is_counted =
             |progress: &&Progress| progress.incarnation.is_none_or(|known| known == server.incarnation);
         self.followers.get(&server.id).filter(is_counted)

@@ -12,7 +12,7 @@ use raft_types::{EntryId, LogIndex, Server, ServerId, Time};
 use super::RaftCore;
 use super::io::{Effect, Event, Outcome, Refusal, RequestId, Sequence};
 use super::message::{Entry, EntryKind, ExpectedPeer, Features, Request};
-use super::progress::{Divergence, Mode, Sent};
+use super::progress::{Divergence, Mode, SentRequest};
 use super::quorum;
 use super::role::{Leader, RoleState};
 
@@ -29,13 +29,13 @@ impl RaftCore {
     }
 
     /// Appends an entry in the current term.
-    pub(super) fn append_own(&mut self, kind: EntryKind, data: Bytes, extensions: Bytes) -> EntryId {
+    pub(super) fn append_as_leader(&mut self, kind: EntryKind, data: Bytes, extensions: Bytes) -> EntryId {
         let id = EntryId { term: self.hard_state.term, index: self.log.last().index.next() };
-        self.push_own(vec![Entry { id, kind, data, extensions }]);
+        self.push_as_leader(vec![Entry { id, kind, data, extensions }]);
         id
     }
 
-    fn push_own(&mut self, entries: Vec<Entry>) {
+    fn push_as_leader(&mut self, entries: Vec<Entry>) {
         if let Some(leader) = self.leader_mut() {
             leader.uncommitted_bytes += entries.iter().map(Entry::size).sum::<usize>();
         }
@@ -53,7 +53,7 @@ impl RaftCore {
             let id = EntryId { index: LogIndex(first.index.0 + position as u64), ..first };
             Entry { id, kind: EntryKind::Command, data, extensions }
         });
-        self.push_own(entries.collect());
+        self.push_as_leader(entries.collect());
         self.out.push(Effect::Resolve { request, outcome: Outcome::Proposed { first, count } });
         self.replicate_to_all();
     }
@@ -63,7 +63,7 @@ impl RaftCore {
             self.refuse(request, refusal);
             return;
         }
-        let first = self.append_own(EntryKind::Barrier, Bytes::new(), extensions);
+        let first = self.append_as_leader(EntryKind::Barrier, Bytes::new(), extensions);
         self.out.push(Effect::Resolve { request, outcome: Outcome::Proposed { first, count: 1 } });
         self.replicate_to_all();
     }
@@ -73,7 +73,7 @@ impl RaftCore {
         if leader.transfer.is_some() {
             return Err(Refusal::TransferInProgress);
         }
-        if self.awaits_restore() {
+        if self.is_restore_pending() {
             return Err(Refusal::RestoreInProgress);
         }
         if self.is_overloaded() {
@@ -170,7 +170,7 @@ impl RaftCore {
         let Some(progress) = self.leader_mut().and_then(|leader| leader.followers.get_mut(id)) else {
             return;
         };
-        progress.record_sent(sequence, now, Sent::Append { prev: prev.index, last, bytes });
+        progress.record_sent(sequence, now, SentRequest::Append { prev: prev.index, last, bytes });
         progress.commit_sent = commit;
         if progress.mode == Mode::Replicate {
             progress.next = last.next();
@@ -192,7 +192,7 @@ impl RaftCore {
             }
             let sequence = Sequence(self.next_sequence);
             self.next_sequence += 1;
-            progress.record_sent(sequence, now, Sent::Heartbeat);
+            progress.record_sent(sequence, now, SentRequest::Heartbeat);
             let to = progress.peer.clone();
             let request = Request::Heartbeat { term, features: Features::OURS };
             self.out.push(Effect::send(to, sequence, request, expected_peer));
@@ -244,13 +244,13 @@ impl RaftCore {
     ) {
         let now = self.now;
         let Some(leader) = self.leader_mut() else { return };
-        let first = leader.first;
+        let first = leader.first_index;
         let Some(progress) = leader.followers.get_mut(from) else { return };
         if success {
             progress.measure(sequence, now);
         }
         match progress.record_response(sequence) {
-            Some(Sent::Append { last, .. }) if success => {
+            Some(SentRequest::Append { last, .. }) if success => {
                 if last >= first {
                     progress.divergence = Divergence::No;
                 }
@@ -264,7 +264,7 @@ impl RaftCore {
                 self.continue_transfer(from);
                 self.continue_catch_up();
             }
-            Some(Sent::Append { prev, .. }) => {
+            Some(SentRequest::Append { prev, .. }) => {
                 let probing = progress.mode == Mode::Probe;
                 if probing && prev <= progress.matched && progress.features == Features(0) {
                     // A server of another implementation restarted without its log and cannot report that in
@@ -277,12 +277,12 @@ impl RaftCore {
                 progress.paused = probing && progress.next > prev;
                 self.replicate(from);
             }
-            Some(Sent::Heartbeat) => {
+            Some(SentRequest::Heartbeat) => {
                 // Resume replication to a follower whose requests were silently lost.
                 progress.paused = false;
                 self.replicate(from);
             }
-            Some(Sent::Snapshot { .. } | Sent::TimeoutNow) | None => return,
+            Some(SentRequest::Snapshot { .. } | SentRequest::TimeoutNow) | None => return,
         }
         self.confirm_reads();
     }
@@ -293,18 +293,18 @@ impl RaftCore {
             return;
         };
         match progress.record_failure(sequence) {
-            Some(sent @ (Sent::Append { .. } | Sent::Snapshot { .. })) => {
+            Some(sent @ (SentRequest::Append { .. } | SentRequest::Snapshot { .. })) => {
                 // An unanswered probe says nothing about where the logs match. Backing up could send a
                 // snapshot to a follower that was only briefly unreachable.
                 let probing = progress.mode == Mode::Probe;
                 progress.probe_from(if probing { progress.next } else { progress.matched.next() });
                 progress.paused = true;
-                if matches!(sent, Sent::Snapshot { .. }) {
+                if matches!(sent, SentRequest::Snapshot { .. }) {
                     self.postpone_snapshot(to);
                 }
             }
-            Some(Sent::TimeoutNow) => self.on_timeout_now_failed(sequence),
-            Some(Sent::Heartbeat) | None => {}
+            Some(SentRequest::TimeoutNow) => self.on_timeout_now_failed(sequence),
+            Some(SentRequest::Heartbeat) | None => {}
         }
     }
 
@@ -316,7 +316,7 @@ impl RaftCore {
             if server.id == self.me.id {
                 return self.writes.durable();
             }
-            leader.counted(server).map_or(LogIndex::ZERO, |progress| progress.matched)
+            leader.progress_for_quorum(server).map_or(LogIndex::ZERO, |progress| progress.matched)
         };
         let Some(index) = quorum::reached_by_quorum(self.configuration(), matched) else { return };
         if index <= self.commit || self.log.term_at(index) != Some(self.hard_state.term) {
@@ -325,7 +325,7 @@ impl RaftCore {
         let from = self.commit.next();
         // Followers can act on a committed configuration or a new leader's first entry, so notify them at
         // once.
-        let urgent = (from..=index).contains(&self.configuration_index()) || !leader.ready;
+        let urgent = (from..=index).contains(&self.configuration_index()) || !leader.committed_in_term;
         let released = self.log.bytes_between(self.commit, index);
         let due = self.now + COMMIT_WAIT;
         if let Some(leader) = self.leader_mut() {
@@ -342,8 +342,8 @@ impl RaftCore {
     fn after_commit(&mut self) {
         let (commit, term) = (self.commit, self.hard_state.term);
         let Some(leader) = self.leader_mut() else { return };
-        if !leader.ready && commit >= leader.first {
-            leader.ready = true;
+        if !leader.committed_in_term && commit >= leader.first_index {
+            leader.committed_in_term = true;
             self.out.push(Effect::Notify(Event::Ready { term }));
             self.start_read_round();
         }

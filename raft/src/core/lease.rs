@@ -110,16 +110,17 @@ impl RaftCore {
     pub fn lease(&self) -> Option<Time> {
         let RoleState::Leader(leader) = &self.role else { return None };
         let revoked = self.lease.revoked || leader.transfer.is_some();
-        let usable = self.config.lease_reads && leader.ready && !revoked;
-        if !usable || self.awaits_restore() || self.disk_stalled() {
+        let usable = self.config.lease_reads && leader.committed_in_term && !revoked;
+        if !usable || self.is_restore_pending() || self.disk_stalled() {
             return None;
         }
         let last_contact = |server: &Server| {
             if server.id == self.me.id {
                 return self.now;
             }
-            let responded = leader.counted(server).filter(|progress| progress.acknowledged > Sequence(0));
-            responded.map_or(Time::ZERO, |progress| progress.contact)
+            let responded =
+                leader.progress_for_quorum(server).filter(|progress| progress.acked_sequence > Sequence(0));
+            responded.map_or(Time::ZERO, |progress| progress.last_contact)
         };
         let sent = quorum::reached_by_quorum(self.configuration(), last_contact)?;
         let drift = self.config.clock_drift_permille;

@@ -84,7 +84,7 @@ impl Log {
             assert!(entry.id.term >= last.term, "terms never decrease along the log");
             last = entry.id;
         }
-        self.entries.share(entries);
+        self.entries.extend_from_slice(entries);
         self.count_bytes();
     }
 

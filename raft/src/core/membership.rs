@@ -125,7 +125,7 @@ impl Configurations {
 
 impl RaftCore {
     pub(super) fn on_bootstrap(&mut self, request: RequestId, configuration: &Configuration) {
-        if !self.is_blank() {
+        if !self.has_no_state() {
             self.refuse(request, Refusal::AlreadyBootstrapped);
             return;
         }
@@ -141,7 +141,11 @@ impl RaftCore {
         }
         // Term 1 and index 1, as hashicorp/raft writes it.
         self.become_follower(raft_types::Term(1), None);
-        self.append_own(EntryKind::Configuration(configuration), bytes::Bytes::new(), bytes::Bytes::new());
+        self.append_as_leader(
+            EntryKind::Configuration(configuration),
+            bytes::Bytes::new(),
+            bytes::Bytes::new(),
+        );
         self.election_deadline = self.now + self.config.heartbeat_interval;
         let effect = Effect::Resolve { request, outcome: Outcome::Bootstrapped };
         let last = self.log.last().index;
@@ -174,7 +178,7 @@ impl RaftCore {
             .check_change(expected)
             .and_then(|current| current.apply_all(changes).map_err(Refusal::Invalid));
         // Joint consensus needs the support of every member.
-        let next = next.and_then(|next| match self.member_without_joint(&next) {
+        let next = next.and_then(|next| match self.member_without_joint_support(&next) {
             Some(server) => Err(Refusal::NotSpoken { server }),
             None => Ok(next),
         });
@@ -185,7 +189,7 @@ impl RaftCore {
     /// therefore be added as non-voters first. An outgoing member needs no support: it votes and acknowledges
     /// as before, and sees no configuration in which it would campaign. A previous leader that has not responded
     /// in this term counts with what its heartbeats advertised, so that it can be replaced in one step.
-    fn member_without_joint(&self, next: &Configuration) -> Option<ServerId> {
+    fn member_without_joint_support(&self, next: &Configuration) -> Option<ServerId> {
         let RoleState::Leader(leader) = &self.role else { return None };
         let supports_joint = |id: &ServerId| {
             *id == self.me.id
@@ -235,7 +239,7 @@ impl RaftCore {
             return Err(Refusal::RestoreInProgress);
         }
         // Until it commits an entry in its term, a leader may not know about a committed change.
-        if !leader.ready {
+        if !leader.committed_in_term {
             return Err(Refusal::NotReady);
         }
         let index = self.configuration_index();
@@ -273,7 +277,8 @@ impl RaftCore {
     }
 
     pub(super) fn append_configuration(&mut self, next: Configuration) -> LogIndex {
-        let id = self.append_own(EntryKind::Configuration(next), bytes::Bytes::new(), bytes::Bytes::new());
+        let id =
+            self.append_as_leader(EntryKind::Configuration(next), bytes::Bytes::new(), bytes::Bytes::new());
         self.update_followers();
         id.index
     }
@@ -307,7 +312,7 @@ impl RaftCore {
             self.out.push(Effect::Resolve { request, outcome: Outcome::Changed { index } });
         }
         if self.configuration_index() <= commit && !self.configuration().is_voter(&self.me.id) {
-            if let Some(successor) = self.best_voter(|_| true) {
+            if let Some(successor) = self.most_up_to_date_voter(|_| true) {
                 self.send_timeout_now(&successor);
             }
             self.become_follower(self.hard_state.term, None);
@@ -329,13 +334,13 @@ impl RaftCore {
     }
 
     /// The other voter with the longest log among those that satisfy `predicate`.
-    pub(super) fn best_voter(&self, predicate: impl Fn(&Progress) -> bool) -> Option<ServerId> {
+    pub(super) fn most_up_to_date_voter(&self, predicate: impl Fn(&Progress) -> bool) -> Option<ServerId> {
         let RoleState::Leader(leader) = &self.role else { return None };
         self.configuration()
             .voters()
-            .filter_map(|server| leader.counted(server))
+            .filter_map(|server| leader.progress_for_quorum(server))
             .filter(|progress| predicate(progress))
-            .max_by_key(|progress| (progress.matched, progress.contact))
+            .max_by_key(|progress| (progress.matched, progress.last_contact))
             .map(|progress| progress.peer.id.clone())
     }
 }

@@ -261,7 +261,7 @@ impl RaftCore {
             step_down_reason: None,
             out: Vec::new(),
         };
-        if gap.is_ok() && core.contradicts(snapshot_last) {
+        if gap.is_ok() && core.log_lacks_entry(snapshot_last) {
             core.reset_log(snapshot_last);
             // A configuration in the log that the snapshot replaced was never committed.
             core.configurations = Configurations::recompute(core.snapshot.as_ref(), &[], &core.log);
@@ -506,7 +506,7 @@ impl RaftCore {
 
     fn check_invariants(&self) {
         let last = self.log.last().index;
-        let droppable = self.droppable();
+        let droppable = self.droppable_index();
         assert!(self.log.base().index <= droppable, "compacted <= snapshot, checkpoint or evicted");
         assert!(droppable <= self.commit && self.commit <= last, "snapshot <= commit <= last");
         assert!(self.writes.durable() <= last, "durable <= last");

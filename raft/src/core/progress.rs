@@ -43,7 +43,7 @@ impl Divergence {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Sent {
+pub(super) enum SentRequest {
     Append { prev: LogIndex, last: LogIndex, bytes: usize },
     Heartbeat,
     Snapshot { last: EntryId },
@@ -66,20 +66,20 @@ pub(super) struct Progress {
     /// The last append failed: send no more until the next heartbeat.
     pub(super) paused: bool,
     /// The earliest time to retry after a failed snapshot.
-    pub(super) snapshot_after: Time,
+    pub(super) snapshot_retry_at: Time,
     /// The last index of the snapshot that the follower has begun to receive, kept after an interruption.
-    pub(super) transfer: Option<LogIndex>,
+    pub(super) snapshot_transfer_index: Option<LogIndex>,
     /// The features that the follower has advertised.
     pub(super) features: Features,
-    /// The last contact: when the latest acknowledged request was **sent**. The response may have been delayed.
-    pub(super) contact: Time,
+    /// When the latest acknowledged request was **sent**. The response may have been delayed.
+    pub(super) last_contact: Time,
     /// The sequence number of the newest request that the follower has responded to.
-    pub(super) acknowledged: Sequence,
+    pub(super) acked_sequence: Sequence,
     /// The response time of heartbeats, which do not touch the disk.
     pub(super) round_trip: Latency,
     /// The response time of requests with new entries: a round trip and a sync.
     pub(super) append_latency: Latency,
-    outstanding: BTreeMap<Sequence, (Time, Sent)>,
+    outstanding: BTreeMap<Sequence, (Time, SentRequest)>,
     /// The last log index and the time at the start of the current [`Progress::keeps_up`] round.
     round: Option<(LogIndex, Time)>,
 }
@@ -95,11 +95,11 @@ impl Progress {
             commit_sent: LogIndex::ZERO,
             divergence: Divergence::No,
             paused: false,
-            snapshot_after: Time::ZERO,
-            transfer: None,
+            snapshot_retry_at: Time::ZERO,
+            snapshot_transfer_index: None,
             features: Features(0),
-            contact: now,
-            acknowledged: Sequence(0),
+            last_contact: now,
+            acked_sequence: Sequence(0),
             round_trip: Latency::default(),
             append_latency: Latency::default(),
             outstanding: BTreeMap::new(),
@@ -107,7 +107,7 @@ impl Progress {
         }
     }
 
-    pub(super) fn record_sent(&mut self, sequence: Sequence, now: Time, request: Sent) {
+    pub(super) fn record_sent(&mut self, sequence: Sequence, now: Time, request: SentRequest) {
         self.outstanding.insert(sequence, (now, request));
     }
 
@@ -119,8 +119,8 @@ impl Progress {
     /// Measures the response time of a request that succeeded. Call it before [`Progress::record_response`].
     pub(super) fn measure(&mut self, sequence: Sequence, now: Time) {
         match self.outstanding.get(&sequence) {
-            Some(&(sent, Sent::Heartbeat)) => self.round_trip.record(sent, now),
-            Some(&(sent, Sent::Append { prev, last, .. })) if last > prev.max(self.matched) => {
+            Some(&(sent, SentRequest::Heartbeat)) => self.round_trip.record(sent, now),
+            Some(&(sent, SentRequest::Append { prev, last, .. })) if last > prev.max(self.matched) => {
                 self.append_latency.record(sent, now);
             }
             _ => {}
@@ -128,9 +128,9 @@ impl Progress {
     }
 
     /// The time of the last contact, moved forward by the round trip, but by at most `limit`. Network latency then
-    /// does not count as unresponsiveness. Leases must use `contact` itself.
+    /// does not count as unresponsiveness. Leases must use `last_contact` itself.
     pub(super) fn adjusted_contact(&self, limit: Duration) -> Time {
-        self.contact + self.round_trip.get().unwrap_or_default().min(limit)
+        self.last_contact + self.round_trip.get().unwrap_or_default().min(limit)
     }
 
     /// How long a follower without a backlog may need for an entry, which may wait for the request before it.
@@ -139,23 +139,23 @@ impl Progress {
     }
 
     /// Records a response. Returns `None` if the request is no longer outstanding.
-    pub(super) fn record_response(&mut self, sequence: Sequence) -> Option<Sent> {
+    pub(super) fn record_response(&mut self, sequence: Sequence) -> Option<SentRequest> {
         let (sent, request) = self.outstanding.remove(&sequence)?;
-        self.contact = self.contact.max(sent);
-        self.acknowledged = self.acknowledged.max(sequence);
+        self.last_contact = self.last_contact.max(sent);
+        self.acked_sequence = self.acked_sequence.max(sequence);
         Some(request)
     }
 
     /// Forgets a failed request.
-    pub(super) fn record_failure(&mut self, sequence: Sequence) -> Option<Sent> {
+    pub(super) fn record_failure(&mut self, sequence: Sequence) -> Option<SentRequest> {
         self.outstanding.remove(&sequence).map(|(_, request)| request)
     }
 
     /// The number and total size of the appends in flight.
     pub(super) fn in_flight(&self) -> (usize, usize) {
         let appends = self.outstanding.values().filter_map(|(_, request)| match request {
-            Sent::Append { bytes, .. } => Some(*bytes),
-            Sent::Heartbeat | Sent::Snapshot { .. } | Sent::TimeoutNow => None,
+            SentRequest::Append { bytes, .. } => Some(*bytes),
+            SentRequest::Heartbeat | SentRequest::Snapshot { .. } | SentRequest::TimeoutNow => None,
         });
         appends.fold((0, 0), |(count, total), bytes| (count + 1, total + bytes))
     }
@@ -163,13 +163,14 @@ impl Progress {
     /// The last entry in the snapshot in flight.
     pub(super) fn snapshot_in_flight(&self) -> Option<LogIndex> {
         self.outstanding.values().find_map(|(_, request)| match request {
-            Sent::Snapshot { last } => Some(last.index),
-            Sent::Append { .. } | Sent::Heartbeat | Sent::TimeoutNow => None,
+            SentRequest::Snapshot { last } => Some(last.index),
+            SentRequest::Append { .. } | SentRequest::Heartbeat | SentRequest::TimeoutNow => None,
         })
     }
 
     pub(super) fn may_send_heartbeat(&self) -> bool {
-        self.outstanding.values().filter(|(_, request)| *request == Sent::Heartbeat).count() < HEARTBEATS_MAX
+        self.outstanding.values().filter(|(_, request)| *request == SentRequest::Heartbeat).count()
+            < HEARTBEATS_MAX
     }
 
     /// Whether the follower finished a catch-up round within `limit` and its replication time. A round ends at the
@@ -187,8 +188,9 @@ impl Progress {
     pub(super) fn probe_from(&mut self, next: LogIndex) {
         self.mode = Mode::Probe;
         self.next = next.max(self.matched.next());
-        self.outstanding
-            .retain(|_, (_, request)| !matches!(request, Sent::Append { .. } | Sent::Snapshot { .. }));
+        self.outstanding.retain(|_, (_, request)| {
+            !matches!(request, SentRequest::Append { .. } | SentRequest::Snapshot { .. })
+        });
     }
 
     /// Advances the match index to `index`.

@@ -50,8 +50,8 @@ fn reached_by_counting<T: Ord + Copy>(
 }
 
 /// Whether a quorum of the voters satisfies a condition.
-pub(super) fn has_quorum(configuration: &Configuration, holds: impl Fn(&Server) -> bool) -> bool {
-    reached_by_quorum(configuration, holds) == Some(true)
+pub(super) fn has_quorum(configuration: &Configuration, predicate: impl Fn(&Server) -> bool) -> bool {
+    reached_by_quorum(configuration, predicate) == Some(true)
 }
 
 #[cfg(test)]
@@ -65,9 +65,9 @@ mod tests {
     fn joint_configuration_needs_both_quorums() {
         let set = |ids: &str| ids.chars().map(|c| Server::voter(c.to_string(), format!("{c}:1"))).collect();
         let joint = Configuration::joint(set("cde"), set("abc"));
-        let holds = |ids: &str| has_quorum(&joint, |server| ids.contains(server.id.as_str()));
-        assert!(holds("abde") && holds("cad"));
-        assert!(!holds("abc") && !holds("cde") && !holds("de"));
+        let is_quorum = |ids: &str| has_quorum(&joint, |server| ids.contains(server.id.as_str()));
+        assert!(is_quorum("abde") && is_quorum("cad"));
+        assert!(!is_quorum("abc") && !is_quorum("cde") && !is_quorum("de"));
     }
 
     #[test]

@@ -38,7 +38,7 @@ impl RaftCore {
         let Some(leader) = self.leader_mut().filter(|leader| leader.reads.len() < READS_MAX) else {
             return false;
         };
-        leader.reads.push_back(PendingRead { reader, index, after: None });
+        leader.reads.push_back(PendingRead { reader, index, round: None });
         self.start_read_round();
         true
     }
@@ -48,17 +48,17 @@ impl RaftCore {
     pub(super) fn start_read_round(&mut self) {
         let commit = self.commit;
         let Some(leader) = self.leader_mut() else { return };
-        if !leader.ready
+        if !leader.committed_in_term
             || leader.read_round.is_some()
-            || leader.reads.iter().all(|read| read.after.is_some())
+            || leader.reads.iter().all(|read| read.round.is_some())
         {
             return;
         }
         let first = self.send_read_round();
         if let Some(leader) = self.leader_mut() {
             leader.read_round = Some(first);
-            for read in leader.reads.iter_mut().filter(|read| read.after.is_none()) {
-                read.after = Some(first);
+            for read in leader.reads.iter_mut().filter(|read| read.round.is_none()) {
+                read.round = Some(first);
                 read.index = read.index.max(commit);
             }
         }
@@ -72,7 +72,7 @@ impl RaftCore {
             if server.id == self.me.id {
                 return Sequence(u64::MAX);
             }
-            leader.counted(server).map_or(Sequence(0), |progress| progress.acknowledged)
+            leader.progress_for_quorum(server).map_or(Sequence(0), |progress| progress.acked_sequence)
         };
         let confirmed = quorum::reached_by_quorum(self.configuration(), acknowledged);
         if confirmed.is_none_or(|confirmed| confirmed < round) {
@@ -80,7 +80,7 @@ impl RaftCore {
         }
         let RoleState::Leader(leader) = &mut self.role else { return };
         leader.read_round = None;
-        let in_round = |read: &&PendingRead| read.after.is_some_and(|after| after <= round);
+        let in_round = |read: &&PendingRead| read.round.is_some_and(|first| first <= round);
         let count = leader.reads.iter().take_while(in_round).count();
         let confirmed: Vec<PendingRead> = leader.reads.drain(..count).collect();
         for PendingRead { reader, index, .. } in confirmed {

@@ -7,7 +7,7 @@
 //! index are unchanged. The restore completes when an entry after the snapshot commits, which requires a
 //! quorum to have the snapshot. No reads are served until then.
 //!
-//! A leader that fails earlier may be left with state that the others lack. [`RaftCore::contradicts_base`]
+//! A leader that fails earlier may be left with state that the others lack. [`RaftCore::conflicts_with_compacted`]
 //! keeps it from acknowledging their entries as matching, and [`RaftCore::matches_leader_log`] from serving
 //! reads from that state. The next section describes how it recovers.
 //!
@@ -55,7 +55,7 @@ const INDEX_MAX: u64 = 1 << 63;
 
 /// An external snapshot that is being stored, or is on disk but has not become this server's state.
 #[derive(Debug)]
-pub(super) struct Storing {
+pub(super) struct StoringSnapshot {
     meta: SnapshotMeta,
     /// The request was already rejected because the snapshot was stored too late.
     refused: bool,
@@ -64,32 +64,32 @@ pub(super) struct Storing {
 /// State for restores, whether this server or another leader started them.
 #[derive(Debug)]
 pub(super) struct Restore {
-    storing: Option<Storing>,
+    storing: Option<StoringSnapshot>,
     /// The latest term whose leader revealed that the local state has diverged.
     diverged_in: Term,
     /// The entry id of an abandoned restore, kept until the log ends in a newer entry.
     abandoned: EntryId,
     /// The last index of the newest snapshot not taken locally. It may come from a restore that no quorum
     /// has.
-    installed: LogIndex,
+    installed_index: LogIndex,
     /// The latest term in which the log was verified to match the leader's.
     matched_term: Term,
 }
 
 impl Restore {
-    pub(super) fn new(installed: LogIndex) -> Self {
+    pub(super) fn new(installed_index: LogIndex) -> Self {
         Self {
             storing: None,
             diverged_in: Term(0),
             abandoned: EntryId::default(),
-            installed,
+            installed_index,
             matched_term: Term(0),
         }
     }
 
     /// The index at which a snapshot last replaced the state. Lower read indexes do not apply to that state.
-    pub(super) const fn installed(&self) -> LogIndex {
-        self.installed
+    pub(super) const fn installed_index(&self) -> LogIndex {
+        self.installed_index
     }
 }
 
@@ -147,7 +147,7 @@ impl RaftCore {
             configuration_index: self.configuration_index(),
             size: 0,
         };
-        self.restore.storing = Some(Storing { meta: meta.clone(), refused: false });
+        self.restore.storing = Some(StoringSnapshot { meta: meta.clone(), refused: false });
         self.out.push(Effect::Resolve { request, outcome: Outcome::RestoreBegun { meta } });
     }
 
@@ -160,26 +160,26 @@ impl RaftCore {
         let refusal = if is_leader { Refusal::RestoreFailed } else { self.not_leader() };
         let storing = self.restore.storing.take_if(|storing| storing.meta.last == last);
         match (storing, size) {
-            (Some(Storing { meta, .. }), Some(size)) if is_leader => {
+            (Some(StoringSnapshot { meta, .. }), Some(size)) if is_leader => {
                 self.install_restored_snapshot(request, SnapshotMeta { size, ..meta });
             }
             (Some(storing), Some(_)) => {
-                self.restore.storing = Some(Storing { refused: true, ..storing });
+                self.restore.storing = Some(StoringSnapshot { refused: true, ..storing });
                 self.refuse(request, refusal);
             }
-            (Some(Storing { refused: true, .. }), None) => {}
+            (Some(StoringSnapshot { refused: true, .. }), None) => {}
             (Some(_) | None, _) => self.refuse(request, refusal),
         }
     }
 
     /// Whether appends are blocked because a restore is about to replace the log.
-    pub(super) fn awaits_restore(&self) -> bool {
+    pub(super) fn is_restore_pending(&self) -> bool {
         self.restore.storing.is_some() || self.restore_due().is_some()
     }
 
     /// Whether a user snapshot is being stored: a restart might load it, although it is not this server's state, and
     /// discard the log.
-    pub(super) fn is_storing_restore(&self) -> bool {
+    pub(super) fn is_storing_user_snapshot(&self) -> bool {
         self.restore.storing.is_some()
     }
 
@@ -189,30 +189,30 @@ impl RaftCore {
         self.commit = last.index;
         self.configurations.replace(&meta);
         self.set_origin_snapshot(&meta);
-        self.restore.installed = last.index;
+        self.restore.installed_index = last.index;
         self.notify_configuration();
         self.out.push(Effect::Restore { meta });
         let Some(leader) = self.leader_mut() else { return };
         leader.restoring = Some(Restoring { last, request });
         // Block reads: the restored state would be lost if this leader failed now.
-        leader.first = last.index.next();
-        leader.ready = false;
+        leader.first_index = last.index.next();
+        leader.committed_in_term = false;
         leader.uncommitted_bytes = 0;
         leader.read_round = None;
-        leader.reads.iter_mut().for_each(|read| read.after = None);
+        leader.reads.iter_mut().for_each(|read| read.round = None);
         for progress in leader.followers.values_mut() {
             progress.probe_from(progress.matched.next());
             progress.commit_sent = LogIndex::ZERO;
             progress.paused = false;
         }
-        self.append_own(EntryKind::Noop, bytes::Bytes::new(), bytes::Bytes::new());
+        self.append_as_leader(EntryKind::Noop, bytes::Bytes::new(), bytes::Bytes::new());
         self.replicate_to_all();
         self.advance_commit();
     }
 
     /// Resolves the restore once the first entry after it is committed.
     pub(super) fn finish_restore(&mut self) {
-        let Some(leader) = self.leader_mut().filter(|leader| leader.ready) else { return };
+        let Some(leader) = self.leader_mut().filter(|leader| leader.committed_in_term) else { return };
         if let Some(Restoring { last, request }) = leader.restoring.take() {
             self.out.push(Effect::Resolve { request, outcome: Outcome::Restored { last } });
         }
@@ -220,13 +220,14 @@ impl RaftCore {
 
     /// Whether a restore is in progress.
     pub(super) fn is_restoring(&self) -> bool {
-        self.awaits_restore() || matches!(&self.role, RoleState::Leader(leader) if leader.restoring.is_some())
+        self.is_restore_pending()
+            || matches!(&self.role, RoleState::Leader(leader) if leader.restoring.is_some())
     }
 
     /// Whether a leader's entry proves that its log diverges from the compacted prefix here. Terms never
     /// decrease along a log, so no entry before the base can have a higher term. This happens only after an
     /// interrupted restore.
-    pub(super) fn contradicts_base(&self, id: EntryId) -> bool {
+    pub(super) fn conflicts_with_compacted(&self, id: EntryId) -> bool {
         let base = self.log.base();
         (id.index < base.index && id.term > base.term) || (id.index == base.index && id.term != base.term)
     }
@@ -235,7 +236,7 @@ impl RaftCore {
     /// it.
     pub(super) fn restore_state_machine(&mut self, meta: SnapshotMeta) {
         self.notify_configuration();
-        self.restore.installed = meta.last.index;
+        self.restore.installed_index = meta.last.index;
         self.reject_superseded_reads();
         self.out.push(Effect::Restore { meta });
         self.record_log_match();
@@ -279,7 +280,7 @@ impl RaftCore {
     /// Whether the state may come from an uncommitted restore: it is based on a snapshot not taken locally,
     /// and no later entry is known to be committed.
     pub(super) fn may_hold_uncommitted_restore(&self) -> bool {
-        self.commit == self.restore.installed && self.log.base().index == self.restore.installed
+        self.commit == self.restore.installed_index && self.log.base().index == self.restore.installed_index
     }
 
     /// Whether to roll back to a leader's snapshot that ends at or before the commit index. True if the
@@ -287,7 +288,8 @@ impl RaftCore {
     /// state machine has finished applying that state.
     #[must_use]
     pub fn should_roll_back(&self, last: EntryId) -> bool {
-        let diverged = self.restore.diverged_in == self.hard_state.term || self.contradicts_base(last);
+        let diverged =
+            self.restore.diverged_in == self.hard_state.term || self.conflicts_with_compacted(last);
         diverged
             && self.may_hold_uncommitted_restore()
             && self.applied == self.commit
@@ -317,7 +319,7 @@ impl RaftCore {
     }
 
     /// The lowest last entry that a candidate needs to get this server's vote.
-    pub(super) fn vote_floor(&self) -> EntryId {
+    pub(super) fn min_candidate_last_entry(&self) -> EntryId {
         self.log.last().max(self.restore.abandoned)
     }
 

@@ -43,9 +43,9 @@ pub(super) struct Candidate {
 pub(super) struct Leader {
     pub(super) followers: BTreeMap<ServerId, Progress>,
     /// The index of this leader's first entry.
-    pub(super) first: LogIndex,
+    pub(super) first_index: LogIndex,
     /// Whether that entry is committed.
-    pub(super) ready: bool,
+    pub(super) committed_in_term: bool,
     pub(super) heartbeat_due: Time,
     /// When to send the commit index separately, unless new entries carry it first.
     pub(super) commit_due: Time,
@@ -86,7 +86,7 @@ pub(super) struct PendingRead {
     pub(super) index: LogIndex,
     /// Responses from this sequence number on confirm the read. `None` until a round starts after its
     /// arrival.
-    pub(super) after: Option<Sequence>,
+    pub(super) round: Option<Sequence>,
 }
 
 /// The origin of a read.

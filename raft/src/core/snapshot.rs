@@ -10,7 +10,7 @@ use super::RaftCore;
 use super::follower::RequestHeader;
 use super::io::{Effect, ReplyToken, Sequence};
 use super::message::{Features, Request, Response, SnapshotMeta};
-use super::progress::{Divergence, Mode, Progress, Sent};
+use super::progress::{Divergence, Mode, Progress, SentRequest};
 use super::role::RoleState;
 
 impl RaftCore {
@@ -23,7 +23,7 @@ impl RaftCore {
     pub(super) fn needs_snapshot(&self, progress: &Progress) -> bool {
         let is_behind =
             progress.next <= self.log.base().index || progress.divergence == Divergence::NeedsSnapshot;
-        is_behind && progress.acknowledged > Sequence(0) && self.is_responsive(progress)
+        is_behind && progress.acked_sequence > Sequence(0) && self.is_responsive(progress)
     }
 
     /// Whether a follower needs a snapshot, and there is none that the log in memory continues. The driver should then
@@ -45,14 +45,14 @@ impl RaftCore {
         let Some(progress) = self.leader_mut().and_then(|leader| leader.followers.get_mut(id)) else {
             return;
         };
-        if now < progress.snapshot_after {
+        if now < progress.snapshot_retry_at {
             return;
         }
         progress.mode = Mode::Snapshot;
         if is_needed {
-            progress.transfer = Some(meta.last.index);
+            progress.snapshot_transfer_index = Some(meta.last.index);
         }
-        progress.record_sent(sequence, now, Sent::Snapshot { last: meta.last });
+        progress.record_sent(sequence, now, SentRequest::Snapshot { last: meta.last });
         let to = progress.peer.clone();
         let (request, expected_peer) = (Request::InstallSnapshot { term, meta }, self.expected_peer(id));
         self.out.push(Effect::send(to, sequence, request, expected_peer));
@@ -69,11 +69,11 @@ impl RaftCore {
         let Some(progress) = self.leader_mut().and_then(|leader| leader.followers.get_mut(from)) else {
             return;
         };
-        let Some(Sent::Snapshot { last }) = progress.record_response(sequence) else { return };
+        let Some(SentRequest::Snapshot { last }) = progress.record_response(sequence) else { return };
         if success {
             progress.divergence.snapshot_installed();
             progress.matched_through(last.index);
-            progress.transfer = None;
+            progress.snapshot_transfer_index = None;
         }
         let next = progress.matched.next();
         progress.probe_from(next);
@@ -89,7 +89,7 @@ impl RaftCore {
     pub(super) fn postpone_snapshot(&mut self, to: &ServerId) {
         let after = self.now + 2 * self.config.election_timeout;
         if let Some(progress) = self.leader_mut().and_then(|leader| leader.followers.get_mut(to)) {
-            progress.snapshot_after = after;
+            progress.snapshot_retry_at = after;
         }
     }
 
@@ -108,7 +108,7 @@ impl RaftCore {
         if !self.follow(header, refusal) {
             return;
         }
-        if self.is_storing_restore() {
+        if self.is_storing_user_snapshot() {
             // A user snapshot is being stored, so a snapshot acknowledged now could be lost on restart.
             self.out.push(Effect::Ignore { reply });
             return;
@@ -118,13 +118,13 @@ impl RaftCore {
             return;
         }
         let term_differs = self.log.term_at(meta.last.index).is_some_and(|term| term != meta.last.term);
-        if meta.last.index <= self.commit && (term_differs || self.contradicts_base(meta.last)) {
+        if meta.last.index <= self.commit && (term_differs || self.conflicts_with_compacted(meta.last)) {
             // The snapshot conflicts with committed entries, which no leader of this cluster would send.
             self.out.push(Effect::Ignore { reply });
             return;
         }
         if meta.last.index > self.commit {
-            if self.contradicts(meta.last) {
+            if self.log_lacks_entry(meta.last) {
                 self.reset_log(meta.last);
             }
             self.commit = meta.last.index;
@@ -145,7 +145,7 @@ impl RaftCore {
     }
 
     /// Whether the log lacks a snapshot's last entry.
-    pub(super) fn contradicts(&self, snapshot: EntryId) -> bool {
+    pub(super) fn log_lacks_entry(&self, snapshot: EntryId) -> bool {
         self.log.term_at(snapshot.index) != Some(snapshot.term)
     }
 

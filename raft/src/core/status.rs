@@ -118,7 +118,7 @@ impl RaftCore {
     /// Whether this server is the leader and has committed an entry in its term.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        matches!(&self.role, RoleState::Leader(leader) if leader.ready)
+        matches!(&self.role, RoleState::Leader(leader) if leader.committed_in_term)
     }
 
     /// The first entry that is not compacted; one after the last if there is none.
@@ -247,8 +247,8 @@ impl RaftCore {
         FollowerView {
             matched: EntryId { term, index: progress.matched },
             next: progress.next,
-            contact: progress.contact,
-            heard: progress.acknowledged > Sequence(0),
+            contact: progress.last_contact,
+            heard: progress.acked_sequence > Sequence(0),
             replicating: progress.mode == Mode::Replicate,
             snapshotting: progress.mode == Mode::Snapshot,
             incarnation: progress.incarnation,

@@ -7,7 +7,7 @@ use raft_types::{ServerId, Term};
 use super::RaftCore;
 use super::io::{Effect, Outcome, Peer, Refusal, ReplyToken, RequestId, Sequence};
 use super::message::{Request, Response};
-use super::progress::{Progress, Sent};
+use super::progress::{Progress, SentRequest};
 use super::role::{RoleState, Transfer};
 
 impl RaftCore {
@@ -32,7 +32,7 @@ impl RaftCore {
             self.refuse(request, Refusal::RestoreInProgress);
             return;
         }
-        let target = to.or_else(|| self.best_voter(|_| true));
+        let target = to.or_else(|| self.most_up_to_date_voter(|_| true));
         // An outgoing voter of a joint configuration could not remain leader.
         let has_vote = |id: &ServerId| self.configuration().voters().any(|server| server.id == *id);
         let valid = |id: &ServerId| *id != self.me.id && has_vote(id);
@@ -104,7 +104,7 @@ impl RaftCore {
         self.lease.revoke();
         let Some(leader) = self.leader_mut() else { return sequence };
         let Some(progress) = leader.followers.get_mut(to) else { return sequence };
-        progress.record_sent(sequence, now, Sent::TimeoutNow);
+        progress.record_sent(sequence, now, SentRequest::TimeoutNow);
         let to = progress.peer.clone();
         let request = Request::TimeoutNow { term: Some(term) };
         let expected_peer = self.expected_peer(&to.id);

@@ -50,7 +50,7 @@ impl Actor {
         stop: CancellationToken,
     ) {
         self.effects = effects;
-        self.perform();
+        self.perform_effects();
         let mut message_batch = Vec::with_capacity(BATCH);
         let mut command_batch = Vec::with_capacity(BATCH);
         let mut report_batch = Vec::with_capacity(REPORTS);
@@ -59,7 +59,7 @@ impl Actor {
         let mut stopped = pin!(stop.cancelled());
         let mut timer_due = Time::ZERO;
         loop {
-            let wake = self.wake();
+            let wake = self.next_wake();
             if timer.is_elapsed() || wake < timer_due || timer_due <= self.now {
                 // A running timer is never postponed: an early wake-up is cheaper than resetting it each
                 // time.
@@ -95,12 +95,12 @@ impl Actor {
             }
             self.on_commands(&mut command_batch);
             self.cancel_abandoned_restore();
-            self.expire_probes();
+            self.expire_cluster_id_probes();
             self.handle_apply_stall();
             self.step(Input::Tick);
             self.resubmit_deferred();
             self.drain_backlog();
-            self.perform();
+            self.perform_effects();
             self.publish();
             if let Some(recovery) = self.repair.recovery.take() {
                 stop.run_until_cancelled(self.recover(*recovery)).await;
@@ -121,21 +121,21 @@ impl Actor {
     }
 
     /// The deadline of the next iteration if no input arrives.
-    fn wake(&self) -> Time {
+    fn next_wake(&self) -> Time {
         if self.waits_for_state_machine() && !self.apply.request_report() {
             // The state machine has just finished, so run again at once.
             return Time::ZERO;
         }
         let has_unapplied =
-            self.applicable() > self.dispatched_index && !self.apply_busy && !self.core.storage_failed();
+            self.apply_limit() > self.dispatched_index && !self.apply_busy && !self.core.storage_failed();
         let apply_due = if has_unapplied { self.apply_due } else { Time::NEVER };
         let latest = self.now() + Duration::from_secs(3600);
         self.core
             .next_wake()
             .min(apply_due)
             .min(self.metrics_due)
-            .min(self.foreign_peers.wake())
-            .min(self.backlog.wake())
+            .min(self.foreign_peers.next_wake())
+            .min(self.backlog.next_wake())
             .min(latest)
     }
 
@@ -227,10 +227,10 @@ impl Actor {
                 });
             }
             Incoming::Response { from, sequence, response } => {
-                if self.on_probe_response(sequence) {
+                if self.on_cluster_id_probe_response(sequence) {
                     return;
                 }
-                self.observers.contact(&from);
+                self.observers.contact_succeeded(&from);
                 if matches!(response, Response::InstallSnapshot { success: true, .. }) {
                     self.observers.notify(Observation::SnapshotSent { to: from.clone() });
                 }
@@ -282,7 +282,7 @@ impl Actor {
                 let request = self.add_waiter(Waiter::Proposals(vec![client]));
                 if !extensions.is_empty() {
                     self.core.step_barrier_with_extensions(self.now, request, extensions, &mut self.effects);
-                    self.lease.check(&self.core);
+                    self.lease.withdraw_if_stale(&self.core);
                     return self.drain_effects();
                 }
                 Input::Barrier { request }
@@ -340,7 +340,7 @@ impl Actor {
     }
 
     /// Performs all pending effects, then submits the next batches to the disk and the state machine.
-    pub(super) fn perform(&mut self) {
+    pub(super) fn perform_effects(&mut self) {
         self.drain_effects();
         self.feed_disk();
         self.feed_state_machine();
@@ -359,13 +359,13 @@ impl Actor {
                 self.publish_now();
             }
             for effect in effects.drain(..) {
-                self.perform_one(effect);
+                self.perform_effect(effect);
             }
             self.spare_effects = effects;
         }
     }
 
-    fn perform_one(&mut self, effect: Effect) {
+    fn perform_effect(&mut self, effect: Effect) {
         match effect {
             Effect::Persist(write) => self.writes.push(write),
             Effect::Send { to, sequence, request, regard: expected_peer } => {
@@ -468,7 +468,7 @@ impl Actor {
     /// lease.
     fn serve_at(&mut self, index: LogIndex, lease: Option<Lease>, reply: LeaseReply) {
         let read = LeaseRead { index, lease };
-        self.lease.offer(&read, &self.core);
+        self.lease.publish(&read, &self.core);
         self.reads.wait(index, Reader::Lease(read, reply));
         self.serve_reads();
     }

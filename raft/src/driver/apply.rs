@@ -183,8 +183,9 @@ impl Apply {
         let in_flight = InFlightReplies::default();
         let progress = Arc::new(ApplyProgress::default());
         // A test may inject an apply delay.
-        let inline =
-            state_machine.never_blocks() && persistence != Persistence::Checkpointed && !jobs.are_tasks();
+        let inline = state_machine.never_blocks()
+            && persistence != Persistence::Checkpointed
+            && !jobs.run_as_test_tasks();
         let digests = Digests::new();
         let worker = ApplyWorker {
             digests: digests.clone(),
@@ -254,7 +255,7 @@ impl Apply {
         has_backlog: bool,
     ) -> Result<(), StorageError> {
         self.reply_guard.0.replace(replies);
-        if !self.inline || has_backlog || entries.iter().any(digest_worker::is_request) {
+        if !self.inline || has_backlog || entries.iter().any(digest_worker::is_digest_request) {
             self.submit(Work::Entries(entries));
         } else if let WorkResult::Entries(through) = run(&self.worker, Work::Entries(entries))? {
             self.progress.record(through);
@@ -292,7 +293,7 @@ async fn serve(
         }
         let Some(work) = work.recv().await else { break };
         let single = matches!(&work, Work::Entries(entries) if entries.len() == 1);
-        let is_back_to_back = single && idle_since.elapsed() < SPIN_TIMEOUT && !jobs.are_tasks();
+        let is_back_to_back = single && idle_since.elapsed() < SPIN_TIMEOUT && !jobs.run_as_test_tasks();
         streak = if is_back_to_back { SPIN_AFTER_ENTRIES.min(streak + 1) } else { 0 };
         saturation.busy();
         jobs.inject_delay(Operation::Apply).await;
@@ -342,7 +343,7 @@ impl ApplyWorker {
                 let started_at = Instant::now();
                 self.commit(&meta)?;
                 let writer = self.state_machine.snapshot();
-                telemetry::took(telemetry::FSM_SNAPSHOT, started_at);
+                telemetry::record_elapsed(telemetry::FSM_SNAPSHOT, started_at);
                 WorkResult::Other(Report::SnapshotStarted {
                     started: self.write_snapshot(writer, started_at, meta),
                 })
@@ -376,8 +377,8 @@ impl ApplyWorker {
                 EntryKind::Barrier => {
                     // Serve only the last request of the batch.
                     if are_recent
-                        && digest_worker::is_request(&run[0])
-                        && !entries[position + 1..].iter().any(digest_worker::is_request)
+                        && digest_worker::is_digest_request(&run[0])
+                        && !entries[position + 1..].iter().any(digest_worker::is_digest_request)
                     {
                         self.digests.begin(id.index, &*self.state_machine, &self.jobs);
                     }
@@ -414,8 +415,8 @@ impl ApplyWorker {
             RestoreFailure::Machine(error) => StorageError::io(RESTORE, meta.last, error),
         })?;
         self.persistence.mark_applied(&*self.snapshots, meta.last);
-        self.digests.replaced(meta.last.index);
-        telemetry::restored(since);
+        self.digests.reset(meta.last.index);
+        telemetry::record_restore(since);
         Ok(Report::Restored { last: meta.last })
     }
 
@@ -453,13 +454,13 @@ impl ApplyWorker {
             let store = async {
                 let since = Instant::now();
                 let mut sink = snapshots.create(&meta)?;
-                telemetry::took(telemetry::SNAPSHOT_CREATE, since);
+                telemetry::record_elapsed(telemetry::SNAPSHOT_CREATE, since);
                 let since = Instant::now();
                 writer(&mut *sink).map_err(|error| StorageError::io("write", "the snapshot", error))?;
                 let stored = sink.finish()?;
                 persistence.mark_applied(&*snapshots, stored.last);
-                telemetry::took(telemetry::SNAPSHOT_PERSIST, since);
-                telemetry::took(telemetry::SNAPSHOT_TAKE, started_at);
+                telemetry::record_elapsed(telemetry::SNAPSHOT_PERSIST, since);
+                telemetry::record_elapsed(telemetry::SNAPSHOT_TAKE, started_at);
                 Ok(stored)
             };
             let result = catch_panic_async("write", "the snapshot", store).await.flatten();

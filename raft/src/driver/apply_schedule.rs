@@ -14,19 +14,19 @@ use crate::telemetry;
 
 /// The maximum size of a batch for the state machine, not counting its first entry.
 const APPLY_BYTES: usize = 4 << 20;
-/// A follower delays fewer than `APPLY_FEW` committed entries for up to this long, to wake its state machine
+/// A follower delays fewer than `SMALL_BATCH_ENTRIES` committed entries for up to this long, to wake its state machine
 /// less often.
 const APPLY_WAIT: Duration = Duration::from_millis(2);
-const APPLY_FEW: u64 = 64;
+const SMALL_BATCH_ENTRIES: u64 = 64;
 
 impl Actor {
     /// The last entry that may be applied. A state machine on disk never gets ahead of the local log, so that the next
     /// start can check its checkpoint (its stored applied index) against the log.
-    pub(super) fn applicable(&self) -> LogIndex {
+    pub(super) fn apply_limit(&self) -> LogIndex {
         match self.persistence {
             _ if self.repair.is_paused() => self.dispatched_index,
             Persistence::Checkpointed => self.core.commit_index().min(self.core.durable_index()),
-            Persistence::Memory | Persistence::Unreported => self.core.commit_index(),
+            Persistence::Memory | Persistence::DurableWithoutCheckpoint => self.core.commit_index(),
         }
     }
 
@@ -34,9 +34,9 @@ impl Actor {
     /// checked at the next wake-up.
     pub(super) fn waits_for_state_machine(&self) -> bool {
         let has_more_work =
-            self.applicable() > self.dispatched_index || self.restore.is_some() || self.replay.is_some();
+            self.apply_limit() > self.dispatched_index || self.restore.is_some() || self.replay.is_some();
         let has_requests = !self.reads.is_empty() || self.snapshot_tasks.has_requests();
-        self.apply_busy && (has_more_work || has_requests || self.jobs.are_tasks())
+        self.apply_busy && (has_more_work || has_requests || self.jobs.run_as_test_tasks())
     }
 
     pub(super) fn poll_applied(&mut self) {
@@ -58,20 +58,20 @@ impl Actor {
         } else if let Some(replay) = self.replay.clone() {
             self.submit_work(Work::Replay(replay));
         } else if !self.begin_compaction()
-            && self.applicable() > self.dispatched_index
+            && self.apply_limit() > self.dispatched_index
             && !self.may_apply_later()
         {
-            let entries = self.core.entries(self.dispatched_index.next(), self.applicable(), APPLY_BYTES);
+            let entries = self.core.entries(self.dispatched_index.next(), self.apply_limit(), APPLY_BYTES);
             self.dispatched_index = entries.last().map_or(self.dispatched_index, |entry| entry.id.index);
             if let Some(since) = self.pending.oldest(self.dispatched_index) {
-                telemetry::took(telemetry::COMMIT_TIME, since);
+                telemetry::record_elapsed(telemetry::COMMIT_TIME, since);
             }
-            telemetry::batch_size(telemetry::COMMIT_BATCH, entries.len());
+            telemetry::record_batch_size(telemetry::COMMIT_BATCH, entries.len());
             let replies = self.pending.take_for(&entries);
             self.apply_busy = true;
             self.applying_since = Some(self.now());
             if let Err(error) =
-                self.apply.submit_entries(entries, replies, self.applicable() > self.dispatched_index)
+                self.apply.submit_entries(entries, replies, self.apply_limit() > self.dispatched_index)
             {
                 self.on_storage_failed(&error);
             }
@@ -107,10 +107,10 @@ impl Actor {
 
     /// Whether applying can be delayed: there are few entries, and no local request waits for them.
     fn may_apply_later(&mut self) -> bool {
-        let is_small_batch = self.core.commit_index().ahead_of(self.dispatched_index) < APPLY_FEW;
+        let is_small_batch = self.core.commit_index().ahead_of(self.dispatched_index) < SMALL_BATCH_ENTRIES;
         let is_idle_follower = self.core.role() == Role::Follower && self.pending.is_empty();
         let has_requests =
-            !self.reads.is_empty() || self.snapshot_tasks.has_requests() || self.jobs.are_tasks();
+            !self.reads.is_empty() || self.snapshot_tasks.has_requests() || self.jobs.run_as_test_tasks();
         let now = self.now();
         if self.apply_due == Time::NEVER {
             self.apply_due = now + APPLY_WAIT.min(self.config.heartbeat_interval);

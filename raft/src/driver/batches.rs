@@ -122,7 +122,7 @@ impl Raft {
     async fn propose_chunk(&self, commands: Vec<Bytes>) -> Vec<ProposalResult> {
         let count = commands.len();
         let permits = u32::try_from(count).expect("the proposal queue is smaller");
-        let permit = Arc::clone(&self.inner.batched).acquire_many_owned(permits).await;
+        let permit = Arc::clone(&self.inner.batch_permits).acquire_many_owned(permits).await;
         let (Ok(permit), Ok(slot)) = (permit, self.inner.commands.reserve().await) else {
             return vec![Err(ProposeError::Stopped); count];
         };

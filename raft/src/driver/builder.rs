@@ -45,7 +45,7 @@ pub struct StartFailure {
 }
 
 impl StartFailure {
-    fn of(error: impl Into<StartError>) -> Self {
+    fn new(error: impl Into<StartError>) -> Self {
         Self { error: error.into(), state_machine: None }
     }
 }
@@ -123,7 +123,7 @@ impl RaftBuilder {
     /// # Panics
     /// As [`RaftBuilder::start`].
     pub async fn try_start(self) -> Result<Raft, StartFailure> {
-        self.config.validate().map_err(StartFailure::of)?;
+        self.config.validate().map_err(StartFailure::new)?;
         let mut log_store = self.log_store.expect("a log store is required");
         let snapshots = self.snapshots.expect("a snapshot store is required");
         let transport = self.transport.expect("a transport is required");
@@ -135,7 +135,7 @@ impl RaftBuilder {
             let resumed = resume(&mut *log_store, &*store, &mut *state_machine, &config);
             (log_store, state_machine, resumed)
         };
-        self.executor.recorded(async { telemetry::register() }).await;
+        self.executor.with_local_recorder(async { telemetry::register() }).await;
         let (log_store, state_machine, resumed) =
             self.executor.run(async move { read() }).await.expect("reading the disk does not panic");
 
@@ -164,11 +164,11 @@ impl RaftBuilder {
         let jobs = Jobs::new(self.executor.clone());
         let parts =
             Parts { log_store, state_machine, storage, snapshots, transport: Arc::clone(&transport), jobs };
-        let (actor, views) = Actor::new(core, self.config.clone(), seed, parts).map_err(StartFailure::of)?;
+        let (actor, views) = Actor::new(core, self.config.clone(), seed, parts).map_err(StartFailure::new)?;
         transport.start(me.clone(), inbox);
         drop(transport);
         let (signal, actor_stop) = (StopSignal(stopped_sender), stop.clone());
-        tokio::spawn(self.executor.recorded(async move {
+        tokio::spawn(self.executor.with_local_recorder(async move {
             let _signal = signal;
             actor.run(effects, commands_receiver, inbox_receiver, actor_stop).await;
         }));
@@ -179,7 +179,7 @@ impl RaftBuilder {
                 command_bytes_max,
                 snapshots: stored,
                 commands,
-                batched: Arc::new(Semaphore::new(batch_max)),
+                batch_permits: Arc::new(Semaphore::new(batch_max)),
                 batch_max,
                 chunk_bytes: self.config.append_bytes_max.max(self.config.uncommitted_bytes_max / 8),
                 clock,

@@ -16,7 +16,7 @@ pub(super) const DIGEST_REQUEST: &[u8] = b"RDg1";
 /// The latest digest and its index.
 pub(super) type LatestDigest = (LogIndex, Result<u64, DigestError>);
 
-pub(super) fn is_request(entry: &Entry) -> bool {
+pub(super) fn is_digest_request(entry: &Entry) -> bool {
     entry.kind == EntryKind::Barrier && entry.extensions == DIGEST_REQUEST
 }
 
@@ -46,7 +46,7 @@ impl Digests {
     }
 
     /// Forgets the digest, because a snapshot at this index has replaced the state.
-    pub(super) fn replaced(&self, index: LogIndex) {
+    pub(super) fn reset(&self, index: LogIndex) {
         self.latest.send_modify(|latest| *latest = (index, Err(DigestError::Skipped)));
     }
 

@@ -45,7 +45,7 @@ impl Disk {
         jobs: &Jobs,
     ) -> Result<Self, StorageError> {
         // Write inline if the store never blocks, except in tests, which may inject a write delay.
-        let is_inline = store.never_waits() && !jobs.are_tasks();
+        let is_inline = store.never_waits() && !jobs.run_as_test_tasks();
         let store = Arc::new(Mutex::new(store));
         if is_inline {
             return Ok(Self { store, thread: None });
@@ -66,7 +66,7 @@ impl Disk {
         let since = std::time::Instant::now();
         // `take` writes a batch that is passed by value.
         let result = catch_panic("write to", "the log", || lock(&self.store).take(batch)).flatten();
-        telemetry::took(telemetry::DISPATCH_LOG, since);
+        telemetry::record_elapsed(telemetry::DISPATCH_LOG, since);
         Some(write_report(through, result))
     }
 
@@ -109,7 +109,7 @@ async fn write(store: &SharedLog, batch: &[Write], queue: &mpsc::Receiver<Job>, 
     if was_full && result.is_ok() {
         info!("disk space is available again");
     }
-    telemetry::took(telemetry::DISPATCH_LOG, since);
+    telemetry::record_elapsed(telemetry::DISPATCH_LOG, since);
     jobs.inject_delay(Operation::Written).await;
     write_report(through, result)
 }
@@ -124,7 +124,7 @@ fn rewrite(store: &SharedLog, state: &Recovered, reply: RepairReply) -> Report {
 /// Records the batch size and returns the id of its last write.
 fn record_batch(batch: &[Write]) -> WriteId {
     let entries = batch.iter().map(|write| write.entries.len()).sum();
-    telemetry::batch_size(telemetry::DISPATCH_BATCH, entries);
+    telemetry::record_batch_size(telemetry::DISPATCH_BATCH, entries);
     batch.last().map(|write| write.id).unwrap_or_default()
 }
 

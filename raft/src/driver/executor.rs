@@ -89,7 +89,7 @@ impl Executor {
     }
 
     /// Wraps a future so that its metrics go to this server's recorder.
-    pub(super) fn recorded<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
+    pub(super) fn with_local_recorder<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
         let (recorder, mut work) = (self.recorder.clone(), Box::pin(work));
         poll_fn(move |context| match &recorder {
             Some(recorder) => metrics::with_local_recorder(&**recorder, || work.as_mut().poll(context)),
@@ -103,7 +103,7 @@ impl Executor {
 
     /// Starts long-running work. Fails if no thread can be spawned.
     fn start(&self, name: &str, work: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
-        let work = self.recorded(work);
+        let work = self.with_local_recorder(work);
         match &self.kind {
             Kind::Threads => {
                 thread::Builder::new().name(name.to_owned()).spawn(move || block_on(work)).map(drop)
@@ -120,7 +120,7 @@ impl Executor {
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
-        let work = self.recorded(work);
+        let work = self.with_local_recorder(work);
         match &self.kind {
             Kind::Threads => tokio::task::spawn_blocking(move || block_on(work)),
             Kind::Tasks(_) => tokio::spawn(work),
@@ -186,7 +186,7 @@ impl Jobs {
     }
 
     /// Whether jobs run as runtime tasks instead of threads, as in a deterministic test.
-    pub(super) const fn are_tasks(&self) -> bool {
+    pub(super) const fn run_as_test_tasks(&self) -> bool {
         matches!(self.executor.kind, Kind::Tasks(_))
     }
 

@@ -28,10 +28,11 @@ impl Actor {
         expected_peer: Option<ExpectedPeer>,
         responder: Responder,
     ) {
-        let theirs = expected_peer.map(ExpectedPeer::raw_cluster_id).filter(|id| *id != 0).map(ClusterId);
+        let peer_cluster =
+            expected_peer.map(ExpectedPeer::raw_cluster_id).filter(|id| *id != 0).map(ClusterId);
         responder.refuse(self.core.cluster());
-        if theirs.is_some() || !self.is_learning_cluster_id(&from.id) {
-            self.report_foreign_peer(from, theirs);
+        if peer_cluster.is_some() || !self.is_learning_cluster_id(&from.id) {
+            self.report_foreign_peer(from, peer_cluster);
         }
     }
 
@@ -46,26 +47,26 @@ impl Actor {
     }
 
     /// Reports once that a server belongs to another cluster.
-    fn report_foreign_peer(&mut self, server: Peer, theirs: Option<ClusterId>) {
-        if self.foreign_peers.known.get(&server.id) == Some(&theirs) {
+    fn report_foreign_peer(&mut self, server: Peer, peer_cluster: Option<ClusterId>) {
+        if self.foreign_peers.known.get(&server.id) == Some(&peer_cluster) {
             return;
         }
         if self.foreign_peers.known.len() >= KNOWN_MAX {
             self.foreign_peers.known.pop_first();
         }
-        self.foreign_peers.known.insert(server.id.clone(), theirs);
-        let own = self.core.cluster();
+        self.foreign_peers.known.insert(server.id.clone(), peer_cluster);
+        let local_cluster = self.core.cluster();
         warn!(
             // The module's former name, which existing log filters use.
             target: "raft::driver::strangers",
             server = %server.id,
             address = %server.address,
-            own_cluster = %format_cluster_id(own),
-            its_cluster = %format_cluster_id(theirs),
+            own_cluster = %format_cluster_id(local_cluster),
+            its_cluster = %format_cluster_id(peer_cluster),
             "peer belongs to another cluster, so requests are rejected in both directions: correct its \
                 address, or clear the data directory of the server that should join the other cluster"
         );
-        self.observers.notify(Observation::OtherCluster { server, own, theirs });
+        self.observers.notify(Observation::OtherCluster { server, own: local_cluster, theirs: peer_cluster });
     }
 
     /// Handles a failed request. Returns true if it was a probe.
@@ -75,21 +76,21 @@ impl Actor {
             _ => None,
         };
         let probe = self.foreign_peers.probes.remove(&sequence);
-        if let Some(theirs) = foreign_cluster
-            && !self.core.learn_from_refusal(to, theirs)
-            && theirs != self.core.cluster()
+        if let Some(peer_cluster) = foreign_cluster
+            && !self.core.learn_from_refusal(to, peer_cluster)
+            && peer_cluster != self.core.cluster()
         {
             let member_address = self.core.configuration().server(to).map(|server| server.address.clone());
             let address =
                 member_address.or_else(|| probe.as_ref().and_then(|probe| address_in(&probe.change, to)));
             self.report_foreign_peer(
                 Peer { id: to.clone(), address: address.unwrap_or_else(|| "".into()) },
-                theirs,
+                peer_cluster,
             );
         }
         if let Some(probe) = probe {
             match foreign_cluster {
-                Some(theirs) => self.refuse_member(&probe, theirs),
+                Some(peer_cluster) => self.refuse_member(&probe, peer_cluster),
                 None => self.probe_next(probe),
             }
         }
@@ -97,7 +98,7 @@ impl Actor {
     }
 
     /// Handles a response. Returns true if it was to a probe.
-    pub(super) fn on_probe_response(&mut self, sequence: Sequence) -> bool {
+    pub(super) fn on_cluster_id_probe_response(&mut self, sequence: Sequence) -> bool {
         if let Some(probe) = self.foreign_peers.probes.remove(&sequence) {
             self.probe_next(probe);
         }
@@ -105,7 +106,7 @@ impl Actor {
     }
 
     /// Continues the changes whose probes timed out.
-    pub(super) fn expire_probes(&mut self) {
+    pub(super) fn expire_cluster_id_probes(&mut self) {
         let now = self.now();
         while let Some((sequence, _)) = self.foreign_peers.probes.iter().find(|(_, probe)| probe.until <= now)
         {
@@ -142,14 +143,15 @@ impl Actor {
         self.transport.send(&Peer { id, address }, sequence, pre_vote, expected_peer);
     }
 
-    fn refuse_member(&mut self, probe: &Probe, theirs: Option<ClusterId>) {
+    fn refuse_member(&mut self, probe: &Probe, peer_cluster: Option<ClusterId>) {
         let Some(Waiter::Change(reply)) =
             request_of(&probe.change).and_then(|request| self.waiters.remove(&request))
         else {
             return;
         };
-        let (server, own) = (probe.to.clone(), self.core.cluster());
-        let _ = reply.send(Err(ChangeError::OtherCluster { server, own, theirs }));
+        let (server, local_cluster) = (probe.to.clone(), self.core.cluster());
+        let _ =
+            reply.send(Err(ChangeError::OtherCluster { server, own: local_cluster, theirs: peer_cluster }));
     }
 }
 

@@ -70,7 +70,7 @@ pub(super) struct Inner {
     pub(super) snapshots: Weak<dyn SnapshotStore>,
     pub(super) commands: mpsc::Sender<Command>,
     /// One permit for each command of `propose_all` that may be queued.
-    pub(super) batched: Arc<Semaphore>,
+    pub(super) batch_permits: Arc<Semaphore>,
     pub(super) batch_max: usize,
     /// The maximum number of bytes that `propose_all` appends at once.
     pub(super) chunk_bytes: usize,

@@ -151,7 +151,7 @@ impl Raft {
         command: impl FnOnce(oneshot::Sender<Result<LogIndex, ChangeError>>) -> Command,
     ) -> Result<LogIndex, ChangeError> {
         let on_no_reply =
-            |reason: NoReply| Err(reason.either(ChangeError::Stopped, ChangeError::OutcomeUnknown));
+            |reason: NoReply| Err(reason.into_error(ChangeError::Stopped, ChangeError::OutcomeUnknown));
         self.request(command).await.unwrap_or_else(on_no_reply)
     }
 }

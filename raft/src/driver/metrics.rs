@@ -130,9 +130,9 @@ pub struct LeadershipWatch {
 }
 
 /// Publishes the leadership state, and ends the stream when dropped.
-pub(super) struct LeadershipSource(watch::Sender<Option<Leadership>>);
+pub(super) struct LeadershipPublisher(watch::Sender<Option<Leadership>>);
 
-impl LeadershipSource {
+impl LeadershipPublisher {
     pub(super) fn new() -> (Self, watch::Receiver<Option<Leadership>>) {
         let (sender, receiver) = watch::channel(Some(Leadership::Follower { leader: None }));
         (Self(sender), receiver)
@@ -147,7 +147,7 @@ impl LeadershipSource {
     }
 }
 
-impl Drop for LeadershipSource {
+impl Drop for LeadershipPublisher {
     fn drop(&mut self) {
         self.0.send_replace(None);
     }
@@ -177,7 +177,11 @@ impl fmt::Debug for LeadershipWatch {
 }
 
 /// Collects the metrics from the core.
-pub(super) fn metrics_of(core: &RaftCore, observers: &Observers, snapshot_failure: Option<&str>) -> Metrics {
+pub(super) fn collect_metrics(
+    core: &RaftCore,
+    observers: &Observers,
+    snapshot_failure: Option<&str>,
+) -> Metrics {
     let peers = core
         .configuration()
         .all_servers()

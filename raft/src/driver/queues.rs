@@ -148,7 +148,7 @@ pub(super) enum NoReply {
 }
 
 impl NoReply {
-    pub(super) fn either<E>(self, unsent: E, dropped: E) -> E {
+    pub(super) fn into_error<E>(self, unsent: E, dropped: E) -> E {
         match self {
             Self::Unsent => unsent,
             Self::Dropped => dropped,
@@ -206,7 +206,7 @@ pub(super) enum Report {
     /// A discarded snapshot was removed from the disk.
     SnapshotDiscarded {
         last: EntryId,
-        origin: Discarded,
+        origin: DiscardedFrom,
         removed: Result<(), StorageError>,
     },
     SnapshotUnsendable {
@@ -239,7 +239,7 @@ pub(super) struct ReceivedSnapshot {
 }
 
 /// The origin of a discarded snapshot.
-pub(super) enum Discarded {
+pub(super) enum DiscardedFrom {
     /// Received from a leader.
     Received,
     /// An external snapshot: its request, and the error to return unless the core decides the outcome.

@@ -82,7 +82,7 @@ impl Actor {
             }),
             refused => refused,
         };
-        self.perform();
+        self.perform_effects();
         self.publish_now();
         let _ = reply.send(result);
     }
@@ -124,7 +124,7 @@ impl Actor {
             _ => Incarnation::BOOTSTRAP,
         };
         let (log, previous, work) =
-            (Arc::clone(&self.disk.store), self.core.hard_state().clone(), self.work(source)?);
+            (Arc::clone(&self.disk.store), self.core.hard_state().clone(), self.recovery_work(source)?);
         let (snapshots, persistence) = (Arc::clone(&self.snapshots), self.persistence);
         let call = self.apply.exclusive(move |machine| {
             if !incarnation.is_bootstrap() {
@@ -150,12 +150,12 @@ impl Actor {
         (self.dispatched_index, self.membership) = (last.index, Membership::Unknown);
         // The state is replaced, so the server no longer counts as diverged (quarantined), and its state hash is stale.
         (self.repair.is_quarantined, self.repair.pause) = (false, None);
-        self.apply.digests.replaced(last.index);
+        self.apply.digests.reset(last.index);
         warn!(%last, cluster = %format_cluster_id(self.core.cluster()), "continuing in a recovered cluster");
         Ok(())
     }
 
-    fn work(&self, source: Source) -> Result<Work, StorageError> {
+    fn recovery_work(&self, source: Source) -> Result<Work, StorageError> {
         let (core, snapshots, persistence) = (&self.core, Arc::clone(&self.snapshots), self.persistence);
         Ok(match source {
             Source::OwnLog(configuration) => {

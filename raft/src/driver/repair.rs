@@ -123,7 +123,7 @@ impl Actor {
                 refused => refused,
             },
             Action::InvalidateSnapshot => {
-                self.snapshot_tasks.is_latest_lost = self.core.snapshot().is_some();
+                self.snapshot_tasks.is_latest_unusable = self.core.snapshot().is_some();
                 Ok(())
             }
             Action::Checkpoint if !self.uses_checkpoints() || self.dispatched_index == LogIndex::ZERO => {

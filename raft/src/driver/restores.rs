@@ -10,7 +10,7 @@ use tracing::{info, warn};
 
 use super::executor::{Operation, catch_panic_async};
 use super::handle::Raft;
-use super::queues::{Command, Discarded, Report, RestoreOutcome};
+use super::queues::{Command, DiscardedFrom, Report, RestoreOutcome};
 use super::requests::restore::ExternalSnapshot;
 use super::requests::waiters::Waiter;
 use super::state::Actor;
@@ -55,7 +55,7 @@ impl Raft {
             |reply| Command::Restore(Box::new(ExternalSnapshot { meta, state: Box::new(state), reply }));
         match self.request(command).await {
             Ok(done) => done,
-            Err(no_reply) => Err(no_reply.either(RestoreError::Stopped, RestoreError::OutcomeUnknown)),
+            Err(no_reply) => Err(no_reply.into_error(RestoreError::Stopped, RestoreError::OutcomeUnknown)),
         }
     }
 }
@@ -90,7 +90,7 @@ impl Actor {
                 Ok(Err(error)) => RestoreOutcome::Failed(error),
                 Err(panic) => RestoreOutcome::Failed(panic.into()),
             };
-            telemetry::took(telemetry::USER_RESTORE, since);
+            telemetry::record_elapsed(telemetry::USER_RESTORE, since);
             let _ = reports.send(Report::RestoreStored { request, last, stored }).await;
         });
     }
@@ -119,7 +119,7 @@ impl Actor {
         };
         // The next start would use it as the newest snapshot. The caller gets the error only after it is
         // removed.
-        self.discard(last, Discarded::Restore(request, failure));
+        self.discard(last, DiscardedFrom::Restore(request, failure));
     }
 
     fn leads_in(&self, term: Term) -> bool {
@@ -145,7 +145,7 @@ impl Actor {
     pub(super) fn on_discarded(
         &mut self,
         last: EntryId,
-        origin: Discarded,
+        origin: DiscardedFrom,
         removed: &Result<(), StorageError>,
     ) {
         if let Err(error) = removed {
@@ -153,8 +153,8 @@ impl Actor {
             self.on_storage_failed(error);
         }
         match origin {
-            Discarded::Received => self.receive_next(),
-            Discarded::Restore(request, failure) => {
+            DiscardedFrom::Received => self.receive_next(),
+            DiscardedFrom::Restore(request, failure) => {
                 let failure = if removed.is_ok() { failure } else { Some(RestoreError::OutcomeUnknown) };
                 if let Some(error) = failure
                     && let Some(Waiter::Restore(reply)) = self.waiters.remove(&request)

@@ -22,16 +22,16 @@ pub(super) struct Resumed {
     pub(super) persisted: (Prefix, Persisted),
     /// The last entry that the state machine includes.
     pub(super) applied: LogIndex,
-    pub(super) storage: Storage,
+    pub(super) storage: StorageInfo,
 }
 
 /// The properties of the state machine and the log, as found at startup.
-pub(super) struct Storage {
+pub(super) struct StorageInfo {
     pub(super) persistence: Persistence,
     /// The entries to apply from the disk before those in memory.
     pub(super) replay: Option<Evicted>,
     /// Whether the store can leave old entries on disk at a restart, so that a long log needs no memory.
-    pub(super) is_log_lazy: bool,
+    pub(super) loads_log_lazily: bool,
 }
 
 /// Loads the stores, and restores the state machine from the newest snapshot unless it is known to include it.
@@ -74,7 +74,7 @@ pub(super) fn resume(
         Persisted { hard_state, snapshot: origin.snapshot, base, entries, commit: commit.max(applied) };
     let has_unapplied_entries = |evicted: &Evicted| !evicted.is_read();
     let replay = replay.filter(has_unapplied_entries);
-    let storage = Storage { persistence, replay, is_log_lazy: is_lazy };
+    let storage = StorageInfo { persistence, replay, loads_log_lazily: is_lazy };
     Ok(Resumed { persisted: (prefix, persisted), applied, storage })
 }
 
@@ -99,7 +99,7 @@ fn prepare(
         Some(applied) if from == EntryId::default() => return Err(StartError::ForeignState { applied }),
         Some(_) => (Persistence::Checkpointed, None),
         None if restore_on_start || machine.needs_restore() => (Persistence::Memory, None),
-        None => (Persistence::Unreported, snapshots.is_applied(from).then_some(from)),
+        None => (Persistence::DurableWithoutCheckpoint, snapshots.is_applied(from).then_some(from)),
     };
     if position.is_some() {
         if let Some(meta) = origin.meta() {
@@ -112,7 +112,7 @@ fn prepare(
             RestoreFailure::Machine(error) => StartError::Restore(error),
         })?;
         persistence.mark_applied(snapshots, meta.last);
-        telemetry::restored(since);
+        telemetry::record_restore(since);
     }
     Ok((persistence, position.unwrap_or(from).index))
 }

@@ -31,19 +31,19 @@ impl SharedLease {
 
 /// The actor's side. Dropping it withdraws the read.
 #[derive(Default)]
-pub(super) struct LeaseSource {
+pub(super) struct LeasePublisher {
     shared: SharedLease,
     /// The index and expiry of the shared read.
     current: Option<(LogIndex, Time)>,
 }
 
-impl LeaseSource {
+impl LeasePublisher {
     pub(super) fn subscribe(&self) -> SharedLease {
         self.shared.clone()
     }
 
     /// Shares a read that the core has granted, unless it must wait for the state machine.
-    pub(super) fn offer(&mut self, read: &LeaseRead, core: &RaftCore) {
+    pub(super) fn publish(&mut self, read: &LeaseRead, core: &RaftCore) {
         if let Some(lease) = &read.lease
             && is_current(read.index, lease.until, core)
         {
@@ -58,14 +58,14 @@ impl LeaseSource {
     }
 
     /// Withdraws the read if the core would no longer grant it. Must follow every step.
-    pub(super) fn check(&mut self, core: &RaftCore) {
+    pub(super) fn withdraw_if_stale(&mut self, core: &RaftCore) {
         if self.current.take_if(|(index, until)| !is_current(*index, *until, core)).is_some() {
             self.shared.set(None);
         }
     }
 }
 
-impl Drop for LeaseSource {
+impl Drop for LeasePublisher {
     fn drop(&mut self) {
         self.shared.set(None);
     }

@@ -17,7 +17,7 @@ use crate::config::{SNAPSHOT_THRESHOLD, SNAPSHOT_THRESHOLD_BYTES};
 const REPLAY_NANOS_PER_BYTE: u128 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Due {
+pub(super) enum CompactionKind {
     Snapshot,
     /// Compact up to the position of a state machine on disk.
     Checkpoint,
@@ -78,37 +78,41 @@ impl Actor {
     /// Whether checkpoints take the place of automatic snapshots.
     pub(super) fn uses_checkpoints(&self) -> bool {
         let thresholds = (self.config.snapshot_threshold, self.config.snapshot_threshold_bytes);
-        self.schedule.has_checkpoints
+        self.capabilities.has_checkpoints
             && thresholds == (SNAPSHOT_THRESHOLD, SNAPSHOT_THRESHOLD_BYTES)
             && self.core.configuration().voters().any(|voter| voter.id != self.core.me().id)
     }
 
-    pub(super) fn compaction_due(&self) -> Option<Due> {
+    pub(super) fn compaction_due(&self) -> Option<CompactionKind> {
         let (core, snapshot_tasks, uses_checkpoints) =
             (&self.core, &self.snapshot_tasks, self.uses_checkpoints());
         let (applied, snapshot) = (core.applied_index(), self.snapshot_index());
         // A leader's snapshot may be about to replace the one that would be rewritten.
         let is_new = applied > snapshot
-            || (snapshot_tasks.is_latest_lost && applied == snapshot && !snapshot_tasks.is_receiving());
+            || (snapshot_tasks.is_latest_unusable && applied == snapshot && !snapshot_tasks.is_receiving());
         let is_rewrite_waiting = self.repair.is_rewrite_waiting() && core.has_evicted();
         if is_new && (snapshot_tasks.is_snapshot_requested() || is_rewrite_waiting) {
-            return Some(Due::Snapshot);
+            return Some(CompactionKind::Snapshot);
         }
         if snapshot_tasks.checkpoint_reply.is_some() {
-            return Some(Due::Checkpoint);
+            return Some(CompactionKind::Checkpoint);
         }
         let must_replace_checkpoint = core.checkpoint().is_some() && !uses_checkpoints;
         let is_needed =
-            is_new && (snapshot_tasks.is_latest_lost || must_replace_checkpoint || core.wants_snapshot());
+            is_new && (snapshot_tasks.is_latest_unusable || must_replace_checkpoint || core.wants_snapshot());
         let is_threshold_reached =
             applied > core.origin().index && self.has_reached_threshold(uses_checkpoints);
         if self.now() >= snapshot_tasks.retry_at && (is_needed || is_threshold_reached) {
-            return Some(if is_needed || !uses_checkpoints { Due::Snapshot } else { Due::Checkpoint });
+            return Some(if is_needed || !uses_checkpoints {
+                CompactionKind::Snapshot
+            } else {
+                CompactionKind::Checkpoint
+            });
         }
         // While snapshots fail, the log fills the memory and then stops writes, which bounds it on disk too.
         let is_evictable =
             !is_threshold_reached && core.evictable_bytes() >= self.config.snapshot_threshold_bytes;
-        is_evictable.then_some(Due::Eviction)
+        is_evictable.then_some(CompactionKind::Eviction)
     }
 
     /// Whether a threshold is reached.
@@ -125,7 +129,7 @@ impl Actor {
             let rank = servers.iter().filter(|server| server.id < core.me().id).count();
             (rank as u64, servers.len().max(1) as u64)
         };
-        let scales_with_state = self.schedule.is_log_lazy
+        let scales_with_state = self.capabilities.loads_log_lazily
             && bytes_max == SNAPSHOT_THRESHOLD_BYTES as u64
             && state_bytes > bytes_max;
         let has_entries = match self.config.snapshot_threshold {

@@ -16,8 +16,8 @@ use tracing::{debug, info, warn};
 use super::apply::Work;
 use super::executor::{Operation, catch_panic_async};
 use super::observe::observers::Observation;
-use super::queues::{Discarded, ReceivedSnapshot, Report};
-use super::snapshot_schedule::Due;
+use super::queues::{DiscardedFrom, ReceivedSnapshot, Report};
+use super::snapshot_schedule::CompactionKind;
 use super::state::Actor;
 use super::state::repair::NO_CHECKPOINTS;
 use super::state::snapshots::{InboundTransfer, IncomingSnapshot, SnapshotReply, SnapshotWaiter};
@@ -103,7 +103,7 @@ impl Actor {
                 self.on_request(from, request, expected_peer, responder);
                 if !self.matches_state(last) {
                     info!(%last, "discarding an outdated snapshot");
-                    self.discard(last, Discarded::Received);
+                    self.discard(last, DiscardedFrom::Received);
                     return;
                 }
             }
@@ -127,7 +127,7 @@ impl Actor {
     }
 
     /// Removes a snapshot that was stored and is not this server's state.
-    pub(super) fn discard(&self, last: EntryId, origin: Discarded) {
+    pub(super) fn discard(&self, last: EntryId, origin: DiscardedFrom) {
         let snapshots = Arc::clone(&self.snapshots);
         let reports = self.report_sender.clone();
         self.jobs.run(async move {
@@ -170,7 +170,7 @@ impl Actor {
     pub(super) fn on_snapshot_unsendable(&mut self, last: EntryId, error: &StorageError) {
         let is_unusable = matches!(error, StorageError::Corrupt { .. } | StorageError::NoSnapshot { .. });
         if is_unusable && self.core.snapshot().is_some_and(|meta| meta.last == last) {
-            self.snapshot_tasks.is_latest_lost = true;
+            self.snapshot_tasks.is_latest_unusable = true;
         }
     }
 
@@ -182,7 +182,7 @@ impl Actor {
         self.apply_now();
         if self.core.storage_failed() {
             let _ = reply.send(Err(SnapshotError::Stopped));
-        } else if self.dispatched_index <= self.snapshot_index() && !self.snapshot_tasks.is_latest_lost {
+        } else if self.dispatched_index <= self.snapshot_index() && !self.snapshot_tasks.is_latest_unusable {
             let _ = reply.send(Err(SnapshotError::NothingNew));
         } else {
             self.snapshot_tasks.waiters.push(SnapshotWaiter { min_index: self.dispatched_index, reply });
@@ -208,12 +208,12 @@ impl Actor {
             size: 0,
         };
         let work = match due {
-            Due::Snapshot => Work::Snapshot(meta),
-            Due::Checkpoint if self.snapshot_tasks.checkpoint_reply.is_some() => {
+            CompactionKind::Snapshot => Work::Snapshot(meta),
+            CompactionKind::Checkpoint if self.snapshot_tasks.checkpoint_reply.is_some() => {
                 Work::Checkpoint(meta, index)
             }
-            Due::Checkpoint => Work::Checkpoint(meta, self.core.first_index().previous()),
-            Due::Eviction => {
+            CompactionKind::Checkpoint => Work::Checkpoint(meta, self.core.first_index().previous()),
+            CompactionKind::Eviction => {
                 self.core.evict_applied();
                 return false;
             }
@@ -235,7 +235,7 @@ impl Actor {
             Ok(false) => Err(NO_CHECKPOINTS),
             Err(error) => return self.on_snapshot_taken(Err(error)),
         };
-        (self.snapshot_tasks.is_taking, self.snapshot_tasks.failure, self.schedule.has_checkpoints) =
+        (self.snapshot_tasks.is_taking, self.snapshot_tasks.failure, self.capabilities.has_checkpoints) =
             (false, None, result.is_ok());
         let reply = self
             .snapshot_tasks
@@ -260,7 +260,7 @@ impl Actor {
         match result {
             Ok(meta) => {
                 debug!(last = %meta.last, bytes = meta.size, "took a snapshot");
-                self.snapshot_tasks.is_latest_lost = false;
+                self.snapshot_tasks.is_latest_unusable = false;
                 self.step(Input::SnapshotTaken { meta: meta.clone() });
                 self.publish_now();
                 self.observers.notify(Observation::SnapshotTaken { last: meta.last });

@@ -73,8 +73,8 @@ pub struct ElectionCore {
     vote: Option<(u64, String)>,
     role: RoleState,
     /// The elapsed time and the timeout of the follower's or candidate's timer.
-    waited: Duration,
-    wait_limit: Duration,
+    timer_elapsed: Duration,
+    timer_timeout: Duration,
     /// The remaining startup delay. Until it ends this server acknowledges no heartbeat, because it may have
     /// promised to follow another leader before it restarted.
     startup_delay: Duration,
@@ -120,17 +120,17 @@ impl ElectionCore {
     /// The configuration is invalid.
     pub fn new(config: ElectionConfig, seed: u64, now: Time) -> Result<Self, ElectionError> {
         config.validate()?;
-        let alone = config.peers.len() == 1;
+        let is_only_peer = config.peers.len() == 1;
         let mut core = Self {
-            startup_delay: if alone { Duration::ZERO } else { promise_duration(&config) },
+            startup_delay: if is_only_peer { Duration::ZERO } else { promise_duration(&config) },
             config,
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
             now,
             term: 0,
             vote: None,
             role: RoleState::Stopped,
-            waited: Duration::ZERO,
-            wait_limit: Duration::ZERO,
+            timer_elapsed: Duration::ZERO,
+            timer_timeout: Duration::ZERO,
             deferred: false,
             out: Vec::new(),
         };
@@ -167,9 +167,9 @@ impl ElectionCore {
             RoleState::Leader(leader_state) => {
                 leader_state.next_heartbeat.min(self.leadership_deadline(leader_state))
             }
-            _ => self.now + self.wait_limit.saturating_sub(self.waited),
+            _ => self.now + self.timer_timeout.saturating_sub(self.timer_elapsed),
         };
-        due.min(self.now + self.tick())
+        due.min(self.now + self.tick_interval())
     }
 
     /// The state as of the last step.
@@ -201,23 +201,23 @@ impl ElectionCore {
         }
     }
 
-    fn tick(&self) -> Duration {
+    fn tick_interval(&self) -> Duration {
         self.config.heartbeat_timeout / 10
     }
 
     fn advance_time(&mut self, now: Time) {
         let went_back = now < self.now;
         // Cap the elapsed time, so that after a clock jump or a process pause a heartbeat can still arrive in time.
-        let elapsed = now.since(self.now).min(self.tick());
+        let elapsed = now.since(self.now).min(self.tick_interval());
         self.now = now;
-        self.waited += elapsed;
+        self.timer_elapsed += elapsed;
         self.startup_delay = self.startup_delay.saturating_sub(elapsed);
         match &self.role {
             RoleState::Stopped => {}
             // The recorded acknowledgement times are no longer reliable.
             RoleState::Leader(_) if went_back => self.step_down(None),
-            RoleState::Leader(_) => self.lead(),
-            _ if self.waited < self.wait_limit => {}
+            RoleState::Leader(_) => self.run_leader_timers(),
+            _ if self.timer_elapsed < self.timer_timeout => {}
             RoleState::Candidate { votes: None } => self.request_votes(),
             RoleState::Follower { .. } | RoleState::Candidate { .. } => self.campaign(),
         }
@@ -228,32 +228,32 @@ impl ElectionCore {
         base.mul_f64(self.rng.random_range(1.0..2.0))
     }
 
-    fn wait(&mut self, wait_limit: Duration) {
-        self.waited = Duration::ZERO;
-        self.wait_limit = wait_limit;
+    fn reset_timer(&mut self, timer_timeout: Duration) {
+        self.timer_elapsed = Duration::ZERO;
+        self.timer_timeout = timer_timeout;
     }
 
     fn follow(&mut self, leader: Option<String>) {
         let timeout = self.config.heartbeat_timeout;
-        let wait_limit = if leader.is_none() && self.config.peers.len() == 1 {
+        let timer_timeout = if leader.is_none() && self.config.peers.len() == 1 {
             self.jittered(timeout / 5)
         } else {
             self.jittered(timeout) + promise_duration(&self.config).saturating_sub(timeout)
         };
         self.role = RoleState::Follower { leader };
-        self.wait(wait_limit);
+        self.reset_timer(timer_timeout);
     }
 
     /// Becomes a candidate. A random delay before requesting votes avoids split votes.
     fn campaign(&mut self) {
         self.role = RoleState::Candidate { votes: None };
         let delay = self.jittered(self.config.heartbeat_timeout / 10);
-        self.wait(delay.max(self.startup_delay));
+        self.reset_timer(delay.max(self.startup_delay));
     }
 
     fn request_votes(&mut self) {
-        let wait_limit = self.jittered(self.config.election_timeout);
-        self.wait(wait_limit);
+        let timer_timeout = self.jittered(self.config.election_timeout);
+        self.reset_timer(timer_timeout);
         self.deferred = false;
         let mut votes = BTreeSet::new();
         if self.config.peers.len() >= self.config.minimum_quorum {
@@ -279,7 +279,7 @@ impl ElectionCore {
                 next_heartbeat: self.now,
                 acknowledged: BTreeMap::new(),
             });
-            self.lead();
+            self.run_leader_timers();
         }
     }
 
@@ -299,7 +299,7 @@ impl ElectionCore {
         contact.max(leader_state.since) + self.config.leader_quorum_timeout
     }
 
-    fn lead(&mut self) {
+    fn run_leader_timers(&mut self) {
         let RoleState::Leader(leader_state) = &self.role else { return };
         let (contact, until) = (self.quorum_contact(leader_state), self.leadership_deadline(leader_state));
         if self.now >= until {
@@ -329,7 +329,7 @@ impl ElectionCore {
     /// The leader that this server has promised to follow.
     fn promised_leader(&self) -> Option<&str> {
         match &self.role {
-            RoleState::Follower { leader } if self.waited < promise_duration(&self.config) => {
+            RoleState::Follower { leader } if self.timer_elapsed < promise_duration(&self.config) => {
                 leader.as_deref()
             }
             RoleState::Leader(leader_state) => {
@@ -341,7 +341,7 @@ impl ElectionCore {
     }
 
     /// Validates a message's sender and term. Only another peer can lead or be elected.
-    fn check(&self, from: &str, term: u64) -> Result<(), String> {
+    fn check_sender(&self, from: &str, term: u64) -> Result<(), String> {
         let id = &self.config.id;
         if from == id || !self.config.peers.iter().any(|peer| peer == from) {
             return Err(format!("{from} is not a remote peer of {id}"));
@@ -385,7 +385,7 @@ impl ElectionCore {
     }
 
     fn on_heartbeat(&mut self, from: String, term: u64) -> Result<Response, String> {
-        self.check(&from, term)?;
+        self.check_sender(&from, term)?;
         let id = self.config.id.clone();
         if let Some(leader) = self.promised_leader().filter(|leader| *leader != from) {
             return Err(format!("{id} follows {leader}"));
@@ -403,7 +403,7 @@ impl ElectionCore {
     }
 
     fn on_vote(&mut self, candidate: String, term: u64) -> Result<Response, String> {
-        self.check(&candidate, term)?;
+        self.check_sender(&candidate, term)?;
         let has_leader = matches!(self.role, RoleState::Leader(_))
             || self.promised_leader().is_some_and(|leader| leader != candidate);
         let voted_for_another =
@@ -441,7 +441,7 @@ impl ElectionCore {
             leader_state.next_heartbeat = self.now;
             match self.config.peers.len() < self.config.minimum_quorum {
                 true => self.step_down(None),
-                false => self.lead(),
+                false => self.run_leader_timers(),
             }
         }
     }
@@ -452,7 +452,7 @@ impl ElectionCore {
             return;
         };
         // Ignore a response from a server other than the one addressed.
-        if from != peer || self.check(from, *term).is_err() {
+        if from != peer || self.check_sender(from, *term).is_err() {
             return;
         }
         match (&mut self.role, response) {
@@ -462,7 +462,7 @@ impl ElectionCore {
                 let last = leader_state.acknowledged.entry(from.clone()).or_insert(sent);
                 *last = sent.max(*last);
                 self.term = self.term.max(*term);
-                self.lead();
+                self.run_leader_timers();
             }
             (RoleState::Candidate { votes: Some(_) }, Response::Vote { .. }) if *term > self.term => {
                 self.term = *term;

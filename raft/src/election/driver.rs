@@ -99,7 +99,7 @@ impl Election {
     /// Any client that can reach this method can also make the server resign and change its peers.
     #[must_use]
     pub fn receive(&self, request: Request) -> Response {
-        self.0.step(Input::Request(request)).expect("the core answers every request")
+        self.0.step(Input::Request(request)).expect("the core responds to every request")
     }
 
     /// The leader, if this server knows one.

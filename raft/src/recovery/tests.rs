@@ -313,12 +313,12 @@ fn log_superseded_by_snapshot_is_not_applied() {
         size: 0,
     };
     let mut sink = snapshots.create(&meta).expect("in-memory I/O");
-    sink.write_all(b"theirs").expect("in-memory I/O");
+    sink.write_all(b"leader state").expect("in-memory I/O");
     sink.finish().expect("in-memory I/O");
     let recovery = recover_cluster(&mut log.clone(), &snapshots, &mut Lines::default(), &single_voter())
         .expect("recoverable");
     assert_eq!(recovery.last, EntryId::new(6, 8));
-    assert_eq!(start_core(&mut log, &snapshots).1, ["theirs"]);
+    assert_eq!(start_core(&mut log, &snapshots).1, ["leader state"]);
 }
 
 /// A crash that loses all unsynced file contents (`kept`) and directory entries (`names`).

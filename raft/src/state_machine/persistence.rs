@@ -16,7 +16,7 @@ pub(crate) enum Persistence {
     Memory,
     /// Its state, but not its applied index. The snapshot store records which snapshots the state includes.
     #[cfg(feature = "tokio")]
-    Unreported,
+    DurableWithoutCheckpoint,
     /// Its state and a checkpoint: its applied index, committed in the same transaction.
     Checkpointed,
 }
@@ -53,7 +53,7 @@ impl Persistence {
     /// Records that the state machine holds this snapshot. A failure only costs a restore at the next start.
     #[cfg(feature = "tokio")]
     pub(crate) fn mark_applied(self, snapshots: &dyn SnapshotStore, last: EntryId) {
-        if self == Self::Unreported
+        if self == Self::DurableWithoutCheckpoint
             && let Err(error) = snapshots.mark_applied(last)
         {
             tracing::warn!(%error, "cannot mark the snapshot as applied; the next start restores it");

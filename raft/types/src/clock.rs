@@ -55,7 +55,7 @@ fn system() -> Clock {
 
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
 fn system() -> Clock {
-    #[allow(clippy::disallowed_methods, reason = "this is where a driver's clock is made")]
+    #[allow(clippy::disallowed_methods, reason = "drivers get their clock from here")]
     let start = std::time::Instant::now();
     Clock::new(move || Time::ZERO + start.elapsed())
 }

@@ -62,8 +62,8 @@ pub struct Configuration {
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Vec::is_empty"))]
     outgoing: Vec<Server>,
     /// See [`Configuration::raw_cluster_id`].
-    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "is_zero"))]
-    epoch: u64,
+    #[cfg_attr(feature = "serde", serde(rename = "epoch", default, skip_serializing_if = "is_zero"))]
+    cluster_id: u64,
 }
 
 /// Used by `skip_serializing_if`.
@@ -92,27 +92,27 @@ impl Configuration {
     /// [`Configuration::validate`].
     #[must_use]
     pub const fn new(servers: Vec<Server>) -> Self {
-        Self { servers, outgoing: Vec::new(), epoch: 0 }
+        Self { servers, outgoing: Vec::new(), cluster_id: 0 }
     }
 
     /// A joint configuration for the transition from `outgoing` to `servers`; not joint if `outgoing` is
     /// empty.
     #[must_use]
     pub const fn joint(servers: Vec<Server>, outgoing: Vec<Server>) -> Self {
-        Self { servers, outgoing, epoch: 0 }
+        Self { servers, outgoing, cluster_id: 0 }
     }
 
     /// Sets the raw cluster id ([`ClusterId`]).
     #[must_use]
     pub const fn with_raw_cluster_id(mut self, cluster_id: u64) -> Self {
-        self.epoch = cluster_id;
+        self.cluster_id = cluster_id;
         self
     }
 
     /// The raw value of [`Configuration::cluster`]; zero if there is none.
     #[must_use]
     pub const fn raw_cluster_id(&self) -> u64 {
-        self.epoch
+        self.cluster_id
     }
 
     /// The cluster id. It is generated at bootstrap and replaced by a forced recovery; servers get the same
@@ -121,7 +121,8 @@ impl Configuration {
     /// implementations).
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
-        (self.epoch != 0 && self.epoch != ClusterId::UNKNOWN.0).then_some(ClusterId(self.epoch))
+        (self.cluster_id != 0 && self.cluster_id != ClusterId::UNKNOWN.0)
+            .then_some(ClusterId(self.cluster_id))
     }
 
     /// Returns a copy in which `server` replaces the member with the same id, if there is one.
@@ -155,14 +156,14 @@ impl Configuration {
     /// The final configuration that a joint one leads to; otherwise a copy.
     #[must_use]
     pub fn leave_joint(&self) -> Self {
-        Self::new(self.servers.clone()).with_raw_cluster_id(self.epoch)
+        Self::new(self.servers.clone()).with_raw_cluster_id(self.cluster_id)
     }
 
     /// The bootstrap form of this configuration: not joint, with [`Incarnation::BOOTSTRAP`] for every member.
     #[must_use]
     pub fn for_bootstrap(&self) -> Self {
         let reset = |server: &Server| Server { incarnation: Incarnation::BOOTSTRAP, ..server.clone() };
-        Self::new(self.servers.iter().map(reset).collect()).with_raw_cluster_id(self.epoch)
+        Self::new(self.servers.iter().map(reset).collect()).with_raw_cluster_id(self.cluster_id)
     }
 
     /// All servers that receive the log, including outgoing members while joint.

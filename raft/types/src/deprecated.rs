@@ -44,8 +44,8 @@ impl Configuration {
     #[doc(hidden)]
     #[deprecated(note = "renamed to `with_raw_cluster_id`")]
     #[must_use]
-    pub const fn in_epoch(self, epoch: u64) -> Self {
-        self.with_raw_cluster_id(epoch)
+    pub const fn in_epoch(self, cluster_id: u64) -> Self {
+        self.with_raw_cluster_id(cluster_id)
     }
 
     #[doc(hidden)]

@@ -7,8 +7,8 @@ use raft_types::ClusterId;
 
 use super::*;
 
-const OURS: ClusterId = ClusterId::bootstrapped(0x1111_0000);
-const THEIRS: ClusterId = ClusterId::bootstrapped(0x2222_0000);
+const LOCAL_CLUSTER: ClusterId = ClusterId::bootstrapped(0x1111_0000);
+const OTHER_CLUSTER: ClusterId = ClusterId::bootstrapped(0x2222_0000);
 const ASSIGNED: ClusterId = ClusterId::assigned(0x3333_0000);
 
 fn members() -> Configuration {
@@ -61,10 +61,10 @@ fn append(
 
 #[test]
 fn other_cluster_is_ignored_regardless_of_server_id() {
-    let core = restored_core(OURS.0, 2);
-    assert!(accepts(&core, "b", OURS.0) && accepts(&core, "unknown", OURS.0));
+    let core = restored_core(LOCAL_CLUSTER.0, 2);
+    assert!(accepts(&core, "b", LOCAL_CLUSTER.0) && accepts(&core, "unknown", LOCAL_CLUSTER.0));
     for sender in ["b", "unknown"] {
-        for cluster_id in [0, THEIRS.0, ASSIGNED.0] {
+        for cluster_id in [0, OTHER_CLUSTER.0, ASSIGNED.0] {
             assert!(!accepts(&core, sender, cluster_id), "{sender} of {cluster_id:x}");
         }
     }
@@ -77,7 +77,7 @@ fn assigned_id_is_accepted_only_from_members() {
     assert!(accepts(&core, "b", 0) && accepts(&core, "b", ASSIGNED.0));
     assert!(!accepts(&core, "unknown", ASSIGNED.0), "not a member");
     assert!(
-        !accepts(&core, "b", THEIRS.0),
+        !accepts(&core, "b", OTHER_CLUSTER.0),
         "the sender was bootstrapped with an id, so this disk is of an older cluster"
     );
     assert!(
@@ -97,58 +97,68 @@ fn assigned_id_is_adopted_only_from_log() {
 
 #[test]
 fn initial_voter_adopts_first_leaders_log_before_commit() {
-    let mut initial_voter = restored_core(OURS.0, 0);
-    assert!(accepts(&initial_voter, "b", THEIRS.0) && !accepts(&initial_voter, "unknown", THEIRS.0));
+    let mut initial_voter = restored_core(LOCAL_CLUSTER.0, 0);
+    assert!(
+        accepts(&initial_voter, "b", OTHER_CLUSTER.0) && !accepts(&initial_voter, "unknown", OTHER_CLUSTER.0)
+    );
     // The logs appear to match at the previous entry.
     let next = Entry::new(EntryId::new(3, 2), EntryKind::Noop, Bytes::new());
-    let refused = append(&mut initial_voter, Some(THEIRS.0), EntryId::new(1, 1), vec![next.clone()]);
+    let refused = append(&mut initial_voter, Some(OTHER_CLUSTER.0), EntryId::new(1, 1), vec![next.clone()]);
     assert_eq!(refused, Some((false, LogIndex(0))), "should request the leader's whole log");
-    let first = EntryKind::Configuration(members().with_raw_cluster_id(THEIRS.0));
+    let first = EntryKind::Configuration(members().with_raw_cluster_id(OTHER_CLUSTER.0));
     let all = vec![Entry::new(EntryId::new(1, 1), first, Bytes::new()), next];
     assert_eq!(
-        append(&mut initial_voter, Some(THEIRS.0), EntryId::default(), all),
+        append(&mut initial_voter, Some(OTHER_CLUSTER.0), EntryId::default(), all),
         Some((true, LogIndex(2)))
     );
-    assert_eq!(initial_voter.cluster(), Some(THEIRS));
+    assert_eq!(initial_voter.cluster(), Some(OTHER_CLUSTER));
 
-    let mut member = restored_core(OURS.0, 1);
+    let mut member = restored_core(LOCAL_CLUSTER.0, 1);
     assert_eq!(
-        append(&mut member, Some(THEIRS.0), EntryId::default(), Vec::new()),
+        append(&mut member, Some(OTHER_CLUSTER.0), EntryId::default(), Vec::new()),
         None,
         "the request should be ignored"
     );
-    assert_eq!((member.cluster(), member.term()), (Some(OURS), Term(2)));
+    assert_eq!((member.cluster(), member.term()), (Some(LOCAL_CLUSTER), Term(2)));
 }
 
 #[test]
 fn cluster_id_survives_legacy_leaders() {
-    let mut core = restored_core(OURS.0, 2);
+    let mut core = restored_core(LOCAL_CLUSTER.0, 2);
     let changed = EntryKind::Configuration(members().with(Server::nonvoter("c", "c:1")));
     let entry = Entry::new(EntryId::new(3, 3), changed, Bytes::new());
     assert_eq!(append(&mut core, None, EntryId::new(2, 2), vec![entry]), Some((true, LogIndex(3))));
-    assert_eq!(core.cluster(), Some(OURS));
+    assert_eq!(core.cluster(), Some(LOCAL_CLUSTER));
     // A server that got its state from a leader without ids learns the id from the next leader.
     let mut joined = restored_core(ClusterId::UNKNOWN.0, 2);
     assert_eq!(joined.cluster(), None);
     assert!(
-        accepts(&joined, "b", OURS.0) && accepts(&joined, "b", 0) && !accepts(&joined, "unknown", OURS.0)
+        accepts(&joined, "b", LOCAL_CLUSTER.0)
+            && accepts(&joined, "b", 0)
+            && !accepts(&joined, "unknown", LOCAL_CLUSTER.0)
     );
-    assert!(append(&mut joined, Some(OURS.0), EntryId::new(2, 2), Vec::new()).is_some());
-    assert_eq!(joined.cluster(), Some(OURS));
-    assert!(accepts(&joined, "unknown", OURS.0) && !accepts(&joined, "b", THEIRS.0));
+    assert!(append(&mut joined, Some(LOCAL_CLUSTER.0), EntryId::new(2, 2), Vec::new()).is_some());
+    assert_eq!(joined.cluster(), Some(LOCAL_CLUSTER));
+    assert!(accepts(&joined, "unknown", LOCAL_CLUSTER.0) && !accepts(&joined, "b", OTHER_CLUSTER.0));
 }
 
 /// A member that was offline has an older log, so it cannot lead, and it rejects the server that can.
 #[test]
 fn unknown_id_is_learned_from_member_rejection() {
     let mut joined = restored_core(ClusterId::UNKNOWN.0, 2);
-    assert!(!joined.learn_from_refusal(&"unknown".into(), Some(OURS)), "not a member");
+    assert!(!joined.learn_from_refusal(&"unknown".into(), Some(LOCAL_CLUSTER)), "not a member");
     assert!(!joined.learn_from_refusal(&"b".into(), None) && joined.cluster().is_none());
-    assert!(joined.learn_from_refusal(&"b".into(), Some(OURS)) && joined.cluster() == Some(OURS));
-    assert!(!joined.learn_from_refusal(&"b".into(), Some(THEIRS)), "a known id should not be replaced");
-    for cluster_id in [0, OURS.0] {
+    assert!(
+        joined.learn_from_refusal(&"b".into(), Some(LOCAL_CLUSTER))
+            && joined.cluster() == Some(LOCAL_CLUSTER)
+    );
+    assert!(
+        !joined.learn_from_refusal(&"b".into(), Some(OTHER_CLUSTER)),
+        "a known id should not be replaced"
+    );
+    for cluster_id in [0, LOCAL_CLUSTER.0] {
         let mut core = restored_core(cluster_id, 2);
-        assert!(!core.learn_from_refusal(&"b".into(), Some(THEIRS)), "id {cluster_id:x} was replaced");
+        assert!(!core.learn_from_refusal(&"b".into(), Some(OTHER_CLUSTER)), "id {cluster_id:x} was replaced");
     }
 }
 
@@ -161,10 +171,10 @@ fn candidate_without_id_accepts_id_reported_by_member() {
     assert_eq!(core.role(), Role::Candidate);
     assert!(!core.learn_from_refusal(&"unknown".into(), Some(ASSIGNED)), "not a member");
     assert!(
-        !core.learn_from_refusal(&"b".into(), Some(THEIRS)),
+        !core.learn_from_refusal(&"b".into(), Some(OTHER_CLUSTER)),
         "the id of a separately bootstrapped cluster"
     );
-    assert!(!accepts(&core, "unknown", ASSIGNED.0) && !accepts(&core, "unknown", THEIRS.0));
+    assert!(!accepts(&core, "unknown", ASSIGNED.0) && !accepts(&core, "unknown", OTHER_CLUSTER.0));
 
     assert!(core.learn_from_refusal(&"b".into(), Some(ASSIGNED)));
     assert!(accepts(&core, "unknown", ASSIGNED.0));

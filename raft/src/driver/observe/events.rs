@@ -12,7 +12,7 @@ use crate::driver::state::Actor;
 use crate::telemetry;
 
 /// Terms from this one on cause a warning. The transport rejects terms from 2^63 on.
-const TERM_ALARM: u64 = 1 << 62;
+const TERM_WARNING_THRESHOLD: u64 = 1 << 62;
 
 impl Actor {
     /// Logs why a server to be promoted is behind, and publishes the reason in the metrics before the caller
@@ -39,8 +39,8 @@ impl Actor {
                 if *role != Role::Leader {
                     self.snapshot_tasks.stop_sending();
                 }
-                self.observers.role(*role, *term);
-                if term.0 >= TERM_ALARM {
+                self.observers.role_changed(*role, *term);
+                if term.0 >= TERM_WARNING_THRESHOLD {
                     warn!(%term, "the term is approaching its limit: check who can reach the Raft port, and \
                         migrate the data to a new cluster in time");
                     self.observers.notify(Observation::TermsRunOut { term: *term });
@@ -55,7 +55,7 @@ impl Actor {
                     self.core.configuration().all_servers().map(|s| s.id.clone()).collect();
                 debug!(%index, ?members, "configuration");
                 self.transport.retain(&members);
-                self.observers.configuration(*index, self.core.configuration());
+                self.observers.configuration_changed(*index, self.core.configuration());
             }
             Event::NotCounted { id } => {
                 warn!(server = %id, "voter responds with a different disk than it voted with: it does not \

@@ -180,9 +180,9 @@ impl fmt::Debug for Observer {
 
 /// Creates observers for the handle. Does not keep the stream open.
 #[derive(Clone)]
-pub(in crate::driver) struct Source(broadcast::WeakSender<Observation>);
+pub(in crate::driver) struct ObservationSource(broadcast::WeakSender<Observation>);
 
-impl Source {
+impl ObservationSource {
     pub(in crate::driver) fn observe(&self, filter: Box<dyn FnMut(&Observation) -> bool + Send>) -> Observer {
         let receiver = match self.0.upgrade() {
             Some(sender) => sender.subscribe(),
@@ -202,9 +202,9 @@ pub(in crate::driver) struct Observers {
 }
 
 impl Observers {
-    pub(in crate::driver) fn new(members: &Configuration) -> (Self, Source) {
+    pub(in crate::driver) fn new(members: &Configuration) -> (Self, ObservationSource) {
         let sender = broadcast::channel(BACKLOG).0;
-        let source = Source(sender.downgrade());
+        let source = ObservationSource(sender.downgrade());
         (
             Self { sender, members: members.all_servers().cloned().collect(), unresponsive: BTreeMap::new() },
             source,
@@ -216,12 +216,16 @@ impl Observers {
         let _ = self.sender.send(observation);
     }
 
-    pub(in crate::driver) fn role(&mut self, role: Role, term: Term) {
+    pub(in crate::driver) fn role_changed(&mut self, role: Role, term: Term) {
         self.unresponsive.clear();
         self.notify(Observation::Role { role, term });
     }
 
-    pub(in crate::driver) fn configuration(&mut self, index: LogIndex, configuration: &Configuration) {
+    pub(in crate::driver) fn configuration_changed(
+        &mut self,
+        index: LogIndex,
+        configuration: &Configuration,
+    ) {
         self.notify(Observation::Configuration { index, configuration: configuration.clone() });
         let previous = std::mem::replace(&mut self.members, configuration.all_servers().cloned().collect());
         for server in configuration.all_servers() {
@@ -259,7 +263,7 @@ impl Observers {
         self.unresponsive.get(id).map(String::as_str)
     }
 
-    pub(in crate::driver) fn contact(&mut self, id: &ServerId) {
+    pub(in crate::driver) fn contact_succeeded(&mut self, id: &ServerId) {
         if self.unresponsive.remove(id).is_some() {
             self.notify(Observation::ContactResumed { id: id.clone() });
         }

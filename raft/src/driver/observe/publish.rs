@@ -5,7 +5,7 @@ use std::time::Duration;
 use raft_types::Time;
 
 use crate::core::Role;
-use crate::driver::metrics::{Leadership, Metrics, metrics_of};
+use crate::driver::metrics::{Leadership, Metrics, collect_metrics};
 use crate::driver::state::Actor;
 use crate::telemetry;
 
@@ -37,7 +37,7 @@ impl Actor {
     }
 
     pub(in crate::driver) fn current_metrics(&self) -> Metrics {
-        let metrics = metrics_of(&self.core, &self.observers, self.snapshot_tasks.failure.as_deref());
+        let metrics = collect_metrics(&self.core, &self.observers, self.snapshot_tasks.failure.as_deref());
         // A quarantined server serves no clients, because its state has diverged.
         Metrics { quarantined: self.repair.is_quarantined, ..metrics }
     }

@@ -2,8 +2,8 @@
 
 use tokio::sync::watch;
 
-use super::observers::Source;
-use super::watchers::Watchers;
+use super::observers::ObservationSource;
+use super::watchers::MetricsSubscribers;
 use crate::config::ReloadableConfig;
 use crate::driver::apply::ReentryGuard;
 use crate::driver::digest_worker::LatestDigest;
@@ -12,10 +12,10 @@ use crate::driver::shared_lease::SharedLease;
 
 /// The state that the handle reads without a request to the actor.
 pub(in crate::driver) struct Views {
-    pub(in crate::driver) metrics: Watchers,
+    pub(in crate::driver) metrics: MetricsSubscribers,
     pub(in crate::driver) leadership: watch::Receiver<Option<Leadership>>,
     pub(in crate::driver) reloadable: watch::Receiver<ReloadableConfig>,
-    pub(in crate::driver) observations: Source,
+    pub(in crate::driver) observations: ObservationSource,
     /// The latest lease read, which handles can reuse.
     pub(in crate::driver) lease: SharedLease,
     /// The latest hash of the state machine.

@@ -23,11 +23,11 @@ const BLOCKED_AFTER: Duration = Duration::from_millis(250);
 
 /// The handle's side: the subscribers to the metrics.
 #[derive(Clone)]
-pub(in crate::driver) struct Watchers(Arc<Shared>);
+pub(in crate::driver) struct MetricsSubscribers(Arc<Shared>);
 
 /// The actor's side. Dropping it marks the server as stopped.
-pub(in crate::driver) struct Publisher {
-    watchers: Watchers,
+pub(in crate::driver) struct MetricsPublisher {
+    subscribers: MetricsSubscribers,
     /// Waits for the threads, so that a run with a paused clock is deterministic.
     synchronous: bool,
 }
@@ -203,7 +203,7 @@ impl Shared {
     }
 }
 
-impl Watchers {
+impl MetricsSubscribers {
     pub(in crate::driver) fn newest(&self) -> Arc<Metrics> {
         Arc::clone(&self.0.lock().newest)
     }
@@ -239,7 +239,7 @@ impl Watchers {
     }
 }
 
-impl Publisher {
+impl MetricsPublisher {
     pub(in crate::driver) fn new(metrics: Metrics, synchronous: bool) -> Self {
         let state = State {
             newest: Arc::new(metrics),
@@ -254,11 +254,11 @@ impl Publisher {
             stopped: false,
         };
         let shared = Shared { state: Mutex::new(state), work: Condvar::new() };
-        Self { watchers: Watchers(Arc::new(shared)), synchronous }
+        Self { subscribers: MetricsSubscribers(Arc::new(shared)), synchronous }
     }
 
-    pub(in crate::driver) fn watchers(&self) -> Watchers {
-        self.watchers.clone()
+    pub(in crate::driver) fn subscribers(&self) -> MetricsSubscribers {
+        self.subscribers.clone()
     }
 
     /// Never waits for an application. If `is_required`, the update is visible before any call returns.
@@ -268,11 +268,11 @@ impl Publisher {
 
     /// Updates only what [`Raft::current_metrics`](crate::Raft::current_metrics) returns.
     pub(in crate::driver) fn replace_without_notifying(&self, metrics: Metrics) {
-        self.watchers.0.lock().newest = Arc::new(metrics);
+        self.subscribers.0.lock().newest = Arc::new(metrics);
     }
 
     fn update(&self, is_required: bool, change: impl FnOnce(&mut State)) {
-        let shared = &self.watchers.0;
+        let shared = &self.subscribers.0;
         let mut state = shared.lock();
         change(&mut state);
         state.version += 1;
@@ -287,17 +287,17 @@ impl Publisher {
         }
         drop(state);
         if self.synchronous {
-            block_on(unconstrained(self.watchers.wait_until_visible()));
+            block_on(unconstrained(self.subscribers.wait_until_visible()));
         }
     }
 }
 
-impl Drop for Publisher {
+impl Drop for MetricsPublisher {
     fn drop(&mut self) {
         self.update(true, |state| {
             state.newest = Arc::new(state.newest.stopped());
             state.stopped = true;
         });
-        self.watchers.0.work.notify_all();
+        self.subscribers.0.work.notify_all();
     }
 }

@@ -28,7 +28,7 @@ pub(in crate::driver) struct Probe {
 
 impl ForeignPeers {
     /// The earliest probe deadline.
-    pub(in crate::driver) fn wake(&self) -> Time {
+    pub(in crate::driver) fn next_wake(&self) -> Time {
         self.probes.values().map(|probe| probe.until).min().unwrap_or(Time::NEVER)
     }
 }

@@ -14,21 +14,21 @@ use tokio::sync::{mpsc, watch};
 use self::foreign_peers::ForeignPeers;
 use self::proposals::{Backlog, Deferred};
 use self::repair::Repair;
-use self::snapshots::{PendingRestore, Schedule, SnapshotTasks};
+use self::snapshots::{PendingRestore, SnapshotTasks, StorageCapabilities};
 use super::apply::{Apply, ReentryGuard, Replay};
 use super::disk::Disk;
 use super::executor::Jobs;
 use super::log_age::LogAge;
-use super::metrics::{LeadershipSource, metrics_of};
+use super::metrics::{LeadershipPublisher, collect_metrics};
 use super::observe::observers::Observers;
 use super::observe::views::Views;
-use super::observe::watchers::Publisher;
+use super::observe::watchers::MetricsPublisher;
 use super::queues::Report;
 use super::reads::Reads;
 use super::requests::pending::Pending;
 use super::requests::waiters::Waiter;
-use super::resume::Storage;
-use super::shared_lease::LeaseSource;
+use super::resume::StorageInfo;
+use super::shared_lease::LeasePublisher;
 use crate::config::{Config, ReloadableConfig};
 use crate::core::{Effect, Input, RaftCore, ReplyToken, RequestId, SnapshotMeta, Write};
 use crate::state_machine::StateMachine;
@@ -71,7 +71,7 @@ pub(super) struct Actor {
     pub(super) restore: Option<SnapshotMeta>,
     /// The entries up to `dispatched_index` that are still to be applied from the disk.
     pub(super) replay: Option<Replay>,
-    pub(super) schedule: Schedule,
+    pub(super) capabilities: StorageCapabilities,
     pub(super) snapshot_tasks: SnapshotTasks,
     pub(super) log_age: LogAge,
     /// Whether this server is or was a member, and when it was removed.
@@ -93,15 +93,15 @@ pub(super) struct Actor {
     pub(super) backlog: Backlog,
     /// Confirmed reads that wait for the state machine.
     pub(super) reads: Reads,
-    pub(super) lease: LeaseSource,
+    pub(super) lease: LeasePublisher,
     /// Completion reports from the background jobs.
     pub(super) reports: mpsc::Receiver<Report>,
     pub(super) report_sender: mpsc::Sender<Report>,
-    pub(super) metrics: Publisher,
+    pub(super) metrics: MetricsPublisher,
     pub(super) metrics_due: Time,
     pub(super) polled_metrics_due: Time,
     pub(super) metrics_changed: bool,
-    pub(super) leadership: LeadershipSource,
+    pub(super) leadership: LeadershipPublisher,
     pub(super) reloadable: watch::Sender<ReloadableConfig>,
     pub(super) observers: Observers,
 }
@@ -122,7 +122,7 @@ pub(super) enum Membership {
 pub(super) struct Parts {
     pub(super) log_store: Box<dyn LogStore>,
     pub(super) state_machine: Box<dyn StateMachine>,
-    pub(super) storage: Storage,
+    pub(super) storage: StorageInfo,
     pub(super) snapshots: Arc<dyn SnapshotStore>,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) jobs: Jobs,
@@ -138,13 +138,14 @@ impl Actor {
     ) -> Result<(Self, Views), StorageError> {
         let reentry_guard = ReentryGuard::new();
         let Parts { log_store, state_machine, storage, snapshots, transport, jobs } = parts;
-        let Storage { persistence, replay, is_log_lazy } = storage;
+        let StorageInfo { persistence, replay, loads_log_lazily } = storage;
         let (report_sender, reports) = mpsc::channel(REPORTS);
         let now = jobs.clock().now();
         let (observers, observations) = Observers::new(core.configuration());
-        let metrics = Publisher::new(metrics_of(&core, &observers, None), jobs.are_tasks());
-        let watchers = metrics.watchers();
-        let (leadership, leadership_receiver) = LeadershipSource::new();
+        let metrics =
+            MetricsPublisher::new(collect_metrics(&core, &observers, None), jobs.run_as_test_tasks());
+        let subscribers = metrics.subscribers();
+        let (leadership, leadership_receiver) = LeadershipPublisher::new();
         let (reloadable, reloadable_receiver) = watch::channel(ReloadableConfig::from(&config));
         let (store, sender) = (Arc::clone(&snapshots), report_sender.clone());
         let apply = Apply::start(state_machine, persistence, store, sender, &jobs, reentry_guard)?;
@@ -165,7 +166,7 @@ impl Actor {
             dispatched_index: replay.as_ref().map_or(core.applied_index(), |evicted| evicted.last.index),
             restore: None,
             replay: replay.map(|evicted| Arc::new(evicted.into())),
-            schedule: Schedule::new(is_log_lazy, persistence),
+            capabilities: StorageCapabilities::new(loads_log_lazily, persistence),
             snapshot_tasks: SnapshotTasks::new(now, config.snapshot_interval, seed),
             log_age: LogAge::default(),
             membership: Membership::Unknown,
@@ -178,7 +179,7 @@ impl Actor {
             deferred: Deferred::default(),
             backlog: Backlog::default(),
             reads: Reads::default(),
-            lease: LeaseSource::default(),
+            lease: LeasePublisher::default(),
             reports,
             report_sender,
             metrics,
@@ -195,7 +196,7 @@ impl Actor {
             jobs,
         };
         let views = Views {
-            metrics: watchers,
+            metrics: subscribers,
             leadership: leadership_receiver,
             reloadable: reloadable_receiver,
             observations,
@@ -215,7 +216,7 @@ impl Actor {
     pub(super) fn step(&mut self, input: Input) {
         let now = self.now();
         self.core.step(now, input, &mut self.effects);
-        self.lease.check(&self.core);
+        self.lease.withdraw_if_stale(&self.core);
     }
 
     pub(super) fn allocate_id(&mut self) -> u64 {

@@ -32,7 +32,7 @@ pub(in crate::driver) struct Backlog {
 }
 
 impl Backlog {
-    pub(in crate::driver) fn wake(&self) -> Time {
+    pub(in crate::driver) fn next_wake(&self) -> Time {
         if self.chunks.is_empty() { Time::NEVER } else { self.deadline }
     }
 

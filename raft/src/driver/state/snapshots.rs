@@ -33,7 +33,7 @@ pub(in crate::driver) struct SnapshotTasks {
     /// Staggers the snapshots of a cluster's servers.
     jitter: Xoshiro256PlusPlus,
     /// The newest snapshot is corrupt or missing, so another is taken even without new entries.
-    pub(in crate::driver) is_latest_lost: bool,
+    pub(in crate::driver) is_latest_unusable: bool,
     pub(in crate::driver) waiters: Vec<SnapshotWaiter>,
     /// A request for a checkpoint (the log position of a state machine on disk) that replaces all snapshots.
     pub(in crate::driver) checkpoint_reply: Option<RepairReply>,
@@ -90,7 +90,7 @@ impl SnapshotTasks {
             retry_at: Time::ZERO,
             failure: None,
             jitter: Xoshiro256PlusPlus::seed_from_u64(seed),
-            is_latest_lost: false,
+            is_latest_unusable: false,
             waiters: Vec::new(),
             checkpoint_reply: None,
             receiving: None,
@@ -155,16 +155,16 @@ impl SnapshotTasks {
 }
 
 /// What the stores and the state machine support.
-pub(in crate::driver) struct Schedule {
+pub(in crate::driver) struct StorageCapabilities {
     /// Whether the store can leave old entries on disk at a restart.
-    pub(in crate::driver) is_log_lazy: bool,
+    pub(in crate::driver) loads_log_lazily: bool,
     /// Whether checkpoints can replace snapshots. Cleared once the snapshot store turns out to keep none.
     pub(in crate::driver) has_checkpoints: bool,
 }
 
-impl Schedule {
-    pub(in crate::driver) fn new(is_log_lazy: bool, persistence: Persistence) -> Self {
-        Self { is_log_lazy, has_checkpoints: persistence == Persistence::Checkpointed }
+impl StorageCapabilities {
+    pub(in crate::driver) fn new(loads_log_lazily: bool, persistence: Persistence) -> Self {
+        Self { loads_log_lazily, has_checkpoints: persistence == Persistence::Checkpointed }
     }
 }
 
