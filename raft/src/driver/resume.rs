@@ -72,8 +72,7 @@ pub(super) fn resume(
     // Only committed entries are ever applied.
     let persisted =
         Persisted { hard_state, snapshot: origin.snapshot, base, entries, commit: commit.max(applied) };
-    let has_unapplied_entries = |evicted: &Evicted| !evicted.is_read();
-    let replay = replay.filter(has_unapplied_entries);
+    let replay = replay.filter(|evicted| !evicted.is_exhausted());
     let storage = StorageInfo { persistence, replay, loads_log_lazily: is_lazy };
     Ok(Resumed { persisted: (prefix, persisted), applied, storage })
 }

@@ -61,7 +61,7 @@ impl LazyLog {
     pub fn load(self) -> Result<Recovered, StorageError> {
         let Self { mut recent, evicted: Some(mut evicted), .. } = self else { return Ok(self.recent) };
         let mut entries = Vec::new();
-        while !evicted.is_read() {
+        while !evicted.is_exhausted() {
             entries.append(&mut evicted.read()?);
         }
         entries.append(&mut recent.entries);

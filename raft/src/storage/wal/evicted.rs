@@ -100,15 +100,15 @@ impl Evicted {
         self.summary.terms.iter().find(|last| index <= last.index).map(|last| last.term)
     }
 
-    /// Whether the reader is exhausted: all entries have been read or skipped.
-    pub(crate) fn is_read(&self) -> bool {
+    /// Whether all entries have been read or skipped.
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.cursor >= self.last.index
     }
 
     /// Returns the next entries, at least one unless all are read.
     pub(crate) fn read(&mut self) -> Result<Vec<Entry>, StorageError> {
         let (mut entries, mut records, mut bytes) = (Vec::new(), Vec::new(), 0);
-        while bytes < BATCH_BYTES && !self.is_read() {
+        while bytes < BATCH_BYTES && !self.is_exhausted() {
             let (sequence, mut segment) =
                 match self.current.take().filter(|(_, segment)| !segment.is_at_end()) {
                     Some(current) => current,
@@ -118,7 +118,7 @@ impl Evicted {
             for (offset, record) in records.drain(..) {
                 if let Record::Entry(entry) = record
                     && entry.id.index == self.cursor.next()
-                    && !self.is_read()
+                    && !self.is_exhausted()
                     && self.summary.is_live(entry.id.index, (sequence, offset))
                 {
                     (self.cursor, bytes) = (entry.id.index, bytes + entry.size());
