@@ -51,7 +51,6 @@ const LAYERS: &[Layer] = &[
             "tracing",
             "tokio",
             "tokio_rustls",
-            "ring",
             "tokio_util",
             "rand",
         ],
