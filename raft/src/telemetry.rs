@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 
 pub use crate::deprecated::telemetry::*;
 
-/// The reporting interval of saturation, and the resolution of the oldest entry's age.
+/// How often saturation (the fraction of time that a loop is busy) is reported. Also the resolution of the metric for
+/// the age of the oldest log entry.
 pub(crate) const SATURATION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The type of a metric.
@@ -128,11 +129,11 @@ pub(crate) const fn count(number: usize) -> f64 {
     number as f64
 }
 
-/// How busy a loop is. [`Saturation::idle`] before it waits, [`Saturation::busy`] after.
+/// Measures how busy a loop is. Call [`Saturation::idle`] before the loop waits, and [`Saturation::busy`] afterwards.
 #[derive(Debug)]
 pub(crate) struct Saturation {
     name: &'static str,
-    reported: Instant,
+    last_reported: Instant,
     idle_from: Instant,
     idle: Duration,
 }
@@ -140,7 +141,7 @@ pub(crate) struct Saturation {
 impl Saturation {
     pub(crate) fn new(name: &'static str) -> Self {
         let now = Instant::now();
-        Self { name, reported: now, idle_from: now, idle: Duration::ZERO }
+        Self { name, last_reported: now, idle_from: now, idle: Duration::ZERO }
     }
 
     pub(crate) fn idle(&mut self) {
@@ -150,11 +151,11 @@ impl Saturation {
     pub(crate) fn busy(&mut self) {
         let now = Instant::now();
         self.idle += now - self.idle_from;
-        let elapsed = now - self.reported;
+        let elapsed = now - self.last_reported;
         if elapsed >= SATURATION_INTERVAL {
             let busy_fraction = 1.0 - self.idle.as_secs_f64() / elapsed.as_secs_f64();
             metrics::histogram!(self.name).record(busy_fraction.clamp(0.0, 1.0));
-            (self.reported, self.idle) = (now, Duration::ZERO);
+            (self.last_reported, self.idle) = (now, Duration::ZERO);
         }
     }
 }

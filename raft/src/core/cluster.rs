@@ -1,21 +1,21 @@
 //! Cluster ids, and which senders a server accepts.
 //!
 //! The first configuration in a log carries a random cluster id, and all later ones inherit it. Requests
-//! carry the sender's id. Requests from another cluster are ignored regardless of term and log. Otherwise a
-//! wrong address or an old disk could merge two clusters, and the one with the lower term would lose
-//! acknowledged writes.
+//! carry the sender's cluster id in `ExpectedPeer`, which other Raft implementations omit. Requests from another
+//! cluster are ignored regardless of term and log. Otherwise a wrong address or an old disk could merge two clusters,
+//! and the one with the lower term would lose acknowledged writes.
 //!
 //! Members of one cluster may temporarily have different ids and still accept each other:
-//! * Servers that were bootstrapped separately each generated an id. The first leader's wins: until an entry
-//!   is committed, a bootstrap member replaces its log with the leader's. If the leader joined later, a
-//!   member with only the first entry accepts it once another member has reported the same id.
-//! * A cluster created by an older version has no id. The leader assigns one once every member supports ids
-//!   and has the leader's log. A member that is down during that commit learns the id from another member,
-//!   and a joining server from the leader. If the leader joined in the meantime, the member accepts it once
-//!   another member has rejected a vote request and reported the same id.
+//! * Servers that were bootstrapped separately each generated an id (a *bootstrapped* id). The id of the first leader
+//!   wins: until an entry is committed, an initial member replaces its log with the leader's. If that leader is not
+//!   an initial member, a member with only the first entry accepts it once another member has reported the same id.
+//! * A cluster created by an older version has no id (raw id 0). The leader generates one (an *assigned* id) once
+//!   every member supports ids and has the leader's log. A member that is down during that commit learns the id from
+//!   another member, and a joining server learns it from the leader. If the leader joined in the meantime, the member
+//!   accepts it once another member has rejected a vote request and reported the same id.
 //! * hashicorp/raft stores no id. A configuration that it wrote inherits the id of the previous one. A server
-//!   that got its state from hashicorp/raft learns the id from a leader, or from a member that rejects it for
-//!   having none.
+//!   that got its state from hashicorp/raft has the placeholder `ClusterId::UNKNOWN`. It learns the id from a leader,
+//!   or from a member that rejects it for having none.
 
 use raft_types::{ClusterId, Configuration, LogIndex, ServerId};
 use rand::RngExt;
@@ -70,7 +70,7 @@ impl RaftCore {
 
     /// Like [`RaftCore::accepts_sender`], but also checks the sender's address where its id is not enough.
     ///
-    /// A bootstrap member that has entries from a leader may not know that they are committed, for example
+    /// An initial member that has entries from a leader may not know that they are committed, for example
     /// after a restart. Another cluster may use the same server ids, so it accepts a different cluster id
     /// only from a member at its configured address.
     #[must_use]
@@ -100,9 +100,10 @@ impl RaftCore {
     /// A server that got its state from a leader that stores no id adopts the member's id. It may be the only
     /// server left with the newest entries, in which case no other can be elected.
     ///
-    /// A candidate that missed the entry that assigned the id, or the first leader, only starts to accept requests
-    /// with that id, because it may not know the current leader as a member. It takes the id itself from the log: if
-    /// the rejection came from another cluster at a wrong address, using its id would merge the two clusters.
+    /// A candidate that missed the entry that assigned the id, or missed the first leader's entries, does not adopt the
+    /// id. It only starts to accept requests with that id, because it may not know the current leader as a member, and
+    /// later takes the id from the log. If the rejection came from another cluster at a wrong address, adopting its id
+    /// would merge the two clusters.
     pub fn learn_from_refusal(&mut self, member: &ServerId, remote: Option<ClusterId>) -> bool {
         let local = self.configuration();
         let missed_id = remote.is_some_and(|remote| match local.raw_cluster_id() {

@@ -131,6 +131,7 @@ impl RaftCore {
             candidate.granted.insert(self.me.id.clone(), self.hard_state.incarnation);
         }
         let old_role = self.role.role();
+        // Keep the votes of the current term's election, which may still succeed during this pre-vote.
         if let RoleState::Candidate(earlier) = &mut self.role
             && pre_vote
         {
@@ -375,7 +376,7 @@ impl RaftCore {
             && last >= self.min_candidate_last_entry()
             && !self.bound_to_another_leader(&from.id)
             && !self.is_persisting_vote();
-        // The server with the longer log, or else the lower id, continues.
+        // Of two simultaneous pre-votes, that of the server with the longer log, or else the lower id, continues.
         let outranked = (last, &self.me.id) > (self.log.last(), &from.id);
         if let RoleState::Candidate(candidate) = &mut self.role
             && candidate.pre_vote
@@ -497,6 +498,7 @@ impl RaftCore {
         if lost || self.disk_stalled() {
             self.become_follower(self.hard_state.term, None);
         } else if let Some(contact) = contact.filter(|_| self.is_ready()) {
+            // A quorum confirmed this leader at `contact`, which bounds the staleness of local reads.
             self.record_committed(contact, self.commit);
         }
     }
@@ -520,6 +522,7 @@ impl RaftCore {
         }
     }
 
+    /// Handles an input after the storage has failed.
     pub(super) fn reject_input(&mut self, input: &Input) {
         match input {
             Input::Request { reply, .. } => self.out.push(Effect::Ignore { reply: *reply }),

@@ -2,7 +2,8 @@
 //!
 //! Followers normally get entries from the log. One that has *diverged*, by restoring a user snapshot that was never
 //! committed, gets a snapshot instead. Heartbeats advertise the protocol extensions that this version supports
-//! (`Features::OURS`).
+//! (`Features::OURS`). Each request has a unique `Sequence` number, and an `ExpectedPeer` with which the receiver
+//! checks that the request is meant for it. An entry's `extensions` are opaque metadata.
 
 use std::time::Duration;
 

@@ -80,7 +80,7 @@ pub(super) struct Progress {
     /// The response time of requests with new entries: a round trip and a sync.
     pub(super) append_latency: Latency,
     outstanding: BTreeMap<Sequence, (Time, SentRequest)>,
-    /// The last log index and the time at the start of the current [`Progress::keeps_up`] round.
+    /// The leader's last log index and the time at the start of the current catch-up round ([`Progress::keeps_up`]).
     round: Option<(LogIndex, Time)>,
 }
 
@@ -133,7 +133,8 @@ impl Progress {
         self.last_contact + self.round_trip.get().unwrap_or_default().min(limit)
     }
 
-    /// How long a follower without a backlog may need for an entry, which may wait for the request before it.
+    /// How long an up-to-date follower may need to store an entry: twice the append latency, because the entry may have
+    /// to wait for the previous request.
     pub(super) fn replication_time(&self) -> Duration {
         self.append_latency.get().unwrap_or_default() * 2
     }
@@ -173,8 +174,8 @@ impl Progress {
             < HEARTBEATS_MAX
     }
 
-    /// Whether the follower finished a catch-up round within `limit` and its replication time. A round ends at the
-    /// index that was last when it began, and spans several calls.
+    /// Whether the follower finished a catch-up round within `limit` plus its replication time. A round ends once it
+    /// has the entry that was last when the round began. Each call starts, continues or ends the current round.
     pub(super) fn keeps_up(&mut self, last: LogIndex, now: Time, limit: Duration) -> bool {
         let (end, start) = *self.round.get_or_insert((last, now));
         let ended = self.matched >= end;

@@ -14,7 +14,7 @@ use super::progress::{Divergence, Mode, Progress, SentRequest};
 use super::role::RoleState;
 
 impl RaftCore {
-    /// The newest snapshot, if the log in memory continues it.
+    /// The newest snapshot, if the in-memory log continues from it without a gap.
     fn sendable_snapshot(&self) -> Option<&SnapshotMeta> {
         self.snapshot.as_ref().filter(|meta| meta.last.index >= self.log.base().index)
     }
@@ -26,8 +26,8 @@ impl RaftCore {
         is_behind && progress.acked_sequence > Sequence(0) && self.is_responsive(progress)
     }
 
-    /// Whether a follower needs a snapshot, and there is none that the log in memory continues. The driver should then
-    /// take one, however few entries it covers.
+    /// Whether a follower needs a snapshot, and the in-memory log does not continue from any existing one. The driver
+    /// should then take one, however few entries it covers.
     #[must_use]
     pub fn wants_snapshot(&self) -> bool {
         let RoleState::Leader(leader) = &self.role else { return false };

@@ -16,7 +16,7 @@ use super::requests::waiters::Client;
 use super::state::Actor;
 use crate::error::ProposeError;
 
-/// How long batches wait for a leader that frees no capacity, for example because it cannot take a snapshot.
+/// How long batches wait while the leader frees no log capacity, for example because it cannot take a snapshot.
 const CAPACITY_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Chunk {
@@ -67,10 +67,10 @@ impl Raft {
     /// command, as [`Raft::propose`] would.
     ///
     /// The batch may have any size: it waits for capacity, and fails with [`ProposeError::Overloaded`] only
-    /// while a user snapshot is restored, or if the leader frees none for 30 s. Commands of other callers may come in
-    /// between.
+    /// while a user snapshot is restored, or if the leader frees no capacity for 30 s. Commands of other callers may be
+    /// interleaved with those of the batch.
     ///
-    /// **The applied commands are a prefix of the batch**, also among those whose outcome is unknown. To
+    /// **The applied commands are a prefix of the batch**, even if the outcome of some is unknown. To
     /// continue, propose the rest from the first command that was not applied. The one exception is a command
     /// above [`Config::command_bytes_max`](crate::Config::command_bytes_max): it fails with
     /// [`ProposeError::TooLarge`] and counts as not being part of the batch.

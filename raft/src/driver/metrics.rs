@@ -94,15 +94,16 @@ pub struct PeerMetrics {
     pub snapshotting: bool,
     /// The incarnation in its responses; `None` if it has not responded to this leader.
     pub incarnation: Option<Incarnation>,
-    /// Counts toward the quorum, if it is a voter: whether its incarnation matches the configuration. If not, it has
-    /// lost its data or was given another server's, and the leader must demote it and promote it again.
+    /// Whether it counts toward the quorum if it is a voter, which requires that its incarnation matches the
+    /// configuration. If not, it has lost its data or was given another server's, and the leader must demote it and
+    /// promote it again.
     pub counted: bool,
     /// Why the latest request to it failed, in human-readable form: for example, connection refused or
     /// another server at its address. `None` while it responds, and before the first request.
     pub last_failure: Option<String>,
     /// The shortest recent response time of a heartbeat; `None` before the first.
     pub round_trip: Option<Duration>,
-    /// How much longer than that it recently needed to acknowledge new entries; `None` until both are measured.
+    /// How much longer than `round_trip` it recently needed to acknowledge new entries; `None` until both are measured.
     pub sync_time: Option<Duration>,
 }
 

@@ -9,7 +9,7 @@
 //! 1. Messages and shared types: `requests`, `reads`, `queues`.
 //! 2. The workers, `disk` and `apply`, and what the handle reads: `metrics` and the channels in `observe`.
 //! 3. The actor's `state`, and the `handle`.
-//! 4. One module per feature, such as `proposals` or `repair`, which adds methods to both.
+//! 4. One module per feature, such as `proposals` or `repair`, which adds methods to the actor and to the handle.
 //! 5. The event loop in `actor`, and the `builder` that starts it.
 #![allow(clippy::disallowed_methods, reason = "the driver is where clock, tasks and threads belong")]
 

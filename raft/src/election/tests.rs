@@ -1,4 +1,5 @@
-//! Unit tests of a single server. Tests of whole elections are in `tests/simulation/tests/election`.
+//! Unit tests of a single server in the standalone leader election, which replicates no log. Tests of whole elections
+//! are in `tests/simulation/tests/election`.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Restoring the cluster from an external (user) snapshot, which gets an index greater than `above`. A server has
-//! *diverged* if it restored one that the rest of the cluster never committed.
+//! Restoring the cluster from an external (user) snapshot. `BeginRestore` assigns it a log index that is greater than
+//! the field `above`. A server has *diverged* if it restored a snapshot that the rest of the cluster never committed.
 
 use super::*;
 

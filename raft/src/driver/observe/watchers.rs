@@ -28,7 +28,7 @@ pub(in crate::driver) struct MetricsSubscribers(Arc<Shared>);
 /// The actor's side. Dropping it marks the server as stopped.
 pub(in crate::driver) struct MetricsPublisher {
     subscribers: MetricsSubscribers,
-    /// Waits for the threads, so that a run with a paused clock is deterministic.
+    /// Whether each update waits for the helper threads, so that tests with a paused clock are deterministic.
     synchronous: bool,
 }
 
@@ -42,7 +42,7 @@ struct State {
     newest: Arc<Metrics>,
     /// Incremented by each update.
     version: u64,
-    /// The latest version that must be visible before a call returns.
+    /// The latest version that subscribers must see before a call on the `Raft` handle returns.
     required_version: u64,
     /// Channels that have the latest version.
     current: Vec<Channel>,
@@ -53,6 +53,7 @@ struct State {
     /// Calls that wait until the required version is visible.
     waiters: Vec<oneshot::Sender<()>>,
     threads: usize,
+    /// How many of the helper threads wait for work.
     idle: usize,
     stopped: bool,
 }
@@ -224,7 +225,7 @@ impl MetricsSubscribers {
         receiver
     }
 
-    /// Waits until the required version is visible in every channel that no application holds.
+    /// Waits until the required version is visible in every channel that is not blocked by a borrow.
     pub(in crate::driver) async fn wait_until_visible(&self) {
         let receiver = {
             let mut state = self.0.lock();

@@ -36,7 +36,7 @@ use crate::state_machine::persistence::Persistence;
 use crate::storage::{LogStore, SnapshotStore, StorageError};
 use crate::transport::{Responder, Transport};
 
-/// Capacity of the report queue.
+/// Capacity of the queue for completion reports from the background jobs.
 pub(super) const REPORTS: usize = 64;
 
 pub(super) struct Actor {
@@ -98,7 +98,9 @@ pub(super) struct Actor {
     pub(super) reports: mpsc::Receiver<Report>,
     pub(super) report_sender: mpsc::Sender<Report>,
     pub(super) metrics: MetricsPublisher,
+    /// When subscribers next get a routine metrics update.
     pub(super) metrics_due: Time,
+    /// When the metrics that callers poll are next refreshed, which happens more often and wakes no subscriber.
     pub(super) polled_metrics_due: Time,
     pub(super) metrics_changed: bool,
     pub(super) leadership: LeadershipPublisher,

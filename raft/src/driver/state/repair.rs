@@ -18,12 +18,12 @@ pub(in crate::driver) const STALE_SNAPSHOT: RepairError =
 pub(in crate::driver) struct Repair {
     /// Whether the state has diverged, so that the server serves no clients.
     pub(in crate::driver) is_quarantined: bool,
-    /// No entries are applied while its receiver exists.
+    /// Pauses the state machine: no entries are applied while the receiver of this channel exists.
     pub(in crate::driver) pause: Option<oneshot::Sender<()>>,
     /// The last entry of the snapshot that is replacing a diverged state, and its request.
     pub(in crate::driver) restoring: Option<(EntryId, RepairReply)>,
-    /// A log rewrite that waits until all writes are submitted, and a snapshot covers the entries that are only on
-    /// disk.
+    /// The request for a log rewrite. It waits until all writes are submitted, and until a snapshot covers the entries
+    /// that are only on disk.
     pub(in crate::driver) rewrite: Option<RepairReply>,
     pub(in crate::driver) is_rewriting: bool,
     /// A recovery from quorum loss, which runs at the end of this event loop iteration.
@@ -35,6 +35,7 @@ impl Repair {
         self.pause.as_ref().is_some_and(|pause| !pause.is_closed())
     }
 
+    /// Completes the pending repair, now that the state machine has restored the snapshot that ends at `last`.
     pub(in crate::driver) fn restored(&mut self, last: EntryId) {
         match self.restoring.take_if(|(expected, _)| expected.index <= last.index) {
             Some((expected, reply)) if expected == last => drop(reply.send(Ok(()))),

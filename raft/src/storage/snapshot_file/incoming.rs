@@ -245,6 +245,7 @@ impl Drop for IncomingSink {
             return;
         }
         match save_progress(&mut file, &self.path, &mut self.durable) {
+            // Keep the directory: dropping `file` would delete the path in `unfinished`.
             Ok(()) => file.unfinished = None,
             Err(error) => {
                 tracing::warn!(path = %self.path.display(), %error, "failed to save a partial snapshot");

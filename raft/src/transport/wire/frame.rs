@@ -1,4 +1,7 @@
 //! Request and response frames, and splitting a byte stream into them.
+//!
+//! As in hashicorp/raft, a request is a byte for its RPC type (`Call`) followed by a `MessagePack` map. A response is
+//! two `MessagePack` values: an error string, and a map or nil (0xc0). Extensions are the fields that this crate adds.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -360,6 +363,7 @@ impl FrameBuffer {
         self.bytes.split_to(count).freeze()
     }
 
+    /// Takes a frame, if it is complete: `from` leading bytes, followed by `values` encoded values.
     fn take(&mut self, from: usize, values: u64) -> Result<Option<Bytes>, WireError> {
         let scanner = self.scanner.get_or_insert_with(|| Scanner::new(from, values));
         let Some(end) = scanner.scan(&self.bytes, self.limits.frame_bytes_max)? else { return Ok(None) };

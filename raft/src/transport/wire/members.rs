@@ -1,4 +1,7 @@
 //! Configurations and peer lists, as encoded in log entries and InstallSnapshot requests.
+//!
+//! The encoding is the `MessagePack` format of hashicorp/raft ("Go" below), in which 0xc0 is nil. An extension is a
+//! field that only this crate writes.
 
 use bytes::{Bytes, BytesMut};
 
