@@ -120,6 +120,7 @@ async fn apply_runs_current_plan_and_rejects_stale_plan() {
     let refused = autopilot.apply(other).await.unwrap_err();
     assert_eq!(refused, ApplyError::OtherTerm { proposed: Term(2), current: Term(1) });
     let report = autopilot.apply(dry_run.clone()).await.unwrap();
+    // `left` counts the steps that remain, and `stopped` is the reason for stopping early.
     assert_eq!((report.performed.len(), report.left, report.stopped), (2, 0, None));
     assert_eq!(cluster.ids(), [id("n1"), id("n2"), id("n3")]);
     let refused = autopilot.apply(dry_run).await.unwrap_err();

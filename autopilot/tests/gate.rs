@@ -1,5 +1,5 @@
-//! The gate, the last safety check of every membership change, tested with requests and false failure reports against
-//! real Raft servers. The tests check the configuration and that writes commit.
+//! Tests the gate, the last safety check of every membership change, against real Raft servers. The tests send requests
+//! and false failure reports, then check the configuration and that writes still commit.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -43,8 +43,8 @@ pub struct Upgrade {
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum UpgradeMode {
-    /// New servers join alongside the old ones. Once they match the old voters in number and spread, they take
-    /// over, and the old servers can be removed.
+    /// New servers join alongside the old ones. Once they match the old voters in number and in their spread over
+    /// failure domains, they take over, and the old servers can be removed.
     #[default]
     BlueGreen,
     /// The same servers restart on the new version, one after the other.
@@ -148,6 +148,7 @@ impl VersionServers {
 #[derive(Debug)]
 pub(crate) struct Versions<'a> {
     pub(crate) upgrade: &'a Upgrade,
+    /// Each distinct version string, and its parsed form if it can be compared with the others.
     by_text: BTreeMap<&'a str, Option<Version>>,
     /// The version to move to, as text and parsed.
     target: Option<&'a str>,
@@ -174,6 +175,8 @@ impl Upgrade {
             let text = self.text(server);
             by_text.entry(text).or_insert_with(|| Version::parse(text));
         }
+        // A prefix is the text before the first number, such as `build`. Versions with different prefixes have no
+        // order, so if the prefixes differ, treat every version that has one as unparsable.
         let prefixes = || by_text.values().flatten().map(|version| &version.prefix);
         if prefixes().min() != prefixes().max() {
             for version in by_text.values_mut() {
@@ -211,7 +214,7 @@ impl<'a> Versions<'a> {
             return VersionClass::New;
         }
         let (version, configured) = (self.version(text), self.upgrade.configured_target());
-        // A target that names a build or a commit means exactly that one.
+        // A target with build metadata (`+`) or a `git describe` commit (`-g`) matches only that exact string.
         let exact =
             configured.is_some_and(|configured| configured.contains('+') || configured.contains("-g"));
         match version {

@@ -107,6 +107,7 @@ fn zones_are_reported_as_data_and_text() {
     assert_eq!(state.domain_tolerance.unwrap().worst, 1);
 }
 
+/// `capabilities.atomic` lets autopilot swap a voter and a standby in one membership change.
 #[test]
 fn overrides_are_respected() {
     let next = |situation: Situation| {

@@ -15,9 +15,10 @@ use crate::api::{Reason, autopilot as api};
 use crate::clock::unix_ms;
 use crate::metrics;
 
-/// The limit for changes and, separately, other events, so that health events cannot evict the audit log.
+/// The limit for audit events and, separately, for other events, so that health events cannot evict the audit log.
 const EVENTS_MAX: usize = 512;
-/// The index bits for events within a term. A later term has higher indexes than any earlier one.
+/// An event's index is its term shifted left by this many bits, plus its sequence number within the term. A later term
+/// therefore has higher indexes than any earlier one.
 const TERM_SHIFT: u32 = 20;
 
 /// A bounded list of events, newest last.

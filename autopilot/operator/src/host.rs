@@ -34,7 +34,7 @@ pub trait Host: Send + Sync + 'static {
         Err(FIXED_CONFIGURATION)
     }
 
-    /// Stores a configuration if the current one has this modify index, and returns whether it had.
+    /// Stores a configuration if the current one has this modify index (check-and-set). Returns whether it was stored.
     async fn store_configuration(
         &self,
         settings: AutopilotSettings,
@@ -45,14 +45,15 @@ pub trait Host: Send + Sync + 'static {
         Err(FIXED_CONFIGURATION)
     }
 
-    /// Returns what autopilot would run with if this configuration were stored. Without rules, the promoter stays.
+    /// Returns the configuration and rules that autopilot would use if these settings were stored. If the rules are
+    /// `None`, the current promoter is kept.
     fn candidate(&self, settings: AutopilotSettings, policy: Policy) -> (Config, Option<Rules>) {
         let _ = policy;
         (settings.config(), None)
     }
 
-    /// Returns the program's own promoter with its default settings, if it applies [`Policy::promoter`] to one.
-    /// Without one, a change of those settings is refused.
+    /// Returns the program's own promoter with its default settings, if the program configures that promoter from
+    /// [`Policy::promoter`]. If this is `None`, a change of `Policy::promoter` is refused.
     fn own_promoter(&self) -> Option<Arc<dyn Promoter>> {
         None
     }

@@ -2,7 +2,7 @@
 //! autopilot.
 //!
 //! Each route has a [`Place`], which says which server responds. One task records autopilot's rounds (control loop
-//! iterations) in a journal on disk.
+//! iterations) in a journal on disk. The path `orders` lists the operator overrides, such as cordons and drains.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -93,8 +93,8 @@ impl Operator {
         http::router(self.standalone_endpoints(), &Arc::new(Direct)).merge(ui::web_ui())
     }
 
-    /// Returns [`Operator::endpoints`], and the liveness and readiness probes, leader, members and leadership transfer
-    /// for a host that has none of its own.
+    /// Returns [`Operator::endpoints`], plus endpoints for a host that lacks its own: the liveness and readiness
+    /// probes, the leader's address, the member list and leadership transfer.
     #[must_use]
     pub fn standalone_endpoints(&self) -> Vec<Endpoint> {
         let standalone_routes = Routes::new(Arc::clone(&self.0))

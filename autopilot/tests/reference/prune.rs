@@ -2,7 +2,8 @@
 //! difference is a named rule in `README.md`.
 //!
 //! Each case runs rounds (control loop iterations) until no more removals are planned. A dead server is either failed,
-//! or stale: a member that the application does not know.
+//! or stale: a member that the application does not know. In a recorded case, `filter_drop` lists the dead servers that
+//! the voter selection policy keeps, and `fail_remove` those whose removal fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;

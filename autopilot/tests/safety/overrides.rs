@@ -91,6 +91,7 @@ fn run_with_overrides(
             let floor = (before.voters_count() - 1) | 1;
             assert!(!class.is_voter() || after.voters_count() >= floor, "below the floor: {}", context());
         }
+        // A swap without a `class` (the kind of dead server) demotes the voter `out` instead of removing it.
         if let Step::Swap { class: None, out, .. } = step {
             let unhealthy = !matches!(cluster.condition(out), Healthy | Suspect);
             let justified = case.on_server(cluster, out) == ServerOverride::Drained || unhealthy;
@@ -110,6 +111,8 @@ fn run_with_overrides(
 #[test]
 fn overrides_and_swaps_keep_quorum() {
     use ServerOverride::{Cordoned, Drained, Unset};
+    // `AUTOPILOT_SAFETY` selects a longer run: `all` or `orders` (these overrides) checks every cluster, and `sample` a
+    // larger share than the default. One cluster in `stride` is checked.
     let (all, sample) = (is_selected("all") || is_selected("orders"), is_selected("sample"));
     let with_overrides = |kind: Kind| [Unset, Drained, Cordoned].map(|overrides| (kind, overrides));
     // `Lagging` and `Left` follow the same rules as the remaining conditions.
@@ -136,6 +139,7 @@ fn overrides_and_swaps_keep_quorum() {
                     return;
                 }
                 let (servers, overrides): (Vec<_>, Vec<_>) = chosen.iter().copied().unzip();
+                // Alternate between giving the leader the lowest and the highest id.
                 let leader_last = (number / stride).is_multiple_of(2);
                 let cluster = Cluster::new(&servers, leader_last, Config::default());
                 let mut case = OverrideCase { overrides, atomic: false, min_quorum: 0 };

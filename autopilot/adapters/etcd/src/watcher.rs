@@ -86,9 +86,10 @@ pub struct Report {
 pub struct Watcher {
     cluster: Arc<EtcdCluster>,
     settings: Settings,
-    /// The current run, and the lease under which it acts.
+    /// The current autopilot instance, and the etcd lease of the lock if it makes changes.
     run: Option<(Autopilot, Option<Number>)>,
     events: (mpsc::Sender<Event>, mpsc::Receiver<Event>),
+    /// Publishes the current instance.
     runs: watch::Sender<Option<Autopilot>>,
     /// The stored ledger at the last poll without the lock.
     ledger: Option<Vec<u8>>,

@@ -13,7 +13,7 @@ use crate::wait_until;
 /// Several reconcile intervals. Time is paused.
 const SETTLE_TIME: Duration = Duration::from_secs(40);
 
-/// Servers of one version. Server 0 is the first leader, and methods without an id act on it.
+/// A cluster on one openraft version. Server 0 is the first leader, and methods without an id act on it.
 pub(crate) trait VersionedCluster: FaultyCluster {
     async fn start_three_voters() -> Self;
     fn supervise(&self, application: FakeApplication) -> Supervisor;
@@ -88,7 +88,8 @@ async fn autopilot_ends_when_the_core_crashes<V: VersionedCluster>() {
 async fn leader_raises_alarm_while_without_quorum<V: VersionedCluster>() {
     let mut servers = V::start_three_voters().await;
     let autopilot = start_healthy(&servers).await.current().unwrap();
-    // The alarm must not depend on no-ops. It appears among the findings, the conditions that need an operator.
+    // The alarm must be raised even without the no-op entries that reconciliation writes. It appears among the
+    // findings, the conditions that need an operator.
     autopilot.disable_reconciliation();
     let has_alarm = || autopilot.findings().iter().any(|finding| finding.code == "leader-unconfirmed");
     servers.cut_off(&server("0")).await;

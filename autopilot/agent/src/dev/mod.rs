@@ -100,8 +100,8 @@ fn watch(mut cluster: LocalCluster) -> Result<ExitCode, DevError> {
         "  kill -9 PID                               (kill the leader to see failover and dead server cleanup)".to_owned(),
         "Ctrl-C stops all servers and removes their data.".to_owned(),
     ]);
-    let mut joined = false;
-    let mut printed = false;
+    let mut added_servers = false;
+    let mut printed_table = false;
     loop {
         match cluster.poll(REFRESH_INTERVAL) {
             Err(Interrupted) => break,
@@ -111,14 +111,14 @@ fn watch(mut cluster: LocalCluster) -> Result<ExitCode, DevError> {
                     .state
                     .as_ref()
                     .map_or(0, |state| state.servers.values().filter(|s| s.is_voter()).count());
-                if !joined && voters >= INITIAL_VOTERS {
-                    joined = true;
+                if !added_servers && voters >= INITIAL_VOTERS {
+                    added_servers = true;
                     for _ in 0..ADDED_SERVERS {
                         cluster.start(None)?;
                     }
                 }
-                if !printed && members > INITIAL_VOTERS && voters == members {
-                    printed = true;
+                if !printed_table && members > INITIAL_VOTERS && voters == members {
+                    printed_table = true;
                     cluster.print_table();
                 }
             }
@@ -133,7 +133,7 @@ fn watch(mut cluster: LocalCluster) -> Result<ExitCode, DevError> {
     if let Some(path) = cluster.kept_data_dir() {
         cluster.screen.print(&format!("Data and logs are in {path}\n"));
     }
-    // Dropping the session kills any remaining servers before it removes their data.
+    // Dropping the cluster kills any remaining servers before it removes their data.
     Ok(if cluster.interrupt.is_repeated() { ExitCode::from(INTERRUPTED) } else { ExitCode::SUCCESS })
 }
 

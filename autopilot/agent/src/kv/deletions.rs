@@ -12,7 +12,7 @@ use super::entries::{Entries, Entry};
 const TOMBSTONES_MAX: usize = 4096;
 const TERMINATOR: char = '\0';
 
-/// Not part of a snapshot. Cloning is O(1).
+/// The tombstones. They are not part of a snapshot. Cloning is O(1).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Deletions {
     /// The modify index of each entry is that of its last deletion.

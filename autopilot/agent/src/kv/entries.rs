@@ -37,7 +37,7 @@ impl Entry {
 const DELTA: usize = 3;
 /// See [`DELTA`].
 const RATIO: usize = 2;
-/// [`Entries::consume`] iterates over a subtree up to this size without taking it apart.
+/// [`Entries::consume`] iterates over a subtree up to this size without freeing its nodes one by one.
 const CONSUME_IN_PLACE_MAX: usize = 32;
 
 /// All keys. Cloning is O(1).
@@ -158,8 +158,8 @@ impl Entries {
         self.after(|_| false)
     }
 
-    /// Visits all keys in order, and releases those that it has passed. A value that a clone has overwritten is then
-    /// freed early.
+    /// Visits all keys in order, and drops each node once it is visited. A value that has since been overwritten in a
+    /// clone is then freed early.
     pub(super) fn consume<E>(self, visit: &mut impl FnMut(&str, &Entry) -> Result<(), E>) -> Result<(), E> {
         if self.len() <= CONSUME_IN_PLACE_MAX {
             return self.iter().try_for_each(|(key, entry)| visit(key, entry));

@@ -221,6 +221,7 @@ impl KvMachine {
         }
     }
 
+    /// Applies one command. `budget` is the number of response bytes that remain for this batch.
     fn apply_one(&mut self, entry: &raft::core::Entry, budget: &mut usize) -> Result<Bytes, DecodeError> {
         let (data, state) = (&entry.data, &mut self.state);
         if SessionCommand::matches(data) {
@@ -433,7 +434,7 @@ mod tests {
         assert!(!changed.has_changed().expect("the sender is alive"));
     }
 
-    /// Stores a ledger. `made` is its version.
+    /// Stores a ledger. The command's field `made` is the ledger's version.
     fn store_ledger(machine: &mut KvMachine, ledger: &'static str, (term, sequence): (u64, u64)) -> Outcome {
         let version = LedgerVersion { term, sequence };
         run(machine, 2, &Command::KeepLedger { ledger: ledger.into(), unix_ms: 1, made: version })

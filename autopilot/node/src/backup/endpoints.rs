@@ -75,7 +75,7 @@ impl Source for Packer<SnapshotState> {
 async fn save(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let raft = &backups.membership.raft;
     let consistency = call.params.consistency()?;
-    let ((), read_by) = read::read(raft, consistency, || Ok(())).await?;
+    let ((), read_source) = read::read(raft, consistency, || Ok(())).await?;
     let snapshot_error =
         |error: &dyn std::fmt::Display| ApiError::Unavailable(format!("cannot take a snapshot: {error}"));
     let last = archive::take_snapshot(raft).await?;
@@ -97,7 +97,7 @@ async fn save(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiError>
     let packer = Packer::new(&Meta::new(&meta, application, now), state, now / 1000)
         .map_err(|error| snapshot_error(&error))?;
     let reply = Reply::streamed("application/x-gzip", packer)?.with_header("x-consul-index", last.index);
-    Ok(with_source(with_freshness(raft, reply), consistency, read_by))
+    Ok(with_source(with_freshness(raft, reply), consistency, read_source))
 }
 
 /// Replaces the application's state and the autopilot configuration. Members, operator overrides and the records
@@ -108,7 +108,7 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
         return Err(ApiError::BadRequest("the request contains no snapshot".to_owned()));
     };
     match membership.leader.find_leader().await? {
-        // The upload is consumed, so it cannot be retried.
+        // Forward it once, unless it was already forwarded. That consumes the upload, so it cannot be retried.
         Some(leader) if hops(&call) == 0 => {
             return membership.leader.forward(&leader, &call, body, FORWARD_TIMEOUT).await;
         }

@@ -11,7 +11,7 @@ use super::defaults::Defaults;
 use super::digest::{self, SequenceOrder};
 use super::unchecked::{self, encode_error};
 
-/// Encodes a response, which no other version stores.
+/// Encodes a response. No other version stores it, so fields with default values need not be marked.
 pub(crate) fn encode_checked<T: Serialize + DeserializeOwned>(value: &T) -> io::Result<Vec<u8>> {
     let UnverifiedEncoding { bytes, digest } = UnverifiedEncoding::new(value)?;
     let decoded = decode_encoded::<T>(&bytes)?;

@@ -2,7 +2,7 @@
 //!
 //! Serde does not expose defaults. The default of a field is what it decodes to when it is left out.
 //!
-//! A field is flagged by encoding its name with a longer length prefix than it needs.
+//! A field is flagged by encoding its name with a longer `MessagePack` length prefix than it needs.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -29,6 +29,8 @@ fn field_id(field: &Field<'_>) -> u64 {
     mix(field.path, field.siblings.into())
 }
 
+/// Visits the struct fields in an encoded value: the map entries whose key is among `names`, the value's field and
+/// variant names.
 fn fields<'a>(bytes: &'a [u8], names: &Names, visit: impl FnMut(Field<'a>)) {
     msgpack::fields(bytes, |key| str::from_utf8(key).is_ok_and(|key| names.contains(key)), visit);
 }

@@ -19,7 +19,8 @@ pub(super) struct Usage {
     pub(super) free: u64,
     /// The size of the reserve file.
     pub(super) reserved: u64,
-    /// The space that the next snapshot may still need: the largest one plus the log since, less what is written of it.
+    /// The space that the next snapshot may still need: the size of the largest snapshot plus `log_bytes`, minus the
+    /// bytes of the next snapshot that are already written.
     snapshot: u64,
     /// The size of the log since the last snapshot.
     log_bytes: u64,
@@ -43,6 +44,7 @@ impl Usage {
             let size = fs::metadata(entry.path().join("state.bin")).map_or(0, |state| state.len());
             let name = entry.file_name().to_string_lossy().into_owned();
             largest = largest.max(size);
+            // `.tmp` marks a snapshot that this server is taking, and `.part.tmp` one that it is receiving.
             if name.ends_with(".tmp") && !name.ends_with(".part.tmp") {
                 written = size;
             }
@@ -58,6 +60,7 @@ impl Usage {
             && self.free + self.reserved < self.snapshot + 2 * (self.reserve() + self.log_bytes)
     }
 
+    /// The target size of the reserve file.
     fn reserve(&self) -> u64 {
         (self.size / RESERVE_DIVISOR).min(RESERVE_BYTES_MAX)
     }
@@ -110,7 +113,8 @@ pub(crate) fn release_reserve_if_full(data_dir: &Path) {
     }
 }
 
-/// Measures the disk, adjusts the reserve and returns whether space is low. `was_low` is the last result.
+/// Measures the disk and adjusts the reserve. Returns the usage, whether space is low, and the result of the
+/// adjustment. `was_low` is whether space was low at the previous poll.
 pub(super) fn poll(
     data_dir: &Path,
     log_bytes: u64,

@@ -1,8 +1,8 @@
 //! The gossip core: the SWIM state machine (the `foca` crate), its timers and the address book. It does no I/O and
 //! reads no clock; the driver supplies datagrams and the time, and sends the output.
 //!
-//! A member's identity holds its advertised attributes (its profile) and its generation, a number that each start of
-//! its process raises.
+//! A member's identity holds its advertised attributes (its profile) and its generation (the field `life`), a number
+//! that each start of its process raises. To announce is to send foca's join message to an address.
 
 mod receive;
 mod reconnect;
@@ -54,7 +54,7 @@ pub(super) enum Request {
     },
     /// Replace the join addresses, and announce to them until a peer responds.
     Join(Vec<SocketAddr>),
-    /// Set the `bootstrapped` flag.
+    /// Advertise that this server belongs to a bootstrapped cluster.
     Bootstrapped,
     /// Apply the current Raft membership.
     FollowRaft {
@@ -117,19 +117,22 @@ pub(super) struct Gossip {
     timer_sequence: u64,
     /// The latest `RemoveDown` timer for each address; earlier ones are obsolete.
     removal_timers: BTreeMap<SocketAddr, (Instant, u64)>,
+    /// The configured join addresses.
     join: Vec<SocketAddr>,
     join_attempts: u32,
     /// Pending joins and their targets.
     joining: Vec<(SocketAddr, oneshot::Sender<ClusterMismatch>)>,
     /// This server's cluster, even if the id does not fit into its identity.
     cluster: Option<ClusterId>,
+    /// The servers known to belong to other clusters.
     foreign_peers: ForeignPeers,
     /// The addresses for which a warning about an unexpected server has been logged.
     logged_addresses: BTreeSet<SocketAddr>,
-    /// The ids in the Raft configuration.
+    /// The ids and Raft addresses of the members of the Raft configuration.
     raft: BTreeMap<String, SocketAddr>,
     book: AddressBook,
     announcer: Announcer,
+    /// The sending halves of [`Subscriptions`]; `publish` carries the member list.
     publish: watch::Sender<MemberList>,
     clusters: watch::Sender<Arc<Clusters>>,
     duplicate: watch::Sender<Option<MemberView>>,

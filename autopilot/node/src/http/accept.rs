@@ -54,6 +54,7 @@ pub(super) async fn open(
     let accepting = TlsAcceptor::from(Arc::clone(&current.https)).accept(stream);
     let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, accepting).await??;
     let peer_chain = stream.get_ref().1.peer_certificates();
+    // Whether the peer presented the certificate of a cluster server, as opposed to a client's.
     let server = peer_chain.and_then(<[_]>::first).is_some_and(|certificate| {
         let parsed = ParsedCertificate::try_from(certificate);
         parsed.is_ok_and(|parsed| verify_server_name(&parsed, &current.config.name).is_ok())

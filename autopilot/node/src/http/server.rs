@@ -153,6 +153,7 @@ async fn serve_connection(
     let (slot, router) = (&slot, &router);
     let service = service_fn(|mut request: Request<Incoming>| {
         slot.connection.mark_busy();
+        // Requests from servers and operators are privileged, and may be served when clients are refused.
         let is_privileged = connection_limit::is_privileged(&request);
         let refusal = refuse(&mut request);
         async move {

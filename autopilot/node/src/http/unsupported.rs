@@ -1,11 +1,12 @@
-//! Refuses the parameters and headers of Consul's API that select other data than this server has.
+//! Refuses the parameters and headers of Consul's API that select data this server does not have, such as namespaces.
 
 use autopilot_operator::http::{ApiError, Call};
 
 /// The paths that every application serves.
 const BUILT_IN: [&str; 4] = ["/v1/agent/", "/v1/operator/", "/v1/snapshot", "/v1/status/"];
 
-/// Each parameter with its feature, and the values that change nothing besides the empty one.
+/// Each parameter, the unsupported feature that it selects, and the non-empty values that are allowed because they have
+/// no effect.
 const PARAMETERS: [(&str, &str, &[&str]); 7] = [
     ("ns", "namespaces", &["default"]),
     ("partition", "admin partitions", &["default"]),
@@ -36,7 +37,7 @@ pub(super) fn refuse(call: &Call) -> Result<(), ApiError> {
             Some((format!("header {name}: {value:?}"), *feature))
         })
     };
-    // Reading the WAN pool yields an empty list, but a change would go to the LAN pool.
+    // A read of Consul's WAN gossip pool returns an empty list, but a write would wrongly change the LAN pool.
     let wan =
         || (call.params.flag("wan") && !call.is_read()).then(|| ("parameter wan".to_owned(), "WAN gossip"));
     match parameters.or_else(headers).or_else(wan) {

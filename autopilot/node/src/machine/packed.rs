@@ -6,13 +6,14 @@
 //! data         for each command: extensions, data
 //! response     for each command: its response
 //! ```
-//! Each byte string follows its length:u32le.
+//! Each byte string is preceded by its length, a little-endian `u32`.
 
 use bytes::Bytes;
 use raft::core::Entry;
 
 use crate::control::encoding::{DecodeError, Reader, put_bytes};
 
+/// The extensions that mark an entry as packed.
 pub(crate) const PACKED: &[u8] = b"APb1";
 /// The most commands in an entry.
 pub(crate) const COMMANDS_MAX: usize = 1000;

@@ -6,8 +6,8 @@
 //! response        the value, then index:u64le if the command has metadata; or 0xc1 and the text of an error
 //! snapshot        the value, "APt1" unix_ms:u64le initialized:u8
 //! ```
-//! The extensions are the metadata bytes of a log entry. No `MessagePack` value starts with 0xc1. Release 0.1.0 ignores
-//! what follows a value, and does not write it.
+//! Values are encoded as `MessagePack`, in which no value starts with 0xc1. The extensions are the metadata bytes of a
+//! log entry. Release 0.1.0 neither reads nor writes the bytes that follow a value.
 
 use std::io::{self, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -36,6 +36,7 @@ pub(crate) struct CommandEncoder<S: Replicated>(pub(crate) Encoder<S::Command>);
 pub(crate) struct SerdeStateMachine<S> {
     state: Arc<RwLock<S>>,
     encoder: Arc<Encoder<S>>,
+    /// The status that the state machine shares with the rest of the server.
     progress: Arc<Progress>,
     /// The checksum of this server's executable. A command from the same build needs no check for unknown fields.
     build_id: u32,
@@ -63,6 +64,7 @@ impl<S: Replicated> SerdeStateMachine<S> {
         Ok([&[NO_VALUE][..], &self.encoder.encode(&self.state.read())?].concat().into())
     }
 
+    /// In a test cluster, starts a new recording of the applied commands, so that a test can replay them.
     fn restart_recording(&self, state: &S) {
         if let Some(recording) = &self.progress.recording {
             *recording.lock() =
@@ -81,7 +83,7 @@ impl<S: Replicated> SerdeStateMachine<S> {
     fn initialize(&self, state: &mut S, entry: &Entry) -> io::Result<()> {
         if !self.progress.is_initialized.load(Ordering::Acquire) {
             let initial = self.decode_state(entry.data.get(1..).unwrap_or_default())?;
-            // An equal state is kept, for its fields that are not serialized.
+            // If the states are equal, keep the current one, so that its non-serialized fields are preserved.
             if !matches!(codec::difference(state, &initial, SequenceOrder::Significant), Ok(None)) {
                 *state = initial;
                 self.restart_recording(state);
@@ -176,7 +178,7 @@ impl<S: Replicated> StateMachine for SerdeStateMachine<S> {
         let trailer = [TRAILER, &self.unix_ms.to_le_bytes(), &[is_initialized.into()]].concat();
         let (state, encoder) = (Arc::clone(&self.state), Arc::clone(&self.encoder));
         Box::new(move |out| {
-            // The current state most likely has the same flaw as the encoded one.
+            // If the round trip fails, build the error from the current state, which most likely fails the same way.
             out.write_all(&encoder.verify(encoded?, || codec::round_trip_error(&*state.read()))?)?;
             out.write_all(&trailer)
         })

@@ -18,9 +18,9 @@ use crate::gossip::{Liveness, MemberView, Members};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GossipAddresses {
     members: Arc<OnceLock<Members>>,
-    /// The address that Raft last dialled for each member of gossip.
+    /// The address that Raft last dialled for each gossip member.
     dialled: Arc<Mutex<BTreeMap<ServerId, ServerAddress>>>,
-    /// Whether this server has the data of a cluster, whose id then keeps other clusters away.
+    /// Whether this server holds a cluster's data. If so, Raft uses the cluster id to reject other clusters.
     has_state: Arc<AtomicBool>,
 }
 
@@ -33,8 +33,8 @@ impl GossipAddresses {
         self.has_state.store(true, Ordering::Relaxed);
     }
 
-    /// An empty server accepts only senders that gossip has admitted. It may have both the id and the address of another
-    /// cluster's dead member, and that cluster's leader would then send it its data.
+    /// A server without data accepts only senders that gossip has admitted. Such a server may have both the id and the
+    /// address of another cluster's dead member, and that cluster's leader would otherwise replicate its data to it.
     pub(crate) fn accepts(&self, from: &Peer) -> bool {
         let is_in_gossip = || {
             let advertised = self.members.get()?.member(from.id.as_str())?.profile.raft?;

@@ -26,8 +26,8 @@ pub(crate) async fn watch(membership: Arc<Membership>) {
         };
         let own_generation =
             membership.members.member(membership.id.as_str()).map(|member| member.generation());
-        // The generation rises at each start of the process, and the tombstone's `incarnation` is the removed one. Any
-        // other generation is admitted again.
+        // A server's generation rises at each start of its process. The tombstone's `incarnation` field is the
+        // generation that was removed, and any other generation is admitted again.
         let removal =
             removal.filter(|removal| removal.incarnation.is_none() || own_generation == removal.incarnation);
         let was_requested =

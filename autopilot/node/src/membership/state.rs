@@ -30,6 +30,7 @@ pub(crate) struct Membership {
     pub(crate) progress: Arc<Progress>,
     /// The first log entry of a [`Replicated`](crate::Replicated) state machine, which holds its initial state.
     pub(crate) initial_state: Option<Bytes>,
+    /// What the other members have reported about the software that they run.
     pub(crate) statuses: Statuses,
     pub(crate) config: Arc<AgentConfig>,
     /// The rules for choosing voters, in a cluster that this server bootstraps.
@@ -39,6 +40,7 @@ pub(crate) struct Membership {
     pub(crate) raft: Raft,
     /// Reads and changes autopilot's part of the replicated state.
     pub(crate) control: Control,
+    /// The gossip member list.
     pub(crate) members: Members,
     pub(crate) resolver: GossipAddresses,
     /// Runs autopilot while this server leads.
@@ -48,6 +50,7 @@ pub(crate) struct Membership {
     pub(crate) diagnostics: Diagnostics,
     /// The server that this one allows to bootstrap.
     pub(crate) bootstrap_promise: Mutex<Promise>,
+    /// The progress of this server's graceful leave.
     pub(crate) departure: Departure,
     pub(crate) stopping: CancellationToken,
     /// Cancelled once the server stops or has failed. It ends every waiting call.

@@ -39,6 +39,7 @@ struct Step {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum Action {
+    /// Start a new cluster with these members. Its serde name means "to found".
     #[serde(rename = "Found")]
     Bootstrap(Configuration),
     Join {
@@ -53,8 +54,9 @@ pub(crate) struct Recoverer {
     membership: Arc<Membership>,
     rebuilder: Arc<Rebuilder>,
     events: Events,
-    /// Held while this server runs a plan, and while it takes a step.
+    /// Held while this server coordinates a recovery.
     running: Mutex<()>,
+    /// Held while this server executes a step.
     stepping: Mutex<()>,
 }
 
@@ -116,6 +118,8 @@ impl Recoverer {
         Ok(Reply::json(&call, &plan.summary))
     }
 
+    /// Executes a plan. `forced` is the configuration to force on the source, or `None` if the source has already been
+    /// recovered. `by` names the operator for the audit log.
     async fn run(&self, Plan { source, forced, joining, .. }: &Plan, by: &str) -> Result<(), String> {
         if let Some(configuration) = forced {
             self.send_step(source, by, Action::Bootstrap(configuration.clone())).await?;

@@ -81,7 +81,8 @@ pub(super) fn peer(membership: &Membership, id: &ServerId, raft: Option<&ServerA
     Some(Peer { id: Some(id.to_string()), http: known.or_else(guess)? })
 }
 
-/// The request names no cluster, because a survivor may be in the recovered one already.
+/// Asks one server for its report. The request carries no cluster id, because the server may already belong to the
+/// recovered cluster. `raft` is its Raft address, if known.
 pub(super) async fn fetch(membership: &Membership, id: &ServerId, raft: Option<&ServerAddress>) -> Response {
     if *id == membership.id {
         return Response::Report(own(membership).into());
@@ -103,7 +104,7 @@ pub(super) async fn fetch(membership: &Membership, id: &ServerId, raft: Option<&
         }
         None => None,
     };
-    // A replacement may have its addresses.
+    // If another server responded and uses this Raft address, it has replaced the one that was asked.
     let Some(raft) = raft.filter(|raft| other.is_none_or(|other| other.address != **raft)) else {
         return Response::Unreachable;
     };

@@ -15,17 +15,18 @@ use crate::config::AgentConfig;
 use crate::files;
 use crate::peer_client::{Peer, PeerClient, known_peers};
 
-/// How long the start waits for a leader. A supervisor then starts the server again.
+/// How long startup waits for a leader. After that it fails, and a process supervisor has to restart the server.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Returns the repaired directory with the text of the event, or why the data was left as it is.
+/// Returns the repaired directory and a description of the repair, or the reason why the data was left unchanged.
 pub(crate) async fn run(
     config: &AgentConfig,
     peers: &PeerClient,
     (mut directory, id): (DataDirectory, &ServerId),
     damage: &StorageError,
 ) -> Result<(DataDirectory, String), String> {
+    // A separate file holds a copy of the cluster id.
     let cluster = IdentityCopy::load(&config.data_dir).and_then(|copy| copy.cluster);
     let (deadline, damage) = (Instant::now() + LEADER_TIMEOUT, describe(damage));
     let (meta, mut state) = 'found: loop {
@@ -64,7 +65,8 @@ pub(crate) async fn run(
     files::unblock(replace).await.map_err(|error| format!("the repair failed: {error}"))
 }
 
-/// A directory from an earlier release does not record its cluster id.
+/// Whether the snapshot is from this server's cluster. A directory from an earlier release does not record its cluster
+/// id; the snapshot must then list this server or a known peer.
 fn is_own_cluster(meta: &SnapshotMeta, cluster: Option<ClusterId>, id: &ServerId, known: &[Peer]) -> bool {
     let mut ids = known.iter().filter_map(|peer| peer.id.as_deref()).chain([id.as_str()]);
     match cluster {

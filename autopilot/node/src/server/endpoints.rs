@@ -21,7 +21,8 @@ use crate::monitor::certificates;
 use crate::peer_client::cluster_of;
 
 impl Server {
-    /// Returns every route. `Place` selects the server that handles each request (`Call`).
+    /// Returns every route, including `/` if `with_index` is set. `Place` selects the server that handles each request
+    /// (`Call`).
     pub(super) fn endpoints(self: &Arc<Self>, with_index: bool) -> Vec<Endpoint> {
         let mut own = Routes::new(Arc::clone(self))
             .route(Method::GET, "/v1/agent/self", Place::Local, Permission::View, describe)

@@ -10,7 +10,7 @@ use tower_service::Service;
 
 use crate::config::ConfigError;
 
-/// The pages of the web UI, which are no endpoints.
+/// The pages of the web UI, which are not in the list of endpoints.
 const PAGES: [&str; 2] = ["/ui", "/ui/"];
 
 fn conflict(message: String) -> Result<(), ConfigError> {

@@ -80,7 +80,7 @@ impl Server {
             guard.0.membership.stopping.cancelled().await;
         });
         let _entered = runtimes.node.handle.enter();
-        // Save which security features are enabled, to warn if a later start has fewer.
+        // Save which security features are enabled (the security posture), to warn if a later start has fewer.
         monitor.posture().record(&membership.config.data_dir);
         self.warn_if_exposed();
         membership.leader.set_local(endpoints.clone());
@@ -99,6 +99,7 @@ impl Server {
         tasks.spawn(gossip_sync::run(Arc::clone(membership)));
         tasks.spawn(removed::watch(Arc::clone(membership)));
         self.spawn(halt_on_failure(Arc::clone(membership)));
+        // Detects that this server cannot serve proposals although Raft is running.
         self.spawn(watchdog::run(Arc::clone(membership), runtimes.application.clone()));
         // Halts an upgrade if the first upgraded server (the canary) fails.
         self.spawn(canary::run(membership.control.clone(), membership.supervisor.changes()));
@@ -180,7 +181,7 @@ impl Server {
         }
     }
 
-    /// Leaves no command for the next start to replay, because the next version may apply it differently.
+    /// Takes a snapshot so that the next start has no commands to replay: a newer version may apply them differently.
     async fn take_last_snapshot(&self) {
         let Membership { application, raft, diagnostics, .. } = &*self.membership;
         if !application.has_serde_state() || raft.current_metrics().storage_failed {

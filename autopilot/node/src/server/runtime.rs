@@ -1,5 +1,5 @@
-//! The server's own runtimes. Client load cannot delay the heartbeats on Raft's, and the application cannot block the
-//! probes, the operator API or gossip on the node's.
+//! The server's own tokio runtimes. Raft has one, so that client load cannot delay heartbeats. The node has another, so
+//! that the application cannot block the health probes, the operator API or gossip.
 
 use std::io;
 
@@ -10,7 +10,7 @@ use tokio_util::context::TokioContext;
 const RAFT_THREADS: usize = 2;
 
 pub(crate) struct Runtimes {
-    /// The one that started the server. The application's handlers and leader tasks run there.
+    /// The runtime that started the server. The application's handlers and leader tasks run there.
     pub(crate) application: Handle,
     pub(crate) node: OwnedRuntime,
     pub(super) raft: OwnedRuntime,

@@ -1,4 +1,5 @@
-//! The building blocks of a service: the context, waits, leader tasks, routes, and the checks of a test cluster.
+//! The building blocks of a service: a command's `Context`, waiting for a state, tasks that run only on the leader,
+//! HTTP routes, and the determinism checks of `TestCluster`.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -41,12 +42,14 @@ async fn context_has_index_term_and_leader_time() {
         other.wait_for_index(returned).await.expect("the command is applied");
         assert_eq!(other.read_stale(|contexts| contexts.0.last().copied()), Some((index, term, time)));
     }
-    // A leader whose clock is behind. The time of the last command comes from a snapshot on one server.
+    // Simulate a leader whose clock is behind: the time must not go backwards. The restart makes one server load the
+    // time of the last command from a snapshot.
     cluster.restart(0).await;
     cluster.ready().await;
     // The entry's metadata: build id 1, a time of 5 ms since 1970, and the trailer's magic bytes.
     let early = [&1_u32.to_le_bytes()[..], &5_u64.to_le_bytes(), b"APt1"].concat();
     let leader = cluster.node(cluster.leader().await);
+    // 0xc0 is the command `()` in MessagePack.
     leader.raft().propose_with(vec![0xc0], early.into()).await.expect("a write");
     let times = cluster.node(0).read(|contexts| (contexts.0[2].2, contexts.0[3].2)).await.expect("a read");
     assert_eq!(times.0, times.1);

@@ -12,7 +12,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::json::{Report, Summary};
 
-/// The quantiles of the last minute that Prometheus gets.
+/// The quantiles that are exported to Prometheus, computed over the last minute.
 const QUANTILES: [f64; 5] = [0.0, 0.5, 0.9, 0.99, 1.0];
 
 /// The metrics of one server. Cheap to clone.
@@ -95,7 +95,7 @@ impl Metrics {
         if let Some(series) = table.read().get(key) {
             return Arc::clone(series);
         }
-        // On this thread the local recorder hides the global one. This happens once per series.
+        // On this thread the local recorder hides the global one, so look it up on another thread, once per series.
         let global = std::thread::scope(|scope| {
             let find = || metrics::with_recorder(|global| register(global, key));
             std::thread::Builder::new().spawn_scoped(scope, find).ok()?.join().ok()

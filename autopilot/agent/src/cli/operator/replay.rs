@@ -91,7 +91,9 @@ struct ReplaySettings {
     /// The requested changes, under the field names of [`Config`] and of [`PolicySettings`].
     changes: (Map<String, Value>, Map<String, Value>),
     promoter: Option<PromoterKind>,
+    /// The last recorded configuration, and the same with the changes applied.
     config: Option<(Config, Config)>,
+    /// The last recorded policy settings, and the promoter that results from changing them.
     policy: Option<(PolicySettings, ConfiguredPromoter)>,
 }
 

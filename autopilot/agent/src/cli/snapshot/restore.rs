@@ -44,6 +44,7 @@ pub(super) fn run(args: &RestoreArgs) -> Result<Outcome, CommandError> {
 pub(super) fn restore(client: &Client, path: &Path, transferred: &ByteCounter) -> Result<(), CommandError> {
     let failed = |error| CommandError::Input { what: path.display().to_string(), error };
     let mut file = open(path)?;
+    // Read the whole file only to verify it, without counting keys by prefix.
     read(path, file.try_clone().map_err(failed)?, transferred, |_| None)?;
     file.rewind().map_err(failed)?;
     let size = file.metadata().map_err(failed)?.len();

@@ -44,7 +44,8 @@ pub(super) struct EventRecord {
 impl PollReport {
     pub(super) fn new(poll: &Result<Report, ClusterError>, events: &[Event]) -> Self {
         // Refusals are already listed as decisions. `LedgerTaken` and `LedgerRefused` say that the previous leader's
-        // health history was restored or discarded. They are omitted too: a watcher's is usually stale, by design.
+        // health history was restored or discarded. They are omitted too, because the history that a watcher stores is
+        // usually stale, by design.
         let events = events.iter().filter(|event| {
             !matches!(event.what, EventKind::Refused | EventKind::LedgerTaken | EventKind::LedgerRefused)
         });

@@ -222,6 +222,8 @@ impl Simulation {
 #[test]
 fn reconnect_admits_only_the_same_server() {
     let (shop, trial) = (Some("shop"), Some("trial"));
+    // The successor takes over the address of n2, with the given id and name. `joins` is whether it has a join address,
+    // and `is_member` whether it should be admitted.
     for (cluster_name, successor, successor_cluster, joins, is_member) in [
         (None, ("other", "other"), None, false, false),
         (None, ("other", "other"), None, true, true),

@@ -2,7 +2,7 @@
 //! and cannot change the membership.
 //!
 //! Of two identities at one address, the one with the higher generation wins; each start of a server raises that
-//! number.
+//! number. Within a generation, the higher version wins; each change of the identity raises it.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;

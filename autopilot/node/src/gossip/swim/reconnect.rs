@@ -1,4 +1,4 @@
-//! Keeps a server out of a cluster whose dead member had its address.
+//! Keeps an unrelated server from being drawn into a cluster because it reuses the address of a dead member.
 //!
 //! Members keep probing the address of a dead one. A server that receives such a probe from an unknown sender does not
 //! act on it, and replies with only its identity. The sender contacts it again only if it is the expected server.
@@ -11,14 +11,15 @@ use super::super::identity::Identity;
 use super::super::{cluster, labels};
 use super::Gossip;
 
-/// The recipient's version in a reconnection attempt; a join has version 0. Both have generation 0, because the sender
-/// does not know the recipient's real one, the number that identifies its current process.
+/// Marks an announcement as a reconnection attempt: it is sent as the `version` of the recipient's identity, where a
+/// join has 0. Both use generation 0, because the sender does not know the recipient's real generation, the number that
+/// identifies its current process.
 const RECONNECT: u32 = 1;
 /// The reply that carries only an identity. The message has no other use, and older versions take it as
 /// proof that its sender is alive.
 const IDENTIFY: Message<Identity> = Message::Broadcast;
 /// Limit on the addresses that are tracked to log each only once.
-const REUSED_MAX: usize = 64;
+const LOGGED_ADDRESSES_MAX: usize = 64;
 
 impl Gossip {
     /// Looks for the server that was last at this address.
@@ -26,7 +27,7 @@ impl Gossip {
         self.announce(Identity::at(address, 0, RECONNECT));
     }
 
-    /// Returns whether to process a datagram from a server that has no different cluster id.
+    /// Returns whether to process a datagram. The caller has already rejected senders with a different cluster id.
     pub(super) fn admits(&mut self, Header { src, dst, message, .. }: &Header<Identity>) -> bool {
         if self.cluster.is_some() && self.cluster == cluster::advertised_id(src) {
             return true;
@@ -62,6 +63,7 @@ impl Gossip {
             );
             return false;
         }
+        // A join is addressed to generation 0 and version 0.
         let is_join = *message == Message::Announce && dst.precedence_key() == (0, 0);
         if !is_join {
             self.reply(src, IDENTIFY);
@@ -70,7 +72,7 @@ impl Gossip {
     }
 
     fn log_ignored(&mut self, other: &Identity, reason: &str) {
-        if self.logged_addresses.len() >= REUSED_MAX {
+        if self.logged_addresses.len() >= LOGGED_ADDRESSES_MAX {
             self.logged_addresses.clear();
         }
         if self.logged_addresses.insert(other.address) {

@@ -74,6 +74,7 @@ pub(super) async fn peers(membership: Arc<Membership>, call: Arc<Call>) -> Resul
 /// successor. Without `force`, the other voters must be a working quorum.
 pub(super) async fn remove_peer(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let param = |name| call.params.get(name).filter(|value| !value.is_empty());
+    // With `leave`, the server is leaving gracefully.
     if let Some(id) = param("id").filter(|_| call.params.flag("leave")) {
         return remove_when_safe(&membership, &call, id.into()).await;
     }
@@ -179,7 +180,7 @@ pub(super) async fn transfer_leader(membership: Arc<Membership>, call: Arc<Call>
     Ok(Reply::json(&call, &body))
 }
 
-/// Waits for the next leader, and returns whether it is another server, and the target if there is one.
+/// Waits until a leader is known. Returns whether it is another server and, if a target was given, that target.
 async fn leadership_moved(membership: &Membership, target: Option<&str>) -> bool {
     let mut metrics = membership.raft.metrics();
     let known =
