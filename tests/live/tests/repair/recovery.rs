@@ -71,7 +71,7 @@ fn cluster_with_two_survivors(app: App) -> (Cluster, usize) {
     cluster.agents[0].kill();
     let writes = app.write_up_to(&cluster.agents[1], 15);
     cluster.agents[2..].iter_mut().for_each(Agent::kill);
-    // Otherwise its last messages as the leader could catch the other up.
+    // Restart the second server. Otherwise the messages that it last sent as leader could bring the first up to date.
     cluster.agents[1].kill();
     cluster.restart(1);
     (cluster, writes)

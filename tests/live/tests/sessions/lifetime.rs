@@ -71,6 +71,7 @@ fn leader_without_quorum_refuses_renewals() {
 fn only_sessions_tied_to_a_dead_server_end() {
     let mut cluster = Cluster::start(3);
     let (leader, owner) = (cluster.leader(), cluster.follower());
+    // A session with default checks and no TTL is tied to the server that it names, or else to the one that created it.
     let named = format!(r#"{{"Node":"{}"}}"#, cluster.agents[owner].name);
     let sessions = [
         (owner, ""),
@@ -98,7 +99,7 @@ fn netns_partition_ends_blocking_queries() {
         let agent = &cluster.agents[isolated];
         let path = format!("/v1/kv/lock?index={}&wait=10m", request(agent, "GET", "kv/lock", "").index);
         let mut query = live_tests::http::send_get(&agent.http, &path).expect("failed to send");
-        // The query was sent first, so by the end of this one it is waiting.
+        // Send the same query with a short wait. Once it returns, the first one is certain to be waiting.
         request(agent, "GET", &path[4..].replace("10m", "1s"), "");
         for other in (0..3).filter(|other| *other != isolated) {
             namespaces.block(isolated, other);

@@ -64,7 +64,7 @@ impl Installation {
         chown(dir.path(), user.map(|user| user.0), None).expect("a new owner");
         let bin = expect_success(Command::new("pg_config").arg("--bindir")).into();
         let installation = Self { dir, bin, user };
-        // The search of the path finds a Python that this user may run.
+        // Searching `PATH` as this user finds a Python that the user may run.
         expect_success(installation.command("python3").args(["-m", "venv", "python"]));
         let mut pip = Command::new(installation.path("python/bin/pip"));
         let output = pip.args(["install", "--quiet", "--retries", "1"]).args(PACKAGES).output().expect("pip");

@@ -171,7 +171,8 @@ impl Checker {
         }
     }
 
-    /// Returns the write number of a value, or 0 for a missing key. Reports a value that was never written as `None`.
+    /// Returns the write number of a value, or 0 for a missing key. For a value that was never written, reports a
+    /// violation and returns `None`.
     fn number(&mut self, key: &str, found: Option<&str>, source: Source) -> Option<u64> {
         let Some(text) = found else { return Some(0) };
         let register = self.registers.get(key);

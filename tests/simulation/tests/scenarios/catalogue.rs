@@ -35,7 +35,7 @@ const ELSEWHERE: &[(&str, &str, &str)] = &[
     ("M15", "raft/src/core/tests/membership.rs", "lagging_voter_reports_server_that_change_depends_on"),
 ];
 
-/// Items whose scenarios detect no planted defect, with the reason.
+/// Items whose scenarios detect no planted defect, with the reason. "The swarm" is the seeded random simulation.
 const WITHOUT_DEFECT: &[(&str, &str)] = &[
     ("R08", "no planted defect confuses responses from before and after a disk loss"),
     ("R21", "no planted defect widens the window"),
@@ -168,6 +168,7 @@ fn declared_by_item() -> BTreeMap<String, BTreeSet<String>> {
         if let Some(comment) = line.strip_prefix("/// ") {
             about.push_str(comment);
         } else if let Some(name) = line.strip_suffix(',').filter(|name| !name.contains('(')) {
+            // `ENVIRONMENT` lists the defects in the simulated code around the Raft core.
             let name = Mutant::ENVIRONMENT
                 .into_iter()
                 .find(|mutant| format!("{mutant:?}") == name)

@@ -1,6 +1,8 @@
 //! Operator overrides and autopilot's safeguards, which must outlast a failover. A cordoned server gains no vote or
 //! leadership, and a drained one also gives them up. Overrides pass to the next leader in the ledger, the autopilot
 //! state that the application stores.
+//!
+//! `world.fleet` is the simulated environment around Raft: machines, applications and operators.
 
 use std::cell::Cell;
 use std::panic::catch_unwind;
@@ -21,7 +23,7 @@ thread_local! {
     static PLANTED: Cell<Option<Mutant>> = const { Cell::new(None) };
 }
 
-/// A fault-free cluster with autopilot and this thread's planted defect.
+/// A fault-free cluster with autopilot and this thread's planted defect. The spares start outside the configuration.
 fn cluster(voters: usize, spares: usize, configure: impl FnOnce(&mut AutopilotSettings)) -> World {
     let mut world = World::with_autopilot(voters, spares, configure);
     world.options.mutant = PLANTED.get().or(world.options.mutant);

@@ -1,7 +1,8 @@
 //! Replication and commit.
 //!
 //! A leader is ready once it has committed an entry in its term. Test prefixes such as `r01_` are the ids of known
-//! failure modes in `tests/simulation/catalogue.md`.
+//! failure modes in `tests/simulation/catalogue.md`. `mark_end_of_setup` lets mutation tests tell a failure of the
+//! scenario from one of its setup.
 
 use raft::core::Request;
 use raft::{Config, LogIndex};

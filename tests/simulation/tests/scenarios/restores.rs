@@ -2,6 +2,7 @@
 //! either commits later, or a later leader makes the servers that have it abandon it.
 //!
 //! Test prefixes such as `d15_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
+//! `mark_end_of_setup` lets mutation tests tell a failure of the scenario from one of its setup.
 
 use raft::LogIndex;
 use raft::core::Request;
@@ -21,10 +22,12 @@ struct PartialRestore {
     restore_index: LogIndex,
 }
 
+/// The simulator's counter of restores that a server rolled back.
 const ABANDONED: &str = "restores abandoned for the leader's shorter state";
 
 /// An isolated leader of three restores a backup. Another server is elected but replicates nothing. The first leader is
-/// re-elected, sends the third server the restore but nothing after it, and is then isolated again.
+/// re-elected, sends the third server the restore but nothing after it, and is then isolated again. `behind` is the
+/// number of commands that are committed after the backup is taken.
 fn partial_restore(behind: u64) -> PartialRestore {
     let mut world = World::fault_free(3, 0);
     let leader = world.leader();
