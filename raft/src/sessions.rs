@@ -117,7 +117,9 @@ enum Reply {
     Done(Bytes),
     Opened(u64),
     Expired,
+    /// The session has already applied a later request.
     Superseded,
+    /// The request was applied before, but its response was too large to cache.
     NotCached,
     Malformed,
 }

@@ -161,6 +161,7 @@ impl RaftCore {
         if let ConfigurationChange::AddVoter { id, address } = change
             && self.is_unresponsive_nonvoter(id)
         {
+            // With `false`, the promotion waits only for a response, not for the server to catch up.
             return self.begin_catch_up(request, id.clone(), address.clone(), expected, false);
         }
         let next =
@@ -187,8 +188,8 @@ impl RaftCore {
 
     /// Finds a member of the new configuration that has not advertised joint consensus. New servers must
     /// therefore be added as non-voters first. An outgoing member needs no support: it votes and acknowledges
-    /// as before, and sees no configuration in which it would campaign. A previous leader that has not responded
-    /// in this term counts with what its heartbeats advertised, so that it can be replaced in one step.
+    /// as before, and sees no configuration in which it would campaign. For the previous leader (`joint_leader`), the
+    /// features in its heartbeats count until it responds in this term, so that it can be replaced in one step.
     fn member_without_joint_support(&self, next: &Configuration) -> Option<ServerId> {
         let RoleState::Leader(leader) = &self.role else { return None };
         let supports_joint = |id: &ServerId| {
@@ -229,7 +230,8 @@ impl RaftCore {
         }
     }
 
-    /// Returns the active configuration if a change is allowed now.
+    /// Returns the active configuration if a change is allowed now. `expected` is the index of the configuration that
+    /// the caller based the change on.
     pub(super) fn check_change(&self, expected: Option<LogIndex>) -> Result<&Configuration, Refusal> {
         let RoleState::Leader(leader) = &self.role else { return Err(self.not_leader()) };
         if leader.transfer.is_some() {

@@ -7,7 +7,7 @@
 //! index are unchanged. The restore completes when an entry after the snapshot commits, which requires a
 //! quorum to have the snapshot. No reads are served until then.
 //!
-//! A leader that fails earlier may be left with state that the others lack. [`RaftCore::conflicts_with_compacted`]
+//! A leader that fails before that may be left with state that the others lack. [`RaftCore::conflicts_with_compacted`]
 //! keeps it from acknowledging their entries as matching, and [`RaftCore::matches_leader_log`] from serving
 //! reads from that state. The next section describes how it recovers.
 //!
@@ -102,9 +102,9 @@ pub(super) struct Restoring {
 }
 
 impl RaftCore {
-    /// Requests a restore. The snapshot gets its entry id only after all lease reads granted by this or the
-    /// previous leader have expired, because those clients read the state after the grant. Nothing is
-    /// appended until [`RaftCore::on_restore_stored`].
+    /// Requests a restore, at an index higher than `above`. The snapshot gets its entry id only after all lease reads
+    /// granted by this or the previous leader have expired, because those clients read the state after the grant.
+    /// Nothing is appended until [`RaftCore::on_restore_stored`].
     pub(super) fn on_begin_restore(&mut self, request: RequestId, above: LogIndex) {
         if let Err(refusal) = self.check_change(None) {
             self.refuse(request, refusal);
@@ -151,10 +151,10 @@ impl RaftCore {
         self.out.push(Effect::Resolve { request, outcome: Outcome::RestoreBegun { meta } });
     }
 
-    /// Handles the result of storing the external snapshot.
+    /// Handles the result of storing the external snapshot. `size` is `None` if the snapshot is not on disk.
     ///
-    /// If leadership was lost in the meantime the restore is rejected, and this server stays fenced until the
-    /// snapshot is deleted from disk.
+    /// If leadership was lost in the meantime the restore is rejected, and this server neither acknowledges entries
+    /// nor campaigns until the snapshot is deleted from disk.
     pub(super) fn on_restore_stored(&mut self, request: RequestId, last: EntryId, size: Option<u64>) {
         let is_leader = matches!(self.role, RoleState::Leader(_)) && last.term == self.hard_state.term;
         let refusal = if is_leader { Refusal::RestoreFailed } else { self.not_leader() };
@@ -266,7 +266,8 @@ impl RaftCore {
             return;
         }
         self.restore.diverged_in = self.hard_state.term;
-        // Report the divergence, along with the supported features and the incarnation that identifies this disk.
+        // Report the divergence, along with this version's features (`OURS`) and the incarnation, which identifies
+        // this disk.
         let refusal = Response::Append {
             term: self.hard_state.term,
             success: false,

@@ -1,5 +1,6 @@
 //! Schedules the state machine's next work item: restoring a snapshot, replaying entries from the disk, taking a
-//! snapshot, or applying committed entries.
+//! snapshot, or applying committed entries. `dispatched_index` is the last entry passed to the state machine, and
+//! `pending` holds the local proposals that wait to be applied.
 
 use std::time::Duration;
 
@@ -59,7 +60,7 @@ impl Actor {
             self.submit_work(Work::Replay(replay));
         } else if !self.begin_compaction()
             && self.apply_limit() > self.dispatched_index
-            && !self.may_apply_later()
+            && !self.try_delay_apply()
         {
             let entries = self.core.entries(self.dispatched_index.next(), self.apply_limit(), APPLY_BYTES);
             self.dispatched_index = entries.last().map_or(self.dispatched_index, |entry| entry.id.index);
@@ -105,8 +106,9 @@ impl Actor {
         self.feed_state_machine();
     }
 
-    /// Whether applying can be delayed: there are few entries, and no local request waits for them.
-    fn may_apply_later(&mut self) -> bool {
+    /// Delays applying if there are few entries and no local request waits for them, until `apply_due` at the latest.
+    /// Returns whether it is delayed.
+    fn try_delay_apply(&mut self) -> bool {
         let is_small_batch = self.core.commit_index().ahead_of(self.dispatched_index) < SMALL_BATCH_ENTRIES;
         let is_idle_follower = self.core.role() == Role::Follower && self.pending.is_empty();
         let has_requests =

@@ -160,7 +160,7 @@ impl RaftBuilder {
         let (inbox, inbox_receiver) = mpsc::channel(INBOX);
         let stop = CancellationToken::new();
         let (stopped_sender, stopped) = watch::channel(false);
-        let stored = Arc::downgrade(&snapshots);
+        let weak_snapshots = Arc::downgrade(&snapshots);
         let jobs = Jobs::new(self.executor.clone());
         let parts =
             Parts { log_store, state_machine, storage, snapshots, transport: Arc::clone(&transport), jobs };
@@ -177,7 +177,7 @@ impl RaftBuilder {
             inner: Arc::new(Inner {
                 me,
                 command_bytes_max,
-                snapshots: stored,
+                snapshots: weak_snapshots,
                 commands,
                 batch_permits: Arc::new(Semaphore::new(batch_max)),
                 batch_max,

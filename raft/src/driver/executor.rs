@@ -223,7 +223,7 @@ pub(super) fn catch_panic<T>(
     target: &'static str,
     work: impl FnOnce() -> T,
 ) -> Result<T, StorageError> {
-    // The state that it leaves after a panic is never used again.
+    // Any state that `work` leaves behind after a panic is never used again.
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
         let text = panic
             .downcast_ref::<&str>()
@@ -250,8 +250,8 @@ pub(super) async fn catch_panic_async<T>(
 
 /// Runs a future on this thread, which sleeps while there is nothing to do.
 ///
-/// The runtime's own `block_on` would put the thread inside the runtime, where a state machine that blocks,
-/// as it may, panics.
+/// Tokio's `block_on` would enter the runtime context on this thread. A state machine is allowed to block, and doing so
+/// through Tokio would then panic.
 pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
     struct Unpark(Thread);
 

@@ -36,7 +36,8 @@ impl Actor {
         }
     }
 
-    /// Whether a member without a cluster id may still adopt it from the rejection. It gets one election timeout.
+    /// Whether a member without a cluster id may still adopt ours from the rejection. It gets one election timeout,
+    /// which the first call starts.
     fn is_learning_cluster_id(&mut self, server: &ServerId) -> bool {
         let (now, members) = (self.now(), self.core.configuration());
         self.foreign_peers.learning.retain(|id, _| members.server(id).is_some());

@@ -1,4 +1,5 @@
-//! The actor's inputs: client requests, and reports from the disk and the state machine.
+//! The inputs of the actor, the task that owns the Raft core: client requests, and reports from the disk and the state
+//! machine.
 
 use bytes::Bytes;
 use raft_types::{Configuration, ConfigurationChange, EntryId, LogIndex, ServerAddress, ServerId};
@@ -33,6 +34,7 @@ pub(super) enum Command {
     Read {
         reply: oneshot::Sender<Result<LogIndex, ReadError>>,
     },
+    /// Confirms with a quorum that this server still leads.
     Verify {
         reply: oneshot::Sender<Result<(), ReadError>>,
     },
@@ -50,9 +52,11 @@ pub(super) enum Command {
     AddVoter {
         id: ServerId,
         address: ServerAddress,
+        /// The configuration index that the caller expects, for a compare-and-set change.
         expected: Option<LogIndex>,
         reply: oneshot::Sender<Result<LogIndex, ChangeError>>,
     },
+    /// A single-server change. Unlike `AddVoter`, it also promotes a server that lags.
     Change {
         change: ConfigurationChange,
         expected: Option<LogIndex>,
@@ -62,6 +66,7 @@ pub(super) enum Command {
         to: Option<ServerId>,
         reply: oneshot::Sender<Result<(), TransferError>>,
     },
+    /// Several changes, applied atomically.
     ChangeMembership {
         changes: Vec<ConfigurationChange>,
         expected: Option<LogIndex>,

@@ -177,6 +177,7 @@ impl Actor {
         }
     }
 
+    /// Whether a snapshot at `index` covers all entries passed to the state machine, and is newer than the local one.
     fn is_newer_than_state(&self, index: LogIndex) -> bool {
         index >= self.dispatched_index && index > self.snapshot_index()
     }

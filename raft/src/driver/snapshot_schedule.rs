@@ -19,7 +19,7 @@ const REPLAY_NANOS_PER_BYTE: u128 = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CompactionKind {
     Snapshot,
-    /// Compact up to the position of a state machine on disk.
+    /// Compact up to the applied index of a state machine on disk.
     Checkpoint,
     /// Drop the applied entries from memory, but keep them on disk.
     Eviction,
@@ -109,7 +109,8 @@ impl Actor {
                 CompactionKind::Checkpoint
             });
         }
-        // While snapshots fail, the log fills the memory and then stops writes, which bounds it on disk too.
+        // Evict nothing while snapshots fail: the log then fills its memory limit and blocks writes, which also bounds
+        // its size on disk.
         let is_evictable =
             !is_threshold_reached && core.evictable_bytes() >= self.config.snapshot_threshold_bytes;
         is_evictable.then_some(CompactionKind::Eviction)
@@ -132,7 +133,7 @@ impl Actor {
         let scales_with_state = self.capabilities.loads_log_lazily
             && bytes_max == SNAPSHOT_THRESHOLD_BYTES as u64
             && state_bytes > bytes_max;
-        let has_entries = match self.config.snapshot_threshold {
+        let has_enough_entries = match self.config.snapshot_threshold {
             SNAPSHOT_THRESHOLD => {
                 !scales_with_state && growth.is_due(growth.entry_threshold(state_bytes, bytes_max), slot)
             }
@@ -140,8 +141,8 @@ impl Actor {
         };
         let is_slow_to_replay =
             || self.apply.replay_time().as_nanos() >= u128::from(state_bytes) * REPLAY_NANOS_PER_BYTE;
-        let has_bytes = growth.bytes >= bytes_max
+        let has_enough_bytes = growth.bytes >= bytes_max
             && (!scales_with_state || growth.exceeds_state(state_bytes, slot) || is_slow_to_replay());
-        has_bytes || (has_entries && self.now() >= self.snapshot_tasks.not_before)
+        has_enough_bytes || (has_enough_entries && self.now() >= self.snapshot_tasks.not_before)
     }
 }

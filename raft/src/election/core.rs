@@ -1,4 +1,4 @@
-//! The election state machine. It reads no clock and does no I/O.
+//! The state machine of a standalone leader election, without a log. It reads no clock and does no I/O.
 //!
 //! **Bound on overlapping leaders.** A server that acknowledges a heartbeat promises not to acknowledge
 //! another leader's for `heartbeat_timeout`, unless that leader announces that it has stepped down. A server
@@ -78,9 +78,9 @@ pub struct ElectionCore {
     /// The remaining startup delay. Until it ends this server acknowledges no heartbeat, because it may have
     /// promised to follow another leader before it restarted.
     startup_delay: Duration,
-    /// Whether this server has postponed its own campaign for a candidate since its last leader contact or vote
-    /// request. It does so only once, or a candidate that cannot win would block all others.
-    deferred: bool,
+    /// Whether this server has postponed its own campaign in favour of another candidate since it last heard from a
+    /// leader or requested votes. It does so only once, or a candidate that cannot win would block all others.
+    postponed_campaign: bool,
     out: Vec<Effect>,
 }
 
@@ -131,7 +131,7 @@ impl ElectionCore {
             role: RoleState::Stopped,
             timer_elapsed: Duration::ZERO,
             timer_timeout: Duration::ZERO,
-            deferred: false,
+            postponed_campaign: false,
             out: Vec::new(),
         };
         core.follow(None);
@@ -254,7 +254,7 @@ impl ElectionCore {
     fn request_votes(&mut self) {
         let timer_timeout = self.jittered(self.config.election_timeout);
         self.reset_timer(timer_timeout);
-        self.deferred = false;
+        self.postponed_campaign = false;
         let mut votes = BTreeSet::new();
         if self.config.peers.len() >= self.config.minimum_quorum {
             let candidate = self.config.id.clone();
@@ -391,7 +391,7 @@ impl ElectionCore {
             return Err(format!("{id} follows {leader}"));
         }
         self.term = self.term.max(term);
-        self.deferred = false;
+        self.postponed_campaign = false;
         match self.role {
             RoleState::Leader(_) => self.step_down(Some(from)),
             _ => self.follow(Some(from)),
@@ -414,7 +414,7 @@ impl ElectionCore {
             self.vote = Some((term, candidate));
             // A promise stands even if the leader itself asks for votes: it may have done so before it led.
             if self.promised_leader().is_none() {
-                if !std::mem::replace(&mut self.deferred, true) {
+                if !std::mem::replace(&mut self.postponed_campaign, true) {
                     self.follow(None);
                 } else if !matches!(self.role, RoleState::Candidate { votes: None }) {
                     // Its timer keeps running.
@@ -436,7 +436,7 @@ impl ElectionCore {
             return;
         }
         if let RoleState::Leader(leader_state) = &mut self.role {
-            // New peers get the time that is left from the old majority. The change itself adds none.
+            // The new peers must acknowledge before the current quorum timeout ends. The change does not extend it.
             leader_state.since = leader_state.since.max(contact.unwrap_or(Time::ZERO));
             leader_state.next_heartbeat = self.now;
             match self.config.peers.len() < self.config.minimum_quorum {

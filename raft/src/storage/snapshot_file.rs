@@ -60,6 +60,7 @@ pub struct FileSnapshots {
     damaged: Arc<Mutex<BTreeSet<String>>>,
     /// Directories stored since startup that still exist, oldest first.
     recently_stored: Arc<Mutex<Vec<String>>>,
+    /// The clock for directory names: returns the milliseconds since 1970.
     milliseconds: fn() -> u64,
     /// Set while a snapshot is being received.
     receiving: Arc<AtomicBool>,

@@ -40,6 +40,7 @@ pub struct Faults(Arc<Mutex<Schedule>>);
 
 #[derive(Debug, Default)]
 struct Schedule {
+    /// The scheduled faults, each with the number of operations that still succeed before it.
     next: Vec<(Operation, u64)>,
     failed: u64,
 }

@@ -1,4 +1,5 @@
-//! The servers of one run, and fault injection.
+//! The servers of one simulation (one seed), and fault injection. With `options.threads`, they use real threads and the
+//! real clock instead of tasks and simulated time.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -162,6 +163,7 @@ impl SimulatedCluster {
         let log = SimulatedLog {
             log,
             thread_latency: self.options.threads.then(|| Arc::clone(&host.latency)),
+            // A deliberate bug, to test the checker: writes are acknowledged before they are durable.
             early_ack: self.options.early_ack,
             unwritten: Vec::new(),
         };

@@ -17,6 +17,7 @@ fn crash_during_directory_creation_is_recoverable() {
         let mut completed = false;
         for outcome in crash_outcomes() {
             let fs = MemoryFileSystem::new();
+            // Simulates a crash point: every disk operation after this many fails.
             fs.stop_after(Some(operations));
             let run = || -> Result<(), StorageError> {
                 let mut directory = open(&fs)?;
@@ -54,6 +55,7 @@ fn failed_sync_during_directory_creation_is_recoverable() {
         Ok(recovered)
     };
     for power_failure in [false, true] {
+        // The number of the sync that fails.
         let mut failed = 0;
         loop {
             let fs = MemoryFileSystem::new();

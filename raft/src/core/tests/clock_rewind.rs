@@ -12,6 +12,7 @@ fn rewind_clock(cluster: &mut Cluster, id: &str, by: Duration) {
     cluster.cores.get_mut(&id.into()).expect("a server").step(now, Input::Tick, &mut Vec::new());
 }
 
+/// Requests a lease read, and returns whether it was served under the lease rather than after a quorum round.
 fn reads_by_lease(cluster: &mut Cluster, at: &str) -> bool {
     let outcome = lease(cluster, at);
     assert!(matches!(outcome, Some(Outcome::LeaseRead { .. } | Outcome::Read { .. })), "{outcome:?}");

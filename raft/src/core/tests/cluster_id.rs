@@ -1,7 +1,8 @@
 //! Cluster ids, and which senders a server accepts.
 //!
 //! Every request carries the sender's cluster id. An id is either generated at bootstrap, or *assigned* later to a
-//! cluster that an older version created without one. A *legacy* leader runs hashicorp/raft, which has no ids.
+//! cluster that an older version created without one. A forced recovery from quorum loss generates a *recovered* id.
+//! A *legacy* leader runs hashicorp/raft, which has no ids.
 
 use raft_types::ClusterId;
 

@@ -1,5 +1,5 @@
 //! Quorum reads, leader leases, and the followers' promise behind a lease: to vote for no other server for one
-//! election timeout.
+//! election timeout. The helper `lease` requests a lease read on a server and returns its outcome.
 
 use super::*;
 

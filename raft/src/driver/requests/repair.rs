@@ -24,7 +24,7 @@ pub(in crate::driver) enum Action {
     Replace { last: EntryId, state: Box<dyn Read + Send> },
     /// Treats the newest snapshot as damaged, so that it is taken again.
     InvalidateSnapshot,
-    /// Compacts the log up to the position of a state machine on disk.
+    /// Compacts the log up to the applied index of a state machine that keeps its state on disk.
     Checkpoint,
     /// Writes the log to new files from memory.
     RewriteLog,
@@ -33,7 +33,7 @@ pub(in crate::driver) enum Action {
 }
 
 pub(in crate::driver) struct Recovery {
-    /// The last entry that the caller saw.
+    /// The id of this server's last log entry, as the caller last saw it.
     pub(in crate::driver) expected: EntryId,
     pub(in crate::driver) source: Source,
 }

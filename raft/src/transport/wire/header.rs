@@ -1,4 +1,5 @@
-//! The header of every message: the sender, plus extensions that identify the intended receiver.
+//! The header of every message: the sender, plus extensions that identify the intended receiver. Its fields are keys of
+//! the message's MessagePack map, as in the Go library hashicorp/raft.
 
 use bytes::{Bytes, BytesMut};
 

@@ -1,5 +1,5 @@
 //! The ReadIndex RPC, an extension to hashicorp/raft: asks the leader for the index at which a read is
-//! linearizable.
+//! linearizable. Both messages are MessagePack maps.
 //!
 //! It is sent only to a leader whose heartbeats advertise support, so other implementations never see its
 //! type byte.
