@@ -11,7 +11,8 @@ use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerState, Stabl
 
 /// Proposes no changes, and describes servers without allocating.
 struct NoopPromoter {
-    replicas: bool,
+    /// Whether it treats non-voters as read replicas, which may never vote.
+    nonvoters_are_read_replicas: bool,
 }
 
 impl Promoter for NoopPromoter {
@@ -24,7 +25,7 @@ impl Promoter for NoopPromoter {
     }
 
     fn may_vote(&self, server: &ServerState) -> bool {
-        server.is_voter() || !self.replicas
+        server.is_voter() || !self.nonvoters_are_read_replicas
     }
 
     fn node_type(&self, server: &ServerState, _: &State) -> NodeType {
@@ -99,7 +100,7 @@ fn allocations(servers: usize, layout: Layout, promoter: &dyn Promoter) -> u64 {
 
 #[test]
 fn steady_round_allocations_are_independent_of_cluster_size() {
-    let noop = NoopPromoter { replicas: false };
+    let noop = NoopPromoter { nonvoters_are_read_replicas: false };
     let few = allocations(10, DEFAULT_LAYOUT, &noop);
     assert!(few < 32, "{few} allocations");
     for servers in [1_000, 10_000] {
@@ -118,14 +119,14 @@ fn voters_add_no_allocations() {
 
 #[test]
 fn unhealthy_servers_add_no_allocations() {
-    let noop = NoopPromoter { replicas: false };
+    let noop = NoopPromoter { nonvoters_are_read_replicas: false };
     let silent_every = Layout { silent_every: 7, ..DEFAULT_LAYOUT };
     assert_eq!(allocations(1_000, silent_every, &noop), allocations(10, DEFAULT_LAYOUT, &noop));
 }
 
 #[test]
 fn failure_domains_allocate_per_domain_not_per_server() {
-    let noop = NoopPromoter { replicas: false };
+    let noop = NoopPromoter { nonvoters_are_read_replicas: false };
     let zones = Layout { zones: true, ..DEFAULT_LAYOUT };
     let few = allocations(10, zones, &noop);
     assert!(few > allocations(10, DEFAULT_LAYOUT, &noop), "each zone should allocate");
@@ -136,10 +137,10 @@ fn failure_domains_allocate_per_domain_not_per_server() {
 
 #[test]
 fn server_descriptions_share_one_allocation() {
-    let replicas = NoopPromoter { replicas: true };
+    let replicas = NoopPromoter { nonvoters_are_read_replicas: true };
     let (few, many) =
         (allocations(1_000, DEFAULT_LAYOUT, &replicas), allocations(8_000, DEFAULT_LAYOUT, &replicas));
-    // The list doubles a few times as it grows.
+    // The list of server descriptions doubles a few times as it grows.
     assert!(many <= few + 4, "{few} for 1,000 servers, {many} for 8,000");
 }
 
@@ -148,7 +149,7 @@ fn server_descriptions_share_one_allocation() {
 fn first_round_allocates_per_server() {
     let inputs = cluster(1_000, DEFAULT_LAYOUT);
     let measured = allocation_counter::measure(|| {
-        drop(Round::run(&inputs, &NoopPromoter { replicas: false }));
+        drop(Round::run(&inputs, &NoopPromoter { nonvoters_are_read_replicas: false }));
     });
     assert!(measured.count_total > 100, "{}", measured.count_total);
 }
@@ -166,7 +167,7 @@ fn dead_server_cleanup_allocations_grow_linearly() {
         }
         let mut step = None;
         let measured = allocation_counter::measure(|| {
-            step = Round::run(&inputs, &NoopPromoter { replicas: true }).plan.step;
+            step = Round::run(&inputs, &NoopPromoter { nonvoters_are_read_replicas: true }).plan.step;
         });
         assert!(matches!(step.unwrap().step, Step::Remove { .. }));
         measured.count_total

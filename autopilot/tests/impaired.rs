@@ -67,7 +67,7 @@ fn with_latency(situation: Situation, id: &str, key: &str, value: &str) -> Situa
     situation.meta(id, &format!("autopilot.latency.{key}"), value)
 }
 
-/// n3 responds steadily after this round trip, and has failed the earlier samples.
+/// n3 responds steadily with this round-trip time in milliseconds, and has failed its earlier health checks.
 fn distant(round_trip: u64) -> Situation {
     with_latency(three_atomic(), "n3", "round-trip", &format!("{round_trip}ms")).with(|inputs| {
         inputs.view.stats.get_mut(&"n3".into()).unwrap().last_contact = Some(ms(round_trip + 50));
@@ -79,6 +79,7 @@ fn hung(situation: Situation, id: &str) -> Situation {
     situation.failed(id).status(id, NodeStatus::Alive)
 }
 
+/// Marks a server as flapping, with four recent failures (`flaps` counts in thousandths).
 fn flapping(situation: Situation, id: &str) -> Situation {
     situation.with(|inputs| {
         let history = inputs.memory.servers.get_mut(&id.into()).unwrap();
@@ -86,7 +87,8 @@ fn flapping(situation: Situation, id: &str) -> Situation {
     })
 }
 
-/// The commit time of `slow` has been 200 ms for `lasted`, and that of the others is 2 ms.
+/// Gives `slow` a commit time (what a write would take if it led) of 200 ms for the duration `lasted`, and the other
+/// servers one of 2 ms.
 fn outlier(mut situation: Situation, slow: &str, lasted: &str) -> Situation {
     for id in situation.inputs.known.servers.clone().keys().map(|id| id.as_str()) {
         situation = with_latency(situation, id, "commit-time", if id == slow { "200ms" } else { "2ms" });
@@ -103,6 +105,7 @@ fn only_the_default_thresholds_allow_for_distance() {
         !distant(300).config(|config| config.last_contact_threshold = ms(250)).state(&StablePromoter).healthy
     );
 
+    // At the current write rate, n3 lacks 600 entries even if it keeps up.
     let loaded = with_latency(distant(300), "n3", "in-flight", "600")
         .with(|inputs| inputs.view.stats.get_mut(&"n3".into()).unwrap().last_index = LogIndex(400));
     assert!(loaded.state(&StablePromoter).healthy);

@@ -140,7 +140,7 @@ pub fn builder() -> Builder<Queue> {
         .route("/jobs", post(enqueue))
         .route("/jobs/{id}", delete(complete))
         .route("/claims", post(claim));
-    // The format is the version of the commands and of `apply`; a later release raises it when it changes them.
+    // `format` versions the commands and the behaviour of `apply`. Increment it in a release that changes either.
     let builder = Node::builder("jobs", Queue::default()).version("1.0.0").format(1);
     builder.leader_task(expire_leases).routes(|node| routes.with_state(node))
 }

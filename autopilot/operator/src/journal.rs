@@ -167,7 +167,7 @@ impl Journal {
     }
 }
 
-/// Journals the rounds of each local autopilot run until the server stops.
+/// Journals rounds until the server stops. `runs` holds the autopilot instance that is running while this server leads.
 pub(crate) async fn record(directory: &Path, mut runs: watch::Receiver<Option<Autopilot>>) {
     let mut journal = Journal::new(directory);
     loop {

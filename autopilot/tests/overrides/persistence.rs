@@ -2,7 +2,8 @@
 //! survives a failover. Time is paused.
 //!
 //! Most tests set a cordon, the override that bars a server from gaining a vote or leadership, then stop that run of
-//! autopilot and start another in the next term.
+//! autopilot and start another in the next term. A fake's `Behaviour` makes its calls hang, panic, or respond normally
+//! (`Answer`).
 
 use std::time::Duration;
 

@@ -194,7 +194,8 @@ async fn needed_voter_leaves_only_with_a_replacement() {
     cluster.silent("n3", Duration::from_secs(5));
     application.status("n3", NodeStatus::Failed);
     let reason = Reason::QuorumAfter { healthy: 1, quorum: 2 };
-    // The quorum needs n2, and the cordon keeps n4 from replacing it.
+    // The quorum needs n2, and the cordon (a ban on promotion) keeps n4 from replacing it. `soon` would mean that a
+    // replacement may be ready within seconds.
     let refusal = LeaveResponse::Needed { reason, soon: false };
     assert_eq!(autopilot.leave("n2").await.unwrap(), refusal);
     assert_eq!(cluster.performed(), []);

@@ -100,7 +100,8 @@ impl Promoter for Scripted {
     }
 }
 
-/// Like `Random`, but also pseudo-randomly denies votes and keeps servers, including live and unknown ones.
+/// Like `Random`, but also pseudo-randomly bars servers from voting and vetoes their removal, including that of live
+/// and unknown ones.
 pub(super) struct RandomWithVetoes(pub(super) u64);
 
 impl RandomWithVetoes {

@@ -47,6 +47,7 @@ pub struct EtcdCluster {
     pub(crate) lock: Option<Lock>,
     /// Set for a watcher that only observes, and must append nothing to the log.
     pub(crate) read_only: bool,
+    /// What each member's metrics show about its process, such as its start time and disk sync time.
     processes: Mutex<BTreeMap<ServerId, Process>>,
     /// Each member's zone, by member name or id.
     pub(crate) zones: Mutex<BTreeMap<String, String>>,
@@ -91,7 +92,7 @@ impl EtcdCluster {
         Ok(servers)
     }
 
-    /// Reads the metrics of each member that responds, and returns their databases.
+    /// Reads the metrics of each member that responds, and returns the size and quota of their databases.
     pub(crate) async fn scrape(&self, cluster_status: &ClusterStatus) -> Vec<Database> {
         let clients = self.poller.lock().await.clients(cluster_status);
         let scrapes: JoinSet<_> =
@@ -124,7 +125,8 @@ impl EtcdCluster {
         let cluster_status = poller.poll().await?;
         if !self.read_only && cluster_status.has_unresponsive_leader() {
             // A leader whose database hangs serves no status, but keeps leading until it must sync a log entry.
-            // Only the entry matters, so the response is not awaited for long.
+            // Append one through the member that returned the member list (`source`). Only the entry matters, so the
+            // response is not awaited for long.
             let source = cluster_status.source.header.member_id.to_server_id();
             if let Some((_, follower)) =
                 poller.clients(&cluster_status).into_iter().find(|(id, _)| *id == source)

@@ -1,4 +1,4 @@
-//! Output of `dev`: redrawn in place on a terminal, otherwise printed as plain lines.
+//! Output of `autopilot dev`, the local demo cluster: redrawn in place on a terminal, otherwise printed as plain lines.
 
 use std::io::{IsTerminal, Write};
 use std::time::Instant;
@@ -25,7 +25,9 @@ pub(crate) struct Screen {
     timeline: Vec<TimelineEntry>,
     hints: Vec<String>,
     state: Option<AutopilotState>,
+    /// Why the last poll returned no state.
     problem: Option<String>,
+    /// Autopilot's planned steps, one per line.
     plan: Option<Vec<String>>,
     drawn_lines: usize,
 }

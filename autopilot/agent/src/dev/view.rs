@@ -1,4 +1,4 @@
-//! Renders the `dev` display. Pure functions without I/O or clocks.
+//! Renders the display of `autopilot dev`, the local demo cluster. Pure functions without I/O or clocks.
 
 use std::time::Duration;
 

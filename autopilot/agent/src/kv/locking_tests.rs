@@ -1,4 +1,5 @@
-//! Tests of sessions and locks in the state machine.
+//! Tests of Consul's sessions and locks in the key-value state machine. A lock delay keeps a key from being acquired
+//! for a while after its holder's session ends.
 
 use std::time::Duration;
 
@@ -53,7 +54,7 @@ impl Fixture {
         assert!(self.succeeds(&SessionCommand::Destroy { id: id.to_owned() }));
     }
 
-    /// The holder, lock index and modify index of a key.
+    /// The holding session, lock index (number of acquisitions) and modify index of a key.
     fn lock_state(&self, key: &str) -> Option<(String, u64, u64)> {
         let lock = self.state.sessions.lock(key);
         self.state.entries.get(key).map(|entry| (lock.session, lock.index, entry.modify_index))
@@ -105,6 +106,7 @@ fn deleting_a_key_detaches_its_session() {
 
 #[test]
 fn expire_from_another_term_is_ignored() {
+    // Expires these sessions, and ends the lock delay of "k" if it began at `start_index`.
     let expire = |term, sessions: &[&str], start_index: Option<u64>| SessionCommand::Expire {
         term,
         sessions: sessions.iter().map(|id| (*id).to_owned()).collect(),

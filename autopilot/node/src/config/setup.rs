@@ -19,6 +19,7 @@ use crate::security::certificates;
 pub struct Setup {
     /// The settings that callers may modify; validated again at startup.
     pub config: AgentConfig,
+    /// The remaining settings, such as tokens, limits and gossip keys.
     pub(crate) extra: ExtraConfig,
     /// The sources, kept for merges and reloads.
     sources: Vec<Layer>,
@@ -67,13 +68,14 @@ impl Setup {
         Ok(Self { loaded: Arc::new(config.clone()), config, extra, sources })
     }
 
-    /// Returns the sources, and over them the caller's changes.
+    /// Returns the sources in ascending precedence, followed by the caller's changes to `config`.
     pub(crate) fn layers(&self) -> Vec<Layer> {
         let changes = Layer::Changes(Arc::new(((*self.loaded).clone(), self.config.clone())));
         self.sources.iter().cloned().chain([changes]).collect()
     }
 
-    /// Applies these settings over `lower`. The result is validated only at startup, because more settings may follow.
+    /// Merges these settings with `lower`, which they override. The result is validated only at startup, because more
+    /// settings may follow.
     pub(crate) fn over(self, lower: &Self) -> Result<Self, ConfigError> {
         // Without anything to merge, no file needs to be read again.
         if lower.sources.is_empty() && format!("{:?}", lower.config) == format!("{:?}", lower.loaded) {

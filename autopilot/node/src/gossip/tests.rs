@@ -25,7 +25,7 @@ fn profile(name: &str) -> Profile {
     }
 }
 
-/// Starts a server with data of this cluster and no join addresses.
+/// Starts a server that already belongs to the cluster with this id, without join addresses.
 async fn start_in(cluster: u64, name: &str, dir: &Path) -> Members {
     start_with_state(cluster, "127.0.0.1:0".parse().expect("address"), name, dir).await
 }
@@ -91,6 +91,7 @@ async fn pruned_member_disappears_after_raft_removal() {
     let b = start("b", &[a.address()], dir.path()).await;
     let c = start("c", &[a.address()], dir.path()).await;
     wait_for_members(&a, &[("a", Alive), ("b", Alive), ("c", Alive)]).await;
+    // `follow_raft` tells gossip the Raft membership. `mark_left(id, true)` prunes a member once Raft has removed it.
     let raft = |ids: &[&str]| ids.iter().map(|id| ((*id).to_owned(), a.address())).collect();
     a.follow_raft(None, raft(&["id-a", "id-b", "id-c"])).await;
     c.stop().await;

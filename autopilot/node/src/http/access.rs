@@ -1,8 +1,9 @@
 //! Authorization. Each endpoint declares a permission, which the caller must have.
 //!
 //! A forwarding server passes on the client's token and the responder checks it again, so the forwarder need not be
-//! trusted. A server marks its own requests as such, and authenticates with its certificate, or else with a server
-//! token.
+//! trusted. A server marks the requests that it makes on its own behalf as internal, and authenticates with its
+//! certificate, or else with a server token. `View` is granted to any valid token, and `Operate` allows changes to the
+//! cluster.
 
 use std::time::Instant;
 
@@ -109,7 +110,7 @@ pub(super) fn rate_limit(
     let is_server = match headers.get(SERVER_TOKEN).and_then(|value| value.to_str().ok()) {
         _ if remote.server => true,
         Some(token) => is_server_token(security, &Secret::new(token)),
-        // Without authentication, trust a peer's claim to be a server.
+        // Without authentication, trust the headers that only servers send: the forwarding count and the cluster id.
         None => !security.tokens().is_enabled() && (has(HOPS) || has(CLUSTER)),
     };
     if is_server {

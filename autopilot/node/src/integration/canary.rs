@@ -33,7 +33,7 @@ async fn record_failure(control: &Control, autopilot: &Autopilot) {
     let Some(info) = rules.policies().upgrade(&autopilot.state()) else { return };
     let (Some(canary), Some(version)) = (info.failed_canary, info.target_version) else { return };
     rules.policy.upgrade.halted_version = Some(version.clone());
-    // An operator has cordoned or drained the canary, or had its stop approved.
+    // An operator has barred the canary from voting or leading (a cordon or a drain), or was allowed to stop it.
     let stopped_on_purpose = autopilot.last_overrides().is_blocked(&canary, autopilot.now());
     if stopped_on_purpose || rules.policy.validate().is_err() {
         return;

@@ -24,7 +24,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// The time gossip needs to deliver a server's latest generation, if it delivers any.
 const GOSSIP_SETTLE_TIME: Duration = Duration::from_secs(10);
 
-/// The actor for the leader's automatic membership changes.
+/// The name under which the leader's automatic membership changes are recorded in the audit log.
 pub(super) const ACTOR: &str = "agent";
 
 /// Returns whether an operator or the server itself requested a removal.
@@ -205,7 +205,7 @@ async fn admit(
         tracing::info!(%id, %address, "added a server");
     }
     if removed_generation.is_some_and(|removed| removed > observed.generation) {
-        // Clear the record, so that later generations need not wait.
+        // Generation 0 clears the exclusion, so that later generations need not wait for gossip to settle.
         membership.control.exclude_server(id.as_str(), 0).await.map_err(|error| error.to_string())?;
     }
     Ok(Outcome::Member)

@@ -1,6 +1,7 @@
 //! Bootstraps a cluster once the expected number of servers see each other.
 //!
-//! The candidate with the smallest id writes the first configuration once all agree (see `bootstrap_agreement`). It
+//! A candidate is a live prospective voter that was started with an expected cluster size (`expect`). The candidate
+//! with the smallest id writes the first configuration once all agree (see `bootstrap_agreement`). The configuration
 //! lists the expected number of servers, by smallest id. They receive it through the log, and any others join as new
 //! servers. A server that has Raft state, or sees a member of a cluster, never bootstraps.
 
@@ -19,10 +20,10 @@ use crate::gossip::{JoinError, Liveness, MemberView};
 
 /// How long the same candidates must be seen, so that a late one is not left out.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
-/// The settle time while some join addresses have not responded: servers starting now may know only those, and form a
-/// separate cluster. It also applies to a server that would bootstrap alone. It may have lost its disk while its old
-/// cluster lives on, whose members probe it every two seconds and need time to reach it. If it has join addresses, one
-/// of them must respond first, however long that takes.
+/// The settle time while some join addresses have not responded, because other new servers may know only those
+/// addresses and form a separate cluster. It also applies to a server that would bootstrap alone. That server may have
+/// lost its disk while its old cluster still runs, and the members of that cluster, which probe it every two seconds,
+/// need time to reach it. If it has join addresses, one of them must respond first, however long that takes.
 const LONG_SETTLE_TIME: Duration = Duration::from_secs(5);
 /// The poll interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -217,7 +218,7 @@ pub(crate) async fn run(membership: Arc<Membership>) {
         () = wait_for_membership(&membership) => {}
         () = membership.stopping.cancelled() => return,
     }
-    // Gossip may drop the flag under load, so set it until it is visible.
+    // Gossip may drop the `bootstrapped` flag under load, so set it until it is visible.
     while !membership.stopping.is_cancelled()
         && membership.members.member(membership.id.as_str()).is_some_and(|own| !own.profile.bootstrapped)
     {
@@ -291,7 +292,8 @@ async fn all_agree(membership: &Membership, expect: u32, candidate_ids: &[String
     };
     let request = BootstrapRequest {
         initiator: membership.id.to_string(),
-        // The other servers stay bound to this initiator until it withdraws, or restarts with a higher generation.
+        // A server that agrees refuses all other initiators until this one withdraws or restarts. Each restart raises
+        // the generation.
         generation: own.generation(),
         expect,
         candidates: candidate_ids.to_vec(),
@@ -318,7 +320,7 @@ async fn all_agree(membership: &Membership, expect: u32, candidate_ids: &[String
         tracing::warn!("cannot bootstrap yet because {} does not agree: {objection}", other.profile.name);
         agreed = false;
     }
-    // A server that misses the withdrawal stays bound, so retry until all have received it.
+    // A server that misses the withdrawal keeps refusing other initiators, so retry until all have received it.
     let mut pending = if agreed { Vec::new() } else { others };
     while !pending.is_empty() {
         let acknowledged = send_to_candidates(&membership.peers, Method::DELETE, &request, &pending).await;

@@ -12,13 +12,13 @@ use serde_json::Value;
 pub(crate) struct Status {
     /// The highest format (version of the application's commands and rules) that it supports.
     pub(crate) format: u32,
-    /// The checksum of its executable. `None` for release 0.1.0, which can neither check a command nor read a format
-    /// entry.
+    /// The checksum of its executable. `None` for release 0.1.0, which can neither check whether it decodes a command
+    /// nor read the log entry that raises the format.
     pub(crate) build_id: Option<u32>,
     /// Why its application makes no progress.
     pub(crate) stall: Option<String>,
     pub(crate) snapshot_failure: Option<String>,
-    /// The term whose leader it cannot reach over HTTP.
+    /// The term in which it cannot reach the leader over HTTP.
     pub(crate) unreachable_term: Option<u64>,
 }
 
@@ -42,12 +42,13 @@ pub(crate) struct Statuses {
     /// For each member, the generation that was queried (each start of its process raises it), and its report if it
     /// responded.
     pub(crate) members: Mutex<BTreeMap<ServerId, (u64, Option<Status>)>>,
-    /// Whether no responding member runs another build, so that commands need no check.
+    /// Whether all responding members run this build, so that they need not be asked if they can decode a command.
     pub(crate) all_same_build: AtomicBool,
-    /// Whether this leader has tried to store the initial state.
+    /// Whether this leader has tried to replicate the application's initial state.
     pub(crate) initial_state_proposed: AtomicBool,
-    /// The new servers for which this leader has compacted its log, each with its gossip generation.
+    /// The new servers for which this leader has compacted its log, so that they start from a snapshot, each with its
+    /// generation.
     pub(crate) compacted_for: Mutex<BTreeMap<ServerId, u64>>,
-    /// Why this program's format is not in force yet.
+    /// Why the cluster has not switched to this program's format yet.
     pub(crate) pending_format_warning: Mutex<Option<String>>,
 }

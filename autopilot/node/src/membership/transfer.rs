@@ -3,7 +3,7 @@
 use autopilot::Autopilot;
 use raft::{Raft, TransferError};
 
-/// Transfers leadership through autopilot, which picks the target and records the actor. If it finds no suitable
+/// Transfers leadership through autopilot, which picks the target and records who requested it. If it finds no suitable
 /// target, any voter will do, since this leader is leaving.
 ///
 /// # Errors

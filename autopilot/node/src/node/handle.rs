@@ -41,7 +41,7 @@ pub struct Node<S> {
     pub(crate) state: Arc<RwLock<S>>,
     /// The encoder of a typed state's commands.
     pub(crate) encoder: Arc<dyn Any + Send + Sync>,
-    /// In the handle of a leader task, the only term in which it may propose.
+    /// Set in the handle passed to a task that runs only on the leader: the only term in which it may propose.
     pub(crate) term: Option<Term>,
 }
 
@@ -255,7 +255,8 @@ impl<S> Node<S> {
         self.server.stop().await;
     }
 
-    /// Leaves the cluster and stops. If the others cannot do without this server yet, they remove it as soon as that is safe.
+    /// Leaves the cluster and stops. If the quorum still needs this server, the others remove it as soon as that is
+    /// safe.
     pub async fn leave(&self) {
         self.leave_until(std::future::pending()).await;
     }
@@ -281,14 +282,16 @@ impl<S> Node<S> {
         self.server.membership.departure.left().await;
     }
 
-    /// Resolves once the storage or the state machine has failed. The server then takes no part until a restart. Cancel safe.
+    /// Resolves once the storage or the state machine has failed. The server then stays inactive until it is restarted.
+    /// Cancel safe.
     pub async fn storage_failed(&self) {
         if self.raft().metrics().wait_for(|metrics| metrics.storage_failed).await.is_err() {
             std::future::pending::<()>().await;
         }
     }
 
-    /// Resolves with advice once an older running server turns out to have the same id. Call [`Node::stop`] then. Cancel safe.
+    /// Resolves with advice for the operator once an older running server turns out to have the same id. Call
+    /// [`Node::stop`] then. Cancel safe.
     pub async fn duplicate_id(&self) -> String {
         duplicate_id::detect(&self.server.membership).await
     }

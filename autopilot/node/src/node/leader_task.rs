@@ -50,6 +50,7 @@ async fn run<S: Send + Sync + 'static>(
         if node.ready().await.is_err() {
             return;
         }
+        // This handle can propose only in `term`.
         let (task, fenced) = (Arc::clone(task), Node { term: Some(term), ..node.clone() });
         let spawned = node.server.runtimes.application.spawn(async move { task(fenced).await });
         let ended = running.insert(AbortOnDropHandle::new(spawned)).await;

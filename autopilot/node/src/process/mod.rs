@@ -41,22 +41,22 @@ pub struct Args {
 }
 
 impl Args {
-    /// Reads the configuration file that the flags name, and lays the flags over it.
+    /// Reads the configuration file that the flags name, and overrides its settings with the flags.
     ///
     /// # Errors
     /// A file is unreadable or a setting is invalid.
     pub fn setup(&self) -> Result<Setup, ConfigError> {
-        self.over(Vec::new())
+        self.setup_overriding(Vec::new())
     }
 
-    fn over(&self, mut layers: Vec<Layer>) -> Result<Setup, ConfigError> {
+    fn setup_overriding(&self, mut layers: Vec<Layer>) -> Result<Setup, ConfigError> {
         layers.push(Layer::Arguments(self.setup.clone().into()));
         Setup::load(layers)
     }
 }
 
-/// Lets each long flag of the command also come from a variable: `--node-name` from `AUTOPILOT_AGENT_NODE_NAME`. A flag
-/// overrides its variable, and an empty variable counts as unset.
+/// Lets each long flag of the command also come from an environment variable: `--node-name` from
+/// `AUTOPILOT_AGENT_NODE_NAME`. A flag overrides its variable, and an empty variable counts as unset.
 #[must_use]
 pub fn with_environment(command: Command) -> Command {
     let help = "Each flag can also be set by a variable: --node-name by AUTOPILOT_AGENT_NODE_NAME.";
@@ -71,7 +71,8 @@ pub fn with_environment(command: Command) -> Command {
 }
 
 impl<S: Send + Sync + 'static> Builder<S> {
-    /// Lets the node set the level of this log at a reload, report its dropped lines and flush it at a stop.
+    /// Hands the logger to the node, which sets its level on reload, reports its dropped lines and flushes it on
+    /// shutdown.
     pub fn log(mut self, log: Log) -> Self {
         self.spec.logger = Some(Arc::new(log));
         self
@@ -86,7 +87,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
     /// Inside an async runtime. Use [`Args::setup`], [`Builder::start`] and [`Node::run_until`] there.
     #[must_use]
     pub fn run(mut self, args: &Args) -> ExitCode {
-        let setup = args.over(self.spec.setup.layers()).and_then(|setup| self.check_data_dir(args, setup));
+        let setup = args.setup_overriding(self.spec.setup.layers()).and_then(|setup| self.check_data_dir(args, setup));
         let json = setup.as_ref().is_ok_and(|setup| setup.extra.log_json);
         let install = if json { Log::json_to_stderr } else { Log::to_stderr };
         if let Some(log) = setup.as_ref().ok().and_then(|setup| install(setup.config.log_level)) {
@@ -116,6 +117,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
         let Application { name, version, .. } = self.spec.application.clone();
         let command = with_environment(Args::augment_args(Command::new(name.clone())));
         let mut command = command.version(version).about(format!("Run a server of {name}"));
+        // Also accept flags in Go's syntax, with a single dash.
         let args = go_flags(std::env::args_os(), &mut command.clone());
         let args =
             command.try_get_matches_from_mut(args).and_then(|matches| Args::from_arg_matches(&matches));

@@ -25,8 +25,9 @@ use crate::peer_client::cluster_of;
 
 pub(crate) const PATH: &str = "/v1/operator/raft/verify";
 const DIGEST_PATH: &str = "/v1/agent/digest";
-/// How long a member may take for its digest. A request must finish before a server that forwarded it gives up.
+/// How long a member may take to return its digest.
 const TIMEOUT: Duration = Duration::from_secs(120);
+/// The default timeout of a verification requested over HTTP, which must finish before a forwarding server gives up.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -73,6 +74,7 @@ impl Verifier {
     /// Runs until the server stops, or turns out to have a state machine without a digest.
     pub(crate) async fn run(self: Arc<Self>) {
         let Membership { raft, members, config, .. } = &*self.membership;
+        // `long` is the regular interval between verifications, and `short` the delay after a restart or an error.
         let (long, short) = (interval::long(config), interval::short(config));
         let (mut due, mut last_processes) = (Instant::now() + long, None);
         loop {
@@ -109,7 +111,7 @@ impl Verifier {
         let raft = &self.membership.raft;
         let deadline = Instant::now() + timeout;
         let requested = tokio::time::timeout_at(deadline, raft.request_digests()).await;
-        // The entry changes nothing, so a retry is safe whatever became of it.
+        // The log entry that requests the digests changes nothing, so a retry is safe even if it was committed.
         let index = requested.ok().and_then(Result::ok).ok_or(ApiError::NoLeader)?.index;
         if tokio::time::timeout(Duration::ZERO, raft.digest(index)).await == Ok(Err(DigestError::Unsupported))
         {
@@ -173,7 +175,8 @@ impl Verifier {
         Ok((build_id.into(), state))
     }
 
-    /// Sends every member its verdict. One that misses it gets the next.
+    /// Tells every member whether it has diverged and, if so, which servers to rebuild from. A member that misses this
+    /// is told after the next verification.
     async fn send_verdicts(
         &self,
         configuration: &Configuration,

@@ -21,7 +21,8 @@ pub(crate) struct Remote {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Caller {
     pub(crate) token: Option<Secret>,
-    /// Whether a server claims to act on its own behalf. Verified once the request is admitted.
+    /// Whether the sender claims to be a server acting on its own behalf, rather than forwarding a client's request.
+    /// The claim is verified during authorization.
     pub(crate) is_internal: bool,
     has_server_certificate: bool,
     server_token: Option<Secret>,

@@ -19,8 +19,9 @@ pub(crate) struct LimitsConfig {
 }
 
 impl Default for LimitsConfig {
-    /// No rate limit: behind a load balancer all clients share one address, and the server's bounded queues already
-    /// refuse an overload. Three quarters of the connection slots, so that one address cannot lock out the others.
+    /// There is no rate limit: behind a load balancer all clients share one address, and the server's bounded queues
+    /// already refuse an overload. One address may use three quarters of the server's connections, so that it cannot
+    /// lock out the others.
     fn default() -> Self {
         Self { requests_per_second: 0, connections: 1536 }
     }

@@ -8,7 +8,8 @@ use crate::machine::progress::Recording;
 use crate::machine::typed::decode_response;
 use crate::{Node, Replicated};
 
-/// Each replay has new hash seeds. Two keys keep their order in all of them with a chance of 2⁻¹⁶.
+/// Each replay has new hash seeds, so a dependence on the iteration order of two keys goes unnoticed with a
+/// probability of 2⁻¹⁶.
 const REPLAYS: usize = 16;
 /// A replay begins this long after the last command, so that a clock in whole seconds has advanced.
 const REPLAY_DELAY: Duration = Duration::from_millis(1100);
@@ -20,7 +21,7 @@ pub(super) trait Replica: Send + Sync {
     /// Returns where two encoded states differ, as far as this version knows their fields.
     fn difference(&self, own: &[u8], other: &[u8]) -> Option<String>;
 
-    /// Applies the recorded commands again, and returns what came out differently. Blocks.
+    /// Applies the recorded commands again, and describes the first response or state that differs. Blocks.
     fn replay(&self) -> Option<String>;
 }
 

@@ -63,6 +63,7 @@ pub struct Reply {
     /// The body, or its prefix if the rest is streamed.
     pub body: Bytes,
     headers: Vec<(&'static str, String)>,
+    /// The streamed remainder of the body.
     rest: Option<Rest>,
     permit: Option<OwnedSemaphorePermit>,
 }

@@ -55,7 +55,7 @@ impl Member {
     fn stats(&self, now: Instant) -> Option<ServerStats> {
         let contact = match self.liveness {
             NodeStatus::Unknown => return None,
-            // The time since its death counts from its last activity, even if it was partitioned from the leader then.
+            // Count from the last time that it may have been alive, even if it was partitioned from the leader then.
             NodeStatus::Failed => self.responded_at.max(self.failure_detector.unknown_at),
             _ => self.followed_at,
         };

@@ -5,8 +5,8 @@ use serde_json::json;
 use crate::client::MemberClient;
 use crate::wire::{Number, Status};
 
-/// Describes the split brain, if one of `others` has another leader than `source`, the member that was chosen to list
-/// the members.
+/// Returns a description of the split brain if one of `others` follows a different leader than `source`, the member
+/// that the member list was read from.
 ///
 /// A deposed leader that is partitioned or hung still claims to lead, so both sides must prove a quorum. `source` goes
 /// last, which rules out an election between the two proofs.

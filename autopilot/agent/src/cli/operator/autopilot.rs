@@ -214,6 +214,7 @@ fn state_text(state: &AutopilotState) -> String {
             true => domains.worst.to_string(),
             false => format!("{} to {}, depending on which fail", domains.worst, domains.best),
         };
+        // How many failure domains (such as zones) may fail without losing the quorum.
         block.field(0, HEADER_WIDTH, "Failure Domains To Lose", &range);
     }
     block.field(0, HEADER_WIDTH, "Leader", &state.leader);

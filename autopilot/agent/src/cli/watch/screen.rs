@@ -1,4 +1,5 @@
-//! Output of `watch`: redrawn in place on a terminal, otherwise printed on change.
+//! Output of `autopilot watch`, which polls an etcd cluster: redrawn in place on a terminal, otherwise printed on
+//! change.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -11,9 +12,11 @@ use crate::cli::render::{self, Palette, redraw};
 
 pub(super) struct Screen {
     format: Format,
+    /// Whether the command prints one report and exits (`--once`).
     once: bool,
     /// Height of the last frame drawn on the terminal.
     drawn_lines: usize,
+    /// The summary of the last report, for detecting changes.
     summary: Vec<String>,
     /// Member names by id. A member has left the table by the time its removal event arrives.
     names: BTreeMap<String, String>,

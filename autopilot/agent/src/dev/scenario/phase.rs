@@ -1,4 +1,5 @@
-//! The phases of a scenario. Each has a timeout and reports its result or its failure.
+//! The phases of a scenario, a scripted demo on a local cluster. Each has a timeout and reports its result or its
+//! failure.
 
 use std::time::{Duration, Instant};
 
@@ -75,6 +76,7 @@ pub(super) type Phase = (&'static str, u64, fn(&mut Scenario, PhaseTimeout) -> R
 /// State shared between phases.
 pub(super) struct Scenario {
     pub(super) cluster: LocalCluster,
+    /// The keys and values whose writes the cluster has acknowledged.
     pub(super) keys: Acknowledged,
     /// The phase that failed.
     pub(super) failed: Option<String>,

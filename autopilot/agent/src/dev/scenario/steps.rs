@@ -1,4 +1,4 @@
-//! Steps shared by the scenarios.
+//! Steps shared by the scenarios, the scripted demos of `autopilot dev`.
 
 use std::time::{Duration, Instant};
 
@@ -130,7 +130,7 @@ impl Scenario {
         Ok(leader)
     }
 
-    /// Waits until the policy keeps a server as a non-voter, and logs the reason.
+    /// Waits until the voter selection policy keeps a server as a non-voter, and logs the reason.
     pub(super) fn explain_nonvoter(&mut self, timeout: PhaseTimeout, id: &str) -> Result<(), PhaseError> {
         let mut explanation = String::new();
         self.wait_for(timeout, |cluster, observation| {
@@ -152,6 +152,7 @@ impl Scenario {
         timeout: PhaseTimeout,
         victims: &[String],
     ) -> Result<String, PhaseError> {
+        // "during" is the name under which the keys are written.
         self.while_writing("during", victims, |scenario, writer| {
             scenario.new_leader(timeout, victims, writer)
         })
@@ -173,6 +174,7 @@ impl Scenario {
         Ok(format!("{}; {count} keys written meanwhile", result?))
     }
 
+    /// Kills the victims, and measures the time until a new leader is elected and a write is acknowledged.
     fn new_leader(
         &mut self,
         timeout: PhaseTimeout,
