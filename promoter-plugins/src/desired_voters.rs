@@ -1,5 +1,9 @@
 //! Computes the desired set of voters from the current voters and the standbys, the healthy non-voters that may be
 //! promoted.
+//!
+//! The `Size` is the number of voters: all eligible servers, the same as now, or a given odd number. A `Rule` says how
+//! they are distributed over one level of failure domains: evenly, or so that no domain holds a majority. In a
+//! blue/green upgrade (a `Migration`), servers of the new version replace the voters of the old one.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -14,7 +18,8 @@ use crate::view::{View, is_barred_by_policy};
 use crate::zones::tag;
 use crate::{Policies, ReadReplicas};
 
-/// The number of voters for the spread policy without a target: two may fail, and more would slow every write.
+/// The number of voters when they are spread over failure domains and no target is set: two may fail, and more would
+/// slow every write.
 pub(crate) const SPREAD_VOTERS: usize = 5;
 
 /// The desired set of voters.
@@ -71,7 +76,7 @@ pub(crate) fn never_votes(policies: &Policies, server: &ServerState) -> bool {
     is_barred_by_policy(server) || is_replica(policies, server)
 }
 
-/// Whether the server is a read replica, and that policy is on.
+/// Whether the server is a read replica, and the policy that keeps read replicas from voting is enabled.
 pub(crate) fn is_replica(policies: &Policies, server: &ServerState) -> bool {
     policies.read_replicas && ReadReplicas::is_read_replica(server)
 }
@@ -98,7 +103,7 @@ fn collect_candidates<'a>(
     let mut rules: Vec<Rule> = zone.iter().map(|_| Rule::Even).collect();
     rules.extend(levels.iter().map(|_| Rule::NoMajority));
 
-    // The stable size is the number of voters that autopilot maintains.
+    // Whether there are more voters than autopilot normally maintains (the stable size).
     let surplus = view.state.stable_size.is_some_and(|size| view.state.voters.len() > size);
     let mut candidates = Candidates { eligible: Vec::new(), failed: Vec::new(), rules, size, surplus };
     let current_voter = versions.and_then(|versions| current_version_voter(view, versions));
@@ -168,7 +173,8 @@ fn domains(servers: &[&ServerState], key: &str) -> usize {
     named.len() + unnamed
 }
 
-/// `Some(true)` if the server is eligible to vote, `Some(false)` for a failed voter, `None` if it is no candidate.
+/// `Some(true)` if the server is eligible to vote, `Some(false)` for a failed voter, `None` if it is no candidate. An
+/// operator may have drained it (asked for its demotion) or blocked its promotion.
 fn eligibility(view: &View<'_>, server: &ServerState) -> Option<bool> {
     if view.is_drained(server) {
         return None;
