@@ -64,7 +64,7 @@ impl Mode {
 /// An operation and, for a completed read, its mode.
 type Recorded = (Operation, Option<Mode>);
 
-/// The result of a run.
+/// The result of a test run: one execution of `record`.
 pub(crate) struct Run {
     /// The number of injected faults.
     pub(crate) faults: usize,

@@ -71,6 +71,7 @@ fn netns_overlong_lease_is_detected() {
     let mut cluster = Cluster::start_with(3, |number, agent| {
         namespaces.assign(number, agent);
         disable_dead_server_cleanup(agent);
+        // `SLOW` is the zero-based index of that server.
         if number == 1 + leases::SLOW {
             agent
                 .flags

@@ -1,4 +1,4 @@
-//! Random faults, one run for each seed.
+//! Simulates the standalone leader election (`raft::election`) under random faults, once for each seed.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::world::{World, seconds};
 
 const NAMES: [&str; 5] = ["n0", "n1", "n2", "n3", "n4"];
 
-fn inject_fault(world: &mut World, peers: &[&str], last_jump: &mut [u64]) {
+fn inject_fault(world: &mut World, peers: &[&str], last_clock_jump: &mut [u64]) {
     let index = world.rng.random_range(0..peers.len());
     let (id, other) = (peers[index], peers[world.rng.random_range(0..peers.len())]);
     match world.rng.random_range(0..10) {
@@ -31,8 +31,8 @@ fn inject_fault(world: &mut World, peers: &[&str], last_jump: &mut [u64]) {
         }
         8 => drop(world.request(id, Request::Resign {})),
         // After a heartbeat, a follower refuses to vote for a while. More than one clock jump can cut that time short.
-        _ if last_jump[index] + 10_000_000_000 < world.now.as_nanos() => {
-            last_jump[index] = world.now.as_nanos();
+        _ if last_clock_jump[index] + 10_000_000_000 < world.now.as_nanos() => {
+            last_clock_jump[index] = world.now.as_nanos();
             let (ahead, offset) =
                 (world.rng.random(), Duration::from_millis(world.rng.random_range(1..60_000)));
             world.jump_clock(id, ahead, offset);
@@ -55,9 +55,9 @@ fn leader_overlap_stays_within_bound() {
         let max_delay = if seed % 5 == 0 { 10_000 } else { 2000 };
         world.max_delay = Duration::from_millis(world.rng.random_range(1..max_delay));
         peers.iter().for_each(|id| world.start(id, peers));
-        let mut last_jump = vec![0; peers.len()];
+        let mut last_clock_jump = vec![0; peers.len()];
         for _ in 0..60 {
-            inject_fault(&mut world, peers, &mut last_jump);
+            inject_fault(&mut world, peers, &mut last_clock_jump);
             let time = Duration::from_millis(world.rng.random_range(1..15_000));
             world.run_for(time, |world| {
                 let overlap = world.overlap();

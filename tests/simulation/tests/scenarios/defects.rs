@@ -5,8 +5,8 @@
 //! scenario names are the ids of known failure modes in `tests/simulation/catalogue.md`.
 //!
 //! To run one manually: `PLANT=commits-old-terms cargo sim planted test -p simulation --test scenarios r01`. Add
-//! `SILENT=1` to disable the checkers. Defects in Raft, autopilot and the policies exist only in the copy of the tree
-//! that `sim planted` builds; an ordinary build tests the others.
+//! `SILENT=1` to disable the simulator's invariant checkers. Defects in Raft, autopilot and the voter selection
+//! policies exist only in the copy of the tree that `sim planted` builds; an ordinary build tests the others.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -354,8 +354,8 @@ fn fails_with(defect: &str, scenario: &str, silent: bool) -> bool {
     stdout.contains(&format!("test {scenario} ... FAILED")) && (failed_after_setup || !silent)
 }
 
-/// The checkers detect some defects even in a baseline scenario, which has no faults. Those must fail one of the
-/// scenario's own assertions.
+/// The checkers detect some defects even in a baseline scenario, which has no faults, so such a defect would fail any
+/// scenario. It is therefore run with the checkers disabled, and must fail one of the scenario's own assertions.
 #[test]
 #[ignore = "slow without the sim profile"]
 fn every_defect_fails_its_scenarios() {
@@ -402,7 +402,7 @@ fn every_defect_of_a_policy_fails_policy_scenarios() {
     assert_eq!(missed.collect::<Vec<_>>(), Vec::<&&str>::new());
 }
 
-/// Random runs are not required to detect these defects, so a scenario must.
+/// The randomized simulations are not required to detect these defects, so a scenario must.
 #[test]
 fn every_scenario_only_defect_is_listed() {
     let is_listed = |name: &str| {

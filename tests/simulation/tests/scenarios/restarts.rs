@@ -1,6 +1,7 @@
 //! Restarts, which rebuild the state machine from durable state.
 //!
-//! Test prefixes such as `d13_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
+//! The test prefix `d13_` is the id of a failure mode in `tests/simulation/catalogue.md`: after a crash, entries are
+//! applied twice or not at all.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -146,6 +146,8 @@ fn accepts_lock_history_under_kills_and_freezes() {
 #[ignore = "needs Go"]
 fn rejects_second_holder_and_spontaneous_release() {
     let dir = tempfile::tempdir().expect("a temporary directory");
+    // Client 0 acquires the lock and then does `between`. Client 1 then does `kind` and gets `result`, which for a read
+    // is the holder (empty here) and the number of acquisitions.
     for (between, kind, result, legal) in [
         ("acquire", "acquire", "true", false),
         ("acquire", "acquire", "false", true),
