@@ -149,7 +149,8 @@ impl RaftCore {
             RoleState::Follower | RoleState::Candidate(_) => None,
         };
         let incarnation = progress.and_then(|progress| progress.incarnation).unwrap_or(configured);
-        // A follower that has recovered from divergence may revert to the diverged state after a crash.
+        // A follower has diverged if it restored a user snapshot that was never committed. Even once it has recovered,
+        // it may revert to the diverged state after a crash.
         let not_diverged = progress.filter(|progress| progress.divergence == Divergence::No);
         let matched = not_diverged.map_or(LogIndex::ZERO, |progress| progress.matched);
         let saved_match_indexes = self.saved_match_indexes.get(id).filter(|(known, _)| *known == incarnation);

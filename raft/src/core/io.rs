@@ -72,7 +72,7 @@ pub enum Input {
     /// Replicate these commands, in this order, as one batch.
     Propose {
         request: RequestId,
-        /// The commands, each with its extensions.
+        /// The commands, each with its extensions (opaque metadata).
         commands: Vec<(Bytes, Bytes)>,
     },
     /// Append a barrier entry, which completes once all earlier entries are applied.

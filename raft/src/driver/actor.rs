@@ -5,6 +5,10 @@
 //!
 //! While the server is *quarantined*, because its state machine has diverged from the cluster's, the actor serves no
 //! reads and sends no snapshots.
+//!
+//! The actor also holds the *backlog*, batched proposals that wait for capacity in the log, and guards against *foreign
+//! peers*, servers of other clusters: it rejects their requests, and probes a server for its cluster id before adding
+//! it.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -105,7 +109,7 @@ impl Actor {
             if let Some(recovery) = self.repair.recovery.take() {
                 stop.run_until_cancelled(self.recover(*recovery)).await;
             }
-            if self.has_been_removed() {
+            if self.check_removal() {
                 info!("removed from the cluster: stopping");
                 break;
             }
@@ -167,6 +171,7 @@ impl Actor {
                 self.on_checkpoint_stored(meta, removed_before, stored);
             }
             Report::ReplayFailed { error } => self.on_replay_failed(&error),
+            // Repairs: another server's snapshot replaces the local state, or the log files are written anew.
             Report::ReplacementStored { result, reply } => self.on_replacement_stored(result, reply),
             Report::LogRewritten { result, reply } => self.repair.log_rewritten(result, reply),
             Report::SnapshotReceived(received) => self.on_snapshot_received(*received),
@@ -473,9 +478,9 @@ impl Actor {
         self.serve_reads();
     }
 
-    /// Whether to stop for [`crate::Config::shutdown_on_remove`]. Waits an election timeout after the
-    /// removal, so that a leader can send its last messages.
-    fn has_been_removed(&mut self) -> bool {
+    /// Updates this server's membership status, and returns whether to stop for [`crate::Config::shutdown_on_remove`].
+    /// That is the case an election timeout after the removal, so that a leader can send its last messages.
+    fn check_removal(&mut self) -> bool {
         let core = &self.core;
         let member = core.configuration().server(&core.me().id).is_some();
         let committed = core.configuration_index() <= core.commit_index();

@@ -1,4 +1,6 @@
-//! The proposal API of [`Raft`], and the actor's handling of proposals.
+//! The proposal API of [`Raft`], and how the actor (the task that owns the consensus core) handles proposals.
+//!
+//! [`Raft::propose_all`] splits its commands into *chunks*, each of which reaches the actor as one request.
 
 use bytes::Bytes;
 use raft_types::{EntryId, Term};
@@ -118,7 +120,7 @@ impl Actor {
         let deferred = &mut self.deferred;
         let full = deferred.commands.len() >= self.config.proposal_queue
             || deferred.bytes >= self.config.uncommitted_bytes_max;
-        // Chunks are bounded by the permits that they hold.
+        // Chunks need no limit here: each holds semaphore permits for its share of the proposal queue.
         if full && !matches!(command, Command::ProposeAll(_)) {
             return command.refuse(ProposeError::Overloaded);
         }

@@ -3,6 +3,9 @@
 //!
 //! Every test starts three servers over TCP with a client that keeps proposing, sends bad input to each of them, and
 //! then waits for more commits. The tests run one at a time, so that memory growth can be attributed to a single test.
+//!
+//! The wire format is hashicorp/raft's: a byte for the RPC type, then MessagePack. Most inputs modify
+//! `Message::stale`, a well-formed request from an old term with the given RPC type and sender id.
 
 #![cfg(unix)]
 #![allow(clippy::disallowed_methods, reason = "tests may start tasks and read the clock")]
@@ -227,6 +230,7 @@ async fn out_of_range_numbers_and_noncontiguous_entries_are_rejected() {
             }
         }
     }
+    // The third argument is the entry type: 0 is a command, 2 a legacy membership change, and 5 a configuration.
     let entry = |index, entry_term| message::entry(index, entry_term, 0, b"forged");
     let append = |prev: u64, entries: Vec<Vec<u8>>| {
         Message::stale(APPEND_ENTRIES, "x")
@@ -258,6 +262,7 @@ async fn out_of_range_numbers_and_noncontiguous_entries_are_rejected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn other_protocols_are_rejected() {
     let cluster = LoadedCluster::start(TcpOptions::default(), Config::default()).await;
+    // Types 0 to 4 and 128 are the valid RPCs.
     let mut inputs: Vec<Vec<u8>> =
         (5..=u8::MAX).filter(|kind| *kind != 128).map(|kind| [&[kind][..], b"\x80"].concat()).collect();
     inputs.push(b"GET / HTTP/1.1\r\nHost: raft\r\n\r\n".to_vec());
@@ -603,11 +608,11 @@ async fn server_names_cannot_inject_log_lines() {
             message.with("Term", message::number(term)).encode()
         };
         let mut inputs: Vec<_> = (0..CALLS.len()).map(forged).collect();
-        let suffrage = Message::stale(APPEND_ENTRIES, name).with(
+        let invalid_suffrage = Message::stale(APPEND_ENTRIES, name).with(
             "Entries",
             message::list(&[message::entry(1, 1, 5, &message::configuration(name, name, 9))]),
         );
-        inputs.push(suffrage.encode());
+        inputs.push(invalid_suffrage.encode());
         for address in cluster.addresses() {
             exchange_all(address, inputs.clone()).await;
         }

@@ -10,7 +10,7 @@ use raft::testing::MemoryFileSystem;
 
 use crate::support::storage::{DIRECTORY, LOSE_UNSYNCED, append, disk, open_log_with};
 
-/// A log whose last segment is preallocated and holds one acknowledged call.
+/// A log whose last segment is preallocated and holds one acknowledged write.
 fn preallocated_segment() -> (MemoryFileSystem, LogOptions, PathBuf) {
     let (fs, mut options) = (disk(), LogOptions::default());
     (options.segment_bytes, options.spare_after_writes) = (4000, 1);

@@ -1,4 +1,4 @@
-//! The requests of clients that wait for the core or the state machine, and their replies.
+//! Client requests that wait for the consensus core or the state machine, and their replies.
 
 pub(super) mod pending;
 pub(super) mod repair;

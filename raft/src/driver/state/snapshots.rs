@@ -20,7 +20,7 @@ use crate::transport::{Responder, ResumeOffset};
 
 pub(in crate::driver) type SnapshotReply = oneshot::Sender<Result<SnapshotMeta, SnapshotError>>;
 
-/// The actor's snapshot state.
+/// The snapshot state of the actor, the task that owns the consensus core.
 pub(in crate::driver) struct SnapshotTasks {
     /// Whether a snapshot is being written.
     pub(in crate::driver) is_taking: bool,
@@ -35,7 +35,7 @@ pub(in crate::driver) struct SnapshotTasks {
     /// The newest snapshot is corrupt or missing, so another is taken even without new entries.
     pub(in crate::driver) is_latest_unusable: bool,
     pub(in crate::driver) waiters: Vec<SnapshotWaiter>,
-    /// A request for a checkpoint (the log position of a state machine on disk) that replaces all snapshots.
+    /// A pending request to replace all snapshots with a checkpoint (the log position of a state machine on disk).
     pub(in crate::driver) checkpoint_reply: Option<RepairReply>,
     pub(in crate::driver) receiving: Option<InboundTransfer>,
     /// A snapshot from a newer leader, waiting for the current transfer to end.
@@ -173,8 +173,8 @@ pub(in crate::driver) struct PendingRestore {
     /// The request that waits for the restore to finish.
     pub(in crate::driver) request: RequestId,
     pub(in crate::driver) last: EntryId,
-    /// The first to set this flag wins: if the storing job, the snapshot becomes durable; if the actor, it
-    /// never does.
+    /// Settles the race between the job that stores the snapshot and the actor, which may cancel it. The snapshot
+    /// becomes durable only if the job sets this flag first.
     pub(in crate::driver) decided: Arc<AtomicBool>,
 }
 

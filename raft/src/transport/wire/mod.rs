@@ -3,7 +3,8 @@
 //! A request is a type byte and a msgpack struct; a response is a string (the error text, usually empty) and
 //! a struct. There is no length prefix, so [`FrameBuffer`] scans for the end of a message as it arrives. The
 //! structs preserve every distinction on the wire (nil or empty bytes, time zones), so a message from a Go
-//! server re-encodes to the same bytes. The `convert` module validates and interprets the messages.
+//! server re-encodes to the same bytes. The `convert` module validates and interprets the messages. An *extension* is
+//! a field or RPC that this crate adds to the protocol.
 //!
 //! Fields have the names and the order of the Go structs. Keys are written in byte order, as go-msgpack
 //! writes them.
@@ -577,7 +578,7 @@ impl Record for AppendEntriesResponse {
     }
 }
 
-/// The response to a [`RequestVoteRequest`]. `peers` is of use to servers before protocol version 2 only.
+/// The response to a [`RequestVoteRequest`]. Only servers older than protocol version 2 use `peers`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequestVoteResponse {
     pub header: Header,
