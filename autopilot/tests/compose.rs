@@ -65,7 +65,8 @@ impl Promoter for LowestIds {
     }
 }
 
-/// Wraps a promoter, and optionally forwards `describe`.
+/// Wraps a promoter, and reports every server as a read replica. If the flag is set, it has a bug: `describe`, which
+/// describes all servers at once, only forwards to the inner promoter and so loses that node type.
 struct Wrapper(Box<dyn Promoter>, bool);
 
 impl Promoter for Wrapper {
@@ -93,7 +94,7 @@ impl Promoter for Wrapper {
     }
 }
 
-/// Runs a function as `remember`.
+/// A promoter whose `remember`, the method that updates its memory in each round, is the given function.
 struct Remembering(fn(&PromoterInput<'_>, &mut PromoterMemory));
 
 impl Promoter for Remembering {
@@ -159,7 +160,7 @@ fn candidates_exclude_overrides_and_restrictions() {
 
 #[test]
 fn failed_voter_is_demoted_only_for_a_replacement() {
-    // `stable_size` is the number of voters that the cluster had when all were stable.
+    // `stable_size` is the usual number of voters in the cluster.
     let cluster = three_voters().with(|inputs| inputs.memory.stable_size = Some(3)).failed("n3");
     assert!(cluster.ask(&lowest_ids(3), |input| lowest_ids(3).changes(input).is_empty()));
     for atomic in [true, false] {

@@ -40,7 +40,7 @@ fn cluster() -> (FakeCluster, FakeApplication, Builder) {
     (cluster, application, builder.promoter(ThreeVoters).clock(runtime_clock()))
 }
 
-/// Keeps a server silent for `span`. Returns the time until the membership changed, if it did.
+/// Keeps a server from responding to the leader for `span`. Returns the time until the membership changed, if it did.
 async fn silence(cluster: &FakeCluster, id: &str, span: Duration) -> Option<Duration> {
     let (start, before) = (Instant::now(), cluster.performed().len());
     while start.elapsed() < span {
@@ -60,6 +60,7 @@ fn seconds(seconds: f64) -> Duration {
 
 #[tokio::test(start_paused = true)]
 async fn silent_voter_is_replaced_within_seconds_at_any_phase() {
+    // The phase shifts the failure relative to autopilot's periodic timers.
     for phase in (0..100).step_by(7) {
         let (cluster, _, builder) = cluster();
         let autopilot = builder.start(Term(1)).await;

@@ -257,7 +257,8 @@ fn server(id: &str) -> Server {
     Server::voter(id, format!("{id}.test:8300"))
 }
 
-/// Three voters, the healthy non-voter n4 and the dead non-voter n5, under the rules of hashicorp/raft-autopilot.
+/// Three voters, the healthy non-voter n4 and the dead non-voter n5, under the rules of hashicorp/raft-autopilot
+/// (`Config::reference`).
 fn five_servers() -> (FakeCluster, FakeApplication) {
     let nonvoters = ["n4", "n5"].map(|id| Server::nonvoter(id, format!("{id}.test:8300")));
     let cluster = FakeCluster::new(["n1", "n2", "n3"].map(server).into_iter().chain(nonvoters).collect());
@@ -366,7 +367,7 @@ async fn blocked_promoter_is_reported_and_not_called_again() {
         assert_eq!(guard.0.waiting(), 1, "repeated rounds should block only one thread: {method:?}");
         let proposal = dry_run(&autopilot).await;
         assert!(matches!(proposal, Err(RequestError::Promoter { .. })), "{proposal:?}");
-        // A round that could not call the promoter replays the same, although the promoter now responds.
+        // Replaying a round that could not call the promoter gives the same result, although this promoter responds.
         let replayed =
             autopilot::core::replay(autopilot.records().await.unwrap(), Config::clone, &StablePromoter);
         assert!(!replayed.is_empty() && !replayed.iter().any(ReplayedRound::differs), "{replayed:?}");

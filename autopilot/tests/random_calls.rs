@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::fakes::{autopilot_for, fake_application};
 
-/// The default number of histories. The environment variable `HISTORIES` overrides it.
+/// The default number of histories (call sequences, one per seed). The environment variable `HISTORIES` overrides it.
 const HISTORIES: u64 = 100;
 const CALLS: usize = 24;
 /// Far longer than the sum of all deadlines of one call.
@@ -79,7 +79,7 @@ async fn random_call(rng: &mut Rng, autopilot: &Autopilot) {
     let lasts = Duration::from_secs(rng.below(90));
     match rng.below(22) {
         0 => drop(autopilot.add_server(server.clone(), format!("{server}.test:8300")).await),
-        // The server's own request to join, with the generation of its process.
+        // The server's own request to join, with the restart counter of its process.
         1 => drop(autopilot.admit(server.clone(), "elsewhere:1", Some(rng.below(3))).await),
         2 => drop(autopilot.remove_server(server).await),
         3 => drop(autopilot.remove_dead_servers().await),
@@ -89,6 +89,7 @@ async fn random_call(rng: &mut Rng, autopilot: &Autopilot) {
                 drop(autopilot.apply(proposal).await);
             }
         }
+        // A cordoned server gains no vote or leadership, and a drained one also gives them up.
         6 => drop(autopilot.cordon(server, "random").await),
         7 => drop(autopilot.uncordon(server).await),
         8 => drop(autopilot.drain(server, "random").await),

@@ -132,7 +132,7 @@ fn low_tolerance_is_reported_with_cause_and_remedy() {
 
 #[test]
 fn unreachable_leader_transfers_leadership() {
-    // Witnesses are the other servers, which report whether they consider n1 dead or alive.
+    // Witnesses are the other servers, which report whether they consider the leader, n1, dead or alive.
     let witnessed = |dead, alive| {
         exhausted().with(|inputs| inputs.witnesses = [("n1".into(), Witnesses { dead, alive })].into())
     };

@@ -10,9 +10,9 @@ use tokio::task::JoinSet;
 
 const CLIENTS: usize = 64;
 const ROUNDS: usize = 7;
-/// The lengths of the text in a command. The other benchmarks use the second.
+/// The lengths of the text in a command. The project's other benchmarks use 256 bytes.
 const LENGTHS: [usize; 2] = [0, 256];
-const ROUND: Duration = Duration::from_millis(500);
+const ROUND_DURATION: Duration = Duration::from_millis(500);
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Counter(u64);
@@ -34,7 +34,7 @@ async fn measure(node: &Node<Counter>, raft_only: bool, length: usize) -> f64 {
         let (node, command) = (node.clone(), "x".repeat(length));
         clients.spawn(async move {
             let mut commits = 0_u32;
-            while start.elapsed() < ROUND {
+            while start.elapsed() < ROUND_DURATION {
                 if raft_only {
                     node.raft()
                         .propose(rmp_serde::to_vec(&command).expect("a string"))

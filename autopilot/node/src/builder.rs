@@ -36,10 +36,12 @@ use crate::server::{self, Machine, ServerSpec, StartError};
 struct OpenContext<'a> {
     data_dir: &'a Path,
     application: &'a Application,
+    /// Where the state machine reports its status.
     progress: Arc<Progress>,
     check_snapshot: SnapshotCheck,
 }
 
+/// Opens the state machine, and returns it with the state that the node reads.
 type Open<S> = Box<dyn FnOnce(OpenContext<'_>) -> io::Result<(Machine, Arc<RwLock<S>>)> + Send>;
 type WithNode<S, T> = Box<dyn FnOnce(Node<S>) -> T + Send>;
 
@@ -49,6 +51,7 @@ pub struct Builder<S> {
     pub(crate) spec: ServerSpec,
     open: Open<S>,
     is_controlled: bool,
+    /// The `CommandEncoder<S>` of a typed state machine, and otherwise `()`.
     encoder: Arc<dyn Any + Send + Sync>,
     leader_tasks: Vec<LeaderTask<S>>,
     check_command: CommandCheck,
@@ -176,7 +179,8 @@ impl<S: Send + Sync + 'static> Builder<S> {
         }
     }
 
-    /// Applies the settings that a [`Setup`] names, including TLS and tokens, over those of earlier calls. The others stay.
+    /// Applies the settings that a [`Setup`] specifies, including TLS and tokens. They override those of earlier calls;
+    /// all other settings keep their values.
     pub fn setup(mut self, setup: impl Into<Setup>) -> Self {
         match setup.into().over(&self.spec.setup) {
             Ok(setup) => self.spec.setup = setup,
@@ -232,7 +236,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
     /// Declares the highest format (version of the application's commands and rules) that this program supports; the
     /// default is 0. Raise it when a release changes a rule in `apply`, or adds a command.
     ///
-    /// For a [`Replicated`] state, a format comes into force once every member supports it, and from then on no older
+    /// For a [`Replicated`] state, a format is activated once every member supports it, and from then on no older
     /// server starts or joins. [`Context::format`](crate::Context::format) tells `apply` which rules to use. For other
     /// state machines, see [`Node::check_format`].
     pub const fn format(mut self, format: u32) -> Self {
@@ -297,7 +301,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
     /// stops if that runtime shuts down.
     ///
     /// # Errors
-    /// See [`StartError`]. A route or endpoint with a path of the node is a [`StartError::Config`].
+    /// See [`StartError`]. A route or endpoint whose path the node already serves is a [`StartError::Config`].
     ///
     /// # Panics
     /// If two routers of the application have the same method and path.

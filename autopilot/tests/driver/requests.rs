@@ -31,6 +31,7 @@ async fn requested_cleanup_reports_removed_and_kept_servers() {
     let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
     let autopilot = builder.start(TERM).await;
     let report = autopilot.remove_dead_servers().await.unwrap();
+    // `class` is the kind of dead server.
     let removed: Vec<_> = report.removed.iter().map(|r| (r.id.as_str(), r.class, r.index)).collect();
     assert_eq!(
         removed,
@@ -83,7 +84,7 @@ async fn address_takeover_protects_live_servers_and_quorum() {
     let cluster = fake_cluster(&["n1", "n2", "n3"], &[]);
     let application = reference_application(&["n1", "n2", "n3"]);
     let autopilot = autopilot_for(cluster.clone(), application.clone()).start(TERM).await;
-    // n9 asks to join (`admit`) at the address of a server that still responds.
+    // n9 asks to join (`admit`), with a restart counter of 1, at the address of a server that still responds.
     let refused = autopilot.admit("n9", "n2.test:8300", Some(1)).await.unwrap_err();
     let AddServerError::AddressTaken { id: new_id, server, reason } = &refused else { panic!("{refused}") };
     assert_eq!((new_id, server, reason.code()), (&id("n9"), &id("n2"), "still-answers"));

@@ -21,10 +21,10 @@ fn check(case: &Value) -> BTreeSet<&'static str> {
         .flatten()
         .map(|call| (text(&call["op"]), text(&call["id"])))
         .collect();
-    let kind = text(&case["expected"]["error_kind"]);
+    let error_kind = text(&case["expected"]["error_kind"]);
     if case["raft_config_error"] == true {
         // Neither implementation plans anything without the Raft configuration.
-        assert!(calls.is_empty() && kind == "raft_config", "{name}");
+        assert!(calls.is_empty() && error_kind == "raft_config", "{name}");
         return BTreeSet::new();
     }
     // The names of the allowed differences from the reference (see `README.md`) that this case needs.
@@ -38,12 +38,13 @@ fn check(case: &Value) -> BTreeSet<&'static str> {
         assert_eq!(&call["address"], expected, "{name}");
     }
     let plan = plan_add(&configuration, None, &id.into(), &address.into());
-    // After an addition, the reference triggers a prune and this crate reconciles at the next update.
-    let added = kind == "none" && matches!(plan, Ok(AddPlan::Change { .. }));
+    // After an addition, the reference triggers a removal of dead servers (a prune), and this crate reconciles at the
+    // next update.
+    let added = error_kind == "none" && matches!(plan, Ok(AddPlan::Change { .. }));
     assert_eq!(case["expected"]["triggers_prune"], added, "{name}");
     let mut actual: Vec<(&str, &str)> = match &plan {
         Err(AddRefusal::TooManyRemovals { would_remove, allowed }) => {
-            assert!(would_remove > allowed && kind == "too_many_removals", "{name}");
+            assert!(would_remove > allowed && error_kind == "too_many_removals", "{name}");
             assert!(calls.is_empty(), "{name}");
             return rules;
         }
@@ -55,13 +56,13 @@ fn check(case: &Value) -> BTreeSet<&'static str> {
             removals.chain([(add, id)]).collect()
         }
     };
-    if kind == "too_many_removals" {
+    if error_kind == "too_many_removals" {
         // The reference treats 0 removals as too many, because its limit is -1.
         assert_eq!(configuration.voters_count(), 0, "{name}");
         rules.insert("no-voters");
         return rules;
     }
-    // The reference promotes a staging member when its address changes.
+    // The reference promotes a staging member (a non-voter that awaits promotion) when its address changes.
     let recorded = case["raft_config"].as_array().unwrap().iter();
     let staging = recorded.filter(|member| member["id"] == id).any(|member| member["suffrage"] == "staging");
     if staging && calls.last() == Some(&("add_voter", id)) {
@@ -71,6 +72,6 @@ fn check(case: &Value) -> BTreeSet<&'static str> {
     }
     // The reference stops at the first failed call.
     assert_eq!(actual[..calls.len().min(actual.len())], calls, "{name}");
-    assert!(kind != "none" || actual.len() == calls.len(), "{name}");
+    assert!(error_kind != "none" || actual.len() == calls.len(), "{name}");
     rules
 }

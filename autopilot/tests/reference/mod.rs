@@ -23,7 +23,7 @@ use autopilot::{
 };
 use serde_json::Value;
 
-/// The allowed differences from the reference. Each has a row in `README.md`.
+/// The names of the allowed differences from the reference. `README.md` explains each in a table row.
 const RULES: &[&str] = &[
     "budget",
     "doubtful-application",

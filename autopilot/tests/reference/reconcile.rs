@@ -18,7 +18,7 @@ use serde_json::Value;
 use super::{config, raft_state, replay, text, texts, time};
 use crate::support::rounds::FixedPromoter;
 
-/// Builds inputs in which each server has its recorded health. Unhealthy servers are silent.
+/// Builds inputs in which each server has its recorded health. Unhealthy servers do not respond to the leader.
 fn inputs(case: &Value) -> Inputs {
     let state = &case["state"];
     // Start from the inputs of the test fixture `Situation`. Their `memory` is the health history from earlier rounds.
@@ -79,6 +79,7 @@ fn promoter(case: &Value) -> FixedPromoter {
     FixedPromoter(changes)
 }
 
+/// A call to the Raft implementation: the operation and the server id.
 type Call = (&'static str, String);
 
 /// The call for a decision that is chosen, deferred, or refused only by a safety check.
@@ -133,7 +134,7 @@ fn check(case: &Value) -> BTreeSet<&'static str> {
             "{name}: wrong initial health of {id}"
         );
     }
-    let (reference, local) = (Phases::in_reference(case), Phases::in_this_crate(case));
+    let (reference, this_crate) = (Phases::in_reference(case), Phases::in_this_crate(case));
     assert_eq!(reference.executed(case), calls, "{name}: the model should match the recording");
     let mut actual: Vec<Call> = round.plan.decisions.iter().filter_map(considered_call).collect();
     // This crate turns a proposal to demote the leader into a transfer.
@@ -144,7 +145,7 @@ fn check(case: &Value) -> BTreeSet<&'static str> {
         actual.pop_if(|(op, _)| *op == "leadership_transfer");
     }
     // The reference ends a round after the first non-empty phase or the first failed call. This crate defers the rest.
-    assert_eq!(actual, local.in_order(), "{name}");
+    assert_eq!(actual, this_crate.in_order(), "{name}");
     let mut rules = BTreeSet::new();
     let valid = valid_calls(case, &calls, &mut rules);
     assert!(valid.iter().all(|call| actual.contains(call)), "{name}: {actual:?}, reference {calls:?}");

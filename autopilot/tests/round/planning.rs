@@ -2,9 +2,9 @@
 //! before a promotion), back-off and determinism.
 //!
 //! `Situation` builds the inputs, including the health history from earlier rounds (`memory`), and `StablePromoter`,
-//! the default voter selection policy, proposes the changes. A test name that starts with an id such as `s6_` guards
-//! against that defect of hashicorp/raft-autopilot (listed in `../reference/README.md`), and goes on to state the
-//! correct behaviour.
+//! the default voter selection policy, proposes the changes. `reference_cluster` runs under the rules of
+//! hashicorp/raft-autopilot. A test name that starts with an id such as `s6_` guards against that defect of
+//! hashicorp/raft-autopilot (listed in `../reference/README.md`), and goes on to state the correct behaviour.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -126,6 +126,7 @@ fn reused_buffers_do_not_affect_results() {
         four().with(|inputs| inputs.view.leader = None),
         four().with(|inputs| inputs.config = None).status("n3", NodeStatus::Unknown),
         Situation::new("n4").nonvoter("n1").voter("n3").voter("n2").failed("n2"),
+        // `fetched` holds the application's own measurements, which replace those of the Raft implementation.
         four().with(|inputs| inputs.fetched = Some(BTreeMap::new())),
     ];
     let mut buffers = RoundBuffers::default();

@@ -1,7 +1,9 @@
 //! Exhaustive safety check of small clusters: whatever a promoter (voter selection policy) proposes and whichever
 //! servers are dead, no step loses the quorum.
 //!
-//! The clusters have up to seven servers. Each is a voter or a non-voter in one of eight conditions, as is the leader.
+//! The clusters have up to seven servers. A server's kind is its suffrage and one of eight conditions, such as healthy,
+//! lagging or failed. The leader can be in any condition too.
+//!
 //! Servers of the same kind are interchangeable, so each multiset of kinds is visited once. The leader has the first id
 //! in half of the clusters and the last id in the rest. Each cluster is checked under the default rules and those of
 //! hashicorp/raft-autopilot:
@@ -10,8 +12,8 @@
 //! * A promoter proposes each single change to each server and to an unknown id, for three steps. Demotions are tried
 //!   with a `min_quorum` that is unset, just met and just missed.
 //! * In clusters of up to four servers, it proposes every pair of changes, including duplicates.
-//! * It proposes all changes at once, only harmful ones, or pseudo-random ones, and pseudo-randomly keeps servers and
-//!   denies votes. Clusters of up to four servers do this with every `min_quorum`.
+//! * It proposes all changes at once, only harmful ones, or pseudo-random ones, and pseudo-randomly vetoes removals and
+//!   promotions. Clusters of up to four servers do this with every `min_quorum`.
 //! * No step is planned while the configuration is uncommitted or joint.
 //!
 //! A plan has one step, so further proposals matter only through their order. Unless stated otherwise, `min_quorum`

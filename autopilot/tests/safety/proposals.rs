@@ -2,7 +2,8 @@
 //! the default rules and the reference rules of hashicorp/raft-autopilot.
 //!
 //! Each test runs rounds (control loop iterations) on inputs that `Situation` builds. A server's kind is its suffrage
-//! and its condition, such as failed or stale (a member that the application does not know).
+//! and its condition, such as failed, stale (a member that the application does not know), silent (alive according to
+//! the application, but not responding to the leader) or suspect (healthy, but it missed the latest check).
 
 use std::collections::BTreeSet;
 
@@ -41,7 +42,8 @@ fn run_steps(
     (std::mem::replace(&mut start.inputs.view.configuration, first), converged)
 }
 
-/// Checks one cluster with every promoter, and adds the actions performed to `taken`.
+/// Checks one cluster with every promoter, and adds the actions performed to `taken`. `number` is the position of the
+/// cluster in the enumeration, and varies `min_quorum` and the random seed.
 fn check_cluster(cluster: &Cluster<'_>, number: usize, taken: &mut BTreeSet<Action>) {
     let servers = cluster.servers;
     let mut start = cluster.situation(0);
@@ -92,7 +94,8 @@ fn check_cluster(cluster: &Cluster<'_>, number: usize, taken: &mut BTreeSet<Acti
     check_no_step_during_change(cluster, start);
 }
 
-/// Checks that kept servers are not removed, and that ineligible servers are not promoted.
+/// Checks that kept servers are not removed, and that ineligible servers are not promoted. The promoter lets a server
+/// vote if bit 7 of the hash of its id is set, and keeps it if bit 11 is.
 fn run_with_vetoes(
     cluster: &Cluster<'_>,
     start: &mut Situation,
@@ -112,6 +115,7 @@ fn run_with_vetoes(
             Step::Remove { id, .. } => {
                 assert!(!promoter.hash_bit(id, 11), "removed a kept server: {}", context());
             }
+            // `id` replaces the voter `out`. If that is dead, `class` says in which way, and the swap removes it.
             Step::Swap { id, out, class, .. } => {
                 assert!(promoter.hash_bit(id, 7), "promoted an ineligible server: {}", context());
                 assert!(
@@ -173,7 +177,7 @@ fn check_all_clusters(leader: Condition) {
         for others in 0..=6 {
             for_each_multiset(others, 0, &kinds(), &mut vec![(Suffrage::Voter, leader)], &mut |servers| {
                 clusters += 1;
-                // These allow a demotion under any leader, and a sample may miss them all.
+                // Clusters of healthy voters allow a demotion under any leader, and a sample might miss all of them.
                 let all_vote = servers[1..].iter().all(|kind| *kind == (Suffrage::Voter, Healthy));
                 if all_vote || clusters.is_multiple_of(sample.of(servers.len())) {
                     let leader_last = (clusters / sample.of(servers.len())).is_multiple_of(2);

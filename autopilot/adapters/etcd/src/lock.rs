@@ -28,7 +28,7 @@ pub(crate) enum Holder {
 
 pub(crate) struct Lock {
     name: String,
-    /// The last lease granted. Only etcd knows whether it holds the key.
+    /// The lease most recently granted to this watcher. Only etcd knows whether the lock key is attached to it.
     lease: Mutex<Option<Number>>,
 }
 

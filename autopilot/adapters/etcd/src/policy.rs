@@ -7,7 +7,7 @@ use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerState, Stabl
 use crate::cluster::ZONE;
 use crate::versions::forbids_promotion;
 
-/// See the fields of [`Settings`](crate::Settings).
+/// The target number of voters, and the names or ids of the preferred leaders. See [`Settings`](crate::Settings).
 pub(crate) struct Policy {
     pub(crate) voters: Option<usize>,
     pub(crate) leaders: Vec<String>,

@@ -14,7 +14,7 @@ use super::client::{Client, Method, Request, RequestError, Response};
 pub(super) struct Failover(Arc<Mutex<Servers>>);
 
 struct Servers {
-    /// The user's address, then those that the servers advertise.
+    /// One client for the address that the user gave, then one for each address that the servers advertise.
     clients: Vec<Client>,
     current: usize,
     /// The advertised HTTP addresses, by server id.
@@ -58,7 +58,7 @@ impl Failover {
         self.0.lock().addresses.clone()
     }
 
-    /// Returns the address in use, if it is not the user's.
+    /// Returns the address in use, unless it is the one that the user gave.
     pub(super) fn fallback(&self) -> Option<String> {
         let servers = self.0.lock();
         (servers.current > 0).then(|| servers.clients[servers.current].base_url().to_owned())

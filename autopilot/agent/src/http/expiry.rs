@@ -16,7 +16,7 @@ use crate::kv::session_command::{BATCH_MAX, SessionCommand};
 /// How often the timers are checked. A timer may start and fire late by this much.
 const TICK: Duration = Duration::from_millis(250);
 
-/// How long a server must not have responded to Raft to count as dead. A restart takes less.
+/// A server counts as dead only after it has not responded to Raft requests for this long. A restart takes less time.
 const NO_CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Locks the timers, and first resets them if they belong to an earlier term or predate a snapshot restore.
@@ -66,7 +66,8 @@ fn is_dead(service: &Service, id: &str) -> bool {
     !state.is_empty() && !is_gossiping && state.server(&id.into()).is_none_or(is_down)
 }
 
-/// Expires the sessions and lock delays that are due. Returns whether any can become due without a session change.
+/// Expires the sessions and lock delays that are due. Returns whether to keep checking periodically: whether a timer is
+/// running, or a session is bound to a server and so ends when that server dies.
 async fn expire(service: &Service, term: Term) -> bool {
     let Expired { sessions, delays } = {
         let (mut timers, sessions, mut dead_cache) =

@@ -56,7 +56,7 @@ async fn check_read_consistency_headers(leader: &Agent, follower: &Agent) {
         (follower, "?consistent", "consistent", "read-index"),
         (follower, "?stale", "stale", "local"),
     ] {
-        // The first term's lease begins with its first acknowledged heartbeat, and a pause of this machine ends it.
+        // Retry: the lease begins only with the first acknowledged heartbeat, and a stall of the test machine ends it.
         let path = format!("/v1/kv/a/b{query}");
         let response = wait_for(agent, &path, |response| {
             response.headers.get("x-autopilot-read-by").is_some_and(|value| value == read_by)

@@ -27,7 +27,8 @@ impl Drop for KillOnDrop {
     }
 }
 
-/// The path is an argument, so the shell does not interpret it. `scratch_dir` is a directory for the command's output.
+/// Runs `command` in a shell, with the backup on standard input and its path as an argument, so that the shell does not
+/// interpret the path. `scratch_dir` is a directory for the command's standard error.
 pub(super) async fn run(
     command: &str,
     backup: &Path,

@@ -1,18 +1,18 @@
-//! A hash of what a value passes to its serializer. Unlike the encoding, it tells `Some(None)` from `None`, and does not
-//! depend on the order of a hash map.
+//! A hash of what a value passes to its serde serializer. Unlike the `MessagePack` encoding, it distinguishes
+//! `Some(None)` from `None`, and does not depend on the order of a hash map.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rmp_serde::encode::Error;
 use serde::ser::{self, Serialize, Serializer};
 
-/// Whether the order of a sequence counts.
+/// Whether the order of a sequence affects the hash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum SequenceOrder {
-    /// Never, because any sequence may be a set.
+    /// It never does, because any sequence may be a set.
     #[default]
     Ignored,
-    /// Unless the name of the collection shows that it is a hash set or a heap.
+    /// It does, unless the type name of the collection shows that it is a hash set or a heap.
     Significant,
 }
 
@@ -58,7 +58,7 @@ pub(super) fn mix_bytes(hash: u64, bytes: &[u8]) -> u64 {
     words.chain([rest, bytes.len() as u64]).fold(hash, mix)
 }
 
-/// The kinds of value that are not numbers.
+/// Tags that keep the hashes of different kinds of value apart. Numbers, `bool` and `char` use the tags 1 to 14.
 enum Kind {
     Text = 100,
     Bytes,

@@ -1,4 +1,4 @@
-//! Finds and rewrites the fields in `MessagePack` bytes, without their type.
+//! Finds and rewrites the fields of a `MessagePack` value without knowing its Rust type.
 //!
 //! A marker is the type byte that starts a value. A field is flagged as having its default value by encoding its name
 //! with the `Str16` marker, although a shorter one would do.
@@ -17,10 +17,10 @@ const NAME_BYTES_MAX: usize = 256;
 /// An entry of a map with a text key. Structs and enum variants are such maps.
 pub(super) struct Field<'a> {
     pub(super) name: &'a [u8],
-    /// A hash of its name and those of the fields around it.
+    /// A hash of its name and the names of the enclosing fields.
     pub(super) path: u64,
     pub(super) depth: usize,
-    /// Whether the writer flagged it, or a field around it, as having its default value.
+    /// Whether the writer flagged it, or an enclosing field, as having its default value.
     pub(super) is_default: bool,
     /// The number of entries in its map.
     pub(super) siblings: u32,
@@ -68,8 +68,8 @@ pub(crate) fn trailing_bytes(bytes: &[u8]) -> &[u8] {
     fields(bytes, |_| false, |_| {}).map_or(&[], |end| &bytes[end..])
 }
 
-/// Visits each field of the first value whose key `is_name`, and returns the length of the value; `None` if it is
-/// malformed. Other keys do not count in paths.
+/// Visits each field of the first value whose key satisfies `is_name`, and returns the length of the value; `None` if
+/// it is malformed. Other map keys are data rather than field names, so they all hash alike in [`Field::path`].
 pub(super) fn fields<'a>(
     bytes: &'a [u8],
     is_name: impl Fn(&[u8]) -> bool,
@@ -93,7 +93,7 @@ enum Header {
     Scalar(u32),
 }
 
-/// Returns the header of the value at `offset`, and the position behind it.
+/// Returns the header of the value at `offset`, and the offset just after that header.
 fn header(bytes: &[u8], offset: usize) -> Option<(Header, usize)> {
     let sized = |width: usize, header: fn(u32) -> Header| {
         let length = bytes

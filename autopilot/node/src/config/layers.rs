@@ -1,4 +1,6 @@
 //! Merges the sources of settings. Each layer overrides the settings that it sets, and keeps the rest.
+//!
+//! The *extra* settings are those that cannot be added to [`AgentConfig`], because it is public and exhaustive.
 
 use std::sync::Arc;
 
@@ -19,9 +21,9 @@ pub(crate) struct SetupArgs {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Layer {
-    /// A configuration file, which each load reads again, and the flags over it.
+    /// The command-line flags, and the configuration file that they name and override. Each load reads the file again.
     Arguments(Arc<SetupArgs>),
-    /// The content of a file, as a value.
+    /// Settings in the form of a configuration file, but given as a value.
     Values(Arc<(Settings, ExtraFile)>),
     /// A configuration before and after the program changed it.
     Changes(Arc<(AgentConfig, AgentConfig)>),

@@ -2,7 +2,7 @@
 
 use super::error::ConfigError;
 
-/// Every gossip datagram carries all of them.
+/// The limit is low because every gossip datagram carries the name, id, zone and datacenter.
 pub(super) const NAME_BYTES_MAX: usize = 64;
 
 /// Names appear in gossip, logs and tables, so they must be short, printable and non-empty.

@@ -21,7 +21,8 @@ pub const LEDGER_BYTES_MAX: usize = 512 * 1024;
 pub(super) const ID_BYTES_MAX: usize = 1024;
 const GROUPS_BYTES_MAX: usize = 16 * 1024;
 
-const FORMAT: u8 = 1;
+/// The version of this encoding. Unrelated to the application's format in [`ControlCommand::RaiseFormat`].
+const ENCODING_VERSION: u8 = 1;
 /// Settings without [`Groups`]; no longer written.
 const CONFIGURE_LEGACY: u8 = 4;
 const EXCLUDE_SERVER: u8 = 5;
@@ -58,7 +59,7 @@ pub struct KeptLedger {
     pub ledger: Bytes,
     /// When it was written, in milliseconds since 1970 by that leader's clock.
     pub unix_ms: u64,
-    /// The version: its position in the order of ledgers.
+    /// The ledger's version, by which ledgers are ordered.
     pub made: LedgerVersion,
 }
 
@@ -75,7 +76,7 @@ pub enum ControlCommand {
         /// The modify index that the configuration must have; 0 if there must be none.
         cas: Option<u64>,
     },
-    /// Excludes a running server that an operator removed: leaders do not add it again before it restarts.
+    /// Keeps a running server that an operator removed out of the cluster: no leader adds it again until it restarts.
     KeepOut {
         /// The server.
         id: String,
@@ -93,7 +94,7 @@ impl ControlCommand {
     /// Encodes the command.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut out = BytesMut::from(&[FORMAT][..]);
+        let mut out = BytesMut::from(&[ENCODING_VERSION][..]);
         match self {
             Self::Configure { settings, policy, cas } => {
                 out.put_u8(if policy.is_default() { CONFIGURE } else { CONFIGURE_WITH_POLICY });
@@ -127,7 +128,7 @@ impl ControlCommand {
     /// The bytes are not exactly one control command.
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes.clone());
-        reader.expect("format", FORMAT)?;
+        reader.expect("format", ENCODING_VERSION)?;
         let command = match reader.u8()? {
             tag @ (CONFIGURE_LEGACY | CONFIGURE | CONFIGURE_WITH_POLICY) => Self::Configure {
                 settings: Box::new(if tag == CONFIGURE_LEGACY {
@@ -175,6 +176,7 @@ pub(super) fn put_policy(out: &mut impl BufMut, policy: &Policy) {
     put_bytes(out, &policy.json());
 }
 
+/// Writes the settings that are not in [`Groups`].
 fn put_plain_settings(out: &mut impl BufMut, settings: &AutopilotSettings) {
     let nanos = |d: Duration| u64::try_from(d.as_nanos()).unwrap_or(u64::MAX);
     out.put_u8(u8::from(settings.cleanup_dead_servers));

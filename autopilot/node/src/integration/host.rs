@@ -1,4 +1,6 @@
 //! Implements `Host`, the trait through which the operator API reads this node's configuration, warnings and metrics.
+//!
+//! The configuration is in `membership.control`, autopilot's part of the replicated state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,10 +35,11 @@ pub(crate) struct NodeHost {
     pub(crate) monitor: Arc<SecurityMonitor>,
     pub(crate) reachability: Arc<Reachability>,
     pub(crate) logger: Option<Arc<dyn Logger>>,
-    /// The application's own policy for choosing voters, if it has one.
+    /// The application's own promoter (the policy that selects voters), if it has one.
     pub(crate) own_promoter: Option<Arc<dyn Promoter>>,
     /// The members' backup and state divergence status.
     pub(crate) conditions: Arc<Conditions>,
+    /// Compares the state hashes of the members.
     pub(crate) verifier: Arc<Verifier>,
 }
 
@@ -94,6 +97,7 @@ impl Host for NodeHost {
     /// those servers.
     fn state(&self, autopilot: &Autopilot) -> Arc<State> {
         let mut state = autopilot.state();
+        // `refusal` is the reason why the leader accepts no more data.
         if self.disk.refusal().is_some() {
             let state = Arc::make_mut(&mut state);
             (state.healthy, state.severity) = (false, Severity::QuorumAtRisk);

@@ -17,7 +17,7 @@ use crate::peer_client::{Peer, PeerClient, cluster_of};
 
 /// Followed by a server id. The response says whether the witness can reach ("hears") that server.
 const PATH: &str = "/v1/agent/autopilot/hears/";
-/// The default and the limit of the time in which the silent server must respond.
+/// How long a witness waits for the unresponsive server: the default, and the most that a request may ask for.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 

@@ -18,6 +18,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Leaves the cluster. On `Ok` the server is out of the configuration and gossip was notified. With `force` it leaves
 /// even if the cluster needs it.
 pub(crate) async fn leave(membership: &Arc<Membership>, force: bool) -> Result<(), LeaveError> {
+    // `forced` is a cancellation token, with which a forced leave interrupts a graceful one.
     let Departure { stage, attempt_lock, forced } = &membership.departure;
     if force {
         forced.cancel();
@@ -71,7 +72,7 @@ async fn leave_safely(membership: &Arc<Membership>) -> Result<(), LeaveError> {
     let response = tokio::time::timeout(LEAVE_TIMEOUT, retry).await;
     let response = response.unwrap_or_else(|_| Err(LeaveError::Unknown { why: "timed out".to_owned() }));
     match response {
-        // It is not in its own configuration, and no leader contradicts that.
+        // This server is not in its own copy of the configuration, and no leader says otherwise.
         Err(LeaveError::Unknown { .. } | LeaveError::NoLeader { .. })
             if configuration.server(&membership.id).is_none() =>
         {
@@ -81,11 +82,11 @@ async fn leave_safely(membership: &Arc<Membership>) -> Result<(), LeaveError> {
     }
 }
 
-/// Leaves even if that is unsafe. The cluster removes it now, or on seeing that it left.
+/// Leaves even if that is unsafe. The leader removes this server now, or once gossip reports that it has left.
 async fn leave_by_force(membership: &Arc<Membership>) {
-    let state = membership.raft.configuration().configuration;
-    let has_other_voters = state.voters().any(|voter| voter.id != membership.id);
-    if state.server(&membership.id).is_none() || !has_other_voters {
+    let configuration = membership.raft.configuration().configuration;
+    let has_other_voters = configuration.voters().any(|voter| voter.id != membership.id);
+    if configuration.server(&membership.id).is_none() || !has_other_voters {
         return;
     }
     match tokio::time::timeout(FORCED_TIMEOUT, requests::force_remove(membership)).await {

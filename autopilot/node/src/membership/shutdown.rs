@@ -21,8 +21,8 @@ pub(crate) async fn wait_until_safe(membership: &Membership, limit: Duration) {
     }
 }
 
-/// Asks the leader until it approves. From `urgent_at` on, the leader may also remove the stopped voters that only
-/// `min_quorum` keeps, instead of waiting for their return.
+/// Asks the leader until it approves. From `urgent_at` on, the leader may also remove stopped voters that are still
+/// members only because of `min_quorum`, instead of waiting for their return.
 async fn request_approval(membership: &Membership, urgent_at: Instant) {
     let mut logged = false;
     loop {
@@ -41,8 +41,8 @@ async fn request_approval(membership: &Membership, urgent_at: Instant) {
                     Err(error) => error.to_string(),
                 }
             }
-            // The remaining voters would be no quorum, because too many are stopping at once. A smaller configuration
-            // needs a smaller quorum.
+            // Too many servers are stopping at once, so the remaining voters would not form a quorum. Leave the cluster
+            // instead, because a smaller configuration needs a smaller quorum.
             Ok(stop) if stop.reasons.iter().any(|reason| reason.code == "quorum-after") => {
                 match requests::leave_now(membership, Instant::now() >= urgent_at).await {
                     Ok(()) => {

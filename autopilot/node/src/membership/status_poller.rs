@@ -1,4 +1,4 @@
-//! Polls each member for its [`Status`] once per second, while this server leads.
+//! Polls each member for its [`Status`], such as which executable it runs, once per second while this server leads.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -77,12 +77,13 @@ pub(super) async fn run(membership: &Membership) {
     tokio::join!(poll, follow_gossip);
 }
 
-/// Forgets everything, because this server no longer leads.
+/// Forgets the statuses and what this server did about them as leader, because it no longer leads.
 pub(super) fn clear(membership: &Membership) {
     let statuses = &membership.statuses;
     statuses.all_same_build.store(false, Ordering::Release);
     statuses.initial_state_proposed.store(false, Ordering::Release);
     statuses.members.lock().clear();
+    // The new servers for which this leader has compacted its log.
     statuses.compacted_for.lock().clear();
     *statuses.pending_format_warning.lock() = None;
 }

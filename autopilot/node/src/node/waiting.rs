@@ -45,8 +45,8 @@ impl<S> Node<S> {
         self.read_index().await.map(drop)
     }
 
-    /// Like [`Node::linearizable_read`], and in a new cluster also waits for the first leader to store the format, the
-    /// version of the application's commands that the cluster uses.
+    /// Like [`Node::linearizable_read`]. In a new cluster, it also waits until the first leader has stored which
+    /// version (format) of the application's commands the cluster uses.
     pub(super) async fn catch_up(&self) -> Result<(), ApiError> {
         tokio::time::timeout(DEADLINE, self.ready())
             .await

@@ -41,6 +41,7 @@ fn plan(reports: &[Report], declared_lost: &[&str]) -> Result<Plan, String> {
     decide(&reports[0].id, &responses(reports), declared_lost)
 }
 
+/// Describes a plan. `forced` is the configuration that the recovery imposes on the source; its voters are upper-case.
 fn summary(plan: &Plan) -> String {
     let letter = |server: &Server| {
         if plan.forced.iter().any(|it| it.is_voter(&server.id)) {

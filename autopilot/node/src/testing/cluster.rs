@@ -19,6 +19,9 @@ use crate::{Builder, Node, Replicated};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Nodes `n0`, `n1` and so on, with their data in a temporary directory.
+///
+/// `S` is the state type of the application version that the cluster starts with, its *first type*. Nodes that are
+/// upgraded or added later may have another.
 pub struct TestCluster<S> {
     first_version: Version,
     slots: Vec<Slot>,
@@ -27,23 +30,25 @@ pub struct TestCluster<S> {
     state: std::marker::PhantomData<fn() -> S>,
 }
 
-/// Starts a node of one version of the application.
+/// One version of the application, as a function that starts a node of it.
 type Version = Arc<dyn Fn(NodeOverrides) -> BoxFuture<'static, RunningNode> + Send + Sync>;
 
+/// One node of the cluster, running or stopped.
 struct Slot {
     version: Version,
     running: Option<RunningNode>,
-    /// Whether it is on the side that was named in the partition.
+    /// Whether the node was listed in the latest call to `TestCluster::partition`.
     is_isolated: bool,
+    /// The peers that the node cannot reach.
     partition: Arc<Partition>,
 }
 
 struct RunningNode {
-    /// The `Node` with its own type.
+    /// The `Node<T>`, where `T` is this node's own state type.
     typed: Box<dyn Any + Send + Sync>,
     /// The same server without its state.
     node: Node<()>,
-    /// Compares and replays its state. `None` if the node has the cluster's first type.
+    /// Compares and replays its state. `None` if the node runs the version that the cluster started with.
     replica: Option<Arc<dyn Replica>>,
 }
 
@@ -254,8 +259,8 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
 }
 
 impl<S: Replicated> TestCluster<S> {
-    /// Panics unless all running nodes have the same state at one log index. Different versions must agree on the fields
-    /// of one of them.
+    /// Panics unless all running nodes have the same state at one log index. Two nodes of different versions need only
+    /// agree on the fields that one of the two versions knows.
     ///
     /// It also replays each node's commands, up to 10,000, a second later and with other hash seeds. So it panics if
     /// `apply` reads the clock or depends on the order of a hash map, even where the replicas agree by chance.

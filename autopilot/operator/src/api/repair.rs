@@ -11,7 +11,7 @@ use super::Reason;
 pub struct Verification {
     /// The log index at which the states were compared.
     pub index: u64,
-    /// The code is `agree` if every member has the same state.
+    /// The outcome. Its code is `agree` if every member has the same state.
     pub result: Reason,
     pub servers: Vec<ReplicaDigest>,
 }
@@ -25,7 +25,7 @@ pub struct ReplicaDigest {
     pub node: String,
     /// The hash of the state, in hex; empty after an error.
     pub digest: String,
-    /// Equal on servers that run the same program.
+    /// Identifies the server's executable: it is equal on servers that run the same one.
     pub build: String,
     /// Why there is no digest.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -56,7 +56,7 @@ pub struct Backup {
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
 pub struct RecoveryPlan {
-    /// Changes with any other field. Send it back to confirm the plan.
+    /// A fingerprint that changes whenever another field does. Send it back to confirm the plan.
     #[serde(rename = "ID")]
     pub id: String,
     /// The id of the survivor whose log is kept.

@@ -10,7 +10,7 @@ use crate::clock::date;
 use crate::duration::GoDuration;
 
 impl AutopilotState {
-    /// Converts the state, leaving out the notes for operators and the policy's zones and upgrades.
+    /// Converts the state. The operator warnings and the zone and upgrade information are left empty.
     pub fn new(state: &State, plan: &Plan, now: Time) -> Self {
         let decisions = plan.decisions.iter().map(|decision| Decision {
             server: decision.server.to_string(),

@@ -43,7 +43,7 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    /// Returns the running autopilot. Only the leader has one.
+    /// Returns the running autopilot, which the host publishes through `runs`. Only the leader has one.
     pub(crate) fn autopilot(&self) -> Result<Autopilot, ApiError> {
         self.host.runs().borrow().clone().ok_or(ApiError::NoLeader)
     }

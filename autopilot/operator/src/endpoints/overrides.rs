@@ -204,7 +204,7 @@ fn tombstone_response(tombstone: &Tombstone, now: Time) -> TombstoneResponse {
         since: date(tombstone.at, now, true),
         term: tombstone.term.0,
         index: tombstone.index.map(|index| index.0),
-        // The generation, which each start of the server's process raises.
+        // The restart counter of the server's process.
         incarnation: tombstone.incarnation,
     }
 }

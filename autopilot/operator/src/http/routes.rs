@@ -1,5 +1,5 @@
-//! Endpoints, and the router that serves them. It reads each request into a [`Call`] and passes that to a [`Gateway`],
-//! the middleware that authorizes and forwards it.
+//! Endpoints, and the router that serves them. The router reads each request into a [`Call`] and passes that to a
+//! [`Gateway`], the middleware that authorizes and forwards it.
 
 use std::fmt;
 use std::pin::Pin;
@@ -31,7 +31,7 @@ pub enum Place {
     Leader,
     /// The leader, or the local server if the client asked for `stale`.
     LeaderUnlessStale,
-    /// Like [`Place::LeaderUnlessStale`], and also the local server for `consistent`, by a follower read.
+    /// Like [`Place::LeaderUnlessStale`], but the local server also serves `consistent` requests, with a follower read.
     Anywhere,
 }
 

@@ -1,5 +1,6 @@
 //! The policy that all servers share: which servers should vote, and which should lead. It is JSON in the log, in
-//! snapshots, in the replay journal and over HTTP. The configuration file uses the same names in snake case.
+//! snapshots, in the journal of autopilot's decisions and over HTTP. The configuration file uses the same names in
+//! snake case.
 
 use std::time::Duration;
 
@@ -17,8 +18,8 @@ pub const POLICY_BYTES_MAX: usize = 16 * 1024;
 const UPGRADE_EXTENSION: &str = "upgrade settings=";
 /// The prefix of the `Leader.Avoided` entry that stores [`Policy::promoter`], in the same way.
 const PROMOTER_EXTENSION: &str = "promoter settings=";
-/// The canary time that earlier versions read while [`UPGRADE_EXTENSION`] is in use, so that their leaders do not
-/// undo a rollback.
+/// The value of [`Upgrade::canary`] that earlier versions read while [`UPGRADE_EXTENSION`] is in use. It stalls
+/// upgrades under their leaders, which would otherwise undo a rollback.
 const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// The content of the [`UPGRADE_EXTENSION`] entry.
@@ -29,7 +30,7 @@ struct Extension {
     canary: Option<GoDuration>,
 }
 
-/// The group `Policy` of the autopilot configuration. The default is no policy.
+/// The `Policy` section of the autopilot configuration. The default is no policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
 #[non_exhaustive]
@@ -40,7 +41,7 @@ pub struct Policy {
     /// How many servers should vote.
     #[serde(alias = "target")]
     pub target: Option<usize>,
-    /// The metadata that names the failure domains, the largest first.
+    /// The metadata keys of the failure domains over which to spread the voters, the largest domain first.
     #[serde(alias = "spread")]
     pub spread: Vec<String>,
     #[serde(alias = "leader")]
@@ -146,7 +147,7 @@ pub struct Upgrade {
     /// `None` means blue-green if `UpgradeVersionTag` is set; otherwise versions are ignored.
     #[serde(alias = "mode")]
     pub mode: Option<Mode>,
-    /// How long the first upgraded server must be healthy before others follow.
+    /// How long the first upgraded server, the canary, must be healthy before others follow.
     #[serde(alias = "canary")]
     pub canary: Option<GoDuration>,
     /// The failure tolerance to keep while a voter restarts.

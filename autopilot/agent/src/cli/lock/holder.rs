@@ -29,6 +29,7 @@ const REPORT_AFTER: Duration = Duration::from_secs(1);
 
 /// Why the lock was not acquired.
 enum AcquireError {
+    /// The lock is not available now.
     Temporary(String),
     /// A request failed, and may succeed on the next server.
     Request(String),
@@ -58,7 +59,8 @@ pub(super) struct LockClient<'a> {
     key: String,
     session: Option<Arc<Session>>,
     other_holder: Option<OtherHolder>,
-    /// The modify index to wait on. The end of a lock delay changes no key, so a free key is polled with 0.
+    /// The modify index to wait on. The end of a lock delay (the time for which a key stays unavailable after its
+    /// holder's session ends) changes no key, so a free key is polled with 0.
     wait_index: u64,
 }
 
@@ -110,7 +112,8 @@ impl<'a> LockClient<'a> {
         let held = loop {
             let wait = timeout
                 .map_or(QUERY_WAIT, |timeout| timeout.saturating_sub(started.elapsed()).min(QUERY_WAIT));
-            // One line for a whole outage, although the error text differs between servers.
+            // A wait is reported again only if its `cause` changes. All request failures share one, so that an outage
+            // prints one line, although the error text differs between servers.
             let (cause, reason) = match self.attempt(wait) {
                 Ok(held) => break held,
                 Err(AcquireError::Permanent(reason)) => return give_up(&reason),
@@ -183,9 +186,9 @@ impl<'a> LockClient<'a> {
         Ok(AcquireError::Temporary(reason))
     }
 
-    /// Deleting or force-releasing a key starts no lock delay. Another instance of this program destroys its session
-    /// once its command has stopped, and gets half a TTL for that. Other clients may keep theirs, so they are not
-    /// waited for.
+    /// Deleting or force-releasing a key starts no lock delay, so the previous holder may still be running its command.
+    /// If it is another instance of this program, it destroys its session once the command has stopped, and this waits
+    /// up to half a TTL for that. Other clients may keep their sessions, so they are not waited for.
     fn check_previous_holder_stopped(&self) -> Result<(), AcquireError> {
         if let Some(OtherHolder { entry, observed_at, .. }) = &self.other_holder
             && entry.value == Some(BASE64.encode(OWN_VALUE))

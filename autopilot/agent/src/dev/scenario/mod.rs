@@ -1,7 +1,7 @@
 //! `dev --story`: runs a scripted scenario against real servers, phase by phase.
 //!
-//! Every phase has a timeout. A failed phase aborts the scenario, prints the reason, the last table and the log tails,
-//! and exits with 1.
+//! Every phase has a timeout. A failed phase aborts the scenario, prints the reason, the last server status table and
+//! the log tails, and exits with 1.
 
 mod leader;
 mod phase;
@@ -58,10 +58,10 @@ pub(crate) fn run(cluster: LocalCluster, kind: ScenarioKind, json: Option<&Path>
     let started = Instant::now();
     let mut scenario = Scenario::new(cluster);
     let result = scenario.run(kind.phases(), &mut report);
-    let Scenario { mut cluster, failed, .. } = scenario;
-    let failed = failed.unwrap_or_default();
+    let Scenario { mut cluster, failed: failed_phase, .. } = scenario;
+    let failed_phase = failed_phase.unwrap_or_default();
     report.total = started.elapsed();
-    report.failure = result.as_ref().err().map(|error| format!("{failed}: {error}"));
+    report.failure = result.as_ref().err().map(|error| format!("{failed_phase}: {error}"));
     let mut code = match &result {
         Ok(()) => ExitCode::SUCCESS,
         Err(PhaseError::Interrupted(_)) => ExitCode::from(INTERRUPTED),

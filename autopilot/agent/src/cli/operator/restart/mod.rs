@@ -1,4 +1,5 @@
-//! `operator autopilot rolling-restart`: orders the servers and reports the result. `step` restarts one server.
+//! `operator autopilot rolling-restart`: decides the order in which to restart the servers, and reports the result.
+//! The `step` module restarts one server.
 
 mod args;
 mod step;
@@ -59,16 +60,16 @@ pub(super) fn run(args: &RestartArgs) -> Result<Outcome, CommandError> {
         });
         return Ok(Outcome::text(lines.chain(["Dry run: nothing was run\n".to_owned()]).collect::<String>()));
     }
-    // The run holds a lease on the server that it restarts, and releases its leases at the end.
-    let mut run = RollingRestart::new(args, Failover::new(client))?;
+    // The rolling restart holds a lease on each server that it restarts, and releases them all at the end.
+    let mut rolling = RollingRestart::new(args, Failover::new(client))?;
     let mut finished = 0;
     // The order is decided again for each server, because leadership may move.
     while let Some(server) = restart_order(&state, &pending).into_iter().next() {
         let label = format!("[{}/{total}] {}", finished + 1, name(&server));
-        if let Err(reason) = run.restart(&server, label) {
-            let release_warning = run.release_all();
-            let state = run.state().unwrap_or(state);
-            let report = report(&state, &done, release_warning, run.cluster.fallback().as_deref());
+        if let Err(reason) = rolling.restart(&server, label) {
+            let release_warning = rolling.release_all();
+            let state = rolling.state().unwrap_or(state);
+            let report = report(&state, &done, release_warning, rolling.cluster.fallback().as_deref());
             return Err(CommandError::Aborted(format!(
                 "stopped at {}: {}\n{report}",
                 name(&server),
@@ -78,9 +79,9 @@ pub(super) fn run(args: &RestartArgs) -> Result<Outcome, CommandError> {
         pending.retain(|id| *id != server.id);
         done.push(server.id);
         finished += 1;
-        state = run.state().unwrap_or(state);
+        state = rolling.state().unwrap_or(state);
     }
-    let release_warning = run.release_all();
+    let release_warning = rolling.release_all();
     Ok(Outcome::line(format!("Done: {finished} of {total} servers")).with_note(release_warning))
 }
 
