@@ -18,7 +18,7 @@ pub(crate) enum Canary<'a> {
     Soaking(&'a ServerState),
     /// It is unhealthy without evidence of a failure, as just after an election.
     Suspect(&'a ServerState),
-    /// It failed. `None` once the settings record that.
+    /// It failed. `None` once the settings record the upgrade as halted.
     Failed(Option<&'a ServerState>),
     Passed,
 }
@@ -43,11 +43,11 @@ impl<'a> Canary<'a> {
             return Self::Passed;
         }
         let healthy = voters().find(|voter| voter.health.healthy);
-        // The new version holds the majority already. Only the clock restarted, with a new leader.
+        // The new version already has the majority of the votes. A new leader has only restarted the soak timer.
         if let Some(canary) = healthy.filter(|_| new.len() > old.len()) {
             return Self::Soaking(canary);
         }
-        // A failed canary loses its vote at once, so non-voters count while no healthy canary votes.
+        // A failed canary loses its vote at once, so non-voters are examined too while no healthy canary votes.
         let mut unhealthy = view.state.servers.values().filter(|server| {
             let left = server.known && server.node_status == NodeStatus::Left;
             let counts = server.is_voter() || (healthy.is_none() && !left && !is_barred_by_policy(server));
@@ -86,14 +86,18 @@ pub(crate) fn halted_message(version: &str) -> String {
 
 /// Whether there is evidence that this unhealthy server failed, and was not stopped on purpose.
 fn has_failed(server: &ServerState, view: &View<'_>) -> bool {
+    // It passed its latest health check, and is unhealthy only because of earlier ones.
     let is_recovering = matches!(server.health.reasons[..], [HealthReason::RecentMisses { .. }]);
     let is_persistent = view.now.since(server.health.stable_since) > view.state.server_stabilization_time;
     match server.node_status {
+        // An operator override applies to it.
         _ if view.is_blocked(server) => false,
         NodeStatus::Failed => true,
+        // A server that the application does not know at all also has the status `Left`.
         NodeStatus::Left => !server.known,
         NodeStatus::Unknown => false,
         NodeStatus::Alive if is_recovering || server.joining_for(view.now).is_some() => false,
+        // `flaps` is a decaying count of the times that it became unhealthy.
         NodeStatus::Alive => is_persistent || (!server.is_voter() && server.flaps > 0),
     }
 }

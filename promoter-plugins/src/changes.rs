@@ -1,4 +1,7 @@
 //! Turns the difference between the current and the desired voters into proposed changes, each with a reason.
+//!
+//! A migration is a blue/green upgrade, in which additional servers of the new version take over from the old voters.
+//! In a rolling upgrade, the existing servers restart instead.
 
 use std::time::Duration;
 
@@ -36,8 +39,8 @@ pub(crate) fn changes(policies: &Policies, input: &PromoterInput<'_>) -> Changes
     let surplus =
         voters.filter(|voter| !voter.is_leader() && !desired.contains(&voter.id) && !has_override(voter));
     let (healthy, failed): (Vec<_>, Vec<_>) = surplus.partition(|voter| voter.health.healthy);
-    // An unhealthy leader, or a server in maintenance, keeps its vote. A surplus voter covers for it, where its
-    // demotion would not lower the quorum.
+    // An unhealthy leader, or a server in maintenance, keeps its vote. A healthy surplus voter then stays as well to
+    // make up for it (`covers`), if the number of voters is odd, so that a demotion would not lower the quorum.
     let is_kept = |server: &ServerState| server.is_leader() || view.is_in_maintenance(server);
     let kept = view.state.servers.values().filter(|server| server.is_voter() && is_kept(server));
     let mut remaining = desired.chosen().map(|it| it.server).chain(kept);
@@ -71,6 +74,7 @@ fn propose_transfer(changes: &mut Changes, reasons: &Reasons<'_>, rolling_step: 
         // An undoubted voter is healthy and passed its latest health check.
         server.is_undoubted_voter() && !server.is_leader() && !view.is_blocked(server)
     };
+    // 0 for a preferred leader, 2 for one to avoid, and otherwise 1.
     let rank = |server: &ServerState| preference.rank(server);
     // Leadership never returns to an older version: the upgrade would move it again, in an endless loop.
     let is_new = |candidate: &&Candidate<'_>| candidate.version_class == VersionClass::New;
@@ -97,7 +101,7 @@ fn propose_transfer(changes: &mut Changes, reasons: &Reasons<'_>, rolling_step: 
             let why = format!("leader {} is the last server to upgrade", leader.id);
             changes.transfer_to(&best.id, why);
         }
-        // `settle` is the minimum time between two such transfers.
+        // `settle` is the minimum time between two transfers to a preferred leader.
         None if rank(best) < rank(leader) && !best.is_outlier() && led_for(view) >= preference.settle => {
             let why = if rank(leader) > 1 { "avoids" } else { "ranks another voter above" };
             changes.transfer_to(&best.id, format!("the leader preference {why} {}", leader.id));
@@ -107,7 +111,7 @@ fn propose_transfer(changes: &mut Changes, reasons: &Reasons<'_>, rolling_step: 
     }
 }
 
-/// For how long this server has led: autopilot starts with leadership.
+/// How long this server has been the leader, which is how long this instance of autopilot has run.
 fn led_for(view: &View<'_>) -> Duration {
     view.now.since(view.state.first_state_at)
 }

@@ -33,6 +33,7 @@ impl Promoter for Policies {
     }
 
     fn may_vote(&self, server: &ServerState) -> bool {
+        // Only read replicas are barred from voting.
         !is_replica(self, server)
     }
 
@@ -40,8 +41,9 @@ impl Promoter for Policies {
         description(self, server, state).node_type
     }
 
-    /// Vetoes the removal of one server of a zone that is down, so that the zone counts until it is back, and of a
-    /// failed canary, so that the upgrade stays halted.
+    /// Vetoes the removal of two kinds of dead server: one server of a zone that is down, so that the zone is still
+    /// counted until it returns, and a failed canary (the first server of a new version), so that the upgrade stays
+    /// halted.
     fn keep_failed(&self, input: &PromoterInput<'_>, dead: &DeadServers) -> BTreeMap<ServerId, String> {
         let mut keep = BTreeMap::new();
         if !dead.is_empty()
@@ -86,6 +88,7 @@ impl Promoter for Policies {
     }
 
     fn failure_domain<'a>(&'a self, server: &'a ServerState) -> Option<&'a str> {
+        // Without zones, use the top level of the spread policy's hierarchy of domains.
         let largest = || tag(server, self.spread.as_ref()?.levels.first()?);
         self.zones.as_ref().and_then(|zones| zones.zone(server)).or_else(largest)
     }

@@ -1,9 +1,10 @@
 //! Selects a given number of voters: evenly over the failure domains (zones, racks and the like), and with the fewest
 //! changes.
 //!
-//! A healthy voter keeps its vote, unless there are too many or the vote is better placed elsewhere.
-//! Vacancies go to the least crowded domain, there to the server that has been healthy for longest, then to
-//! the lowest id.
+//! A healthy voter keeps its vote, unless there are too many or the vote is better placed elsewhere. A vacancy goes to
+//! the domain with the fewest voters, within it to the server that has been healthy for longest, then to the lowest id.
+//!
+//! Domains form a hierarchy of levels, such as zone and rack. `at` is always an index into `Candidates::eligible`.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +24,7 @@ pub(crate) enum Rule {
 /// A server's version relative to the upgrade target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum VersionClass {
-    /// A version other than the highest, or none is higher than another.
+    /// Any version below the highest. Also every version, if none is higher than another.
     #[default]
     Old,
     New,
@@ -46,7 +47,7 @@ pub(crate) struct Candidate<'a> {
 pub(crate) enum Size {
     /// Every eligible server.
     All,
-    /// The current number, odd and at least three. In an even number, one voter may be replacing a failed one.
+    /// The current number, made odd and at least three. If it is even, one voter may be replacing a failed one.
     Same,
     /// This odd number.
     Odd(usize),
@@ -57,8 +58,8 @@ impl Candidate<'_> {
         self.version_class == VersionClass::New
     }
 
-    /// Among equally well placed servers a vacancy goes to the version in service, then to the new one, and
-    /// last to a retired one.
+    /// Orders servers that are equally well placed: first the version that is in service, then the new one, and last a
+    /// retired one.
     fn version_rank(&self) -> (bool, bool) {
         (self.retired, self.is_new() && !self.server.is_voter())
     }
@@ -92,8 +93,8 @@ impl<'a> Candidates<'a> {
         self.eligible.iter().chain(&self.failed).filter(|candidate| candidate.server.is_voter())
     }
 
-    /// How many of these should vote. A number that has to stay below the desired one grows in odd steps: the
-    /// fourth voter would add nothing.
+    /// How many of the candidates that match `filter` should vote. If there are too few for the desired number, the
+    /// count grows only to odd numbers, because a fourth voter, for example, would add no failure tolerance.
     pub(crate) fn target_count(&self, filter: impl Fn(&Candidate<'a>) -> bool) -> usize {
         let eligible = self.eligible.iter().filter(|candidate| filter(candidate));
         let (mut all, mut voters) = (0, 0);
