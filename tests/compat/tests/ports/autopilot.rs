@@ -1,4 +1,5 @@
-//! Custom implementations of the traits that autopilot needs from a program, written against the released names.
+//! Custom implementations of the traits that autopilot needs from a program. They use the names of the released API,
+//! some of which have since been deprecated, to check that such code still compiles.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

@@ -40,8 +40,9 @@ structs! {
         min_quorum: usize, server_stabilization_time: Duration, health: HealthPolicy,
         removal: RemovalPolicy, changes: ChangePolicy,
     }
-    // `suspension` is how long removals pause when the leader may itself be faulty. `witnesses` is the number of other
-    // servers that must confirm a failure.
+    // A server is unhealthy once `bad_samples` of its last `samples` checks have failed. `suspension` is how long
+    // removals pause when the leader may itself be faulty, and `joining` is the grace period of a new server.
+    // `witnesses` is the number of other servers that must confirm a failure.
     HealthPolicy {
         bad_samples: u32, samples: u32, recovery_percent: u32, flap_limit: u32, flap_half_life: Duration,
         suspension: Duration, joining: Duration, witnesses: usize,
@@ -78,8 +79,8 @@ structs! {
     ServerHealth {
         healthy: bool, stable_since: Time, reasons: Vec<HealthReason>, doubts: Vec<HealthReason>,
     }
-    // Now `History`: the state that one round (control loop iteration) passes to the next. A tombstone is the record of
-    // a removed server.
+    // Now `History`: the state that one round (control loop iteration) passes to the next. `stable_size` is the usual
+    // number of voters, and a tombstone is the record of a removed server.
     Memory {
         first_state_at: Option<Time>, last_state_at: Option<Time>,
         servers: BTreeMap<ServerId, ServerMemory>, voters: usize, stable_size: Option<usize>,
@@ -108,6 +109,7 @@ structs! {
     // `left` is the number of steps that remain.
     ApplyReport { performed: Vec<AppliedStep>, left: usize, stopped: Option<Reason> }
     AppliedStep { step: Step, index: Option<LogIndex> }
+    // `decided_on` is the index of the configuration that a change was based on.
     Event {
         sequence: u64, at: Time, term: Term, actor: Actor, what: EventKind, server: ServerId,
         reason: Reason, decided_on: Option<LogIndex>, index: Option<LogIndex>, inputs: Option<InputsHash>,
@@ -118,6 +120,7 @@ structs! {
     }
     ServerStats { last_contact: Option<Duration>, last_term: Term, last_index: LogIndex }
     Witnesses { dead: usize, alive: usize }
+    // `optimistic_failure_tolerance` assumes that there is time to replace each failed server before the next fails.
     State {
         at: Time, first_state_at: Time, term: Term, healthy: bool, severity: Severity,
         failure_tolerance: usize, optimistic_failure_tolerance: usize,
@@ -126,6 +129,7 @@ structs! {
         configuration_committed: bool, server_stabilization_time: Duration, promoter: String,
         details: BTreeMap<String, String>, servers: BTreeMap<ServerId, ServerState>,
     }
+    // `known` is whether the application knows the server.
     ServerState {
         id: ServerId, name: Arc<str>, address: ServerAddress, version: Arc<str>, meta: Metadata,
         known: bool, node_status: NodeStatus, suffrage: Suffrage, raft_state: RaftState,
@@ -151,6 +155,7 @@ structs! {
 }
 
 enums! {
+    // In a swap, `id` replaces the voter `out`.
     Step {
         Promote { id: ServerId, address: ServerAddress }, Demote { id: ServerId },
         Remove { id: ServerId, class: DeadClass },
@@ -230,6 +235,7 @@ mod core {
 
     enums! {
         Topic { Health, Vote, Removal, Leadership }
+        // A round only observes, chooses any kind of step, or removes dead servers on request.
         Mode { Watch, Reconcile, Prune }
         AddPlan { Unchanged, Change { removals: Vec<ServerId>, as_voter: bool, member: bool } }
         AddRefusal {

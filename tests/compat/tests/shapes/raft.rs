@@ -37,7 +37,7 @@ structs! {
     }
     ConfigurationState { configuration: Configuration, index: LogIndex, committed: bool }
     Applied { id: EntryId, response: Bytes }
-    // `repeated` means that the forced configuration was already in place.
+    // A recovery from quorum loss. `repeated` means that the configuration that it imposes was already in place.
     Recovery { last: EntryId, snapshot: SnapshotMeta, repeated: bool }
     // Sessions deduplicate client requests. `answer_bytes_max` limits the size of a cached response.
     SessionLimits { sessions_max: usize, answer_bytes_max: usize }

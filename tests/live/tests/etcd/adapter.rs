@@ -39,6 +39,7 @@ fn watcher_that_lost_its_lock_changes_nothing() {
     let mut etcd = Etcd::with_three_voters();
     etcd.add_learner();
     let mut settings = Settings::default();
+    // Lets the watcher make changes, with this name as the lock holder.
     settings.act_as = Some("this test".to_owned());
     (settings.config.server_stabilization_time, settings.intervals.reconcile) =
         (Duration::ZERO, Duration::ZERO);
@@ -48,12 +49,13 @@ fn watcher_that_lost_its_lock_changes_nothing() {
         Ok(report) if report.duty == WatcherMode::Acting => Ok(()),
         other => Err(format!("{other:?}")),
     });
-    // Its lease stays valid, and its autopilot keeps running without another poll.
+    // Overwrite the lock key. The watcher's lease stays valid, and its autopilot keeps running without another poll.
     etcd.call_until_ok(
         0,
         "kv/put",
         &json!({ "key": BASE64_STANDARD.encode("/autopilot/lock"), "value": "YQ==" }),
     );
+    // Start the learner n3 as one of four members, so that the watcher tries to promote it.
     etcd.start(3, 4, "existing");
     wait_for("a refusal", || {
         let mut failed = watcher.events().into_iter().filter(|event| event.what == EventKind::Failed);
@@ -61,5 +63,6 @@ fn watcher_that_lost_its_lock_changes_nothing() {
             .find(|event| event.reason.to_string().contains("does not hold the lock"))
             .ok_or_else(|| etcd.member_list(0))
     });
+    // Learners are listed in parentheses.
     assert_eq!(etcd.member_list(0), "n0 n1 n2 (n3)");
 }

@@ -1,6 +1,9 @@
 //! Health checks of the watcher, `autopilot watch etcd`, which runs autopilot beside an etcd cluster and makes changes
 //! only with `--act`. A cluster or member is healthy only if it can commit, and a member is declared dead only if the
 //! leader's metrics confirm it.
+//!
+//! `run_once` repeats the watcher with `--once` until it exits with the given code and prints the given text. Member
+//! lists show learners in parentheses.
 
 use autopilot::Cluster;
 use live_tests::wait_for;

@@ -110,7 +110,8 @@ fn disable_cleanup(cluster: &Cluster, via: usize) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Asserts that the cluster has healed, including while every commit needs `victim`.
+/// Asserts that the cluster has healed. It also stops `third` for a while, so that every commit needs `victim`, the
+/// server that lost data.
 fn assert_healed(cluster: &mut Cluster, victim: usize, third: usize, acknowledged: &mut Acknowledged) {
     cluster.wait_until_stable();
     assert_all_replicated(cluster, acknowledged);
@@ -162,8 +163,8 @@ fn d12_wiped_voter_cannot_elect_before_readmission() {
     assert_healed(&mut cluster, victim, third, &mut acknowledged);
 }
 
-/// The server bootstrapped alone, and restarts the same way, without `--join`. By then it is still a member of a
-/// cluster of three, but has been removed from one of four.
+/// The server bootstrapped alone, and restarts the same way, without `--join`. In a cluster of three it is still a
+/// member by then. In a cluster of four, autopilot has removed it.
 #[test]
 #[ignore = "slow"]
 fn wiped_bootstrap_server_rejoins_its_cluster() {

@@ -1,4 +1,5 @@
-//! Readiness and liveness probes, JSON logs, settings from the environment, mounted Secrets, and a safe shutdown.
+//! Running under Kubernetes: readiness and liveness probes, JSON logs, settings from the environment, mounted Secrets,
+//! and a safe shutdown.
 
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::Command;
@@ -63,6 +64,7 @@ fn settings_load_from_environment_and_mounted_secret() {
     let refused: Value = serde_json::from_slice(&run(&mut agent.command()).stderr).expect("one JSON line");
     assert!(refused["message"].as_str().is_some_and(|text| text.contains("chmod")), "{refused}");
 
+    // Kubernetes mounts a Secret through these links. A world-readable key is accepted only in that layout.
     symlink("..2026_01_01", mount.join("..data")).expect("a link");
     symlink("..data/n1-key.pem", mount.join("n1-key.pem")).expect("a link");
     agent.env[3].1 = mount.join("n1-key.pem");

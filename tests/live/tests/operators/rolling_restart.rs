@@ -47,6 +47,8 @@ fn restart(cluster: &mut Cluster, name: &str) {
     cluster.agents[server].start(&[]);
 }
 
+/// Restarts each server that the command asks for, until it exits. Returns their names in order. The command's
+/// `RESTART_HOOK` reports each server to the test, and waits for `proceed`.
 fn complete(rolling: &mut RollingRestart, cluster: &mut Cluster) -> Vec<String> {
     let mut order = Vec::new();
     while let Some(name) = rolling.next_server() {

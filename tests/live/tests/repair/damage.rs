@@ -32,6 +32,7 @@ fn check_stopped_server_is_repaired(app: App) {
         match file {
             "log" => damage_log(&cluster.agents[damaged]),
             "small files" => files_matching(&data, "")
+                // `identity-copy` stays intact, so that the server can still tell who it is.
                 .iter()
                 .filter(|path| path.is_file() && !path.ends_with("identity-copy"))
                 .filter(|path| path.metadata().is_ok_and(|it| it.len() > 0))

@@ -19,7 +19,7 @@ fn lock(address: &str, flags: &[&str], command: &[&str]) -> Command {
     lock
 }
 
-/// A `lock` process, and the process id of a grandchild.
+/// A `lock` process, and the process id of a grandchild that its command started; empty if there is none.
 struct LockProcess(Child, String);
 
 impl LockProcess {
@@ -37,7 +37,7 @@ impl LockProcess {
         holder
     }
 
-    /// A zombie has no command line.
+    /// Whether the grandchild is running. A zombie has no command line.
     fn is_running(&self) -> bool {
         std::fs::read(format!("/proc/{}/cmdline", self.1.trim())).is_ok_and(|line| !line.is_empty())
     }

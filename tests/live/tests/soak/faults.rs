@@ -111,13 +111,13 @@ pub(crate) fn inject(
     let mut report = FaultReport::default();
     // This server is never killed, so its resource usage shows a trend.
     let never_killed = random.random_range(0..cluster.agents.len());
-    let mut kind = random.random_range(0..2);
+    let mut fault_number = random.random_range(0..2);
     quiet_period(cluster, load, random, &mut report);
     while Instant::now() < deadline || report.kills == 0 || report.freezes == 0 {
         let server = pick_victim(cluster, random);
         let others = [1, 2].map(|step| (server + step) % cluster.agents.len());
         let killed = if server == never_killed { others[random.random_range(0..2)] } else { server };
-        match kind % 5 {
+        match fault_number % 5 {
             0 | 2 => {
                 kill(cluster, load, killed, &mut report);
                 random_pause(random, 1200);
@@ -138,7 +138,7 @@ pub(crate) fn inject(
                 cluster.restart(killed);
             }
         }
-        kind += 1;
+        fault_number += 1;
         quiet_period(cluster, load, random, &mut report);
     }
     report

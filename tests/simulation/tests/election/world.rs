@@ -51,6 +51,7 @@ struct Server {
     generation: u64,
     clock: Clock,
     paused_until: Time,
+    /// The key of its pending `Event::Wake` in `World::events`.
     wake: (Time, u64),
 }
 
@@ -92,6 +93,7 @@ pub(crate) struct World {
     servers: BTreeMap<String, Server>,
     events: BTreeMap<(Time, u64), Event>,
     next_sequence: u64,
+    /// The links that drop all messages, as (sender, receiver).
     cuts: BTreeSet<(String, String)>,
     /// Since when there has been more than one leader.
     overlap_since: Option<Time>,
@@ -207,7 +209,7 @@ impl World {
     /// Runs for `time` and calls `check` after each event.
     pub(crate) fn run_for(&mut self, time: Duration, mut check: impl FnMut(&Self)) {
         let end = self.now + time;
-        while self.next_event(end) {
+        while self.process_next_event(end) {
             check(self);
         }
     }
@@ -216,7 +218,7 @@ impl World {
         let end = self.now + seconds(60);
         while !condition(self) {
             assert!(
-                self.next_event(end),
+                self.process_next_event(end),
                 "timed out waiting for: {description}; leaders: {:?}",
                 self.leaders()
             );
@@ -227,7 +229,8 @@ impl World {
         ids.iter().all(|id| self.leader_of(id).as_deref() == Some(leader))
     }
 
-    fn next_event(&mut self, end: Time) -> bool {
+    /// Processes the next event. If none is due by `end`, advances the time to `end` and returns false.
+    fn process_next_event(&mut self, end: Time) -> bool {
         let due = self.events.first_key_value().map(|(key, _)| *key).filter(|(at, _)| *at <= end);
         let Some(event) = due.and_then(|key| self.events.remove(&key)) else {
             self.now = end;

@@ -128,8 +128,8 @@ fn l04_leader_unaware_of_completed_transfer_serves_no_read() {
     world.assert_converges();
 }
 
-/// The old leader's clients may read its state until their lease ends. A backup that the successor restores would
-/// replace that state before a quorum has it.
+/// The old leader's clients may read its state until their lease ends. If the successor restored a backup before then,
+/// the backup would replace that state while no quorum has it yet.
 #[test]
 fn l04_d15_successor_delays_restore_until_old_lease_expires() {
     let (mut world, old) = cluster_with_lease(3);
@@ -200,7 +200,7 @@ fn l06_lease_tolerates_configured_clock_drift() {
     }
 }
 
-/// By the rewound clock, the lease outlasts the next election: the heartbeats are also due later, so none is sent.
+/// By the rewound clock, the lease would outlast the next election. Heartbeats are postponed as well, so none is sent.
 #[test]
 fn l06_backward_clock_jump_voids_lease() {
     let (mut world, leader) = cluster_with_lease(3);
@@ -474,6 +474,7 @@ fn l11_lease_from_earlier_term_is_void() {
 
 /// Injects a response with a higher term, as from a follower that campaigned while it was partitioned.
 fn inject_higher_term(world: &mut World, leader: usize, from: usize) {
+    // The executable Raft specification would reject this forged message.
     world.spec_checker.disable();
     let from = world.servers[from].id().clone();
     let response = Response::Append {

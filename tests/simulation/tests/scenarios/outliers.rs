@@ -21,6 +21,7 @@ fn idle_cluster(nonvoters: usize) -> World {
     let mut policies = Policies::default();
     policies.target = Some(3);
     let policy = Policy::Builtin(Arc::new(BuiltinPolicies { policies, zones: 1 }));
+    // The ledger is autopilot's state that survives a failover.
     let settings = AutopilotSettings { policy, stores_ledgers: true, ..AutopilotSettings::with_defaults(0) };
     let options = Options {
         autopilot: Some(settings),

@@ -1,5 +1,5 @@
 //! Autopilot with the built-in policies that move votes: one voter per zone, and upgrades in which servers of the new
-//! version take over from the old voters.
+//! version take over from the old voters. `world.fleet` holds the state of the simulated machines and applications.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use simulation::world::World;
 
 use crate::{commit, seconds};
 
-/// A cluster with these policies, whose servers are spread over `zones` zones.
+/// A cluster with these policies, whose servers are spread over `zones` zones. The `spares` start as non-members.
 fn cluster_with_policies(voters: usize, spares: usize, policies: Policies, zones: usize) -> World {
     let policy = Policy::Builtin(Arc::new(BuiltinPolicies { policies, zones }));
     World::with_autopilot(voters, spares, |settings| settings.policy = policy)
@@ -24,7 +24,7 @@ fn voters_by_zone(world: &World, zones: usize) -> Vec<usize> {
     (0..zones).map(|zone| in_zone(zone).filter(|node| world.is_voter(*node)).count()).collect()
 }
 
-/// Whether the voter count is odd and every zone but the lost one has a voter.
+/// Whether the voter count is the zone count, rounded up to an odd number, and every zone but the lost one has a voter.
 fn is_spread(world: &World, zones: usize, lost: Option<usize>) -> bool {
     let voters = voters_by_zone(world, zones);
     let as_expected = |(zone, voters): (usize, &usize)| (*voters > 0) == (lost != Some(zone));
@@ -146,8 +146,8 @@ fn in_place_upgrade_demotes_no_voter() {
     }
 }
 
-/// In the first two runs, the number of old voters is even when the takeover begins. In the third, zones and regions
-/// overlap so that only one set of new servers covers both.
+/// With the first two seeds, the number of old voters is even when the new servers begin to take over. With the third,
+/// zones and regions overlap so that only one set of new servers covers both.
 #[test]
 #[ignore = "slow"]
 fn takeover_replaces_all_voters_and_covers_all_domains() {

@@ -1,5 +1,6 @@
-//! Runs a fixed set of seeds on every `cargo test`, and checks that runs are deterministic and detect planted defects
-//! (`Mutant`: deliberate bugs for mutation testing).
+//! Swarm testing: many simulations, each with random options from its seed. Runs a fixed set of seeds on every
+//! `cargo test`, and checks that runs are deterministic and detect planted defects (`Mutant`: deliberate bugs for
+//! mutation testing).
 
 mod regions;
 
@@ -9,6 +10,7 @@ use simulation::mutant::Mutant;
 use simulation::options::Options;
 use simulation::swarm::{Totals, caused_by_defect, detect, detect_with, run, seed_count, swarm, swarm_with};
 
+/// The length of a run, in simulation events.
 const EVENTS: u64 = 2500;
 
 /// The results of the fixed seeds.
