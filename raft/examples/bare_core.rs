@@ -29,7 +29,7 @@ fn main() {
         };
         cores[node].step(now, input, &mut effects);
         if cores[node].is_ready() && !proposed {
-            proposed = true;
+            proposed = true; // "ready": it leads, and has committed an entry in its term
             let commands = vec![("hello".into(), Default::default())];
             inputs.push_back((node, Input::Propose { request: RequestId(1), commands }));
         }

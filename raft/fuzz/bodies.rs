@@ -161,7 +161,8 @@ pub fn response(data: &[u8]) {
     check_response_conversion(call, response);
 }
 
-/// Converting a response to the core's type and back is idempotent. The corpus holds responses of server-1.
+/// Converting a response to the core's type and back (`retell_response`) is idempotent. The responses in the corpus
+/// come from `server-1`.
 fn check_response_conversion(call: Call, response: ResponseFrame) {
     let pre_vote = (call == Call::RequestPreVote).then_some(Term(7));
     let convert = |frame| retell_response(frame, &"server-1".into(), pre_vote, 1 << 40);
@@ -363,15 +364,15 @@ pub fn log_records(data: &[u8]) {
 
 /// A frame of segment 1 with this body, as `raft/src/storage/wal/frame.rs` describes it.
 fn frame(offset: u64, body: &[u8]) -> Vec<u8> {
-    let mut covered = Vec::new();
-    covered.extend_from_slice(&1_u64.to_le_bytes());
-    covered.extend_from_slice(&offset.to_le_bytes());
-    covered.extend_from_slice(&0_u64.to_le_bytes());
-    covered.extend_from_slice(&(body.len() as u32).to_le_bytes());
-    covered.extend_from_slice(&crc32fast::hash(body).to_le_bytes());
+    let mut header = Vec::new();
+    header.extend_from_slice(&1_u64.to_le_bytes());
+    header.extend_from_slice(&offset.to_le_bytes());
+    header.extend_from_slice(&0_u64.to_le_bytes());
+    header.extend_from_slice(&(body.len() as u32).to_le_bytes());
+    header.extend_from_slice(&crc32fast::hash(body).to_le_bytes());
     let mut frame = b"LGFR".to_vec();
-    frame.extend_from_slice(&crc32fast::hash(&covered).to_le_bytes());
-    frame.extend_from_slice(&covered);
+    frame.extend_from_slice(&crc32fast::hash(&header).to_le_bytes());
+    frame.extend_from_slice(&header);
     frame.extend_from_slice(body);
     frame.resize(frame.len().next_multiple_of(8), 0);
     frame

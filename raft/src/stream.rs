@@ -212,14 +212,14 @@ impl StateMachine for ChannelStateMachine {
     }
 
     fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
-        if take::<4>(state)? != *SNAPSHOT_MAGIC {
+        if read_array::<4>(state)? != *SNAPSHOT_MAGIC {
             let text = "the snapshot was not written by a stream";
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         let (index, capture) = read_record(state)?;
         let mut tail = VecDeque::new();
-        for _ in 0..u64::from_le_bytes(take(state)?) {
-            let term = u64::from_le_bytes(take(state)?);
+        for _ in 0..u64::from_le_bytes(read_array(state)?) {
+            let term = u64::from_le_bytes(read_array(state)?);
             let (index, command) = read_record(state)?;
             tail.push_back((EntryId::new(term, index), command));
         }
@@ -242,7 +242,7 @@ impl StateMachine for ChannelStateMachine {
         Ok(())
     }
 
-    /// The next snapshot is made of the capture and the commands in this one.
+    /// Always true, because later snapshots are built from the capture and the commands of the restored one.
     fn needs_restore(&self) -> bool {
         true
     }
@@ -255,8 +255,8 @@ fn write_record(out: &mut dyn Write, index: u64, bytes: &[u8]) -> io::Result<()>
 }
 
 fn read_record(from: &mut dyn Read) -> io::Result<(u64, Bytes)> {
-    let index = u64::from_le_bytes(take(from)?);
-    let length = u64::from_le_bytes(take(from)?);
+    let index = u64::from_le_bytes(read_array(from)?);
+    let length = u64::from_le_bytes(read_array(from)?);
     if length > PART_BYTES_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "a snapshot record exceeds the size limit"));
     }
@@ -267,7 +267,7 @@ fn read_record(from: &mut dyn Read) -> io::Result<(u64, Bytes)> {
     Ok((index, bytes.into()))
 }
 
-fn take<const N: usize>(from: &mut dyn Read) -> io::Result<[u8; N]> {
+fn read_array<const N: usize>(from: &mut dyn Read) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     from.read_exact(&mut bytes)?;
     Ok(bytes)

@@ -53,7 +53,8 @@ fn data_loss_claim(match_index: LogIndex) -> ExpectedPeer {
     ExpectedPeer { held: match_index, ..ExpectedPeer::default() }
 }
 
-/// Only a campaign that the leader requested may bypass the live-leader check: a voter's, for the next term.
+/// A follower with a live leader ignores vote requests, except in a leadership transfer. That exception must apply only
+/// to a request from a voter for the next term.
 #[test]
 fn unknown_peer_claiming_transfer_cannot_raise_term() {
     let mut core = follower();

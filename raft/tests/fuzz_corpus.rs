@@ -129,9 +129,9 @@ fn wire_seeds(seeds: &mut Corpus) {
     ResponseFrame::ok(ResponseBody::InstallSnapshot(resume_response)).encode(&mut bytes);
     // A response that asks the sender to resume a snapshot at an offset.
     seeds.insert(("response", "install_snapshot-wanted-from".to_owned()), bytes.to_vec());
-    for cut in [1_u64, 7] {
-        let bytes = [&cut.to_le_bytes()[..], &stream].concat();
-        seeds.insert(("frame_buffer", format!("all-calls-{cut}")), bytes);
+    for chunk_seed in [1_u64, 7] {
+        let bytes = [&chunk_seed.to_le_bytes()[..], &stream].concat();
+        seeds.insert(("frame_buffer", format!("all-calls-{chunk_seed}")), bytes);
     }
 }
 
@@ -141,7 +141,7 @@ fn storage_seeds(seeds: &mut Corpus) {
         seeds.insert(("log_last_segment", format!("segment-{sequence}")), bytes.clone());
         seeds.insert(("log_middle_segment", format!("segment-{sequence}")), bytes);
     }
-    // Plain records follow the preamble and each frame header.
+    // Returns the records of a log frame, which follow its 40-byte header.
     let body = |bytes: &[u8]| -> Vec<u8> {
         let length = u32::from_le_bytes(bytes[32..36].try_into().unwrap());
         bytes[40..40 + length as usize].to_vec()

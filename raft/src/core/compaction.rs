@@ -10,7 +10,8 @@
 //! A restart continues from the *origin*: the newest snapshot or, if it is later, the checkpoint, which is the applied
 //! index that a state machine on disk has made durable. The disk keeps every entry after the origin. Applied entries
 //! can be *evicted* earlier, that is, dropped from memory only, so that a large state needs fewer snapshots. A follower
-//! that needs an evicted entry gets a new snapshot.
+//! that needs an evicted entry gets a new snapshot. `log.base()` is the last entry that was dropped from memory, and
+//! the *trailing* entries are the `trailing_logs` entries that are kept for lagging followers.
 
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ use super::role::RoleState;
 
 /// The number of entries compacted per step.
 const COMPACT_STEP_ENTRIES: u64 = 4096;
-/// The pause between compaction steps. A busy server runs many core steps per client batch.
+/// The minimum time between compaction steps, needed because a busy server steps the core many times per client batch.
 const COMPACT_PAUSE: Duration = Duration::from_millis(1);
 
 /// Describes the log prefix that is not loaded at startup: the part between the snapshot and the entries of a
@@ -183,6 +184,7 @@ impl RaftCore {
         let droppable = self.droppable_index();
         let base = self.log.base().index;
         let trailing = LogIndex(droppable.0.saturating_sub(self.config.trailing_logs));
+        // Raises `through` until the entries that are kept after it take at most half of `limit`.
         let first_within = |mut through: LogIndex, limit: usize| {
             while self.log.bytes_between(through, droppable) > limit / 2 {
                 through = through.next();

@@ -37,7 +37,9 @@ impl RaftCore {
             self.out.push(Effect::Ignore { reply });
             return false;
         }
+        // The leader's read lease may depend on this server's response.
         self.promise_lease(&from.id);
+        // If this server was transferring leadership to the sender, the transfer has succeeded.
         self.record_takeover(&from.id, term);
         if term > self.hard_state.term || self.role.role() != Role::Follower {
             self.become_follower(term, Some(from));
@@ -45,6 +47,7 @@ impl RaftCore {
             self.set_leader(Some(from));
         }
         self.leader_contact = Some(self.now);
+        // Adopt the leader's cluster id, if this server's data lacks one.
         self.learn_cluster(expected_peer);
         self.reset_election_deadline();
         // An empty server contacted by the leader of a running cluster is not a bootstrap member.
@@ -74,6 +77,7 @@ impl RaftCore {
         let refusal = self.append_refusal(last_log);
         if self.follow(header, refusal) {
             self.record_leader_features(features);
+            // Remember the leader if it supports joint consensus.
             self.joint_leader = self
                 .leader
                 .as_ref()
@@ -101,7 +105,8 @@ impl RaftCore {
             return;
         }
         if self.is_storing_user_snapshot() {
-            // A user snapshot is being stored, so entries acknowledged now could be lost on restart.
+            // An external snapshot is being stored for a restore. A restart could load it and discard the log,
+            // including any entries acknowledged now.
             self.out.push(Effect::Ignore { reply });
             return;
         }

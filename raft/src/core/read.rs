@@ -2,7 +2,8 @@
 //! confirms its leadership, and serves the read once that index is applied.
 //!
 //! Only responses to requests sent after the read arrived can confirm it; sequence numbers identify them. All
-//! reads that arrive during a round of heartbeats share the next one.
+//! reads that arrive during a round of heartbeats share the next one. A round is identified by the sequence number
+//! of its first request.
 
 use raft_types::Server;
 

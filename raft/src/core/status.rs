@@ -52,7 +52,7 @@ pub struct FollowerView {
     pub next: LogIndex,
     /// The last contact: the send time of the latest request that the follower responded to.
     pub contact: Time,
-    /// Has responded: whether the follower has sent a response in this term.
+    /// Whether the follower has responded in this term.
     pub heard: bool,
     /// Whether the logs are known to agree up to `matched`, so that requests are pipelined.
     pub replicating: bool,
@@ -60,7 +60,7 @@ pub struct FollowerView {
     pub snapshotting: bool,
     /// The follower's incarnation, a random number that identifies its disk; `None` until it responds in this term.
     pub incarnation: Option<Incarnation>,
-    /// Counts towards quorums, if it is a voter: whether its incarnation matches the configuration.
+    /// Whether its incarnation matches the one in the configuration. Only then does a voter count towards quorums.
     pub counted: bool,
     /// The number of append requests in flight.
     pub requests_in_flight: usize,
@@ -68,7 +68,7 @@ pub struct FollowerView {
     pub bytes_in_flight: usize,
     /// The shortest recent response time of a heartbeat; `None` before the first.
     pub round_trip: Option<Duration>,
-    /// How much longer than that it recently needed to acknowledge new entries; `None` until both are measured.
+    /// The recent time to acknowledge new entries, minus `round_trip`; `None` until both are measured.
     pub sync_time: Option<Duration>,
 }
 

@@ -1,7 +1,7 @@
-//! The disk thread: writes batches, with one sync each. On a full disk a batch waits for space; the core
-//! treats that as a stalled disk and gives up leadership until it ends.
+//! The disk thread: writes batches, with one sync each. On a full disk a batch waits for space; the core treats that as
+//! a stalled disk, and gives up leadership until the stall ends.
 //!
-//! A store that never blocks needs no thread: the actor writes to it directly.
+//! A store that never blocks needs no thread: the actor (the task that runs the Raft core) writes to it directly.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -64,7 +64,7 @@ impl Disk {
         }
         let through = record_batch(&batch);
         let since = std::time::Instant::now();
-        // `take` writes a batch that is passed by value.
+        // `LogStore::take` is like `write`, but takes ownership of the batch.
         let result = catch_panic("write to", "the log", || lock(&self.store).take(batch)).flatten();
         telemetry::record_elapsed(telemetry::DISPATCH_LOG, since);
         Some(write_report(through, result))

@@ -17,6 +17,7 @@ pub(super) struct LogAge(VecDeque<(LogIndex, Time)>);
 impl LogAge {
     /// Records the current log range and returns the age of its first entry.
     pub(super) fn record(&mut self, now: Time, first: LogIndex, last: LogIndex) -> Duration {
+        // Sample at the same interval at which the saturation metrics are reported.
         if self.0.back().is_none_or(|(_, at)| now.since(*at) >= SATURATION_INTERVAL) {
             self.0.push_back((last, now));
         }

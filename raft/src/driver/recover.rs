@@ -1,8 +1,8 @@
 //! [Recovery from quorum loss](crate::recovery) on a running server.
 //!
-//! The actor stops serving, changes the stores as an offline recovery would, and continues with a new core. The
-//! snapshot is the commit point: after a crash the server starts in the old cluster without it, and in the new one
-//! with it.
+//! The actor (the task that runs the Raft core) stops serving, changes the stores as an offline recovery would, and
+//! continues with a new core. Storing the snapshot is the commit point: a server that crashes before it restarts in the
+//! old cluster, and one that crashes after it restarts in the new cluster.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -108,6 +108,7 @@ impl Actor {
         }
         let is_writing = self.disk_busy || !self.writes.is_empty() || self.repair.is_rewriting;
         let is_storing = self.snapshot_tasks.is_storing() || self.pending_restore.is_some();
+        // `restore` is a snapshot that is yet to be restored, and `replay` holds entries yet to be applied from disk.
         let is_applying = self.apply_busy || self.restore.is_some() || self.replay.is_some();
         let needs_snapshot_first = matches!(source, Source::OwnLog(_)) && core.checkpoint().is_some();
         if is_writing || is_storing || is_applying || needs_snapshot_first || core.storage_failed() {
@@ -119,6 +120,7 @@ impl Actor {
     async fn run_recovery(&mut self, source: Source) -> Result<(), StorageError> {
         let incarnation = match source {
             Source::Snapshot { is_initial_voter: false, .. } => {
+                // Any value but the two reserved ones: zero (`BOOTSTRAP`) and the maximum (`PENDING`).
                 Incarnation(rand::rng().random_range(1..Incarnation::PENDING.0))
             }
             _ => Incarnation::BOOTSTRAP,
@@ -148,7 +150,7 @@ impl Actor {
             .restart(self.jobs.clock().now(), persisted, &mut self.effects)
             .map_err(|error| failed(std::io::Error::other(error)))?;
         (self.dispatched_index, self.membership) = (last.index, Membership::Unknown);
-        // The state is replaced, so the server no longer counts as diverged (quarantined), and its state hash is stale.
+        // The state is replaced, so end any quarantine for diverged state, resume applying, and reset the state hash.
         (self.repair.is_quarantined, self.repair.pause) = (false, None);
         self.apply.digests.reset(last.index);
         warn!(%last, cluster = %format_cluster_id(self.core.cluster()), "continuing in a recovered cluster");

@@ -78,6 +78,7 @@ impl Latency {
             return Duration::MAX;
         }
         let max_micros = match operation {
+            // The delay is split between before a write and after it.
             Operation::Write | Operation::Written => self.write / 2,
             // Storing a snapshot.
             Operation::Store => self.write * 4,

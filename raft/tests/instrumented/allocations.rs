@@ -1,4 +1,4 @@
-//! Allocation counts of the hot paths: a batch allocates equally often however many commands it has.
+//! Allocation counts of the hot paths: the number of allocations per batch does not depend on the size of the batch.
 
 use std::collections::VecDeque;
 
@@ -31,6 +31,7 @@ impl CoreCluster {
         let bootstrap = Input::Bootstrap { request: RequestId(0), configuration };
         let inputs = VecDeque::from([(0, bootstrap)]);
         let mut cluster = Self { cores, now, inputs, effects, requests: Vec::new() };
+        // Run until the first server is the leader and has committed an entry in its term.
         while !cluster.cores[0].is_ready() {
             cluster.run_until_idle();
             cluster.now = cluster.cores.iter().map(RaftCore::next_wake).min().unwrap().max(cluster.now);

@@ -117,7 +117,7 @@ async fn reported_metrics_match_documented_metrics() {
         if missing().is_empty() {
             break;
         }
-        // The loops report their saturation only periodically, and only while they have work.
+        // Saturation (the fraction of time that a loop is busy) is reported only periodically, and only under load.
         leader.propose(format!("{n}")).await.unwrap();
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

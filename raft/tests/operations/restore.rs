@@ -150,8 +150,8 @@ async fn cancelled_restore_stores_nothing() {
     assert!(recorder.commands().contains(&"y".to_owned()));
 }
 
-/// The same backup is restored again after a cancelled attempt. Both have the same identity, and the first attempt's
-/// cleanup runs after the second has been installed.
+/// The same backup is restored again after a cancelled attempt. Both snapshots get the same id, and the first attempt's
+/// cleanup runs after the second snapshot has been installed.
 #[tokio::test(start_paused = true)]
 async fn cancelled_restore_does_not_remove_retried_snapshot() {
     let (log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());

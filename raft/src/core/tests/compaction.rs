@@ -17,6 +17,7 @@ fn incremental_compaction_pauses_unless_log_is_full() {
         for input in [Input::SnapshotTaken { meta }, Input::Tick, Input::Tick] {
             core.step(now, input, &mut Vec::new());
         }
+        // `base` is the last compacted entry.
         assert_eq!(core.log.base() < last, pauses);
         for _ in 0..5 {
             core.step(core.next_wake(), Input::Tick, &mut Vec::new());
@@ -125,7 +126,7 @@ fn log_is_retained_for_slow_follower() {
     }
 }
 
-/// Otherwise a backlog would trigger one snapshot after another, which would keep it from shrinking.
+/// If they did, a backlog of such entries would trigger one snapshot after another, and so never shrink.
 #[test]
 fn unapplied_entries_do_not_trigger_snapshot() {
     let mut cluster = Cluster::new(&["a", "b"], &[]);

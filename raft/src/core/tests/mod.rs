@@ -43,12 +43,15 @@ struct Cluster {
     isolated: Vec<ServerId>,
     writes: Vec<(ServerId, WriteId)>,
     queue: VecDeque<(ServerId, Input)>,
+    /// The sender, sequence number and receiver of each request that awaits a response.
     replies: BTreeMap<ReplyToken, (ServerId, Sequence, ServerId)>,
     outcomes: BTreeMap<RequestId, Outcome>,
+    /// The next request id or reply token.
     next: u64,
 }
 
 impl Cluster {
+    /// Bootstraps a cluster of `voters`. The `others` run too, but are not members.
     fn new(voters: &[&str], others: &[&str]) -> Self {
         let mut cores = BTreeMap::new();
         for (seed, id) in voters.iter().chain(others).enumerate() {

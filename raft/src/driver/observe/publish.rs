@@ -1,4 +1,4 @@
-//! Publishes the actor's metrics and leadership.
+//! Publishes the metrics and the leadership state of the actor, the task that runs the Raft core.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::driver::metrics::{Leadership, Metrics, collect_metrics};
 use crate::driver::state::Actor;
 use crate::telemetry;
 
-/// The interval of routine metrics updates.
+/// The interval at which subscribers get new metrics if nothing notable has changed.
 const METRICS_INTERVAL: Duration = Duration::from_millis(20);
 /// The interval at which a busy server updates the metrics that callers poll. It wakes no subscriber, so it is cheap.
 const POLLED_INTERVAL: Duration = Duration::from_millis(1);
@@ -44,13 +44,13 @@ impl Actor {
 
     pub(in crate::driver) fn publish(&mut self) {
         let now = self.now();
-        let is_routine = !self.metrics_changed && now < self.metrics_due;
-        if is_routine && now < self.polled_metrics_due {
+        let is_poll_only = !self.metrics_changed && now < self.metrics_due;
+        if is_poll_only && now < self.polled_metrics_due {
             return;
         }
         let metrics = self.current_metrics();
         self.polled_metrics_due = now + POLLED_INTERVAL;
-        if is_routine {
+        if is_poll_only {
             return self.metrics.replace_without_notifying(metrics);
         }
         let changed = std::mem::take(&mut self.metrics_changed);

@@ -1,4 +1,4 @@
-//! The state that the actor publishes for the handle.
+//! The state that the actor (the task that runs the Raft core) publishes for the `Raft` handle.
 
 use tokio::sync::watch;
 

@@ -30,7 +30,7 @@ pub(super) fn run(log: &mut FileLog, state: &Recovered) -> Result<(), StorageErr
     let mut active = write_segment(log, &temporary, sequence, state)
         .inspect_err(|_| drop(log.fs.remove_file(&temporary)))?;
 
-    // If the rename or a sync fails, it is unknown which log is on disk, so the store stays poisoned.
+    // If the rename or a sync fails, it is unknown which log is on disk, so the store stays unusable (poisoned).
     (log.active, log.poisoned) = (None, true);
     let parent = log.directory.parent().unwrap_or(&log.directory);
     (log.fs.rename(&temporary, &path))

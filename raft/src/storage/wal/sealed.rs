@@ -49,7 +49,8 @@ pub(super) fn read(
         let batches: Vec<_> = (0..threads).map(spawn_reader).collect();
         for (number, segment) in segments.iter().enumerate() {
             let batches = &batches[number % threads];
-            while let Some(records) = batches.recv().expect("the reader ends every segment")? {
+            // `None` marks the end of a segment.
+            while let Some(records) = batches.recv().expect("the reader finishes every segment")? {
                 consume(segment, records)?;
             }
         }

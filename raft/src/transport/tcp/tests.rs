@@ -22,6 +22,7 @@ struct Node {
     transport: TcpTransport,
     peer: Peer,
     inbox: mpsc::Receiver<Incoming>,
+    /// The sequence number of the last request sent.
     next: u64,
 }
 
