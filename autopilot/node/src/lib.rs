@@ -1,8 +1,8 @@
 //! A self-healing Raft cluster for any state machine.
 //!
 //! A [`Node`] is one server of such a cluster. It finds its peers by gossip, bootstraps or joins, runs autopilot while
-//! it leads, and serves the operator API, the web UI, metrics and backups behind TLS and tokens. The application supplies
-//! the state machine:
+//! it leads, and serves the operator API, the web UI, metrics and backups behind TLS and tokens. The application
+//! supplies the state machine:
 //!
 //! ```no_run
 //! use autopilot_node::{Node, Replicated};

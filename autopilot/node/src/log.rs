@@ -10,6 +10,6 @@ pub(crate) trait Logger: Send + Sync + std::fmt::Debug {
     /// Returns how many lines were dropped because the reader fell behind.
     fn dropped_lines(&self) -> usize;
 
-    /// Blocks for a moment until the lines logged so far are written.
+    /// Blocks until the lines logged so far are written, but only for a short time.
     fn flush(&self);
 }

@@ -29,6 +29,7 @@ pub mod clock;
 pub mod duration;
 pub mod http;
 pub mod settings;
+// Cleans up values that a user typed into a shell or a text file.
 pub mod typed;
 
 mod endpoints;

@@ -25,8 +25,8 @@ use crate::watchdog::{self, Watchdog};
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for the metrics to reflect a request.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long a no-op on 0.9 waits for a write by the application, which tests the members equally well and has no side
-/// effects.
+/// How long a no-op on 0.9 first waits for the application to write an entry. Such a write tests the members just as
+/// well, without the side effects of repeating the membership.
 const WRITE_WAIT: Duration = Duration::from_millis(200);
 /// A member that needs a snapshot counts as receiving it if it has responded within this time.
 const INSTALLING_CONTACT: Duration = Duration::from_secs(3);
@@ -139,10 +139,12 @@ impl<R: RaftApi> OpenRaftCluster<R> {
         self.leader_status()
     }
 
-    /// The built-in no-op of 0.9. Any entry after `last` serves as well.
+    /// The built-in no-op of 0.9. It is skipped if any other entry is appended after `last` in the meantime.
     async fn repeat_membership(&self, last: LogIndex) -> Result<(), ClusterError> {
-        let busy = self.leader_status()?.configuration.index < last;
-        if busy && timeout(WRITE_WAIT, self.wait_for_status(|status| status.last > last)).await == Ok(true) {
+        let has_other_writes = self.leader_status()?.configuration.index < last;
+        if has_other_writes
+            && timeout(WRITE_WAIT, self.wait_for_status(|status| status.last > last)).await == Ok(true)
+        {
             return Ok(());
         }
         let _guard = self.change_lock.lock().await;
@@ -215,7 +217,7 @@ impl<R: RaftApi> OpenRaftCluster<R> {
             .map_err(outcome_unknown)??;
         *self.last_view_index.lock() = Some(index);
         self.wait_for_status(|status| status.applied.index >= index).await;
-        // Pins the index before a no-op repeats the new configuration.
+        // Remember the new configuration's index now, before a no-op repeats it at a later index.
         if let Ok(status) = self.raft.status() {
             self.configuration_index(&self.configuration(&status), status.configuration.index);
         }
@@ -281,7 +283,7 @@ impl<R: RaftApi> Cluster for OpenRaftCluster<R> {
         };
         if status.contacts.is_none() {
             self.progress.lock().measure(&mut view, Instant::now());
-            // Inferred contacts mean nothing while the log cannot grow.
+            // Without reported contact times they are inferred from replication, which needs a log that can grow.
             if self.is_stuck(&status) {
                 view.stats.clear();
             }
@@ -379,7 +381,7 @@ impl<R: RaftApi> Cluster for OpenRaftCluster<R> {
         changes: Vec<ConfigurationChange>,
         expected: Option<LogIndex>,
     ) -> Result<LogIndex, ClusterError> {
-        // Without compare-and-set, autopilot passes no expected index. It decided on its last view.
+        // Without compare-and-set, autopilot passes no expected index, so use that of the last view that it fetched.
         let last_view_index = self.last_view_index.lock().filter(|_| !R::capabilities().compare_and_set);
         let _guard = self.change_lock.lock().await;
         let status = self.leader_status_after_noop().await?;

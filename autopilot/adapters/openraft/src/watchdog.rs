@@ -26,6 +26,7 @@ struct Read {
     /// One task, which retries until the read succeeds. It is aborted on drop.
     task: JoinSet<()>,
     started: Instant,
+    /// The term and the applied index when the read started. A change of either shows progress.
     position: (Term, LogIndex),
 }
 

@@ -12,8 +12,8 @@ use crate::v0_9::Servers;
 
 type ChangeResult = Result<LogIndex, ClusterError>;
 
-/// An adapter that has no no-op and no alarms, finishes no joint change, and repeats its last view when measurements
-/// are missing.
+/// A deliberately faulty adapter. It cannot write no-op entries, reports no alarms, and never completes a joint
+/// configuration change. When the followers' statistics are missing, it returns its previous view instead.
 pub(crate) struct Broken(Arc<dyn Cluster>, Mutex<Option<ClusterView>>);
 
 impl Broken {

@@ -1,7 +1,7 @@
 //! The commands of Consul-style sessions and locks. They are separate from [`Command`](super::Command) and
 //! [`Operation`], because those public enums are exhaustive and cannot gain variants.
 //!
-//! Earlier versions halt on them, so none is written before every member supports sessions.
+//! Earlier versions halt on these commands, so none is proposed before every member supports sessions.
 
 use autopilot_node::control::encoding::{DecodeError, Reader, put_bytes};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -12,7 +12,8 @@ use super::transaction::{self, OPERATIONS_MAX, Operation, RESULT_BYTES_MAX, Tran
 
 /// The encoding version and the tag that begin each of these commands.
 const HEADER: [u8; 2] = [1, 32];
-/// Maximum sessions or lock delays that one command ends.
+/// The maximum number of sessions, and of lock delays, that one `Expire` command ends. As in Consul, a lock delay is
+/// the time for which a key cannot be locked after its holder's session has ended.
 pub(crate) const BATCH_MAX: usize = 256;
 /// The response to a lock command whose session does not exist.
 pub(crate) const INVALID_SESSION: Bytes = Bytes::from_static(&[6]);
@@ -64,6 +65,7 @@ pub(crate) enum SessionCommand {
     Expire {
         term: u64,
         sessions: Vec<String>,
+        /// The key of each lock delay, and the log index at which the delay started.
         delays: Vec<(String, u64)>,
     },
     LockRequest(LockRequest),

@@ -66,7 +66,8 @@ impl State {
             Command::KeepLedger { ledger, unix_ms, made } => {
                 self.control.apply(index, ControlCommand::KeepLedger(KeptLedger { ledger, unix_ms, made }))
             }
-            // Excludes a removed server; `life` is its generation, which each start of the process raises.
+            // Keeps a removed server from rejoining until it restarts. `life` is its generation, a number that each
+            // start of its process raises.
             Command::KeepOut { id, life } => self.control.apply(index, ControlCommand::KeepOut { id, life }),
         };
         outcome.encode()
@@ -159,7 +160,7 @@ pub(super) fn transaction(
     let mut failures = Vec::new();
     // As in Consul, continue after a failure, so that one response lists all errors.
     for (operation, op) in ops.into_iter().enumerate() {
-        if let Err(why) = running.op(op) {
+        if let Err(why) = running.apply_operation(op) {
             failures.push(Failure { operation, why });
         }
     }
@@ -172,9 +173,10 @@ pub(super) fn transaction(
 }
 
 impl Transaction<'_> {
-    fn op(&mut self, op: TxnOp) -> Result<(), String> {
+    /// Applies one operation, which may involve a session.
+    fn apply_operation(&mut self, op: TxnOp) -> Result<(), String> {
         match op {
-            TxnOp::Kv(operation) => self.operation(operation),
+            TxnOp::Kv(operation) => self.apply_kv_operation(operation),
             TxnOp::LockRequest(lock_request) => {
                 let key = lock_request.key.clone();
                 self.state
@@ -191,7 +193,7 @@ impl Transaction<'_> {
         }
     }
 
-    fn operation(&mut self, operation: Operation) -> Result<(), String> {
+    fn apply_kv_operation(&mut self, operation: Operation) -> Result<(), String> {
         let stale = |key: &str| format!("key {key:?}: the index is stale");
         match operation {
             Operation::Set { key, value, flags, cas } => {
@@ -234,6 +236,7 @@ impl Transaction<'_> {
         }
     }
 
+    /// Adds a key's entry to the results, without its value.
     fn push_metadata(&mut self, key: String) -> Result<(), String> {
         let entry = self.state.entries.get(&key).cloned().unwrap_or(Entry::NONE);
         self.push_result(key, Entry { value: Bytes::new(), ..entry })

@@ -1,4 +1,4 @@
-//! Decodes what another version wrote, and fails if that would drop a value.
+//! Decodes `MessagePack` that another version of the application wrote, and fails if that would drop a field's value.
 //!
 //! The writer flags each field that has its default value; only those may be dropped.
 
@@ -12,11 +12,11 @@ use serde::de::DeserializeOwned;
 
 use super::{msgpack, unchecked};
 
-/// The limit on candidate field names, each of which costs one decoding. Only a decoder that rewrites map keys has
-/// more.
+/// The limit on the number of possibly dropped fields (candidates) to test, since each test decodes the whole value.
+/// It is reached only if the type's decoder rewrites map keys.
 const CANDIDATES_MAX: usize = 64;
 
-/// Decodes the first value. It may have fields that `T` lacks only if the writer flagged them as defaults.
+/// Decodes the first value in `bytes`. It may have fields that `T` lacks only if the writer flagged them as defaults.
 pub(crate) fn decode_lossless<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     let value = unchecked::decode(bytes)?;
     let written = hash_field_paths(bytes);
@@ -61,7 +61,7 @@ fn ignored_field<'a, T: DeserializeOwned>(written: &'a [u8], reencoded: &[u8]) -
         },
     );
     let mut candidates: Vec<_> = candidates.into_iter().collect();
-    // A name that occurs once may be a map key.
+    // Prefer names that occur more than once: the others may be keys of a map rather than fields of a struct.
     candidates.sort_by_key(|(_, edits)| Reverse(edits.len() > 1));
     candidates.truncate(CANDIDATES_MAX);
     candidates.sort_by_key(|(key, _)| *key);

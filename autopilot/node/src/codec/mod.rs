@@ -1,7 +1,7 @@
 //! Encodes an application's commands, responses and state as `MessagePack` with field names.
 //!
-//! Two rules keep replicas equal. A value is encoded only if it decodes to the same value. And a version may ignore a
-//! field that it does not know only if the field has its default value.
+//! Two rules keep the replicas identical. First, a value is encoded only if it decodes to the same value. Second, a
+//! version of the application may ignore an unknown field only if that field has its default value.
 
 mod checked;
 mod defaults;

@@ -11,7 +11,7 @@ use toml::de::DeTable;
 use super::error::ConfigError;
 use crate::gossip::{Key, KeyError, Keyring, PlaintextMode};
 
-/// The `[gossip]` section and its flags. Keys have no flag, which any local user could read.
+/// The `[gossip]` section and its flags. There is no flag for keys, because any local user can read a command line.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[cfg_attr(feature = "cli", derive(clap::Args))]
 #[serde(deny_unknown_fields, default)]

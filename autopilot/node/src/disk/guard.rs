@@ -114,8 +114,9 @@ async fn reclaim_space(guard: &DiskGuard) {
             continue;
         }
         if guard.raft.current_metrics().role == Role::Leader {
-            // Only a new snapshot evicts old ones, and it needs a new entry.
+            // Old snapshots are deleted only when a new one is taken, and that needs a new log entry.
             let _ = guard.raft.barrier().await;
+            // `refusal` is set if the cluster already rejects writes for lack of space.
             if low_servers.contains_key(guard.raft.id()) && guard.refusal().is_none() {
                 transfer_leadership(guard, &low_servers).await;
             }

@@ -59,7 +59,6 @@ pub struct Identity {
     pub profile: Profile,
 }
 
-// foca's `Feed` is the reply to an `Announce`, and its `TurnUndead` tells a member that it was declared down.
 impl Identity {
     /// Returns the short form, enough to address a member.
     #[must_use]
@@ -106,8 +105,8 @@ impl foca::Identity for Identity {
     type Addr = SocketAddr;
 
     fn renew(&self) -> Option<Self> {
-        // Add two, because a forced leave adds one on this member's behalf. The process did not restart, so the
-        // generation stays.
+        // Add two, because an operator's force-leave adds one on this member's behalf. The process did not restart, so
+        // the generation stays.
         let version = self.version.saturating_add(2);
         Some(Self { version, left: false, ..self.clone() })
     }
@@ -212,6 +211,7 @@ fn put_all(bytes: &[u8], mut buf: impl BufMut) -> Result<(), DatagramError> {
     Ok(())
 }
 
+// foca's `Feed` is the reply to an `Announce`, and its `TurnUndead` tells a member that it was declared down.
 fn put_message(out: &mut Vec<u8>, message: &Message<Identity>) {
     let mut indirect = |tag: u8, other: &Identity, probe: u8| {
         out.put_u8(tag);

@@ -1,5 +1,5 @@
-//! Carries two labels of a member in gossip: its cluster name, and its format, the highest version of the application's
-//! commands and rules that it supports.
+//! Carries two labels of a member in gossip: its cluster name and its format. The format is the highest version of the
+//! application's commands and apply logic that the member supports.
 //!
 //! Like the cluster id, they are stored under reserved metadata keys, so that older versions can decode and forward
 //! them.

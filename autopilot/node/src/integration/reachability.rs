@@ -22,7 +22,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout of a check. A follower gets half of it to connect to the leader.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// How many consecutive checks must fail. A single failure may be a load spike.
+/// How many consecutive checks must fail before that is reported. A single failure may be a load spike.
 const FAILURES: u32 = 3;
 
 /// Runs the checks in the background, so that an unresponsive follower does not delay autopilot's control loop.
@@ -43,8 +43,8 @@ struct Checks {
 }
 
 impl Reachability {
-    /// Returns a warning for operators (a `Finding`) if some followers cannot connect, but too few for a leadership
-    /// transfer.
+    /// Returns a warning for operators (a `Finding`) if some followers cannot connect, but too few to justify a
+    /// leadership transfer.
     pub(crate) fn warning(&self) -> Option<Finding> {
         let checks = self.0.lock();
         let Witnesses { dead, alive } = checks.latest;
@@ -75,7 +75,7 @@ impl Reachability {
             checks.started = Some(Instant::now());
             let (peers, members, leader) = (peers.clone(), members.clone(), [raft.id().clone()]);
             checks.running.spawn(async move {
-                // Gossip does not reach an unreachable leader either, so its view of liveness is no guide.
+                // Gossip cannot reach an unreachable leader either, so ask all voters, whatever gossip says about them.
                 let is_voter =
                     |it: &MemberView| metrics.configuration.is_voter(&ServerId::from(it.profile.id.as_str()));
                 poll(&peers, &members, is_voter, &leader, TIMEOUT)

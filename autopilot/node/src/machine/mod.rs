@@ -1,8 +1,8 @@
 //! The three kinds of state machine that a node runs.
 //!
-//! A typed one ([`Replicated`]) works on serde types, and a [`Raw`] one on bytes. A [`Controlled`] one works on bytes
-//! and also stores the control state, autopilot's part of the replicated state, which the node stores for the other
-//! two.
+//! A typed one ([`Replicated`]) works on serde types, and a [`Raw`] one on bytes. For both, the node stores the control
+//! state, which is autopilot's part of the replicated state. A [`Controlled`] one works on bytes and stores the control
+//! state itself.
 
 pub(crate) mod command_meta;
 pub(crate) mod envelope;

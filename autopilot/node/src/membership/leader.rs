@@ -1,5 +1,5 @@
-//! The leader's membership loop: adds servers from gossip, updates changed addresses, reports lost voters, and seeds
-//! the shared configuration.
+//! The leader's membership loop: adds servers from gossip, updates changed addresses, reports lost voters, and stores
+//! the cluster's initial autopilot configuration.
 //!
 //! Autopilot handles members that failed or left, so its rules apply to every automatic removal.
 
@@ -52,25 +52,25 @@ pub(crate) async fn run(membership: Arc<Membership>) {
 }
 
 async fn lead(membership: &Membership, autopilot: &Autopilot) {
-    let mut list = membership.members.watch();
+    let mut member_list = membership.members.watch();
     let mut admission = Admission::default();
-    let mut voters = ManyVoters::default();
-    let mut missing = missing_voters::Tracker::default();
+    let mut too_many_voters = ManyVoters::default();
+    let mut lost_voters = missing_voters::Tracker::default();
     let autopilot = &autopilot.acting_as(Actor::named(ACTOR));
     loop {
         if membership.departure.stage() == Stage::Left {
-            // Gossip has stopped, so no more events arrive.
+            // This server has left the cluster and stopped gossip, so no more events arrive.
             return std::future::pending().await;
         }
         // Activate a newer version (format) of the application's commands once all members support it.
         format::advance(membership).await;
         seed_configuration(membership).await;
-        list.borrow_and_update();
+        member_list.borrow_and_update();
         update_addresses(membership, autopilot).await;
         admission.poll(membership, autopilot).await;
-        voters.poll(membership.raft.configuration().configuration.voters_count());
-        missing.poll(membership, autopilot).await;
-        let _ = tokio::time::timeout(POLL_INTERVAL, list.changed()).await;
+        too_many_voters.poll(membership.raft.configuration().configuration.voters_count());
+        lost_voters.poll(membership, autopilot).await;
+        let _ = tokio::time::timeout(POLL_INTERVAL, member_list.changed()).await;
     }
 }
 
@@ -87,12 +87,14 @@ async fn update_addresses(membership: &Membership, autopilot: &Autopilot) {
         let result = match moves.as_slice() {
             [] => return,
             [one] => {
-                // If Raft has followed the server already, its responses come from the new address.
+                // If Raft already connects to the new address, the member still responds, and autopilot would refuse
+                // to change its address. `force` skips that check.
                 let was_dialled = membership.resolver.was_dialled(&one.id, &one.to);
                 let autopilot = if was_dialled { autopilot.force() } else { autopilot.clone() };
                 let result = autopilot.admit(one.id.clone(), one.to.clone(), None).await;
                 result.map(drop).map_err(|error| error.to_string())
             }
+            // Members that have taken each other's addresses must all change in one step.
             cycle => {
                 let changes = cycle.iter().map(Move::change).collect();
                 let result = membership.raft.change_membership(changes, Some(state.index)).await;

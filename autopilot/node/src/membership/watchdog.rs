@@ -1,5 +1,5 @@
-//! Notices when a server cannot serve proposals although Raft runs. The server is then not ready, and if it leads, it
-//! transfers leadership to a voter that is.
+//! Detects that a server cannot serve proposals although Raft is running. The server then fails its readiness check,
+//! and if it is the leader, it transfers leadership to a voter that passes that check.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,15 +14,16 @@ use super::{Membership, status_poller};
 use crate::peer_client::cluster_of;
 
 const TICK: Duration = Duration::from_millis(250);
-/// Five seconds. Counting ticks leaves out the time in which the whole process is paused.
+/// The ticks without progress after which the server counts as stalled: five seconds. Counting ticks instead of
+/// elapsed time ignores pauses of the whole process.
 const STALLED_TICKS: u32 = 20;
-/// How long a follower fails to reach the leader before it reports that.
+/// How long a follower must fail to reach the leader before it reports the leader as unreachable.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after an attempt to transfer leadership.
 const TRANSFER_PAUSE: Duration = Duration::from_secs(2);
 
-/// `runtime` is the application's.
+/// Runs until the server stops. `runtime` is the application's runtime, which is checked for being blocked.
 pub(crate) async fn run(membership: Arc<Membership>, runtime: Handle) {
     tokio::join!(
         detect_stalls(&membership, &runtime),
@@ -32,21 +33,22 @@ pub(crate) async fn run(membership: Arc<Membership>, runtime: Handle) {
 }
 
 async fn detect_stalls(membership: &Membership, runtime: &Handle) {
-    let (mut heartbeat, mut applied) = (runtime.spawn(async {}), LogIndex::ZERO);
+    // An empty task that does not finish shows that the runtime is blocked.
+    let (mut probe, mut applied) = (runtime.spawn(async {}), LogIndex::ZERO);
     let (mut blocked_ticks, mut stalled_ticks) = (0_u32, 0_u32);
     loop {
         tokio::time::sleep(TICK).await;
         blocked_ticks = blocked_ticks.saturating_add(1);
-        if heartbeat.is_finished() {
-            (heartbeat, blocked_ticks) = (runtime.spawn(async {}), 0);
+        if probe.is_finished() {
+            (probe, blocked_ticks) = (runtime.spawn(async {}), 0);
         }
         let metrics = membership.raft.current_metrics();
         let is_restoring = metrics.snapshot_index > metrics.applied_index;
-        let is_waiting = metrics.applied_index == applied && metrics.commit_index > applied && !is_restoring;
+        let is_stalled = metrics.applied_index == applied && metrics.commit_index > applied && !is_restoring;
         (applied, stalled_ticks) =
-            (metrics.applied_index, if is_waiting { stalled_ticks.saturating_add(1) } else { 0 });
+            (metrics.applied_index, if is_stalled { stalled_ticks.saturating_add(1) } else { 0 });
         let problems = [
-            // Its state differs from the majority's.
+            // A server is quarantined if its state differs from the majority's.
             (metrics.quarantined, QUARANTINED),
             (blocked_ticks >= STALLED_TICKS, "the application's runtime is blocked"),
             (stalled_ticks >= STALLED_TICKS, "the state machine applies no commands"),
@@ -62,7 +64,7 @@ async fn detect_stalls(membership: &Membership, runtime: &Handle) {
     }
 }
 
-/// Whether this server leads, and every voter that responds says that it cannot forward to it.
+/// Whether this server leads, and every voter that responds reports that it cannot reach this server over HTTP.
 fn is_unreachable(membership: &Membership) -> bool {
     let (metrics, statuses) = (membership.raft.current_metrics(), membership.statuses.members.lock());
     let voters = statuses.iter().filter(|(id, _)| metrics.configuration.is_voter(id));
@@ -70,8 +72,9 @@ fn is_unreachable(membership: &Membership) -> bool {
     reports.peek().is_some() && reports.all(|status| status.unreachable_term == Some(metrics.term.0))
 }
 
+/// On a follower, publishes `unreachable_term`: the term whose leader it cannot reach over HTTP, or 0.
 async fn ping_leader(membership: &Membership) {
-    // The `autopilot` binary's leader does not poll statuses, so it would not read the result.
+    // In the built-in key-value store the leader does not poll its members, so nobody would read the result.
     if membership.application.is_builtin_kv_store() {
         return;
     }
@@ -98,7 +101,7 @@ async fn responds(membership: &Membership, id: &ServerId, path: &str) -> bool {
     membership.peers.get_ok(cluster_of(&membership.raft), &peer, path, status_poller::TIMEOUT).await.is_some()
 }
 
-/// Leadership stays if no other voter is ready, as when one slow command occupies all servers.
+/// The server keeps leadership if no other voter is ready, as when one slow command occupies all servers.
 async fn step_down_when_stalled(membership: &Membership) {
     loop {
         tokio::time::sleep(TICK).await;
@@ -108,11 +111,11 @@ async fn step_down_when_stalled(membership: &Membership) {
         let mut voters: Vec<_> =
             metrics.configuration.voters().filter(|voter| voter.id != membership.id).collect();
         if let Some(autopilot) = membership.supervisor.current() {
-            // Try the voters that an operator has cordoned or drained last.
+            // Voters that an operator has barred from leading (cordoned or drained) come last.
             voters.sort_by_key(|voter| autopilot.last_overrides().is_blocked(&voter.id, autopilot.now()));
         }
         for voter in voters {
-            // Autopilot's own transfer would first wait for this server to apply a no-op entry.
+            // Ask Raft directly: autopilot's transfer would first wait for this stalled server to apply a no-op entry.
             if responds(membership, &voter.id, "/readyz").await
                 && membership.raft.transfer_leadership(Some(voter.id.clone())).await.is_ok()
             {

@@ -15,9 +15,9 @@ use crate::security::chain::date;
 const PATH: &str = "/v1/agent/certificate-ends";
 /// The poll interval, short so that a renewal soon clears the warning.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// How often the files are read.
+/// How often the certificate files are checked for changes.
 const FILE_INTERVAL: Duration = Duration::from_secs(2);
-/// How often to report to the leader, where reports expire.
+/// How often to repeat the report, because the leader ignores old ones.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// How often to log the warning.
 const LOG_INTERVAL: Duration = Duration::from_secs(24 * 3600);
@@ -34,7 +34,7 @@ pub(crate) async fn run(monitor: Arc<SecurityMonitor>) {
             tracing::warn!("{}", warning(&monitor.node_name, monitor.raft.id().as_str(), expires));
             last_log = Some((expires, Instant::now()));
         }
-        // Report a renewal once.
+        // After a renewal, report once more, so that the leader clears its warning.
         if (remaining < EXPIRY_WARNING_PERIOD || last_report.is_some())
             && is_due(&last_report, expires, REPORT_INTERVAL)
         {

@@ -61,7 +61,7 @@ async fn posture_of(monitor: &SecurityMonitor, peer: &Peer) -> Option<Posture> {
     let mut inferred = Vec::new();
     let mut response = monitor.peers.get(cluster_of(&monitor.raft), peer, PATH, TIMEOUT).await;
     if response.is_none() && monitor.security.certificates.is_some() {
-        // A server that requires TLS responds with 400.
+        // The server may have TLS off, so retry without it. One that does require TLS responds with 400.
         response = monitor.peers.get_without_tls(peer, PATH, TIMEOUT).await;
         inferred.push(("tls", Level::Off));
     }

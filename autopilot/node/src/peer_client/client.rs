@@ -21,13 +21,13 @@ use crate::headers::{CLUSTER, INTERNAL, SERVER_TOKEN};
 use crate::partition::Partition;
 use crate::security::Security;
 
-/// The idle timeout of a pooled connection. It is shorter than that of the peer, which closes idle connections at its
-/// limit and could race with the next request.
+/// The idle timeout of a pooled connection. It is shorter than the peer's, because the peer could otherwise close a
+/// connection just as the next request is sent on it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The size limit of a small response.
 const SMALL_BYTES_MAX: usize = 16 * 1024;
 const JSON_BYTES_MAX: usize = 1 << 20;
-/// The timeout and interval of the probes during a slow request.
+/// The timeout and interval of the liveness probes that run during a slow request.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A connection pool for the other servers.
@@ -37,6 +37,7 @@ pub(crate) struct PeerClient {
     security: Arc<Security>,
     /// Drives the pooled connections, whichever runtime opens them.
     runtime: Handle,
+    /// The peers that a test has cut off from this server.
     partition: Arc<Partition>,
 }
 

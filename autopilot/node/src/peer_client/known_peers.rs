@@ -9,8 +9,8 @@ use crate::gossip::peer_file;
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the servers known from the previous run. They may have moved, so it adds the hosts of the join addresses and of
-/// `extra_hosts`, without ids and at this server's HTTP port.
+/// Returns the servers known from the previous run. Since they may have moved, the result also includes the hosts of
+/// the join addresses and of `extra_hosts`, without ids and at this server's HTTP port.
 pub(crate) async fn peers(config: &AgentConfig, extra_hosts: &[String]) -> Vec<Peer> {
     let known = peer_file::load(&config.data_dir.join(peer_file::FILE));
     let mut peers: Vec<Peer> =

@@ -25,7 +25,7 @@ use crate::peer_client::cluster_of;
 
 const PATH: &str = "/v1/agent/condition";
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The leader asks this often, and more often while a member is quarantined.
+/// How often the leader polls the members, normally and while one of them is quarantined.
 const INTERVAL: Duration = Duration::from_secs(5);
 const QUARANTINE_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -41,11 +41,14 @@ struct Condition {
 
 pub(crate) struct Conditions {
     membership: Arc<Membership>,
+    /// Manages this server's quarantine, and replaces its diverged state.
     pub(crate) rebuilder: Arc<Rebuilder>,
+    /// This server's backup schedule.
     pub(crate) schedule: Arc<Schedule>,
     quarantined: Quarantined,
     /// On the leader, the other members that have responded.
     others: Mutex<BTreeMap<ServerId, Condition>>,
+    /// Triggers an immediate poll.
     pub(super) refresh: Notify,
 }
 

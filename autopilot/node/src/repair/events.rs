@@ -14,25 +14,25 @@ use tokio::sync::mpsc;
 use crate::membership::Membership;
 
 const PATH: &str = "/v1/agent/repairs";
-/// Further events are only logged while no leader takes them.
+/// The capacity of the queue of events for the leader. While it is full, further events are only logged.
 const QUEUED_MAX: usize = 32;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const TEXT_CHARS_MAX: usize = 600;
-/// The actor of automatic repairs.
+/// The name to which the audit log attributes automatic repairs.
 const ACTOR: &str = "agent";
 
 /// What happened.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Repair {
-    /// The data was damaged at the start, and was replaced with the cluster's.
+    /// The data was found damaged at startup, and was replaced with a copy from the cluster.
     Rejoined,
-    /// A damaged file was written again from what this server holds.
+    /// A damaged file was rewritten from this server's own data.
     Rewritten,
     /// The server's state differs from the majority's, so it stopped serving requests.
     Quarantined,
     /// A diverged state was replaced with the majority's.
     Rebuilt,
-    /// A quarantined server agrees with the others again.
+    /// A quarantined server's state matches the others' again, so it resumed serving.
     Released,
     /// The server took part in a recovery from quorum loss.
     Recovered,
@@ -88,7 +88,7 @@ pub(crate) async fn deliver(membership: Arc<Membership>, mut events: mpsc::Recei
         let (kind, code) = repair.codes();
         let [id, by, text] = [membership.id.as_str(), &by, &text].map(|value| encode(value, ""));
         let query = format!("kind={kind}&code={code}&id={id}&by={by}&text={text}");
-        // Other errors come from a leader of an earlier version.
+        // Retry only transient errors. Any other error means that the leader runs an earlier version.
         while let Err(ApiError::NoLeader | ApiError::Unavailable(_) | ApiError::OutcomeUnknown(_)) =
             membership.leader.call_ok(Method::PUT, PATH, &query).await
         {

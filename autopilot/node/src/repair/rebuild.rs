@@ -23,9 +23,9 @@ use crate::peer_client::cluster_of;
 
 pub(super) const PATH: &str = "/v1/agent/rebuild";
 const BARRIER_PATH: &str = "/v1/agent/barrier";
-/// The file in the data directory that makes a quarantine and the limit survive a restart.
+/// The file in the data directory that stores the quarantine and the recent rebuilds across restarts.
 const FILE: &str = "rebuilds";
-/// The limit on rebuilds per day. It starts again with a new executable, which has another build id.
+/// The limit on rebuilds per day. The count restarts with a new executable, which is recognized by its build id.
 const REBUILDS_MAX: usize = 3;
 const DAY_MS: u64 = 24 * 3600 * 1000;
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -39,7 +39,7 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(600);
 pub(super) struct Verdict {
     pub(super) index: LogIndex,
     pub(super) digest: u64,
-    /// The majority to copy from; empty if this server belongs to it.
+    /// The servers of the majority, from which to copy the state; empty if this server belongs to the majority.
     pub(super) sources: Vec<ServerId>,
 }
 
@@ -48,7 +48,7 @@ pub(super) struct Verdict {
 struct Record {
     /// Set during a quarantine.
     diverged: Option<Verdict>,
-    /// The build and the time of each recent rebuild.
+    /// The build id and the Unix time in milliseconds of each recent rebuild.
     rebuilds: Vec<(u32, u64)>,
 }
 
@@ -95,7 +95,8 @@ impl Rebuilder {
         Some(format!("differed from the majority at index {index} and serves no requests; {next}"))
     }
 
-    async fn set(&self, diverged: Option<Verdict>) {
+    /// Starts or ends the quarantine, and records that on disk.
+    async fn set_quarantine(&self, diverged: Option<Verdict>) {
         let is_diverged = diverged.is_some();
         self.record.lock().diverged = diverged;
         self.membership.raft.set_quarantined(is_diverged).await;
@@ -113,7 +114,7 @@ impl Rebuilder {
     pub(crate) async fn clear_quarantine(&self) {
         let _changing = self.changing.lock().await;
         if self.verdict().is_some() {
-            self.set(None).await;
+            self.set_quarantine(None).await;
         }
     }
 
@@ -130,13 +131,13 @@ impl Rebuilder {
             return Err(ApiError::Conflict("this verdict is out of date".to_owned()));
         }
         if verdict.sources.is_empty() {
-            self.set(None).await;
+            self.set_quarantine(None).await;
             self.events
                 .report(Repair::Released, &format!("its state agrees with the majority at index {index}"));
             return Ok(());
         }
         let names: Vec<String> = verdict.sources.iter().map(|id| self.membership.name(id)).collect();
-        self.set(Some(verdict)).await;
+        self.set_quarantine(Some(verdict)).await;
         if !was_diverged {
             let text = format!("its state at index {index} differs from that of {}", names.join(", "));
             self.events.report(Repair::Quarantined, &text);
@@ -153,7 +154,7 @@ impl Rebuilder {
                 self.wake.notified().await;
                 continue;
             };
-            // The watchdog transfers leadership.
+            // On a leader, first wait until the membership watchdog has transferred leadership.
             if self.membership.raft.current_metrics().role == Role::Leader {
                 tokio::time::sleep(RETRY_PAUSE).await;
             } else if let Err(stall_reason) = self.attempt(&verdict, &mut saved_state).await {
@@ -166,6 +167,7 @@ impl Rebuilder {
         }
     }
 
+    /// Tries one rebuild. The diverged state is backed up only once; `saved_state` is the message that says where.
     async fn attempt(&self, verdict: &Verdict, saved_state: &mut Option<String>) -> Result<(), String> {
         let Membership { raft, application, config, leader, peers, .. } = &*self.membership;
         let failed = |error: &dyn std::fmt::Display| format!("its rebuild failed, and is retried: {error}");
@@ -178,7 +180,7 @@ impl Rebuilder {
             *saved_state = Some(old_data::save_state(&self.membership).await);
         }
         let rebuild = raft.begin_rebuild().await.map_err(|error| failed(&error))?;
-        // The source's snapshot must be newer than this server's own.
+        // Commit a barrier entry first, because the source's snapshot must be newer than this server's own.
         leader.call_ok(Method::PUT, BARRIER_PATH, "").await.map_err(|error| failed(&error))?;
         let mut fetched = Err("no server of the majority is alive".to_owned());
         for (id, peer) in verdict.sources.iter().filter_map(|id| Some((id, self.membership.live_peer(id)?))) {
@@ -195,7 +197,7 @@ impl Rebuilder {
         let finished = tokio::time::timeout(FINISH_TIMEOUT, rebuild.finish(meta.last, state)).await;
         finished.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
         self.record.lock().rebuilds.push((build_id, unix_ms()));
-        self.set(None).await;
+        self.set_quarantine(None).await;
         let (source, saved_state) = (self.membership.name(source), saved_state.take().unwrap_or_default());
         self.events.report(
             Repair::Rebuilt,

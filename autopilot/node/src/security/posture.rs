@@ -44,16 +44,17 @@ impl Posture {
             (true, false) => Level::Required,
         };
         let tls_level = level(tls.is_some(), tls.is_some_and(|tls| tls.optional));
-        let all_keys = autopilot_operator::http::Access::new(true, String::new());
-        let open = tokens
+        // Tokens count as optional if a caller without one may change the cluster (`operate`) and write every key.
+        let write_all_keys = autopilot_operator::http::Access::new(true, String::new());
+        let anonymous_has_full_access = tokens
             .anonymous
             .as_ref()
-            .is_some_and(|permissions| permissions.operate && permissions.allow(&all_keys));
+            .is_some_and(|permissions| permissions.operate && permissions.allow(&write_all_keys));
         let levels = [
             tls_level,
             tls_level.max(level(raft_tls, false)),
             level(tls.is_some_and(|tls| tls.verify_clients), false),
-            level(tokens.is_enabled(), open),
+            level(tokens.is_enabled(), anonymous_has_full_access),
             level(
                 gossip.plain().is_some_and(|plain| plain != PlaintextMode::Send),
                 gossip.plain() == Some(PlaintextMode::Accept),

@@ -24,6 +24,7 @@ pub(super) fn open(
     usage::release_reserve_if_full(&config.data_dir);
     let mut directory = DataDirectory::open(&config.data_dir).map_err(failed)?;
     let unusable = |cause| StartError::State { path: config.data_dir.clone(), cause };
+    // The name of the application that has used this directory, if any.
     let owner = Application::owner(&config.data_dir, directory.server_id().is_some()).map_err(unusable)?;
     if let Some(owner) = owner.clone().filter(|owner| *owner != application.name) {
         return Err(StartError::OtherApplication {
@@ -40,7 +41,8 @@ pub(super) fn open(
         }
     };
     match security.check_server_identity(config.expects_peers()) {
-        // Earlier releases accepted this, and an upgrade must not stop a member.
+        // A server with tokens must be able to authenticate to its peers. Earlier releases did not require that, and an
+        // upgrade must not stop an existing member, so the error is only logged for one.
         Err(error) if directory.server_id().is_some() => tracing::error!("{error}"),
         checked => checked?,
     }

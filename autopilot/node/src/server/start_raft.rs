@@ -22,10 +22,13 @@ pub(super) struct RaftStart {
     pub(super) config: AgentConfig,
     pub(super) id: ServerId,
     pub(super) transport: Arc<TcpTransport>,
+    /// The peers that a test has cut off from this server.
     pub(super) partition: Arc<Partition>,
     pub(super) peers: PeerClient,
     pub(super) metrics: Metrics,
+    /// Reports repairs to the leader's audit log.
     pub(super) events: Events,
+    /// Whether damaged data may be replaced with a copy from the cluster.
     pub(super) may_repair: bool,
 }
 
@@ -70,6 +73,7 @@ impl RaftStart {
         StartError::Recovery { path: self.config.data_dir.clone(), cause }
     }
 
+    /// Refuses to apply `peers.json` if another surviving server has a more recent log, whose entries would be lost.
     async fn check_peers_file(&self, mut directory: DataDirectory) -> Result<DataDirectory, StartError> {
         let (path, retained) = (self.config.data_dir.clone(), self.config.raft.snapshots_retained);
         if !peers_file::needs_check(&path) {
@@ -84,7 +88,7 @@ impl RaftStart {
         };
         let read = tokio::task::spawn_blocking(read).await.expect("reading the disk does not panic");
         let (directory, (own, configuration)) = read.map_err(|cause| self.not_recovered(cause))?;
-        // Without data there is no cluster id to tell survivors from other servers, and the recovery fails anyway.
+        // A server without data has no cluster id by which to recognize its peers, and its recovery fails anyway.
         if !configuration.is_empty()
             && let Some((name, theirs)) =
                 peers_file::survivor_ahead(&self.config, &self.peers, own, &configuration).await
@@ -109,7 +113,7 @@ impl RaftStart {
                 retained,
                 &mut machine,
             )?;
-            // It must not apply to a later recovery.
+            // This file skips the check above. Remove it, so that it does not affect a later recovery.
             let _ = std::fs::remove_file(directory.path().join(peers_file::FORCE_FILE));
             Ok((directory, machine, recovery))
         };

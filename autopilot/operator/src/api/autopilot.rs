@@ -66,6 +66,7 @@ pub struct ServerHealth {
 pub struct AutopilotState {
     pub healthy: bool,
     pub failure_tolerance: usize,
+    /// How many servers can fail one after another without loss of quorum, given time to replace each.
     pub optimistic_failure_tolerance: usize,
     pub servers: BTreeMap<String, ServerState>,
     pub leader: String,
@@ -79,7 +80,7 @@ pub struct AutopilotState {
     /// Extension: how many failure domains may be lost. Omitted if no server names its domain.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub domain_tolerance: Option<DomainTolerance>,
-    /// Extension: how serious the cluster's condition is. Unhealthy non-voters weigh less than voters.
+    /// Extension: how serious the cluster's condition is. An unhealthy non-voter is less serious than a voter.
     pub severity: String,
     /// Extension: the quorum size.
     pub quorum: usize,
@@ -242,6 +243,7 @@ pub struct ServerState {
     pub status: String,
     #[serde(deserialize_with = "none_is_default")]
     pub meta: BTreeMap<String, String>,
+    /// The role that the promoter assigns to the server.
     pub node_type: String,
     /// Extension: how long the server needs to persist an entry.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -362,10 +364,12 @@ pub struct RoundsPart {
 #[non_exhaustive]
 pub struct Orders {
     pub paused: Option<Paused>,
+    /// The cordoned servers, which are neither promoted nor given leadership.
     pub cordoned: Vec<Ordered>,
+    /// The drained servers, which give up leadership and their vote.
     pub drained: Vec<Ordered>,
     pub maintenance: Vec<Maintenance>,
-    /// The stop approvals. Checks for other servers count these servers as down.
+    /// The servers that were approved for stopping. Safety checks for other servers count them as down.
     pub leaving: Vec<Leaving>,
 }
 
@@ -450,7 +454,8 @@ pub struct Removed {
     /// The log index of the removal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub index: Option<u64>,
-    /// The removed generation, a number that each start of the process raises. A later one is admitted.
+    /// The server's generation at its removal: a number that each start of its process raises. The server may rejoin
+    /// with a later one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<u64>,
 }

@@ -21,16 +21,16 @@ pub(crate) async fn events(context: Arc<Context>, request: Arc<Call>) -> Result<
         ApiError::Busy("too many blocking queries; retry later or use another server".to_owned())
     })?;
     let mut last_index = context.events.watch();
-    // Changes whenever `host`, the embedding program, starts or stops autopilot.
-    let mut runs = context.host.runs();
+    // Autopilot runs only on the leader. This changes whenever the embedding program (`host`) starts or stops it.
+    let mut autopilot_changes = context.host.runs();
     // Ignore earlier leader changes.
-    runs.mark_unchanged();
+    autopilot_changes.mark_unchanged();
     let wait_for_events = async {
         while new_events().is_empty() {
             tokio::select! {
                 changed = last_index.changed() => if changed.is_err() { return },
                 // The leader changed; the client's next request finds the new one.
-                _ = runs.changed() => return,
+                _ = autopilot_changes.changed() => return,
                 () = context.stopping.cancelled() => return,
             }
         }

@@ -91,8 +91,8 @@ pub(super) fn validated(body: AutopilotConfiguration) -> Result<(AutopilotSettin
     Ok((settings, policy))
 }
 
-/// Returns the program's own promoter with the settings in `policy`, if they differ from the current ones. Settings
-/// that an upgrade made invalid therefore do not block other changes.
+/// Returns the host's custom promoter with the settings in `policy`, if they differ from the current ones. Unchanged
+/// settings are not validated, so those that an upgrade has made invalid do not block other changes.
 pub(super) fn changed_promoter(
     context: &Context,
     current: &AutopilotConfiguration,

@@ -62,8 +62,10 @@ impl Rules {
         let mut policies = Policies::default();
         policies.read_replicas = policy.read_replicas || self.promoter == PromoterKind::ReadReplicas;
         policies.upgrade = self.upgrade();
+        // The desired number of voters.
         policies.target = policy.target;
         policies.zones = non_blank(&self.redundancy_zone_tag).map(Zones::by);
+        // The failure domains over which to spread the voters.
         policies.spread = (!policy.spread.is_empty()).then(|| Spread::over(policy.spread.clone()));
         let [preferred, avoided] =
             [&policy.leader.preferred, &policy.leader.avoided].map(|selectors| selectors.iter());
@@ -92,6 +94,7 @@ impl Rules {
         let mut upgrade = Upgrade::default();
         upgrade.mode = mode;
         upgrade.tag = tag.map(str::to_owned);
+        // How long the first upgraded server must be healthy before others follow.
         upgrade.canary = configured.canary.map(|canary| canary.0);
         upgrade.tolerance = configured.tolerance;
         upgrade.target_version.clone_from(&configured.target_version);
@@ -160,7 +163,7 @@ fn parse_selector(text: &str) -> Selector {
     }
 }
 
-/// The promoter for a set of rules. A server's `--zone` is its failure domain unless the policy names one.
+/// The promoter that [`Rules`] describe. A server's `--zone` is its failure domain unless the policy names one.
 pub struct ByRules {
     rules: Rules,
     inner: Arc<dyn Promoter>,

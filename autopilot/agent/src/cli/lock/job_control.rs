@@ -30,8 +30,8 @@ impl JobControl {
         self.take_pending();
     }
 
-    /// Resumes the command after Ctrl-Z. Returns whether it is suspended because it used the terminal from the
-    /// background.
+    /// Consumes the pending signals, and after Ctrl-Z resumes the command that runs under the lock. Returns whether
+    /// that command is suspended because it used the terminal from the background.
     pub(super) fn wants_terminal(&mut self, processes: &Descendants) -> bool {
         let [suspend, read, write] = self.take_pending();
         if suspend {

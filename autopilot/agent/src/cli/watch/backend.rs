@@ -43,7 +43,7 @@ impl ApiBackend {
 
 #[async_trait]
 impl Host for ApiBackend {
-    /// Subscribes to the running autopilot.
+    /// Returns a receiver that changes whenever autopilot starts or stops running.
     fn runs(&self) -> watch::Receiver<Option<Autopilot>> {
         self.autopilot.clone()
     }
