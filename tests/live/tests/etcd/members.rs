@@ -86,6 +86,7 @@ impl Etcd {
         self
     }
 
+    /// Starts `member` in a cluster of the first `count` members. `state` is etcd's `--initial-cluster-state`.
     pub(super) fn start(&mut self, member: usize, count: usize, state: &str) {
         let all: Vec<String> =
             self.members[..count].iter().map(|it| format!("{}={}", it.name, it.peer)).collect();

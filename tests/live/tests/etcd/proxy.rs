@@ -25,12 +25,12 @@ pub(super) fn start(from: &str, to: &str) -> Arc<Mutex<Faults>> {
             let Some(faults) = shared.upgrade() else { return };
             let Ok(server) = TcpStream::connect(&to) else { continue };
             spawn(move || {
-                let mut first = [0; 1024];
-                let length = client.peek(&mut first).unwrap_or(0);
-                let first = String::from_utf8_lossy(&first[..length]);
+                let mut peeked = [0; 1024];
+                let length = client.peek(&mut peeked).unwrap_or(0);
+                let first_request = String::from_utf8_lossy(&peeked[..length]);
                 std::thread::scope(|scope| {
-                    scope.spawn(|| forward(&server, &client, &first, &faults));
-                    forward(&client, &server, &first, &faults);
+                    scope.spawn(|| forward(&server, &client, &first_request, &faults));
+                    forward(&client, &server, &first_request, &faults);
                 });
             });
         }
@@ -38,12 +38,12 @@ pub(super) fn start(from: &str, to: &str) -> Arc<Mutex<Faults>> {
     faults
 }
 
-fn forward(mut from: &TcpStream, mut to: &TcpStream, first: &str, faults: &Mutex<Faults>) {
+fn forward(mut from: &TcpStream, mut to: &TcpStream, first_request: &str, faults: &Mutex<Faults>) {
     let _ = to.set_nodelay(true);
     let (mut buffer, mut lost_data) = ([0; 8192], false);
     while let Ok(length @ 1..) = from.read(&mut buffer) {
         let data = &buffer[..length];
-        if faults.lock().discard.iter().any(|text| first.contains(text)) {
+        if faults.lock().discard.iter().any(|text| first_request.contains(text)) {
             lost_data = true;
         } else if data.starts_with(b"GET /metrics") && faults.lock().forbid_metrics {
             let _ = from.write_all(b"HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n");

@@ -10,8 +10,8 @@ use rand::rngs::Xoshiro256PlusPlus;
 use super::clients::Clients;
 use crate::repair::damage_log;
 
-/// Kills a server. Its generation (a restart counter) is raised first, so that clients accept older stale reads from
-/// it.
+/// Kills a server. Its generation (a restart counter) is raised first, which tells clients that its stale reads may go
+/// backwards.
 pub(crate) fn kill(cluster: &mut Cluster, clients: &Clients, server: usize) {
     clients.generations[server].fetch_add(1, Ordering::SeqCst);
     cluster.agents[server].kill();

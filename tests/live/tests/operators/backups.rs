@@ -13,7 +13,7 @@ use super::{cli, expect_failure, expect_success};
 
 /// Writes `keys` values of about `kib` KiB each, all prefixed with `tag`.
 fn fill(cluster: &Cluster, tag: &str, keys: usize, kib: usize) {
-    let through = cluster.leader();
+    let leader = cluster.leader();
     for key in 0..keys {
         // Pseudo-random, so that gzip cannot shrink it much.
         let mut seed = key as u64 + 1;
@@ -22,15 +22,15 @@ fn fill(cluster: &Cluster, tag: &str, keys: usize, kib: usize) {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             b'a' + (seed >> 59) as u8 % 26
         }));
-        let url = cluster.agents[through].url(&format!("/v1/kv/data/{key}"));
+        let url = cluster.agents[leader].url(&format!("/v1/kv/data/{key}"));
         wait_for("a write", || put(&url, &value)?.ok());
     }
 }
 
 /// Returns the tags of the values in one server's local state, without consecutive duplicates.
-fn tags(cluster: &Cluster, from: usize, keys: usize) -> Result<Vec<String>, String> {
+fn tags(cluster: &Cluster, server: usize, keys: usize) -> Result<Vec<String>, String> {
     let tag = |key| {
-        let value = cluster.read_local(from, &format!("data/{key}"))?;
+        let value = cluster.read_local(server, &format!("data/{key}"))?;
         Ok::<_, String>(value.split(':').next().unwrap_or_default().to_owned())
     };
     let mut tags = (0..keys).map(tag).collect::<Result<Vec<_>, _>>()?;
@@ -57,7 +57,7 @@ fn backup_restores_into_another_cluster() {
     expect_success(&cli(&old, 0, &["operator", "autopilot", "pause", "--why", "of the old cluster"]));
     let file = old.dir().join("backup.snap");
     save(&old, 0, &file);
-    // The file name can include its origin, and a stale backup is allowed.
+    // The file name can include the server's name and role, and `--stale` allows a backup from a non-leader.
     let path = file.to_str().expect("valid UTF-8");
     expect_success(&cli(&old, 0, &["snapshot", "save", "--append-filename=node,status", "--stale", path]));
     assert!(old.dir().join("backup-n1-leader.snap").exists());
@@ -74,12 +74,12 @@ fn backup_restores_into_another_cluster() {
 
     let printed = expect_success(&cli(&new, follower, &["snapshot", "restore", path]));
     assert_eq!(printed, "Restored snapshot\n");
-    for from in 0..3 {
-        wait_for("the keys of the backup", || match tags(&new, from, 40)?.as_slice() {
+    for server in 0..3 {
+        wait_for("the keys of the backup", || match tags(&new, server, 40)?.as_slice() {
             [tag] if tag == "old" => Ok(()),
             other => Err(format!("{other:?}")),
         });
-        assert!(new.read_local(from, "only/here").is_err(), "the restore must delete earlier keys");
+        assert!(new.read_local(server, "only/here").is_err(), "the restore must delete earlier keys");
     }
     let mut response = [0; 12];
     blocking_query.read_exact(&mut response).expect("the restore must wake blocking queries");
@@ -189,8 +189,8 @@ fn kill_leader_during_restores(delays: &[u64]) {
             [tag] => Ok(tag.clone()),
             other => Err(format!("{other:?}")),
         });
-        for from in 1..3 {
-            wait_for("the same state", || match tags(&cluster, from, KEYS)?.as_slice() {
+        for server in 1..3 {
+            wait_for("the same state", || match tags(&cluster, server, KEYS)?.as_slice() {
                 [tag] if *tag == first => Ok(()),
                 other => Err(format!("{other:?} and not {first}")),
             });

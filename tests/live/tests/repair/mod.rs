@@ -11,7 +11,7 @@ use std::process::Command;
 use live_tests::agent::{binary, run};
 use live_tests::{Agent, Cluster, wait_for};
 
-/// The server program under test. The writes of each can be counted.
+/// The server program under test. For each, a test can count the writes that it has applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum App {
     /// The key-value store of `autopilot agent`.

@@ -14,7 +14,8 @@ pub(super) fn expect_success(command: &mut Command) -> String {
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
-/// Runs `consul_api/main.go`, which checks the number of holders, and kills the leader while all slots are held.
+/// Runs `consul_api/main.go`, whose clients contend for a lock or a semaphore (`kind`) and check that it never has too
+/// many holders. Kills the leader while the lock, or every slot of the semaphore, is held.
 fn contend(kind: &str) {
     let dir = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a temporary directory");
     let program = go::build("tests/sessions/consul_api", dir.path().to_str().expect("valid UTF-8"));

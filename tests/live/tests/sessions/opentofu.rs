@@ -69,7 +69,8 @@ fn locked_state_refuses_second_apply_until_force_unlock() {
     waiting.wait().expect("the exit status");
     expect_success(tofu("force-unlock -force").arg(&session));
     assert_eq!(holder(), None);
-    // An apply fails during the lock delay of 5 s. Without a holder to report, it ignores `-lock-timeout`.
+    // An apply fails during the lock delay of 5 s. Retry here, because `tofu` ignores `-lock-timeout` if no session
+    // holds the lock.
     wait_for("an apply", || {
         let output = run(&mut tofu("apply -auto-approve -var text=second"));
         output.status.success().then_some(()).ok_or_else(|| String::from_utf8_lossy(&output.stderr).into())

@@ -1,5 +1,5 @@
-//! Write completions that arrive merged, late or repeated. The newest one determines what is durable; none is needed
-//! twice, and none is lost.
+//! Disk write completions that arrive merged, late or repeated. The newest one determines what is durable. The core
+//! must neither miss a completion nor depend on a repeated one.
 //!
 //! A leader is ready once it has committed an entry in its term. Test prefixes such as `r10_` are the ids of known
 //! failure modes in `tests/simulation/catalogue.md`.
@@ -20,6 +20,7 @@ struct Harness {
     writes: Vec<Write>,
     /// The disk contents: all writes up to the newest reported one.
     durable: LogImage,
+    /// How many of the writes have been reported as durable.
     reported: usize,
     /// The number of successful append responses.
     acknowledged: usize,

@@ -12,7 +12,8 @@ use simulation::world::World;
 
 use crate::{allow_only_candidate, commit, drop_appends, other_than, seconds};
 
-/// A fault-free cluster whose followers have all learned that the leader supports follower reads.
+/// A fault-free cluster whose followers have all learned that the leader supports follower reads. `spares` is the
+/// number of additional servers that are not members yet.
 fn steady_cluster(voters: usize, spares: usize) -> World {
     let mut world = World::fault_free(voters, spares);
     world.run_for(seconds(1));
@@ -231,6 +232,7 @@ fn l13_slow_state_machine_delays_reads_without_staleness() {
 #[test]
 fn l13_duplicate_and_late_messages_confirm_nothing_twice() {
     let mut options = Options::fault_free(3, 0);
+    // The rates, per mille, of duplicated messages and of messages that are delayed by up to a second.
     (options.duplicates, options.late) = (1000, 200);
     options.delay = (Duration::from_micros(100), Duration::from_millis(40));
     let mut world = World::new(options);

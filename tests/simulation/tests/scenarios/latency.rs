@@ -13,8 +13,8 @@ const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
-/// The sync times and round trips, in milliseconds.
-const UNIFORM: [(u64, u64); 6] = [(150, 0), (600, 0), (1500, 0), (0, 300), (150, 80), (600, 250)];
+/// Pairs of a disk sync time and a network round trip, in milliseconds. Each pair applies to all servers alike.
+const UNIFORM_LATENCIES: [(u64, u64); 6] = [(150, 0), (600, 0), (1500, 0), (0, 300), (150, 80), (600, 250)];
 
 fn options(voters: usize, seed: u64, latency_profile: LatencyProfile) -> Options {
     Options {
@@ -49,7 +49,7 @@ fn write_for(world: &mut World, leader: usize, time: Duration) {
 
 #[test]
 fn failover_takes_a_few_syncs_and_round_trips() {
-    for (sync, round_trip) in UNIFORM {
+    for (sync, round_trip) in UNIFORM_LATENCIES {
         for (voters, seed) in [3, 5].into_iter().flat_map(|voters| (0..8).map(move |seed| (voters, seed))) {
             let mut world =
                 World::new(options(voters, seed, LatencyProfile::uniform(ms(sync), ms(round_trip))));
@@ -86,7 +86,7 @@ fn one_slow_voter_does_not_prevent_an_election() {
 
 #[test]
 fn transfer_under_load_succeeds_in_one_term() {
-    for (sync, round_trip) in UNIFORM {
+    for (sync, round_trip) in UNIFORM_LATENCIES {
         let mut world = World::new(options(3, 1, LatencyProfile::uniform(ms(sync), ms(round_trip))));
         let leader = world.leader();
         write_for(&mut world, leader, seconds(8));
@@ -122,7 +122,7 @@ fn former_leader_lets_successor_wait_for_slow_vote() {
 
 #[test]
 fn server_that_keeps_up_is_promoted_under_load() {
-    for (sync, round_trip) in UNIFORM {
+    for (sync, round_trip) in UNIFORM_LATENCIES {
         let mut world = World::new(options(3, 1, LatencyProfile::uniform(ms(sync), ms(round_trip))));
         let leader = world.leader();
         let promotion = world.add_voter(leader, 3);
@@ -138,6 +138,7 @@ fn server_that_keeps_up_is_promoted_under_load() {
 #[test]
 fn leader_with_distant_followers_keeps_its_term() {
     let mut options = options(3, 1, LatencyProfile::uniform(Duration::ZERO, ms(300)));
+    // Raise the maximum random delay of a message.
     options.delay.1 = ms(60);
     let mut world = World::new(options);
     world.run_for(seconds(10));

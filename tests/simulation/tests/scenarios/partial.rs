@@ -15,6 +15,7 @@ use rand::seq::SliceRandom;
 
 use crate::{commit, mark_end_of_setup};
 
+/// The blocked links, each as (sender, receiver).
 type Cuts = BTreeSet<(usize, usize)>;
 
 /// The ordered pairs of different servers.

@@ -24,13 +24,14 @@ fn compacting_cluster(voters: usize, spares: usize) -> World {
     world
 }
 
-/// Isolates the leader with uncommitted entries, then lets a new leader commit and compact beyond them.
-fn overtake(world: &mut World, before: impl FnOnce(&mut World, usize)) -> (usize, usize) {
+/// Isolates the leader, which appends uncommitted entries in `while_isolated`. Then lets a new leader commit and
+/// compact beyond them. Returns the old and the new leader.
+fn overtake(world: &mut World, while_isolated: impl FnOnce(&mut World, usize)) -> (usize, usize) {
     let old = world.leader();
     let successor = other_than(world, &[old]);
     world.run_for(seconds(1));
     world.isolate(old);
-    before(world, old);
+    while_isolated(world, old);
     let tail = world.core(old).last();
     world.wait_for("the entries are durable", |world| world.servers[old].disk.log.last() == tail);
     allow_only_candidate(world, successor);
@@ -348,7 +349,7 @@ fn is_sending_snapshot(world: &World, leader: usize, node: usize) -> bool {
 }
 
 /// Writes until the new member lags by at most `max_lag` entries. Returns false after `max_writes` writes.
-fn write_until_close(world: &mut World, leader: usize, max_lag: u64, max_writes: u32) -> bool {
+fn write_until_caught_up(world: &mut World, leader: usize, max_lag: u64, max_writes: u32) -> bool {
     for _ in 0..max_writes {
         world.propose(leader);
         world.run_for(seconds(1) / 200);
@@ -380,10 +381,10 @@ fn p11_log_is_retained_during_slow_snapshot_transfer() {
         }
     }
     assert!(overtaken, "the leader took newer snapshots meanwhile");
-    assert!(write_until_close(&mut world, leader, 220, 1000), "the member must catch up under load");
+    assert!(write_until_caught_up(&mut world, leader, 220, 1000), "the member must catch up under load");
     assert_eq!(world.counter("snapshots sent"), 1, "one snapshot must be enough");
     world.network.link_delays.clear();
-    assert!(write_until_close(&mut world, leader, 5, 1000));
+    assert!(write_until_caught_up(&mut world, leader, 5, 1000));
     commit(&mut world, leader, 20);
     assert!(world.servers[leader].log.last_compacted.index > sent, "the log must be compacted afterwards");
     world.assert_converges();
@@ -406,7 +407,7 @@ fn p11_log_retention_for_slow_receiver_is_bounded() {
     }
     assert_eq!(world.counter("refused: overloaded"), 0, "the slow member must not block writes");
     world.network.link_delays.clear();
-    assert!(write_until_close(&mut world, leader, 5, 2000), "the member must catch up eventually");
+    assert!(write_until_caught_up(&mut world, leader, 5, 2000), "the member must catch up eventually");
     world.assert_converges();
     assert!(world.counter("snapshots sent") <= 4, "{} were sent", world.counter("snapshots sent"));
 }

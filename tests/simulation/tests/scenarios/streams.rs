@@ -1,5 +1,7 @@
 //! Replication streams between a leader and its followers, with lost, late, duplicated and stalled messages.
 //!
+//! A window is the set of append requests that a leader may have in flight to one follower.
+//!
 //! Each of a server's disks has a random id, its incarnation, so that a leader notices when a follower loses its data.
 //!
 //! A leader is ready once it has committed an entry in its term. Test prefixes such as `r05_` are the ids of known
@@ -207,7 +209,8 @@ fn r11_lost_window_is_resent_without_new_command() {
     world.assert_converges();
 }
 
-/// A follower's disk stalls for longer than the stall limit, which must not depose the leader.
+/// A follower's disk stalls for longer than `disk_stall_limit`, after which a leader with a stalled disk steps down.
+/// The follower's stall must not depose the leader.
 #[test]
 fn r12_follower_catches_up_after_disk_stall() {
     let mut world = World::fault_free(3, 0);
@@ -233,8 +236,8 @@ fn r12_follower_catches_up_after_disk_stall() {
 }
 
 /// Two servers lead in turn without replicating; the third votes for either and receives no entries. Their logs end up
-/// with fifty disjoint terms each (five thousand entries take about a second here). The last leader is then re-elected
-/// and searches backwards for the point where the other's log matches its own.
+/// with fifty disjoint terms each (five thousand entries, which take about a second to simulate). The last leader is
+/// then re-elected and searches backwards for the point where the other's log matches its own.
 #[test]
 fn r14_conflict_search_takes_one_round_per_term() {
     const TERMS: u32 = 50;
@@ -305,9 +308,9 @@ fn r16_acknowledged_writes_survive_repeated_failovers() {
     for round in 0..10 {
         let leader = world.leader();
         commit(&mut world, leader, 3);
-        let reached = (leader + 1 + round % 4) % 5;
+        let receiver = (leader + 1 + round % 4) % 5;
         world.request_filter =
-            Some(Box::new(move |_, to, request| to == reached || !matches!(request, Request::Append { .. })));
+            Some(Box::new(move |_, to, request| to == receiver || !matches!(request, Request::Append { .. })));
         world.propose(leader);
         world.run_for(seconds(1) / 100);
         world.crash(leader);
