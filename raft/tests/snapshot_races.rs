@@ -272,6 +272,7 @@ async fn bootstrap_and_lead(raft: &Raft, ids: &[&str]) {
     raft.wait_until_ready().await;
 }
 
+/// The voters: the old leader `l`, the next leader `m`, and the follower under test `f`.
 fn members() -> Configuration {
     voters(&["l", "m", "f"])
 }
@@ -437,8 +438,8 @@ async fn deposed_leader_aborts_outgoing_snapshots() {
 #[tokio::test]
 async fn restore_aborts_outgoing_snapshots() {
     let (raft, _injector, _nonvoter, mut state) = start_snapshot_transfer().await;
-    let external = meta(3, 500, "new\n");
-    with_timeout("the restore", raft.restore(external, &b"new\n"[..])).await.unwrap();
+    let user_snapshot = meta(3, 500, "new\n");
+    with_timeout("the restore", raft.restore(user_snapshot, &b"new\n"[..])).await.unwrap();
     let error = state.read(&mut [0; 10]).expect_err("the transfer should be aborted");
     assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted);
     raft.shutdown().await;
@@ -461,13 +462,13 @@ async fn panic_while_storing_snapshot_is_recoverable() {
             .await;
     bootstrap_and_lead(&raft, &["a"]).await;
     raft.propose("x").await.unwrap();
-    let external = SnapshotMeta { size: 5, ..SnapshotMeta::default() };
-    let refused = with_timeout("the restore", raft.restore(external.clone(), PanickingReader)).await;
+    let user_snapshot = SnapshotMeta { size: 5, ..SnapshotMeta::default() };
+    let refused = with_timeout("the restore", raft.restore(user_snapshot.clone(), PanickingReader)).await;
     assert!(matches!(&refused, Err(error) if error.to_string().contains("injected panic")), "{refused:?}");
     with_timeout("a proposal", raft.propose("y")).await.expect("the server should keep accepting commands");
 
     store.panics.store(true, Ordering::Relaxed);
-    let refused = with_timeout("the restore", raft.restore(external.clone(), io::repeat(b'x').take(5))).await;
+    let refused = with_timeout("the restore", raft.restore(user_snapshot.clone(), io::repeat(b'x').take(5))).await;
     assert!(matches!(refused, Err(RestoreError::Storage(_))), "{refused:?}");
     let refused = with_timeout("the snapshot", raft.snapshot()).await;
     assert!(matches!(refused, Err(SnapshotError::Storage(_))), "{refused:?}");
@@ -603,8 +604,8 @@ async fn deposed_restore_fails_only_after_cleanup() {
         store.remove_fails.store(!removable, Ordering::Relaxed);
         let restoring = tokio::spawn({
             let raft = raft.clone();
-            let external = SnapshotMeta { size: 2, ..SnapshotMeta::default() };
-            async move { raft.restore(external, &b"x\n"[..]).await }
+            let user_snapshot = SnapshotMeta { size: 2, ..SnapshotMeta::default() };
+            async move { raft.restore(user_snapshot, &b"x\n"[..]).await }
         });
         wait_until("the restore", || store.finish_started.load(Ordering::Relaxed)).await;
         let term = raft.metrics().borrow().term;

@@ -79,7 +79,8 @@ fn encoded(frame: &RequestFrame) -> Bytes {
     out.freeze()
 }
 
-/// The request head of a snapshot whose configuration has the voters `a` and `c`, and `to` as a non-voter.
+/// The request that precedes the data of a snapshot (its head). Its configuration has the voters `a` and `c`, and `to`
+/// as a non-voter.
 fn snapshot(from: &str, to: &str, term: u64, last: (u64, u64), size: usize) -> Bytes {
     snapshot_with_header(header(from, to), from, to, term, last, size)
 }
@@ -171,10 +172,10 @@ async fn p10_rejected_snapshot_does_not_break_framing() {
     // The header's `epoch` field carries the cluster id.
     let addressed =
         Header { epoch: server.raft.configuration().configuration.raw_cluster_id(), ..header("x", "b") };
-    let command = stale_pre_vote(addressed.clone());
+    let pre_vote = stale_pre_vote(addressed.clone());
     // A hashicorp/raft server does not name the receiver, and reads no response until it has written everything.
     let other = Header { to: None, ..addressed.clone() };
-    let (drainable, too_many) = ((10 << 20) / command.len(), (20 << 20) / command.len());
+    let (drainable, too_many) = ((10 << 20) / pre_vote.len(), (20 << 20) / pre_vote.len());
     for (header, copies, drained) in [
         (&addressed, 1, true),
         (&addressed, 2_000, true),
@@ -182,10 +183,10 @@ async fn p10_rejected_snapshot_does_not_break_framing() {
         (&addressed, too_many, false),
         (&other, too_many, true),
     ] {
-        let body = command.repeat(copies);
+        let body = pre_vote.repeat(copies);
         let head = snapshot_with_header(header.clone(), "x", "b", 0, (0, 1 << 40), body.len());
         let calls = [Call::InstallSnapshot, Call::RequestPreVote];
-        let (responses, trailing) = exchange(&server, &[&head, &body, &command], &calls).await;
+        let (responses, trailing) = exchange(&server, &[&head, &body, &pre_vote], &calls).await;
         assert_eq!(trailing, 0, "{copies} copies: expected one response per request");
         if drained {
             assert_eq!(responses.len(), 2, "{copies} copies: the connection should stay open");

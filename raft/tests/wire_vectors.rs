@@ -1,4 +1,4 @@
-//! Messages recorded from hashicorp/raft: they decode to the recorded values and encode to the same bytes.
+//! MessagePack messages recorded from hashicorp/raft: they decode to the recorded values and encode to the same bytes.
 //!
 //! The vectors are read from `testdata/wire`, a sample, or from `WIRE_VECTORS`. Files are JSON lines, bytes are base64.
 
@@ -54,6 +54,7 @@ fn call(vector: &Value) -> Call {
     }
 }
 
+/// Encodes a timestamp as Go's `time.Time.MarshalBinary` does.
 fn go_time(time: &Timestamp) -> Vec<u8> {
     let mut out = vec![1 + u8::from(time.offset_seconds.is_some())];
     out.extend(time.seconds.to_be_bytes());
@@ -331,7 +332,7 @@ fn invalid_and_incomplete_frames_match_go() {
 
 #[test]
 fn huge_lengths_are_rejected_without_allocating() {
-    // Value headers that announce 2^32-1 bytes or items.
+    // MessagePack value headers that announce 2^32-1 bytes or items.
     let length_headers: [&[u8]; 7] = [
         b"\xdb\xff\xff\xff\xff",
         b"\xc6\xff\xff\xff\xff",

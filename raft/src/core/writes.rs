@@ -1,4 +1,5 @@
-//! Tracks in-flight storage writes, and holds effects back until the writes they depend on are durable.
+//! Tracks in-flight storage writes, and holds back effects (the core's outputs, such as messages to send) until the
+//! writes they depend on are durable.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,11 +19,13 @@ struct InFlight {
 /// The core's write pipeline. All changes of one step go into the pending write, which [`Writes::flush`] closes.
 #[derive(Debug)]
 pub(super) struct Writes {
+    /// The id of the pending write.
     next: WriteId,
     pending: Option<Write>,
     in_flight: VecDeque<InFlight>,
     /// The newest durable write.
     done: WriteId,
+    /// The last log index known to be durable.
     durable: LogIndex,
     /// The newest write that changes the term or vote.
     hard_state: WriteId,

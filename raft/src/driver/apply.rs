@@ -1,4 +1,5 @@
-//! The apply thread, which runs the state machine. If the state machine never blocks, the actor applies entries itself.
+//! The apply thread, which runs the state machine. If the state machine never blocks, the actor (the task that owns the
+//! Raft core) applies entries itself.
 //!
 //! A state machine on disk commits a *checkpoint*, its applied index, with each batch. At a barrier entry that requests
 //! it, the thread also starts computing a *digest*, a hash of the state by which replicas are compared.
@@ -152,7 +153,7 @@ pub(super) struct Apply {
     progress: Arc<ApplyProgress>,
     /// The lock is uncontended, because one work item runs at a time.
     worker: Arc<Mutex<ApplyWorker>>,
-    /// Whether the state machine never blocks.
+    /// Whether the actor may apply entries itself, because the state machine never blocks.
     inline: bool,
     pub(super) digests: Digests,
 }
@@ -283,18 +284,18 @@ async fn serve(
     reports: mpsc::Sender<Report>,
     jobs: Jobs,
 ) {
-    let mut streak = 0;
+    let mut back_to_back_entries = 0;
     let mut saturation = Saturation::new(telemetry::FSM_SATURATION);
     loop {
         saturation.idle();
         let idle_since = Instant::now();
-        while streak >= SPIN_AFTER_ENTRIES && work.is_empty() && idle_since.elapsed() < SPIN_TIMEOUT {
+        while back_to_back_entries >= SPIN_AFTER_ENTRIES && work.is_empty() && idle_since.elapsed() < SPIN_TIMEOUT {
             std::thread::yield_now();
         }
         let Some(work) = work.recv().await else { break };
         let single = matches!(&work, Work::Entries(entries) if entries.len() == 1);
         let is_back_to_back = single && idle_since.elapsed() < SPIN_TIMEOUT && !jobs.run_as_test_tasks();
-        streak = if is_back_to_back { SPIN_AFTER_ENTRIES.min(streak + 1) } else { 0 };
+        back_to_back_entries = if is_back_to_back { SPIN_AFTER_ENTRIES.min(back_to_back_entries + 1) } else { 0 };
         saturation.busy();
         jobs.inject_delay(Operation::Apply).await;
         let result = run(&worker, work);

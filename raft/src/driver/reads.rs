@@ -77,7 +77,7 @@ impl Reads {
     }
 
     /// Fails the reads up to `through`, because a snapshot replaces the state for which they were confirmed.
-    /// If it is an external snapshot, a quorum may not have it yet.
+    /// If a user restored that snapshot, a quorum may not have it yet.
     pub(super) fn fail_through(&mut self, through: LogIndex) {
         let later = self.0.split_off(&through.next());
         for reader in std::mem::replace(&mut self.0, later).into_values().flatten() {

@@ -46,15 +46,15 @@ pub(super) fn resume(
     // `RaftCore::restore` checks for a log gap too. Check first, so that a gap neither changes the state machine nor
     // counts as its failure.
     let origin = log.origin(snapshots)?.map_err(log_gap_error)?;
-    let (last, from, term) = (log.recent.last(), origin.last(), log.recent.hard_state.term);
-    tracing::info!(%last, snapshot = %from, %term, "loaded the Raft state from disk");
+    let (last, origin_id, term) = (log.recent.last(), origin.last(), log.recent.hard_state.term);
+    tracing::info!(%last, snapshot = %origin_id, %term, "loaded the Raft state from disk");
     let (persistence, applied) = prepare(&log, &origin, snapshots, machine, config.restore_on_start)?;
 
     let LazyLog { recent: Recovered { hard_state, base, entries, commit }, evicted, is_lazy } = log;
     let mut prefix = Prefix { checkpoint: origin.checkpoint, ..Prefix::default() };
     if let Some(evicted) = &evicted {
         (prefix.evicted_bytes, prefix.configurations) =
-            (evicted.bytes_after(from.index), evicted.configurations().to_vec());
+            (evicted.bytes_after(origin_id.index), evicted.configurations().to_vec());
     }
     let loaded = entries.iter().filter_map(|entry| match &entry.kind {
         EntryKind::Configuration(configuration) => Some((entry.id.index, configuration)),
@@ -63,11 +63,12 @@ pub(super) fn resume(
     let configurations =
         prefix.configurations.iter().map(|(index, configuration)| (*index, configuration)).chain(loaded);
     for (index, configuration) in
-        configurations.filter(|(index, _)| (from.index.next()..=applied).contains(index))
+        configurations.filter(|(index, _)| (origin_id.index.next()..=applied).contains(index))
     {
         machine.configuration_committed(index, configuration);
     }
-    let mut replay = evicted.filter(|_| RestoreError::check(base, from).is_err());
+    // Replay from the disk only if the loaded entries do not reach back to the origin.
+    let mut replay = evicted.filter(|_| RestoreError::check(base, origin_id).is_err());
     replay.iter_mut().for_each(|evicted| evicted.skip_through(applied));
     // Only committed entries are ever applied.
     let persisted =
@@ -85,20 +86,20 @@ fn prepare(
     machine: &mut dyn StateMachine,
     restore_on_start: bool,
 ) -> Result<(Persistence, LogIndex), StartError> {
-    let from = origin.last();
+    let origin_id = origin.last();
     let checkpoint =
         machine.load_checkpoint().map_err(StartError::Checkpoint)?.map(|checkpoint| checkpoint.applied);
     let includes_origin =
-        |applied: EntryId| applied.index > from.index && log.holds(from) && log.holds(applied);
+        |applied: EntryId| applied.index > origin_id.index && log.holds(origin_id) && log.holds(applied);
     let (persistence, position) = match checkpoint {
-        Some(applied) if applied == from || includes_origin(applied) => {
+        Some(applied) if applied == origin_id || includes_origin(applied) => {
             (Persistence::Checkpointed, Some(applied))
         }
         // The state machine holds entries that this server's log never had.
-        Some(applied) if from == EntryId::default() => return Err(StartError::ForeignState { applied }),
+        Some(applied) if origin_id == EntryId::default() => return Err(StartError::ForeignState { applied }),
         Some(_) => (Persistence::Checkpointed, None),
         None if restore_on_start || machine.needs_restore() => (Persistence::Memory, None),
-        None => (Persistence::DurableWithoutCheckpoint, snapshots.is_applied(from).then_some(from)),
+        None => (Persistence::DurableWithoutCheckpoint, snapshots.is_applied(origin_id).then_some(origin_id)),
     };
     if position.is_some() {
         if let Some(meta) = origin.meta() {
@@ -113,7 +114,7 @@ fn prepare(
         persistence.mark_applied(snapshots, meta.last);
         telemetry::record_restore(since);
     }
-    Ok((persistence, position.unwrap_or(from).index))
+    Ok((persistence, position.unwrap_or(origin_id).index))
 }
 
 pub(super) fn log_gap_error(error: RestoreError) -> StartError {

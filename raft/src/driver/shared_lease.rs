@@ -1,4 +1,5 @@
-//! Lets handles reuse the latest lease read, so that most reads need no round trip through the actor.
+//! Lets `Raft` handles reuse the latest lease read, so that most reads need no round trip through the actor, the task
+//! that owns the Raft core.
 //!
 //! A shared read is what the core would grant at that moment: its index is the commit index and is applied,
 //! and the lease covers it. The actor withdraws it after the step that changes any of this, before it performs

@@ -1,4 +1,4 @@
-//! Takes, sends and receives snapshots.
+//! Takes, sends and receives snapshots on behalf of the actor, the task that owns the Raft core.
 //!
 //! Two cheaper forms of compaction start here too: a *checkpoint* stores only the applied index of a state machine on
 //! disk, and *eviction* drops applied entries from memory while the disk keeps them.
@@ -27,7 +27,7 @@ use crate::storage::{SnapshotStore, StorageError};
 use crate::transport::{ResumeOffset, SnapshotState};
 
 /// The delay before an automatic snapshot after a failed one, since retrying does not free a full disk.
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 impl Actor {
     /// Whether the sender may be the leader: it has a higher term, or no other leader is known.
@@ -178,6 +178,8 @@ impl Actor {
         self.core.snapshot().map_or(LogIndex::ZERO, |meta| meta.last.index)
     }
 
+    /// Queues a user's request for a snapshot of everything up to `dispatched_index`, the last entry that was passed to
+    /// the state machine.
     pub(super) fn request_snapshot(&mut self, reply: SnapshotReply) {
         self.apply_now();
         if self.core.storage_failed() {
@@ -193,6 +195,8 @@ impl Actor {
     /// work.
     pub(super) fn begin_compaction(&mut self) -> bool {
         let index = self.core.applied_index();
+        // Do not start during another snapshot, while a repair has paused the state machine, or while the restore of a
+        // user snapshot that never committed is being rolled back.
         let is_blocked =
             self.snapshot_tasks.is_taking || self.repair.is_paused() || self.core.is_abandoning_restore();
         // The state machine must be idle at exactly the applied index.
@@ -209,6 +213,7 @@ impl Actor {
         };
         let work = match due {
             CompactionKind::Snapshot => Work::Snapshot(meta),
+            // A requested checkpoint replaces all snapshots, an automatic one only those that end before the log.
             CompactionKind::Checkpoint if self.snapshot_tasks.checkpoint_reply.is_some() => {
                 Work::Checkpoint(meta, index)
             }
@@ -224,6 +229,8 @@ impl Actor {
         true
     }
 
+    /// Compacts the log to a stored checkpoint. The snapshots that end before `removed_before` have been removed.
+    /// `stored` is `Ok(false)` if the store does not support checkpoints.
     pub(super) fn on_checkpoint_stored(
         &mut self,
         meta: SnapshotMeta,
@@ -274,7 +281,7 @@ impl Actor {
             }
             Err(error) => {
                 warn!(%error, "failed to take a snapshot");
-                self.snapshot_tasks.retry_at = self.now() + RETRY;
+                self.snapshot_tasks.retry_at = self.now() + RETRY_DELAY;
                 self.publish_now();
                 let failed =
                     || StorageError::io("store", "the snapshot", io::Error::other(error.to_string()));

@@ -1,3 +1,5 @@
+//! The settings of a leader election without a log, and their validation.
+
 use std::time::Duration;
 
 use thiserror::Error;

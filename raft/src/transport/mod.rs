@@ -142,8 +142,10 @@ pub struct ResumeOffset {
 pub struct Responder(Reply);
 
 enum Reply {
+    /// A channel that cannot carry a cluster ID mismatch.
     Response(oneshot::Sender<Response>),
-    Any(oneshot::Sender<Answer>),
+    /// A channel for a response or a cluster ID mismatch.
+    ResponseOrRefusal(oneshot::Sender<Answer>),
     Callback(OnceCallback),
 }
 
@@ -182,7 +184,7 @@ impl Responder {
     #[must_use]
     pub fn with_refusals() -> (Self, oneshot::Receiver<Answer>) {
         let (sender, receiver) = oneshot::channel();
-        (Self(Reply::Any(sender)), receiver)
+        (Self(Reply::ResponseOrRefusal(sender)), receiver)
     }
 
     /// Calls `callback` with the response, or with `None` if the responder is dropped without one.
@@ -194,7 +196,7 @@ impl Responder {
     pub fn respond(self, response: Response) {
         match self.0 {
             Reply::Response(sender) => drop(sender.send(response)),
-            Reply::Any(sender) => drop(sender.send(Ok(response))),
+            Reply::ResponseOrRefusal(sender) => drop(sender.send(Ok(response))),
             Reply::Callback(mut callback) => callback.invoke(Some(Ok(response))),
         }
     }
@@ -204,7 +206,7 @@ impl Responder {
     pub fn refuse(self, cluster: Option<ClusterId>) {
         match self.0 {
             Reply::Response(_) => {}
-            Reply::Any(sender) => drop(sender.send(Err(cluster))),
+            Reply::ResponseOrRefusal(sender) => drop(sender.send(Err(cluster))),
             Reply::Callback(mut callback) => callback.invoke(Some(Err(cluster))),
         }
     }

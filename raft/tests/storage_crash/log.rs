@@ -80,13 +80,13 @@ fn failed_sync_poisons_log_without_losing_acknowledged_entries() {
         .into_iter()
         .flat_map(|options| [LostPages::Kept, LostPages::Lost].map(|pages| (options, pages)))
     {
-        let (mut failed, mut clean_runs) = (0, 0);
+        let (mut failing_sync, mut clean_runs) = (0, 0);
         loop {
-            let context = || format!("{options:?}, {pages:?}, sync {failed}");
+            let context = || format!("{options:?}, {pages:?}, sync {failing_sync}");
             let fs = disk();
             let mut log = open_log_with(&fs, options);
             log.recover().unwrap();
-            fs.fail_syncs_after(failed, 1, pages);
+            fs.fail_syncs_after(failing_sync, 1, pages);
             let acknowledged = calls.iter().take_while(|call| log.write(call).is_ok()).count();
             if acknowledged == calls.len() {
                 // Either no sync was left to fail, or it belonged to a preallocated segment that is not needed yet.
@@ -98,7 +98,7 @@ fn failed_sync_poisons_log_without_losing_acknowledged_entries() {
                     "{}",
                     context()
                 );
-                (failed, clean_runs) = (failed + 1, clean_runs + 1);
+                (failing_sync, clean_runs) = (failing_sync + 1, clean_runs + 1);
                 if clean_runs == 3 {
                     break;
                 }
@@ -133,9 +133,9 @@ fn failed_sync_poisons_log_without_losing_acknowledged_entries() {
                 }
                 assert_eq!(recovered_again, expected, "{}", context());
             }
-            failed += 1;
+            failing_sync += 1;
         }
-        assert!(failed >= calls.len() as u64, "expected at least one sync per call");
+        assert!(failing_sync >= calls.len() as u64, "expected at least one sync per call");
     }
 }
 
@@ -146,13 +146,13 @@ fn d11_write_to_full_disk_is_atomic_and_retryable() {
     let calls = write_script();
     let states = expected_states(&calls);
     for segment_bytes in [200, 1500, 1 << 20] {
-        for crashed in 0..=calls.len() {
+        for crashed_call in 0..=calls.len() {
             for sixteenths in [0, 7, 16] {
-                let context = || format!("{segment_bytes} B segments, call {crashed}, {sixteenths}/16 kept");
+                let context = || format!("{segment_bytes} B segments, call {crashed_call}, {sixteenths}/16 kept");
                 let fs = disk();
                 let mut log = open_log(&fs, segment_bytes);
                 log.recover().unwrap();
-                for call in &calls[..crashed] {
+                for call in &calls[..crashed_call] {
                     let mut capacity = fs.used();
                     fs.set_capacity(Some(capacity));
                     while let Err(error) = log.write(call) {
@@ -162,7 +162,7 @@ fn d11_write_to_full_disk_is_atomic_and_retryable() {
                     }
                 }
                 fs.set_capacity(Some(fs.used() + 20));
-                if let Some(call) = calls.get(crashed) {
+                if let Some(call) = calls.get(crashed_call) {
                     log.write(call).expect_err("the disk should be full");
                 }
                 drop(log);
@@ -179,12 +179,12 @@ fn d11_write_to_full_disk_is_atomic_and_retryable() {
                 });
                 let mut log = open_log(&fs, segment_bytes);
                 let recovered = log.recover().unwrap_or_else(|error| panic!("{}: {error}", context()));
-                assert_eq!(recovered, states[crashed], "{}", context());
+                assert_eq!(recovered, states[crashed_call], "{}", context());
                 fs.set_capacity(None);
-                if let Some(call) = calls.get(crashed) {
+                if let Some(call) = calls.get(crashed_call) {
                     log.write(call).unwrap_or_else(|error| panic!("{}: {error}", context()));
                     let recovered_again = open_log(&fs, segment_bytes).recover().unwrap();
-                    assert_eq!(recovered_again, states[crashed + 1], "{}", context());
+                    assert_eq!(recovered_again, states[crashed_call + 1], "{}", context());
                 }
             }
         }

@@ -14,6 +14,7 @@ use super::*;
 struct Follower {
     core: RaftCore,
     now: Time,
+    /// The last reply token that was issued, one for each incoming request.
     tokens: u64,
 }
 
@@ -237,7 +238,8 @@ fn non_leader_rejects_read_index_request() {
     assert_eq!(follower.core.leader().map(|leader| leader.id.clone()), Some("a".into()));
 }
 
-/// The snapshot may be an external one that no quorum has, so a read index for the previous state does not apply.
+/// The snapshot may be one that a user restored and that no quorum has, so a read index for the previous state does not
+/// apply.
 #[test]
 fn installed_snapshot_rejects_reads_below_its_index() {
     let mut follower = Follower::new();

@@ -18,6 +18,7 @@ pub(super) type Records = Vec<(u64, Record)>;
 /// A cursor over the frames of a segment.
 pub(super) struct Segment {
     path: PathBuf,
+    /// The segment's sequence number in the log.
     sequence: u64,
     reader: Box<dyn Read + Send>,
     /// The length of the file.

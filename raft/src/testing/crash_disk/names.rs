@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+/// What a directory entry points to. A file is identified by a number, like an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Node {
     Directory,
@@ -36,6 +37,7 @@ impl NameChange {
     }
 }
 
+/// Applies a change to a table of directory entries.
 pub(super) fn apply_name(names: &mut BTreeMap<PathBuf, Node>, change: &NameChange) {
     if let Some(renamed_from) = &change.renamed_from {
         // A directory's contents move with it.

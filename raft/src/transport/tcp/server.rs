@@ -32,10 +32,10 @@ const WRITE_BYTES: usize = 64 << 10;
 /// does not apply to other implementations, because hashicorp/raft reads the response only after writing
 /// everything.
 const DRAIN_MAX: u64 = 16 << 20;
-/// The assumed minimum disk read rate of a sender, in bytes per second.
+/// The assumed minimum rate, in bytes per second, at which a sender skips to the resume offset of a snapshot.
 const SKIP_RATE: u64 = 16 << 20;
 /// An incomplete message counts as large once more than this many bytes are buffered.
-const LARGE: usize = 256 << 10;
+const LARGE_MESSAGE_BYTES: usize = 256 << 10;
 /// The number of large messages that may be received concurrently, which bounds memory across connections. A
 /// server has one leader, which sends one message at a time.
 const LARGE_CONCURRENT_MAX: usize = 4;
@@ -72,13 +72,14 @@ pub(super) async fn accept(context: Arc<Context>) {
 #[derive(Debug)]
 struct Connections {
     open: Mutex<OpenConnections>,
+    /// One permit for each large message that may be received concurrently.
     large: Semaphore,
 }
 
 #[derive(Debug, Default)]
 struct OpenConnections {
     next: u64,
-    /// In order of arrival.
+    /// Each connection's cancellation token and whether it has sent a request, in order of arrival.
     slots: BTreeMap<u64, (CancellationToken, Arc<AtomicBool>)>,
 }
 
@@ -229,7 +230,7 @@ struct RequestReader<'a> {
     pending_bytes: Arc<Semaphore>,
     pending_bytes_max: usize,
     /// When the wait for the rest of the current message began.
-    since: Option<Instant>,
+    message_started_at: Option<Instant>,
     /// Held while a large message arrives.
     large: Option<SemaphorePermit<'a>>,
     /// Bytes that the sender skips when resuming a snapshot.
@@ -257,7 +258,7 @@ impl<'a> RequestReader<'a> {
             pending,
             pending_bytes: Arc::new(Semaphore::new(pending_bytes_max)),
             pending_bytes_max,
-            since: None,
+            message_started_at: None,
             large: None,
             skipped: 0,
         }
@@ -269,7 +270,7 @@ impl<'a> RequestReader<'a> {
             let before = self.frames.len();
             match self.frames.take_request()? {
                 Some(frame) => {
-                    self.since = None;
+                    self.message_started_at = None;
                     self.large = None;
                     self.connection.slot.has_request.store(true, Ordering::Relaxed);
                     let size = before - self.frames.len();
@@ -291,14 +292,14 @@ impl<'a> RequestReader<'a> {
         let options = &self.context.options;
         let is_between_messages = self.frames.is_empty();
         let deadline = if !is_between_messages {
-            let since = *self.since.get_or_insert_with(Instant::now);
-            since + options.transfer_timeout(options.io_timeout, self.frames.len()).min(TIMEOUT_MAX)
+            let message_started_at = *self.message_started_at.get_or_insert_with(Instant::now);
+            message_started_at + options.transfer_timeout(options.io_timeout, self.frames.len()).min(TIMEOUT_MAX)
         } else if self.connection.slot.has_request.load(Ordering::Relaxed) {
             deadline(options.idle_timeout)
         } else {
             deadline(options.io_timeout)
         };
-        if self.frames.len() > LARGE && self.large.is_none() {
+        if self.frames.len() > LARGE_MESSAGE_BYTES && self.large.is_none() {
             let permit = timeout_at(deadline, self.connection.slot.connections.large.acquire()).await;
             self.large = permit.map_err(|_| CloseReason::TimedOut("other large requests"))?.ok();
         }
@@ -314,7 +315,7 @@ impl<'a> RequestReader<'a> {
 
     /// Validates and dispatches a request. Returns false if the connection is no longer usable.
     async fn handle(&mut self, frame: RequestFrame, size: usize) -> Result<bool, CloseReason> {
-        let (body, checksum) = match &frame {
+        let (snapshot_bytes, checksum) = match &frame {
             RequestFrame::InstallSnapshot(request) => match request.checksum {
                 // The sender waits for the resume offset before sending any state.
                 Some(checksum) => (0, Some(checksum)),
@@ -339,7 +340,7 @@ impl<'a> RequestReader<'a> {
                 } else {
                     tracing::warn!(from = %self.connection.from, %error, "refusing a request");
                 }
-                let usable = self.drain(body, DRAIN_MAX).await?;
+                let usable = self.drain(snapshot_bytes, DRAIN_MAX).await?;
                 self.enqueue(Pending::Refused(error.to_string())).await?;
                 Ok(usable)
             }

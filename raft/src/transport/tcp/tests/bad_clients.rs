@@ -1,4 +1,6 @@
 //! Clients that send garbage, invalid requests or nothing at all.
+//!
+//! The byte strings are handwritten requests: one byte for the RPC type, followed by a MessagePack map.
 
 use super::*;
 

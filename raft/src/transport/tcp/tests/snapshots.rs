@@ -1,4 +1,4 @@
-//! Snapshot transfers: complete, resumed, declined and truncated.
+//! Snapshot transfers: complete, resumed, declined and truncated. `state(n)` generates `n` bytes of snapshot data.
 
 use tokio::net::TcpListener;
 
@@ -95,15 +95,15 @@ async fn resume_offset_beyond_the_end_is_rejected() {
 async fn snapshot_without_checksum_is_one_stream() {
     let mut a = Node::start("a", TcpOptions::default()).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
-    let go =
+    let hashicorp_peer =
         Peer { id: "go".into(), address: listener.local_addr().expect("local address").to_string().into() };
     let meta = SnapshotMeta { size: 1000, ..snapshot_meta() };
     let request = Request::InstallSnapshot { term: Term(3), meta };
     let mut expected = BytesMut::new();
     let (local, expected_peer) = (Local::new(&a.peer), ExpectedPeer::default());
-    local.encode_request_to(&go.id, &request, expected_peer, TimeFormat::Legacy, &mut expected);
+    local.encode_request_to(&hashicorp_peer.id, &request, expected_peer, TimeFormat::Legacy, &mut expected);
     expected.extend_from_slice(&state(1000));
-    a.send_snapshot(&go, 1000, state(1000));
+    a.send_snapshot(&hashicorp_peer, 1000, state(1000));
     let (mut stream, _) = listener.accept().await.expect("accept");
     let mut received = vec![0; expected.len()];
     timeout(TIMEOUT, stream.read_exact(&mut received))
