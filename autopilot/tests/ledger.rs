@@ -46,7 +46,7 @@ fn next_leader_restores_health_history() {
     assert!(next.inputs.overrides().cordoned.contains_key(&id("n2")));
     let round = next.round(&StablePromoter);
     assert!(matches!(round.plan.step.unwrap().step, Step::Promote { .. }), "n4 has been healthy for an hour");
-    // The number of voters that the cluster had when all were stable.
+    // The largest number of voters that were stable at the same time is restored too.
     assert_eq!(round.state.stable_size, Some(3));
     // A server that fails the new leader's first check restarts probation.
     let mut failing = next.clone().status("n4", NodeStatus::Failed);
@@ -115,6 +115,7 @@ fn outdated_ledger_still_restores_limit_usage() {
     leader.inputs.memory.changes = vec![now - Duration::from_secs(5)];
     let ledger = exported(&leader);
     let next = next_leader(&three_with_standby());
+    // What counts against the rate limits at this age: removals, a recent voter removal, and membership changes.
     let usage = |age: u64| {
         let imported = ledger.import(&next.inputs, Duration::from_secs(age)).unwrap();
         assert_eq!(imported.refused.unwrap().code(), "too-old");
@@ -157,7 +158,7 @@ fn ledger_from_first_release_is_readable() {
     assert!(serde_json::from_value::<Ledger>(newer).is_err());
 }
 
-// Voters can change after the last stored ledger: it is stored after a reconciliation, and storing may fail.
+// The stored ledger may list outdated voters: it is stored only after a reconciliation, and storing may fail.
 #[test]
 fn overrides_survive_while_any_ledger_voter_remains() {
     let two = exported(&Situation::new("n1").voter("n2").cordoned("n1"));
@@ -184,6 +185,7 @@ fn timed_overrides_expire_by_ledger_age() {
     });
     let ledger = exported(&situation);
     let next = next_leader(&three_with_standby());
+    // The seconds that remain of the pause, for a ledger of this age.
     let left = |age: u64| {
         let imported = ledger.import(&next.inputs, Duration::from_secs(age)).unwrap();
         imported.hand.paused.map(|pause| pause.until.since(next.inputs.now).as_secs())

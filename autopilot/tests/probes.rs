@@ -128,6 +128,8 @@ fn findings(autopilot: &Autopilot) -> Vec<String> {
     autopilot.findings().iter().map(|finding| finding.code.clone()).collect()
 }
 
+/// Returns the codes of the reasons why this server must not stop. For example, `quorum-after` means that the remaining
+/// voters would have no quorum.
 async fn stop_blockers(autopilot: &Autopilot, id: &str) -> Vec<&'static str> {
     let response = autopilot.safe_to_stop(id).await.unwrap();
     assert_eq!(response.safe, response.reasons.is_empty());
@@ -250,7 +252,8 @@ async fn abandoned_joint_configuration_is_reported_and_finished() {
     assert!(autopilot.state().healthy);
 }
 
-/// A server that is approved to stop (`leaving`, `stop-hold`) counts as down until it restarts.
+/// A server that is approved to stop counts as down until it restarts. Meanwhile it is listed in `leaving`, and other
+/// stops are refused with the code `stop-hold`.
 #[tokio::test(start_paused = true)]
 async fn stop_approval_ends_on_restart_not_network_fault() {
     let (engine, application, autopilot) = start(&[]).await;
@@ -267,7 +270,7 @@ async fn stop_approval_ends_on_restart_not_network_fault() {
     assert_eq!(stop_blockers(&autopilot, "n3").await, ["quorum-after", "stop-hold"]);
     boot(2);
     assert!(stop_blockers(&autopilot, "n3").await.is_empty());
-    // The application reports no incarnation for n3, so its silence stands for the restart.
+    // The application reports no incarnation for n3, so a period without contact counts as its restart.
     engine.inner.silent("n3", Duration::from_secs(5));
     sleep_secs(7).await;
     engine.inner.in_contact("n3");

@@ -24,6 +24,7 @@ struct Scripted {
     promote: &'static [&'static str],
     demote: &'static [&'static str],
     leader: Option<&'static str>,
+    /// The dead servers that must not be removed.
     keep: &'static [&'static str],
 }
 

@@ -30,8 +30,10 @@ pub(super) enum Condition {
 
 const CONDITIONS: [Condition; 8] = [Healthy, Suspect, Silent, Lagging, Failed, Left, Stale, Unknown];
 
+/// A server in the model: whether it votes, and its condition.
 pub(super) type Kind = (Suffrage, Condition);
 
+/// Every combination of suffrage and condition.
 pub(super) fn kinds() -> Vec<Kind> {
     [Suffrage::Voter, Suffrage::Nonvoter].iter().flat_map(|s| CONDITIONS.map(|c| (*s, c))).collect()
 }
@@ -95,13 +97,13 @@ impl<'a> Cluster<'a> {
         situation
     }
 
-    /// Derived from the kinds alone, independently of autopilot's health checks.
+    /// The server's effective condition, derived from the model alone, independently of autopilot's health checks.
     pub(super) fn condition(&self, id: &ServerId) -> Condition {
         let number = self.number(id);
         match (number, self.servers[number].1) {
             // The leader needs no responses to know its own log.
             (0, Suspect | Silent | Lagging) => Healthy,
-            // If one bad sample is enough, a server is never merely suspect.
+            // If one failed check makes a server unhealthy, it is never merely suspect.
             (_, Suspect) if self.config.health.bad_samples == 1 => Silent,
             (_, condition) => condition,
         }
@@ -128,9 +130,9 @@ impl<'a> Cluster<'a> {
         assert!(self.quorum(before, healthy), "no quorum before: {}", context());
         assert!(self.quorum(&after, healthy), "no quorum after: {}", context());
         // All suspect servers may be dead.
-        let survives = self.quorum(before, &[Healthy]);
+        let has_quorum_without_suspects = self.quorum(before, &[Healthy]);
         assert!(
-            !survives || self.quorum(&after, &[Healthy]),
+            !has_quorum_without_suspects || self.quorum(&after, &[Healthy]),
             "no quorum if the suspect servers are dead: {}",
             context()
         );

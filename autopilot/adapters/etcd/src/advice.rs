@@ -17,8 +17,8 @@ pub(crate) fn adapt(finding: &Finding, state: &State) -> Option<Finding> {
             server.name
         );
     }
-    // `NotWanted`: the voter selection policy does not promote this learner. The notes `standby` and `version-refused`
-    // already explain why.
+    // `NotWanted`: the voter selection policy does not promote this learner. Other messages to the operator, with the
+    // codes `standby` and `version-refused`, already explain why.
     let is_standby =
         server.blocked_by.as_ref().is_some_and(|blocked| matches!(blocked.reason, Reason::NotWanted { .. }));
     (!is_standby).then_some(finding)

@@ -81,8 +81,8 @@ impl<Id: Ord, Node> RaftStatus<Id, Node> {
 pub enum Change<Id, Node> {
     AddLearner(Id, Node),
     RemoveLearner(Id),
-    /// With `retain`, demoted voters stay as learners. With both sets empty, the change leaves a joint
-    /// configuration.
+    /// With `retain`, demoted voters stay as learners. With both sets empty, the change moves from a joint
+    /// configuration to the final one.
     Voters {
         promote: BTreeSet<Id>,
         demote: BTreeSet<Id>,

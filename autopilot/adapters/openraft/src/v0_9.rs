@@ -53,7 +53,8 @@ impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>> RaftApi for Raft<C> {
     async fn commit_noop(&self, request: Option<C::D>) -> Result<(), ClusterError> {
         let written = match request {
             Some(request) => self.client_write(request).await,
-            // The core applies this to the members that it has then, so it cannot undo a concurrent change.
+            // An empty membership change serves as the no-op. openraft applies it to the membership that is current at
+            // that time, so it cannot undo a concurrent change.
             None => self.change_membership(ChangeMembers::AddNodes([].into()), true).await,
         };
         written.map(drop).map_err(outcome_unknown)

@@ -1,4 +1,5 @@
-//! Tests of the `dev` display. In the sample data, "probation" is the stabilization period before a promotion.
+//! Tests of the terminal display of `autopilot dev`, which runs a local cluster. In the sample data, "probation" is the
+//! stabilization period before a promotion.
 
 use autopilot_operator::duration::GoDuration;
 

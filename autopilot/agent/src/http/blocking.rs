@@ -28,7 +28,7 @@ pub(super) async fn read(
     let _permit = service.node.operator().blocking_queries().try_acquire().map_err(|_| {
         ApiError::Busy("too many blocking queries; retry later or use another server".to_owned())
     })?;
-    // Jitter of up to 1/16, as documented, spreads out clients that started together.
+    // Jitter of up to 1/16 of the wait, as in Consul, spreads out clients that started together.
     let jitter = blocking.wait.mul_f64(rand::rng().random_range(0.0..1.0 / 16.0));
     let deadline = tokio::time::Instant::now() + blocking.wait + jitter;
     loop {

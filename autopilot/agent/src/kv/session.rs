@@ -1,6 +1,7 @@
 //! Consul-style sessions, which own locks on keys, and the tables that store both.
 //!
 //! Each table is the same persistent tree that holds the keys, so a clone is O(1) and a snapshot record is an entry.
+//! The tables reuse an entry's `value` and its integer `flags` for their own data.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use super::entries::{Entries, Entry};
 pub(crate) const SESSIONS_MAX: usize = 50_000;
 /// Maximum bytes in a session's id or in one of its names.
 pub(crate) const TEXT_BYTES_MAX: usize = 256;
-/// A lock delay up to this long is skipped. Patroni, a PostgreSQL failover manager, sends it to mean no delay.
+/// Consul's lock delay keeps a key from being acquired for a while after its holder's session ends. A delay up to this
+/// long is skipped: Patroni, a PostgreSQL failover manager, sends it to mean no delay.
 const IGNORED_DELAY_MAX: Duration = Duration::from_millis(1);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -50,6 +52,7 @@ impl Details {
     /// The limit of a request body.
     const TEXT_BYTES_MAX: usize = 64 << 10;
 
+    /// Appends the encoded details to `out`.
     pub(super) fn put(&self, out: &mut impl BufMut) {
         out.put_u8(Self::VERSION);
         for text in [&self.name_overflow, &self.ttl_text, &self.server] {
@@ -79,6 +82,7 @@ fn nanos(duration: Duration) -> u64 {
 }
 
 impl Session {
+    /// Appends the encoded session to `out`, without its details.
     pub(super) fn put(&self, out: &mut impl BufMut) {
         for text in [&self.name, &self.node, &self.owner] {
             put_bytes(out, text.as_bytes());
@@ -132,7 +136,7 @@ pub(crate) struct Sessions {
     pub(crate) index: u64,
     /// By id. The value is the encoded session, and the flags are its TTL in nanoseconds.
     by_id: Entries,
-    /// By id, the sessions that end with a server. The value is that server's id.
+    /// By id, the sessions that end when a server fails. The value is that server's id.
     server_bound: Entries,
     /// By key. The value is the holder's id, and the flags are the lock index.
     locks: Entries,
@@ -164,7 +168,7 @@ impl Sessions {
             .map(|(id, entry)| (id, Duration::from_nanos(entry.flags)))
     }
 
-    /// Returns the sessions that end with a server, each with that server's id.
+    /// Returns the sessions that end when a server fails, each with that server's id.
     pub(crate) fn server_bound(&self) -> impl Iterator<Item = (&str, &str)> {
         self.server_bound.iter().filter_map(|(id, entry)| Some((id, str::from_utf8(&entry.value).ok()?)))
     }
@@ -248,7 +252,8 @@ impl Sessions {
         }
     }
 
-    /// Removes the lock of a deleted key, so that the end of its holder does not affect a new key of that name.
+    /// Removes the lock of a deleted key, so that the end of the holder's session does not affect a new key of that
+    /// name.
     pub(super) fn remove_lock(&mut self, key: &str) {
         if self.locks.get(key).is_some() {
             self.held.remove(&format!("{}/{key}", self.lock(key).session));

@@ -1,4 +1,5 @@
-//! Streams a snapshot into an archive.
+//! Streams a snapshot into a backup archive: a gzipped tar file with the metadata (`META`), the snapshot data (`STATE`)
+//! and the SHA-256 checksums of both (`SUMS`).
 
 use std::io::{self, Read, Write};
 
@@ -22,8 +23,9 @@ pub(crate) struct Packer<R> {
     remaining: u64,
     chunk: Vec<u8>,
     hasher: Context,
-    /// The checksum lines before the state's.
+    /// The checksum lines of the files that precede the state.
     sums: String,
+    /// The modification time of the files, in Unix seconds.
     unix_s: u64,
 }
 

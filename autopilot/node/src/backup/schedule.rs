@@ -1,7 +1,9 @@
 //! Takes scheduled backups.
 //!
-//! The leader takes each one. Every other server with the settings waits up to half an interval longer, and steps in if
-//! the leader has not: its disk may be full, or it may lack the settings.
+//! The leader takes each one. Every other server that has backups configured waits up to half an interval longer, and
+//! steps in if the leader has not: the leader's disk may be full, or it may have no backup settings.
+//!
+//! A backup is then delivered: passed to the optional shell command `backup.command`, for example to upload it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,10 +24,11 @@ use crate::peer_client::cluster_of;
 /// The file in the data directory that holds the latest known backup.
 const FILE: &str = "last-backup";
 const TICK: Duration = Duration::from_millis(250);
-/// The longest pause after a failure, and the shortest time that the command gets.
+/// The longest pause after a failure, and the minimum timeout of `backup.command`.
 const MINUTE: Duration = Duration::from_secs(60);
 
 pub(crate) struct Schedule {
+    /// This server's id, settings and Raft handle.
     membership: Arc<Membership>,
     config: Mutex<Option<BackupConfig>>,
     status: Mutex<BackupStatus>,
@@ -79,7 +82,7 @@ impl Schedule {
         }
     }
 
-    /// How much longer than the leader this server waits; `None` if it is no member.
+    /// How much longer than the leader this server waits; `None` if it is not a member.
     fn delay(&self, interval: Duration) -> Option<Duration> {
         let metrics = self.membership.raft.current_metrics();
         let servers = metrics.configuration.servers();
@@ -115,7 +118,7 @@ impl Schedule {
             if !status.is_due(now, delay) {
                 continue;
             }
-            // The other server may hang.
+            // Wait for the other server's backup, but not forever, because that server may hang.
             if is_running_elsewhere && status.age(now) < config.interval * 7 / 4 {
                 tokio::time::sleep((config.interval / 16).min(MINUTE)).await;
                 continue;
@@ -142,7 +145,8 @@ impl Schedule {
         }
     }
 
-    /// A failed command gets the same file again, so that retries do not push older backups out of the directory.
+    /// If `backup.command` fails, the backup is kept in `undelivered`. The next attempt passes the same file again, so
+    /// that retries do not push older backups out of the directory.
     async fn take_and_deliver(
         &self,
         config: &BackupConfig,

@@ -106,7 +106,7 @@ impl ExtraFile {
         Ok(Self { policy, gossip, security, keys })
     }
 
-    /// Applies a higher source over this one.
+    /// Applies settings from a source of higher priority over these.
     pub(super) fn overridden_by(self, higher: Self) -> Self {
         Self {
             policy: if higher.policy.policy.is_default() { self.policy } else { higher.policy },

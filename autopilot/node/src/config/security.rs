@@ -13,7 +13,7 @@ use crate::security::certificates::{SERVER_NAME, Section, SettingError, TlsConfi
 use crate::security::limits::LimitsConfig;
 use crate::security::tokens::{ANONYMOUS, Hash, Permissions, Secret, Token, Tokens};
 
-/// Maximum bytes in a token name; every change records it.
+/// Maximum bytes in a token name, which is recorded as the author of every change.
 const NAME_BYTES_MAX: usize = 64;
 
 /// The validated security settings. The default allows all access.
@@ -85,9 +85,13 @@ struct TlsSection {
 struct TokenEntry {
     name: String,
     hash: Option<String>,
+    /// The file that holds the secret itself. Only the token with which servers authenticate each other has one.
     file: Option<PathBuf>,
+    /// The key prefixes that the token may read.
     read: Vec<String>,
+    /// The key prefixes that the token may write.
     write: Vec<String>,
+    /// Whether the token may perform operator actions, such as membership changes.
     operate: bool,
 }
 
@@ -118,7 +122,8 @@ impl SecuritySections {
         Self::deserialize(toml::Deserializer::from(Spanned::new(file.span(), extracted)))
     }
 
-    /// Applies a higher source over this one. It replaces a token with the same name, and adds the others.
+    /// Applies settings from a source of higher priority over these. Its tokens replace those with the same name, and
+    /// the others are added.
     pub(super) fn overridden_by(mut self, higher: Self) -> Self {
         self.token.retain(|token| higher.token.iter().all(|other| other.name != token.name));
         self.token.extend(higher.token);

@@ -84,7 +84,8 @@ impl ControlState {
         Outcome::Applied
     }
 
-    /// Returns the state as snapshot records. Each begins with a tag that is neither 1 nor 3.
+    /// Returns the state as snapshot records. Each begins with a tag. Tags 1 and 3 are never used, because the built-in
+    /// key-value store uses them for its own records in the same snapshot.
     #[must_use]
     pub fn records(&self) -> Vec<Vec<u8>> {
         let mut records = Vec::new();

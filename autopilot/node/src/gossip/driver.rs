@@ -27,6 +27,7 @@ const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct Driver {
     socket: UdpSocket,
     keyring: watch::Receiver<Keyring>,
+    /// The servers from which a test has cut this one off; empty outside tests.
     partition: Arc<Partition>,
     gossip: Gossip,
     /// When a rejected datagram was last logged.
@@ -124,6 +125,7 @@ impl Driver {
             self.gossip.gossip_updates();
             self.flush().await;
         }
+        // Declares this server down to its peers.
         self.gossip.end();
         self.flush().await;
     }

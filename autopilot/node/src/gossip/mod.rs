@@ -129,6 +129,7 @@ pub enum JoinError {
 #[derive(Clone, Debug)]
 pub struct Members {
     requests: mpsc::Sender<Request>,
+    /// The watch channels on which the gossip task publishes its state.
     published: Subscriptions,
     /// The resolved join addresses; `None` until a name resolves.
     joins: watch::Receiver<Option<Vec<SocketAddr>>>,
@@ -232,8 +233,10 @@ impl Members {
         let generation = next_generation(persisted.generation_file)?;
         let id: Arc<str> = profile.id.as_str().into();
         let datacenter: Arc<str> = profile.datacenter.as_str().into();
+        // `life` is the generation.
         let mut identity =
             Identity { address: socket.advertised, life: generation, version: 0, left: false, profile };
+        // The application's data format version is an optional label, which is omitted if it does not fit.
         labels::drop_format_if_oversized(&mut identity);
         let size = identity.size();
         if size > IDENTITY_BYTES_MAX {
@@ -380,7 +383,7 @@ impl Members {
         let _ = self.requests.send(Request::FollowRaft { cluster, servers }).await;
     }
 
-    /// Probes a server early to learn its HTTP address from the response.
+    /// Probes a server ahead of its turn, to learn its HTTP address from the response.
     pub(crate) fn find(&self, id: &str) {
         // The caller retries if the request is lost.
         let _ = self.request(Request::Find(id.to_owned()));
@@ -413,15 +416,15 @@ impl Members {
 
     /// Announces a graceful leave and stops gossiping.
     pub async fn leave(&self) {
-        self.end(true).await;
+        self.stop_task(true).await;
     }
 
     /// Stops gossiping silently, like a crash; peers will mark this server as failed.
     pub async fn stop(&self) {
-        self.end(false).await;
+        self.stop_task(false).await;
     }
 
-    async fn end(&self, leave: bool) {
+    async fn stop_task(&self, leave: bool) {
         let (done, ended) = oneshot::channel();
         if self.requests.send(Request::Stop { leave, done }).await.is_ok() {
             let _ = ended.await;
@@ -514,7 +517,8 @@ fn next_generation(file: &Path) -> Result<u64, GossipError> {
         .and_then(|()| std::fs::rename(&temporary, file));
     match written {
         Ok(()) => Ok(generation),
-        // Deleting keys needs a running server, and the clock still raises the next generation.
+        // Start anyway: freeing space by deleting data needs a running server, and the clock still raises the next
+        // generation.
         Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
             tracing::warn!(path = %file.display(), %error, "the disk is full; starting anyway");
             Ok(generation)

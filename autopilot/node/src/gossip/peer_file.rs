@@ -14,7 +14,8 @@ use tokio::sync::watch;
 pub(super) const PEERS_MAX: usize = 128;
 /// Maximum file size to read, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
-const FORMAT: u32 = 1;
+/// The version of the file's layout.
+const FILE_FORMAT: u32 = 1;
 /// The file in the data directory.
 pub(crate) const FILE: &str = "known-servers.json";
 
@@ -65,9 +66,9 @@ fn read(path: &Path) -> io::Result<Vec<KnownPeer>> {
         return Err(io::Error::other(format!("the file is larger than {FILE_BYTES_MAX} bytes")));
     }
     let PeerFile { format, mut servers } = serde_json::from_slice::<PeerFile<Vec<KnownPeer>>>(&bytes)?;
-    if format != FORMAT {
+    if format != FILE_FORMAT {
         return Err(io::Error::other(format!(
-            "the file has format {format}, this version supports {FORMAT}"
+            "the file has format {format}, this version supports {FILE_FORMAT}"
         )));
     }
     servers.truncate(PEERS_MAX);
@@ -76,7 +77,7 @@ fn read(path: &Path) -> io::Result<Vec<KnownPeer>> {
 
 /// Replaces the file atomically, even across a power failure.
 fn write(path: &Path, peers: &[KnownPeer]) -> io::Result<()> {
-    let mut bytes = serde_json::to_vec_pretty(&PeerFile { format: FORMAT, servers: peers })?;
+    let mut bytes = serde_json::to_vec_pretty(&PeerFile { format: FILE_FORMAT, servers: peers })?;
     bytes.push(b'\n');
     crate::files::replace(path, &bytes)
 }

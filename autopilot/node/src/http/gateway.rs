@@ -58,12 +58,13 @@ impl NodeGateway {
     async fn dispatch(&self, call: &Arc<Call>, endpoint: &Endpoint) -> Result<Reply, ApiError> {
         let Membership { application, leader, raft, config, .. } = &*self.membership;
         leader.refuse_other_clusters(call)?;
-        let follows_consul = application.is_builtin_kv_store() || unsupported::is_built_in(call);
-        if follows_consul {
+        // Consul's parameters are checked only on built-in paths. An application's paths may use them freely.
+        let is_consul_api = application.is_builtin_kv_store() || unsupported::is_built_in(call);
+        if is_consul_api {
             unsupported::refuse(call)?;
         }
         let mut datacenters =
-            call.params.all("dc").chain(call.params.all("datacenter").filter(|_| follows_consul));
+            call.params.all("dc").chain(call.params.all("datacenter").filter(|_| is_consul_api));
         if let Some(requested) = datacenters.find(|dc| !dc.is_empty() && *dc != config.datacenter) {
             return Err(ApiError::Failed(format!(
                 "No path to datacenter: {requested:?}; this is {:?}",
@@ -71,7 +72,7 @@ impl NodeGateway {
             )));
         }
         // A quarantined server's state differs from the majority's, so it serves not even stale reads.
-        let local = match endpoint.place {
+        let serves_locally = match endpoint.place {
             Place::Local => true,
             Place::LeaderUnlessStale | Place::Anywhere => {
                 call.params.consistency()? == Consistency::Stale
@@ -91,7 +92,7 @@ impl NodeGateway {
                 response => return response,
             }
         }
-        if local { endpoint.handle(Arc::clone(call)).await } else { leader.at_leader(call, endpoint).await }
+        if serves_locally { endpoint.handle(Arc::clone(call)).await } else { leader.at_leader(call, endpoint).await }
     }
 }
 
@@ -106,13 +107,14 @@ impl Gateway for NodeGateway {
             false => reply.await,
         };
         match reply {
-            // A forwarding server recognizes the bare message, so only the first server explains it.
+            // A forwarding server retries on the plain "no leader" message, so only the server that the client called
+            // (zero forwarding hops) adds an explanation.
             Err(ApiError::NoLeader) if hops(&call) == 0 => Err(self.membership.no_leader()),
             Err(ApiError::OutcomeUnknown(text)) if call.method == Method::GET => {
                 Err(ApiError::Unavailable(text))
             }
-            // The response to a write is always sent, whatever the memory budget.
-            // Charge the response to the memory budget until the client has read it.
+            // Charge the response to a read to the memory budget until the client has read it. The response to a write
+            // is always sent, whatever the budget.
             Ok(reply) if call.method == Method::GET => reply.counted(&self.budget),
             reply => reply,
         }

@@ -37,13 +37,16 @@ pub(crate) struct Envelope {
     control: Arc<RwLock<ControlState>>,
     /// Whether the control state changed since the last checkpoint.
     changed: bool,
+    /// Publishes the applied index, the active format and any fatal error to the rest of the server.
     progress: Arc<Progress>,
     /// The highest format (version of the application's commands and rules) that this program supports.
     format: u32,
 }
 
+/// Gives the rest of the server access to the control state of an [`Envelope`].
 pub(crate) struct EnvelopeStore {
     control: Arc<RwLock<ControlState>>,
+    /// Fails for a snapshot that the application cannot restore.
     check: SnapshotCheck,
 }
 
@@ -205,6 +208,7 @@ fn decode(bytes: Bytes) -> Result<ControlState, DecodeError> {
     Ok(control)
 }
 
+/// Encodes the first part of a snapshot: the magic bytes and the control state.
 fn prefix(control: &ControlState) -> Vec<u8> {
     let mut out = MAGIC.to_vec();
     put_bytes(&mut out, &encode(control));

@@ -22,9 +22,10 @@ use crate::machine::typed::INITIAL_STATE;
 const INITIAL_VOTERS_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The other members by name, each with its report if it responds.
+/// The other members by name, each with its status report if it responds.
 type Reports = Vec<(String, Option<Status>)>;
 
+/// Returns the name and id of every other member.
 fn others(membership: &Membership) -> Vec<(String, ServerId)> {
     let configuration = membership.raft.configuration().configuration;
     let ids = configuration.all_servers().map(|server| server.id.clone()).filter(|id| *id != membership.id);
@@ -50,6 +51,7 @@ fn last_reports(membership: &Membership) -> Reports {
         .collect()
 }
 
+/// Tells the operator what to do about each member whose report is missing or does not satisfy `suffices`.
 fn upgrade_hint(reports: &Reports, suffices: impl Fn(&Status) -> bool) -> Option<String> {
     let hints = reports.iter().filter_map(|(name, status)| match status {
         Some(status) if suffices(status) => None,
@@ -94,19 +96,21 @@ pub(crate) async fn restore_incompatibility(membership: &Membership, format: u32
 
 /// Returns why a server cannot join, if it is not known to read this cluster's data.
 pub(crate) async fn refusal(membership: &Membership, id: &ServerId) -> Option<&'static str> {
-    let (format, is_stored) =
+    // `has_format_entry`: a log entry has set the format, so the server must be able to read that entry.
+    let (format, has_format_entry) =
         (membership.control.store.format_in_use(), membership.control.state().format.is_some());
-    if format == 0 && !is_stored {
+    if format == 0 && !has_format_entry {
         return None;
     }
     match status_poller::fetch_status(membership, id).await {
-        Some(status) if status.format >= format && (status.build_id.is_some() || !is_stored) => None,
+        Some(status) if status.format >= format && (status.build_id.is_some() || !has_format_entry) => None,
         Some(_) => Some("its version cannot read this cluster's data; upgrade it"),
         None => Some("its version is unknown, because its HTTP port does not respond"),
     }
 }
 
-/// Makes a server of another build start from the current state, so that it replays no command with other rules.
+/// Snapshots and compacts the log before a server with a different executable joins. That server then starts from the
+/// snapshot, and does not replay old commands with its own, possibly different, code.
 pub(super) async fn compact_log_for(membership: &Membership, id: &ServerId) {
     let Membership { application, members, statuses, .. } = membership;
     let Some(member) = members.member(id.as_str()).filter(|_| application.has_serde_state()) else { return };
@@ -130,7 +134,7 @@ async fn snapshot_and_compact(membership: &Membership) {
     membership.raft.compact_log().await;
 }
 
-/// The highest format that all members support; `None` if one of them cannot read the entry.
+/// The highest format that all members support; `None` if one of them is too old to read the entry that sets it.
 fn common_format(membership: &Membership, reports: &Reports) -> Option<u32> {
     reports.iter().try_fold(membership.application.format, |format, (_, status)| match status {
         Some(status) => status.build_id.map(|_| format.min(status.format)),
@@ -168,6 +172,7 @@ pub(super) async fn advance(membership: &Membership) {
     });
 }
 
+/// Replicates the first format and the application's initial state, unless the cluster already has a state.
 async fn initialize(membership: &Membership) -> Result<(), String> {
     let is_initialized = || membership.progress.is_initialized.load(Ordering::Acquire);
     if !is_initialized() {

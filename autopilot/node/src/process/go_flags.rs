@@ -28,7 +28,7 @@ where
 
 /// Returns the position at which another program's arguments start, if the command takes any.
 fn start_of_trailing(args: &[OsString], command: &Command) -> Option<usize> {
-    let before = command.get_positionals().position(Arg::is_trailing_var_arg_set)?;
+    let positionals_before = command.get_positionals().position(Arg::is_trailing_var_arg_set)?;
     let takes_next = |arg: &OsString| {
         let name = arg.to_str().filter(|text| text.starts_with('-')).map(|text| text.trim_start_matches('-'));
         name.is_some()
@@ -36,10 +36,10 @@ fn start_of_trailing(args: &[OsString], command: &Command) -> Option<usize> {
                 .get_arguments()
                 .any(|known| known.get_long() == name && known.get_action().takes_values())
     };
-    let own = args.iter().position(|arg| arg == command.get_name())?;
+    let command_position = args.iter().position(|arg| arg == command.get_name())?;
     let is_positional =
         |at: &usize| !args[*at].as_encoded_bytes().starts_with(b"-") && !takes_next(&args[at - 1]);
-    (own + 1..args.len()).filter(is_positional).nth(before)
+    (command_position + 1..args.len()).filter(is_positional).nth(positionals_before)
 }
 
 /// Returns the subcommand that the arguments name.

@@ -16,7 +16,7 @@ use super::report::{Report, Response};
 #[derive(Debug)]
 pub(super) struct Plan {
     pub(super) source: Report,
-    /// The configuration to force on the source; `None` if its cluster is recovered and has a leader.
+    /// The Raft configuration to force on the source; `None` if an earlier recovery already gave it a leader.
     pub(super) forced: Option<Configuration>,
     /// The survivors that copy the source's state.
     pub(super) joining: Vec<Report>,
@@ -32,6 +32,7 @@ impl Report {
         self.configuration.cluster() == other.configuration.cluster()
     }
 
+    /// Whether this server's Raft configuration includes `id`.
     fn lists(&self, id: &ServerId) -> bool {
         self.configuration.all_servers().any(|server| server.id == *id)
     }
@@ -46,7 +47,8 @@ impl Report {
 
 struct ClusterView<'a> {
     responses: &'a BTreeMap<ServerId, Response>,
-    /// The reports with data of this cluster, or of one that a recovery connects with it.
+    /// The reports of the servers that hold data of this cluster, or of this cluster before or after a recovery, which
+    /// changes the cluster id.
     related: Vec<&'a Report>,
 }
 
@@ -112,8 +114,8 @@ impl ClusterView<'_> {
         names.into_iter().find(|name| *name != id.as_str()).cloned().unwrap_or_else(|| id.to_string())
     }
 
-    /// Refuses while the cluster can elect a leader by itself. Returns whether an earlier recovery only lacks some
-    /// survivors.
+    /// Fails if the cluster can elect a leader by itself. Returns true if an earlier recovery already produced a
+    /// leader, but some survivors have not joined it yet.
     fn check_quorum(&self, source: &Report, survivors: &[&Report]) -> Result<bool, String> {
         let with_leader: Vec<_> =
             self.related.iter().filter_map(|report| Some((*report, report.leader.as_ref()?))).collect();
@@ -198,7 +200,7 @@ impl ClusterView<'_> {
             (entry.id, entry.node, entry.address) =
                 (report.id.to_string(), self.name(&report.id), report.address.to_string());
             entry.voter = members.is_voter(&report.id);
-            // The log of a cluster with a leader grows, which must not change the plan.
+            // Omit the log position in a cluster that has a leader: it keeps advancing, and would change the plan's id.
             if !(resumes && report.is_same_cluster(source)) {
                 (entry.last_term, entry.last_index) = (report.last.term.0, report.last.index.0);
             }
@@ -213,7 +215,8 @@ impl ClusterView<'_> {
         }
         let (name, index) = (self.name(&source.id), source.last.index);
         if resumes {
-            // Any member of the recovered cluster can be the source, and the one with the longest log changes.
+            // Any member of the recovered cluster can be the source. Name the first, because the member with the
+            // longest log changes over time, and the plan's id must not.
             plan.source = survivors
                 .iter()
                 .find(|it| it.is_same_cluster(source))

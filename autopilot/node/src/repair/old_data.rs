@@ -46,7 +46,8 @@ pub(super) fn prune(data_dir: &Path) {
     }
 }
 
-/// Saves this server's state as a backup archive, and says where. A failure does not prevent the repair.
+/// Saves this server's state as a backup archive, and returns a message that says where. A failure does not prevent the
+/// repair.
 pub(crate) async fn save_state(membership: &Membership) -> String {
     let (data_dir, application) = (membership.config.data_dir.clone(), membership.application.clone());
     let path = data_dir.join(format!("state.{}", suffix(KINDS[1])));

@@ -1,4 +1,4 @@
-//! The parts that repair a running server and take its backups.
+//! The background tasks and HTTP endpoints that repair a running server and take its backups.
 
 use std::sync::Arc;
 
@@ -26,11 +26,13 @@ pub(super) struct StartupParts {
     pub(super) scrubber: Scrubber,
     /// A copy of the files that say whose data the directory holds.
     pub(super) identity: IdentityCopy,
+    /// Reports repair events. They wait in `queue` until a task delivers them.
     pub(super) events: Events,
     pub(super) queue: mpsc::Receiver<Event>,
 }
 
 pub(super) struct Maintenance {
+    /// The state that this server's components share, such as its settings and Raft handle.
     membership: Arc<Membership>,
     /// The members' backup status, and which of them are quarantined because their state has diverged.
     pub(super) conditions: Arc<Conditions>,
@@ -89,7 +91,7 @@ impl Maintenance {
                 Arc::clone(&conditions.schedule).run(move || Arc::clone(&conditions).backups_of_others()),
             ),
         ];
-        // In a test cluster, a rebuild would hide the bug that the test looks for.
+        // Only a test cluster records commands. There, a rebuild would hide the bug that the test looks for.
         if membership.progress.recording.is_none() {
             tasks.push(Box::pin(Arc::clone(&self.verifier).run()));
         }

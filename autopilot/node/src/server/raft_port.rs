@@ -48,6 +48,7 @@ fn with_tls(layer: TcpLayer, certificates: Arc<Certificates>) -> TlsLayer {
 /// Lets the server keep a handle to the transport that Raft uses, to wait until its port is free.
 pub(super) struct SharedTransport {
     inner: Arc<TcpTransport>,
+    /// The servers from which a test has cut this one off; empty outside tests.
     partition: Arc<Partition>,
     inbox: OnceLock<WeakSender<Incoming>>,
 }
@@ -58,7 +59,7 @@ impl SharedTransport {
     }
 
     /// Fails a request to a server that a test has partitioned, and returns whether it did.
-    fn is_partitioned(&self, to: &ServerId, sequence: raft::core::Sequence) -> bool {
+    fn fail_if_partitioned(&self, to: &ServerId, sequence: raft::core::Sequence) -> bool {
         let is_partitioned = self.partition.blocks(to.as_str());
         if is_partitioned && let Some(inbox) = self.inbox.get().and_then(WeakSender::upgrade) {
             let _ = inbox.try_send(Incoming::SendFailed {
@@ -88,7 +89,7 @@ impl Transport for SharedTransport {
         request: raft::core::Request,
         expected_peer: raft::core::ExpectedPeer,
     ) {
-        if !self.is_partitioned(&to.id, sequence) {
+        if !self.fail_if_partitioned(&to.id, sequence) {
             self.inner.send(to, sequence, request, expected_peer);
         }
     }
@@ -102,7 +103,7 @@ impl Transport for SharedTransport {
         state: raft::transport::SnapshotState,
         checksum: Option<u64>,
     ) {
-        if !self.is_partitioned(&to.id, sequence) {
+        if !self.fail_if_partitioned(&to.id, sequence) {
             self.inner.send_snapshot(to, sequence, request, expected_peer, state, checksum);
         }
     }

@@ -1,5 +1,5 @@
-//! Upgrades of an application: changed rules, changed fields and rollbacks. An application numbers the versions of its
-//! commands and rules; such a format comes into force once every member supports it.
+//! Upgrades of an application: changed rules, changed fields and rollbacks. A format is a numbered version of the
+//! application's commands and of the rules that apply them. It comes into force once every member supports it.
 
 use autopilot_node::testing::TestCluster;
 use autopilot_node::{Builder, Context, Error, Node, Replicated};

@@ -21,7 +21,8 @@ pub(crate) async fn preview(context: Arc<Context>, request: Arc<Call>) -> Result
     let proposed = current.updated(&request.body).map_err(invalid_configuration)?;
     let changes = current.changes_to(&proposed);
     let (settings, policy) = validated(proposed)?;
-    let has_policy =
+    // Whether the proposed configuration sets any voter selection rule, apart from the choice of promoter.
+    let sets_rules =
         Rules::new(settings.clone(), policy.without_promoter(), PromoterKind::default()) != Rules::default();
     let custom_promoter = changed_promoter(&context, &current, &policy)?.map(ConfiguredPromoter::custom);
     // What autopilot would run with if the change were stored.
@@ -52,7 +53,7 @@ pub(crate) async fn preview(context: Arc<Context>, request: Arc<Call>) -> Result
             warnings.push(Reason::new("becomes-unhealthy", &format!("{name} would be unhealthy: {reason}")));
         }
     }
-    if has_policy && rules.is_none() {
+    if sets_rules && rules.is_none() {
         warnings.push(Reason::new(
             "policy-ignored",
             &"this program has its own promoter, so policies have no effect",

@@ -23,7 +23,7 @@ fn set(name: &'static str, help: &'static str, value: f64) {
     gauge!(name).set(value);
 }
 
-/// Reports the cluster's health. Only the leader has a state; other servers report NaN, as Consul's do.
+/// Reports the cluster's health. Only the leader has an autopilot state; other servers report NaN, as in Consul.
 #[allow(clippy::cast_precision_loss, reason = "a small number")]
 pub(crate) fn report_health(state: Option<&State>) {
     let healthy = state.map_or(f64::NAN, |state| state.healthy.into());
@@ -33,8 +33,8 @@ pub(crate) fn report_health(state: Option<&State>) {
     set("consul_autopilot_failure_tolerance", help, tolerance);
 }
 
-/// Renders each member's sync time and round trip. They bypass the registry, which would keep the series of former
-/// members for good.
+/// Renders each member's disk sync time and round-trip time. They bypass the registry, which would keep the series of
+/// former members forever.
 pub(crate) fn render_latencies(state: &State) -> String {
     let family = |name: &str, help: &str, time: fn(Latency) -> Option<Duration>| {
         let sample = |server: &ServerState| {
@@ -76,10 +76,11 @@ pub(crate) fn count_event(event: &Event) {
     counter!(EVENTS, &labels).increment(1);
 }
 
-/// Counts each step that autopilot's control loop chose, deferred or refused. `runs` yields the running autopilot.
-pub(crate) async fn count_decisions(mut runs: watch::Receiver<Option<Autopilot>>) {
+/// Counts each step that autopilot's control loop chose, deferred or refused. `instances` yields the autopilot instance
+/// that currently runs on this server, if any.
+pub(crate) async fn count_decisions(mut instances: watch::Receiver<Option<Autopilot>>) {
     loop {
-        let current = runs.borrow_and_update().clone();
+        let current = instances.borrow_and_update().clone();
         if let Some(autopilot) = current {
             let (mut states, mut last_counted) = (autopilot.state_changes(), Time::default());
             while states.changed().await.is_ok() {
@@ -91,7 +92,7 @@ pub(crate) async fn count_decisions(mut runs: watch::Receiver<Option<Autopilot>>
                 count_plan(&plan);
             }
         }
-        if runs.changed().await.is_err() {
+        if instances.changed().await.is_err() {
             return;
         }
     }

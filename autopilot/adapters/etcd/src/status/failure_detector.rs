@@ -8,8 +8,8 @@ use super::metrics::Link;
 
 /// The longest heartbeat interval that etcd allows. A live member responds to each heartbeat.
 const HEARTBEAT_MAX: Duration = Duration::from_secs(10);
-/// How long evidence of death stays valid, so that one late response from the leader does not restart the time for
-/// which the member has been dead.
+/// How long evidence of death stays valid. Otherwise one late response from the leader would reset the measurement of
+/// how long the member has been dead.
 const EVIDENCE_TTL: Duration = Duration::from_secs(5);
 
 /// What is known about a member since its last response.
@@ -19,12 +19,12 @@ pub(crate) struct FailureDetector {
     received: Option<(String, Instant)>,
     /// When the leader last confirmed that it has no contact with the member.
     dead_at: Option<Instant>,
-    /// When the member was last not known to be dead.
+    /// The last time that the member's status was `Unknown`. If it is `Failed` now, it has been dead since then.
     pub(super) unknown_at: Option<Instant>,
 }
 
 impl FailureDetector {
-    /// `link` is `None` when the leader's metrics are unavailable.
+    /// `link` is the leader's view of its connection to the member; `None` when the leader's metrics are unavailable.
     pub(super) fn observe(&mut self, link: Option<Link<'_>>, now: Instant) -> NodeStatus {
         if let Some(link) = link {
             self.received.take_if(|(before, _)| before != link.received);

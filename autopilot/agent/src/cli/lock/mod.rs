@@ -1,7 +1,8 @@
 //! `lock`: runs a command while it holds a lock.
 //!
-//! `session` renews the session, and `holder` acquires and watches the key. `supervisor` runs the command, and
-//! `descendants` finds its processes. `job_control` handles the terminal.
+//! `session` renews the Consul session, and `holder` acquires and watches the key. `supervisor` is a second process of
+//! this program that runs the command, and `descendants` finds the command's processes. `job_control` handles the
+//! terminal.
 
 mod args;
 mod descendants;
@@ -31,6 +32,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Exits with the command's exit code, or with 1 if the lock was not acquired or was lost.
 pub(crate) fn run(args: &LockArgs) -> Result<Outcome, CommandError> {
+    // This process is the supervisor, started by another `lock` process.
     if let Some(parent) = supervisor::parent() {
         return Ok(
             Outcome::default().with_code(supervisor::run(args, parent).map_err(CommandError::Aborted)?)

@@ -85,7 +85,7 @@ pub(super) async fn join(membership: Arc<Membership>, call: Arc<Call>) -> Result
     Ok(Reply::empty())
 }
 
-/// `PUT /v1/agent/leave`: leaves the cluster, then responds. The node's owner then stops it.
+/// `PUT /v1/agent/leave`: leaves the cluster, then responds. The program that embeds the node then stops it.
 pub(super) async fn leave_cluster(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let force = call.params.flag("force");
     // A client disconnect does not cancel the leave.
@@ -95,6 +95,7 @@ pub(super) async fn leave_cluster(membership: Arc<Membership>, call: Arc<Call>) 
     });
     match leaving.await.map_err(|error| ApiError::OutcomeUnknown(error.to_string()))? {
         Ok(()) => Ok(Reply::empty()),
+        // The cluster still needs this server, so leaving is unsafe.
         Err(LeaveError::Needed { response, .. }) => {
             Ok(Reply::new(StatusCode::CONFLICT, "application/json", response))
         }
@@ -140,6 +141,7 @@ pub(super) async fn readmit(
     call: Arc<Call>,
 ) -> Result<Reply, ApiError> {
     let (membership, operator) = &*context;
+    // A handle that attributes its changes to the caller in the audit log.
     let autopilot = membership.acting_for(&call)?;
     let requested = call.params.get("server").filter(|server| !server.is_empty());
     let requested = requested.ok_or_else(|| {
@@ -165,7 +167,7 @@ pub(super) async fn readmit(
     {
         return Err(ApiError::Conflict(refusal.to_owned()));
     }
-    // 0 deletes the replicated record that keeps the server out.
+    // Generation 0 deletes the replicated record that keeps the server out.
     membership.control.exclude_server(id.as_str(), 0).await?;
     format::compact_log_for(membership, &id).await;
     autopilot.add_server(id, address.to_string()).await.map_err(|error| match error {

@@ -16,7 +16,7 @@ use super::{Membership, bootstrap_rpc, readiness};
 pub(crate) fn all(membership: &Arc<Membership>, operator: &Arc<Operator>) -> Vec<Endpoint> {
     use Permission::{Operate, OperateOrServer, Server, View};
     use Place::{Leader, LeaderUnlessStale, Local};
-    let own = Routes::new(Arc::clone(membership))
+    let membership_routes = Routes::new(Arc::clone(membership))
         .route(Method::GET, "/livez", Local, Permission::None, readiness::livez)
         .route(Method::GET, "/readyz", Local, Permission::None, readiness::readyz)
         .route(Method::GET, "/v1/status/leader", Local, Permission::None, raft::leader)
@@ -30,9 +30,10 @@ pub(crate) fn all(membership: &Arc<Membership>, operator: &Arc<Operator>) -> Vec
         // The RPC by which servers agree on which of them bootstraps ("founds") the cluster.
         .route(Method::PUT, "/v1/agent/founding", Local, Server, bootstrap_rpc::handle)
         .route(Method::DELETE, "/v1/agent/founding", Local, Server, bootstrap_rpc::handle);
-    let by_name = Routes::new(Arc::new((Arc::clone(membership), Arc::clone(operator))))
+    // These handlers also need the `Operator`, to look up a server by name.
+    let lookup_routes = Routes::new(Arc::new((Arc::clone(membership), Arc::clone(operator))))
         .route(Method::PUT, "/v1/agent/force-leave/{node}", Local, Operate, agent::force_leave)
         // Deleting a server's removal record (tombstone) readmits it.
         .route(Method::DELETE, "/v1/operator/autopilot/tombstones", Leader, Operate, agent::readmit);
-    [own.finish(), by_name.finish()].concat()
+    [membership_routes.finish(), lookup_routes.finish()].concat()
 }

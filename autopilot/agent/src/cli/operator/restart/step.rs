@@ -76,6 +76,7 @@ pub(super) struct RollingRestart<'a> {
     claimed: Vec<String>,
     renewed_at: Instant,
     deadline: Instant,
+    /// The prefix of the progress messages about the current server.
     label: String,
 }
 
@@ -202,6 +203,7 @@ impl<'a> RollingRestart<'a> {
         retry_because(&stop.reasons)
     }
 
+    /// Runs the user's restart command for a server, and renews the claim and the approval while it runs.
     fn execute(&mut self, server: &ServerState) -> Result<(), String> {
         let addresses = self.cluster.addresses();
         let endpoint = server.meta.get("client_url").filter(|_| addresses.is_empty());
