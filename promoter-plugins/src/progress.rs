@@ -1,4 +1,6 @@
 //! Reports the progress of an upgrade: its phase, the servers of each version, and what it needs in order to continue.
+//!
+//! An upgrade halts if its canary fails. The canary is the server of the new version that is tried first.
 
 use std::collections::BTreeMap;
 
@@ -59,6 +61,7 @@ pub(crate) fn info(policies: &Policies, state: &State, versions: &Versions<'_>) 
     info
 }
 
+/// Fills in the progress of a rolling upgrade, which restarts the servers one at a time.
 fn rolling(policies: &Policies, state: &State, versions: &Versions<'_>, info: &mut UpgradeInfo) {
     info.status = UpgradeStatus::AwaitNewServers;
     match rolling_step(policies, versions, state) {
@@ -72,6 +75,7 @@ fn rolling(policies: &Policies, state: &State, versions: &Versions<'_>, info: &m
     }
 }
 
+/// Fills in the progress of a blue/green upgrade (a migration), in which new servers replace the old voters.
 fn blue_green(policies: &Policies, state: &State, versions: &Versions<'_>, info: &mut UpgradeInfo) {
     let desired = DesiredVoters::new(policies, &state.into(), Some(versions));
     let Some(migration) = &desired.migration else { return };
@@ -103,7 +107,7 @@ fn blue_green(policies: &Policies, state: &State, versions: &Versions<'_>, info:
     }
 }
 
-/// Adds the servers of the target version that an operator override keeps from voting.
+/// Appends to `needs` the servers of the target version that an operator override keeps from voting.
 fn with_overrides(needs: &str, state: &State, target: &VersionServers) -> String {
     let waiting = target.nonvoters.iter().filter_map(|id| state.server(id));
     let blocked: Vec<&str> =
@@ -128,7 +132,7 @@ pub(crate) fn details(
     if let Some(version) = versions.target() {
         details.insert(String::from("upgrade.target-version"), version.to_owned());
     }
-    // Autopilot carries this number of voters over to its next decision.
+    // Autopilot keeps this as the intended number of voters (`State::stable_size`) for its next decision.
     if let Some(voters) = info.and_then(|info| info.desired_voter_count) {
         details.insert(State::VOTERS_WANTED.to_owned(), voters.to_string());
     }

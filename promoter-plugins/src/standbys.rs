@@ -26,7 +26,8 @@ impl<'a> Standbys<'a> {
         }
     }
 
-    /// Returns the best `target_count + 1` servers of each group, which gives the same selection as the full set.
+    /// Returns the best `target_count + 1` servers of each group. Selecting up to `target_count` voters from these
+    /// gives the same result as from the full set.
     pub(crate) fn first(self, target_count: usize) -> impl Iterator<Item = &'a ServerState> {
         self.groups.into_values().flat_map(move |mut group| {
             if group.len() > target_count {

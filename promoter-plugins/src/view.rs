@@ -49,7 +49,8 @@ impl View<'_> {
         }
     }
 
-    /// Whether the server is drained, in which case autopilot demotes it without the policy.
+    /// Whether an operator has drained the server, that is, asked autopilot to take its vote away. Autopilot then
+    /// demotes it without consulting the policy.
     pub(crate) fn is_drained(&self, server: &ServerState) -> bool {
         match self.overrides {
             Some(overrides) => overrides.drained.contains_key(&server.id),
@@ -57,7 +58,7 @@ impl View<'_> {
         }
     }
 
-    /// Whether it is under maintenance, and so keeps its vote.
+    /// Whether the server is in a maintenance window, and so keeps its vote.
     pub(crate) fn is_in_maintenance(&self, server: &ServerState) -> bool {
         let Some(overrides) = self.overrides else {
             return matches!(blocked_by(server), Some(Reason::Maintenance { .. }));

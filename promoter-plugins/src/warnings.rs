@@ -64,6 +64,7 @@ impl<'a> Summary<'a> {
     }
 }
 
+/// Runs every check, and returns the resulting warnings.
 pub(crate) fn all(policies: &Policies, state: &State, summary: &Summary<'_>) -> Vec<Warning> {
     let mut warnings = Warnings { state, summary, list: Vec::new() };
     if summary.servers.is_empty() && !state.is_empty() {
@@ -87,6 +88,7 @@ pub(crate) fn all(policies: &Policies, state: &State, summary: &Summary<'_>) -> 
     warnings.list
 }
 
+/// Collects warnings. Most methods check one policy, and add a warning for each problem that they find.
 struct Warnings<'a> {
     state: &'a State,
     summary: &'a Summary<'a>,
@@ -102,6 +104,7 @@ impl<'a> Warnings<'a> {
         self.summary.servers.iter().any(|server| tag(server, key).is_some())
     }
 
+    /// Checks the voter target, the configured number of voters.
     fn target(&mut self, target: usize) {
         let servers = self.summary.servers.len();
         if target == 0 {
@@ -162,6 +165,7 @@ impl<'a> Warnings<'a> {
     fn upgrade(&mut self, upgrade: &Upgrade) {
         let versions = self.summary.versions.as_ref().filter(|_| upgrade.mode != UpgradeMode::Disabled);
         let Some(versions) = versions else { return };
+        // An upgrade halts if its canary, the first server of the new version, fails. `needs` says how to continue.
         let halted = self.summary.upgrade.as_ref().filter(|info| info.status == UpgradeStatus::Halted);
         if let Some(needs) = halted.and_then(|info| info.needs.clone()) {
             self.add("upgrade-halted", needs);
@@ -213,7 +217,7 @@ impl<'a> Warnings<'a> {
         self.summary.servers.iter().copied().filter(|server| predicate(server)).collect()
     }
 
-    /// Names of zones or other domains that differ only in case or punctuation.
+    /// Warns about names of zones or other failure domains that differ only in case or punctuation.
     fn similar_names(&mut self, policies: &Policies) {
         let names =
             |key: &String| self.summary.servers.iter().filter_map(|server| tag(server, key)).collect();
@@ -236,18 +240,18 @@ impl<'a> Warnings<'a> {
         }
     }
 
-    /// Names the policy that keeps the failure tolerance below what the healthy servers could give.
+    /// Warns if a policy keeps the failure tolerance below what the healthy servers could give.
     fn tolerance(&mut self, policies: &Policies) {
         let (state, voters) = (self.state, self.state.voters.len());
-        let ready = |server: &&ServerState| {
+        let may_vote_now = |server: &&ServerState| {
             server.is_healthy_voter() || (server.is_stable(state.at) && !View::from(state).is_blocked(server))
         };
-        let eligible = self.summary.servers.iter().copied().filter(ready).take(VOTERS_USEFUL_MAX).count();
+        let eligible = self.summary.servers.iter().copied().filter(may_vote_now).take(VOTERS_USEFUL_MAX).count();
         let mut possible = odd_at_most(eligible);
         let cause = if possible > voters {
             self.limit(policies, possible)
         } else if voters < VOTERS_MIN {
-            let replicas = state.servers.values().filter(ready).filter(|server| is_replica(policies, server));
+            let replicas = state.servers.values().filter(may_vote_now).filter(|server| is_replica(policies, server));
             possible = odd_at_most((eligible + replicas.count()).min(VOTERS_MIN));
             (possible > voters).then(|| String::from("read replicas never vote; add ordinary servers"))
         } else {
@@ -278,6 +282,7 @@ impl<'a> Warnings<'a> {
             _ if policies.sets_voter_count() => (VOTERS_MIN, "no server has failure domain metadata"),
             _ => (usize::MAX, ""),
         };
+        // `| 1` rounds the limit up to an odd number.
         if voters >= (limit | 1) {
             return Some(format!("{cause}; set the voter target to {possible} for more"));
         }

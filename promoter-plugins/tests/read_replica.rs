@@ -72,6 +72,8 @@ fn read_replica_leader_transfers_leadership_first() {
     assert!(changes(&alone).is_empty(), "the only voter stays");
 }
 
+/// A server is not eligible if an operator has cordoned it (barred it from promotion and leadership), if it is in a
+/// maintenance window, or if it missed the latest health check.
 #[test]
 fn read_replica_leader_picks_eligible_successor() {
     let leader = |situation: Situation| {

@@ -14,7 +14,7 @@ use autopilot::{
 };
 use promoter_plugins::Policies;
 
-const ROUND: Duration = Duration::from_secs(2);
+const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// The cluster has five minutes to converge, and no change may happen in the last minute.
 pub(crate) const CONVERGENCE_ROUNDS: usize = 150;
 const QUIET_ROUNDS: usize = 30;
@@ -33,13 +33,14 @@ pub(crate) struct SimCluster {
     pub(crate) capabilities: Capabilities,
     /// The servers that were healthy in the last round.
     pub(crate) healthy: BTreeSet<ServerId>,
-    /// The details and decision reasons reported since the last event.
+    /// The state details and decision reasons reported since the scenario's last event.
     pub(crate) messages: BTreeSet<String>,
     /// The phase of the upgrade, if any.
     pub(crate) status: Option<String>,
 }
 
 impl SimCluster {
+    /// Each of `servers` is a line of a scenario script: a name, a role, and `key=value` tags.
     pub(crate) fn new(policies: Policies, servers: &[&str]) -> Self {
         let role = |line: &&&str, role: &str| line.split_whitespace().nth(1) == Some(role);
         let leader = servers.iter().find(|line| role(line, "leader")).expect("the scenario has a leader");
@@ -55,7 +56,7 @@ impl SimCluster {
             };
         }
         let inputs = situation.inputs;
-        let mut run = Run::new(inputs.term, inputs.now, ROUND, ROUND);
+        let mut run = Run::new(inputs.term, inputs.now, ROUND_INTERVAL, ROUND_INTERVAL);
         run.memory = inputs.memory;
         let (known, all_servers) = (inputs.known.servers, BTreeMap::new());
         let (now, view) = (inputs.now, inputs.view);
@@ -89,12 +90,14 @@ impl SimCluster {
 
     /// Runs one round, and returns whether it took a step.
     pub(crate) fn round(&mut self) -> bool {
-        self.now = self.now + ROUND;
+        self.now = self.now + ROUND_INTERVAL;
         let known = self.known.values().cloned().collect();
+        // The application's responses: its autopilot configuration and the servers that it knows.
         self.run.record_responses(self.now, Some(Some(Config::default())), Ok(known));
         let gathered = Gathered {
             view: self.view.clone(),
             capabilities: self.capabilities,
+            // The application measures no servers itself, and no other servers report on unreachable ones.
             fetched: None,
             witnesses: BTreeMap::new(),
             // No operator overrides.
