@@ -1,5 +1,7 @@
 //! Client certificates, user authentication and misconfigured endpoints, for the watcher (`autopilot watch etcd`, which
 //! runs autopilot beside an etcd cluster).
+//!
+//! `run_once` repeats the watcher with `--once` and the given flags until it has the expected exit code and output.
 
 use std::net::TcpListener;
 use std::process::Command;

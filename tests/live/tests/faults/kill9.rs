@@ -14,7 +14,8 @@ use rand::{RngExt, SeedableRng};
 const KILLS: usize = 20;
 const WRITERS: u64 = 3;
 
-/// Writes unique keys through random servers until `stop` is set, and returns the acknowledged ones.
+/// Writes unique keys through random servers until `stop` is set, and returns the acknowledged ones. `newest` receives
+/// the latest acknowledged key and value.
 fn write(
     seed: u64,
     servers: &[String],

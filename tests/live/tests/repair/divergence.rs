@@ -18,7 +18,7 @@ fn alter_last_write(app: App, agent: &Agent) {
     let mut state = log.recover().expect("an intact log");
     let position = |entry: &raft::core::Entry| match app {
         App::Agent => entry.data.windows(5).position(|bytes| bytes == b"value"),
-        // `APb1` tags an entry that packs application commands. The amount to add is its last byte.
+        // `APb1` tags an entry that packs application commands. Its last byte is the amount to add to the counter.
         _ => (entry.extensions == "APb1").then(|| entry.data.len() - 1),
     };
     let (offset, entry) =

@@ -30,6 +30,7 @@ fn assert_contains(text: &str, words: &[&str]) {
 fn mismatched_certificates_fail_startup_with_a_remedy() {
     let credentials = Credentials::new(&["n1", "n2"]);
     let valid = credentials.tls_flags("n1");
+    // Replaces the file of one flag: 0 is the CA, 1 the certificate and 2 the key.
     let with = |position: usize, file: &str| {
         let mut flags = valid.clone();
         flags[2 * position + 1] = credentials.file(file);

@@ -111,16 +111,17 @@ fn removed_ca_closes_open_connections() {
     let credentials = Credentials::new(&["n1", "n2", "n3"]);
     let cluster = credentials.start_cluster(3);
     let new = Credentials::new(&["n1", "n2", "n3"]);
-    let excluded = cluster.follower();
-    let kept: Vec<&Agent> =
-        (0..3).filter(|index| *index != excluded).map(|index| &cluster.agents[index]).collect();
+    // All servers but this one get a certificate from the new CA.
+    let outdated = cluster.follower();
+    let renewed: Vec<&Agent> =
+        (0..3).filter(|index| *index != outdated).map(|index| &cluster.agents[index]).collect();
     let renew = |agent: &Agent| {
         for file in [format!("{}.pem", agent.name), format!("{}-key.pem", agent.name)] {
             copy(new.path(&file), credentials.path(&file)).expect("failed to copy the file");
         }
     };
     let wait_for_reloads = |count: usize| {
-        for agent in &kept {
+        for agent in &renewed {
             wait_for("a reload", || match agent.log().matches("reloaded the changed TLS files").count() {
                 observed if observed >= count => Ok(()),
                 _ => Err(agent.log_tail()),
@@ -132,21 +133,21 @@ fn removed_ca_closes_open_connections() {
     write(credentials.path("ca.pem"), format!("\u{feff}{old_ca}\u{feff}{new_ca}"))
         .expect("failed to write the file");
     wait_for_reloads(1);
-    kept.iter().for_each(|agent| renew(agent));
+    renewed.iter().for_each(|agent| renew(agent));
     wait_for_reloads(2);
-    // The excluded server refuses this file, so it still trusts the others and keeps its connections.
+    // The outdated server refuses this file, so it still trusts the others and keeps its connections.
     write(credentials.path("ca.pem"), &new_ca).expect("failed to write the file");
     wait_for_reloads(3);
-    wait_for_log(&cluster.agents[excluded], "the changed TLS files were rejected");
+    wait_for_log(&cluster.agents[outdated], "the changed TLS files were rejected");
 
     write(new.path("both.pem"), format!("{old_ca}{new_ca}")).expect("failed to write the file");
     let both = Access { ca: Some(new.path("both.pem")), ..credentials.access("ops") };
-    wait_for("a write", || kept[0].request("PUT", "/v1/kv/missing", b"secret")?.ok());
+    wait_for("a write", || renewed[0].request("PUT", "/v1/kv/missing", b"secret")?.ok());
     wait_for("the server to be disconnected", || {
-        let state = kept[0].request("GET", "/v1/operator/autopilot/health", b"")?.json();
+        let state = renewed[0].request("GET", "/v1/operator/autopilot/health", b"")?.json();
         if state["Healthy"] == false { Ok(()) } else { Err(state.to_string()) }
     });
-    assert_eq!(status(&cluster.agents[excluded], &both), 404, "the excluded server received the write");
+    assert_eq!(status(&cluster.agents[outdated], &both), 404, "the outdated server received the write");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Under constant load, kills and freezes, a cluster stays consistent and its resource usage stays bounded.
+//! Under constant load, kills and freezes (SIGSTOP), a cluster stays consistent and its resource usage stays bounded.
 //!
 //! `SOAK` sets the duration in seconds. `LIVE_SEED` repeats the choices of a run, but not its timing.
 

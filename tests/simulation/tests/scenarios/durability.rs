@@ -6,7 +6,8 @@ use simulation::world::World;
 
 use crate::{commit, mark_end_of_setup, other_than, seconds};
 
-/// Three healthy voters without clients, and the leader.
+/// Returns a cluster of three healthy voters without clients, and its leader. Autopilot uses its default voter
+/// selection policy, stores no state for the next leader (no ledgers), and gets instant responses to its queries.
 fn idle_cluster() -> (World, usize) {
     let mut world = World::with_autopilot(3, 0, |settings| {
         *settings = AutopilotSettings {
@@ -18,12 +19,12 @@ fn idle_cluster() -> (World, usize) {
     });
     world.run_for(seconds(13));
     let leader = world.leader();
-    assert_eq!(tolerance(&world, leader), Some(1));
+    assert_eq!(failure_tolerance(&world, leader), Some(1));
     mark_end_of_setup();
     (world, leader)
 }
 
-fn tolerance(world: &World, leader: usize) -> Option<usize> {
+fn failure_tolerance(world: &World, leader: usize) -> Option<usize> {
     world.autopilot_task(leader).map(|task| task.state.failure_tolerance)
 }
 
@@ -33,7 +34,7 @@ fn voter_with_hung_disk_reduces_failure_tolerance() {
     world.stall_disk(other_than(&world, &[leader]), RECOVERY_TIME);
     commit(&mut world, leader, 1);
     world.run_for(DETECTION_TIME);
-    assert_eq!(tolerance(&world, leader), Some(0));
+    assert_eq!(failure_tolerance(&world, leader), Some(0));
 }
 
 #[test]
@@ -49,7 +50,7 @@ fn disk_hang_just_before_promotion_prevents_it() {
     let (mut world, leader) = idle_cluster();
     let new = world.spawn_server();
     world.wait_for("the promotion is planned", |world| {
-        world.autopilot_task(leader).is_some_and(|p| p.plan.step.is_some())
+        world.autopilot_task(leader).is_some_and(|task| task.plan.step.is_some())
     });
     world.stall_disk(new, RECOVERY_TIME);
     world.run_for(DETECTION_TIME);

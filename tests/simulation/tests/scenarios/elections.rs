@@ -12,8 +12,8 @@ use simulation::world::World;
 
 use crate::{allow_only_candidate, change_completed, commit, mark_end_of_setup, other_than, seconds};
 
-/// Newer than every log.
-const AHEAD: EntryId = EntryId { term: Term(99), index: LogIndex(999) };
+/// A last log entry that makes a candidate's log newer than that of every voter.
+const NEWEST_LAST: EntryId = EntryId { term: Term(99), index: LogIndex(999) };
 
 /// Three servers: the leader, the server under test and the third. The seed varies which writes survive a crash.
 fn three_servers(seed: u64) -> (World, [usize; 3]) {
@@ -27,7 +27,7 @@ fn three_servers(seed: u64) -> (World, [usize; 3]) {
 /// Whether `voter` grants its vote in `term` to `candidate` now.
 fn grants_vote(world: &mut World, voter: usize, candidate: usize, term: Term) -> bool {
     world.injected_responses.clear();
-    world.inject_request(candidate, voter, Request::Vote { term, last: AHEAD, transfer: true });
+    world.inject_request(candidate, voter, Request::Vote { term, last: NEWEST_LAST, transfer: true });
     world.run_for(seconds(1) / 10);
     match world.injected_responses[..] {
         [(_, Response::Vote { granted, .. })] => granted,
@@ -101,7 +101,7 @@ fn e03_d16_voter_votes_once_per_term_across_crashes() {
     for (seed, point) in (1..=8)
         .flat_map(|seed| [CrashPoint::Written, CrashPoint::Synced, CrashPoint::Responded].map(|m| (seed, m)))
     {
-        let (mut world, [second, voter, first]) = three_servers(seed);
+        let (mut world, [second_candidate, voter, first_candidate]) = three_servers(seed);
         world.run_for(seconds(1));
         world.isolate(voter);
         let term = world.core(voter).term().next();
@@ -109,7 +109,7 @@ fn e03_d16_voter_votes_once_per_term_across_crashes() {
         if point != CrashPoint::Responded {
             world.stall_disk(voter, seconds(10));
         }
-        world.inject_request(first, voter, Request::Vote { term, last: AHEAD, transfer: true });
+        world.inject_request(first_candidate, voter, Request::Vote { term, last: NEWEST_LAST, transfer: true });
         let written = world.servers[voter].disk.queue.back().map(|write| write.id);
         match point {
             CrashPoint::Written => {}
@@ -119,18 +119,18 @@ fn e03_d16_voter_votes_once_per_term_across_crashes() {
                 assert_eq!(synced, Ok(true));
             }
             CrashPoint::Responded => {
-                world.wait_for("the vote is granted", |world| has_voted(world, voter, term, first));
+                world.wait_for("the vote is granted", |world| has_voted(world, voter, term, first_candidate));
             }
         }
-        assert_eq!(has_voted(&world, voter, term, first), point == CrashPoint::Responded, "{point:?}");
+        assert_eq!(has_voted(&world, voter, term, first_candidate), point == CrashPoint::Responded, "{point:?}");
         world.crash(voter);
         let persisted = world.servers[voter].disk.hard_state.clone();
         world.start(voter);
-        let granted = grants_vote(&mut world, voter, second, term);
-        let voted = persisted.term == term && persisted.voted_for.as_ref() == Some(world.servers[first].id());
+        let granted = grants_vote(&mut world, voter, second_candidate, term);
+        let voted = persisted.term == term && persisted.voted_for.as_ref() == Some(world.servers[first_candidate].id());
         assert_eq!(granted, !voted, "{point:?}: {persisted:?}");
         assert!(voted || point == CrashPoint::Written, "{point:?}: a durable vote must survive");
-        assert_eq!(has_voted(&world, voter, term, second), granted);
+        assert_eq!(has_voted(&world, voter, term, second_candidate), granted);
         lost_votes += u32::from(granted);
         world.assert_converges();
     }
@@ -142,12 +142,12 @@ fn e03_vote_is_sent_only_once_durable() {
     let mut world = World::fault_free(3, 0);
     let leader = world.leader();
     let voter = other_than(&world, &[leader]);
-    let first = other_than(&world, &[leader, voter]);
+    let first_candidate = other_than(&world, &[leader, voter]);
     let term = world.core(leader).term().next();
-    world.inject_request(first, voter, Request::Vote { term, last: AHEAD, transfer: true });
-    assert!(!has_voted(&world, voter, term, first), "the vote must not be sent before it is durable");
+    world.inject_request(first_candidate, voter, Request::Vote { term, last: NEWEST_LAST, transfer: true });
+    assert!(!has_voted(&world, voter, term, first_candidate), "the vote must not be sent before it is durable");
     world.run_for(seconds(1) / 100);
-    assert!(has_voted(&world, voter, term, first), "the vote must be sent once it is durable");
+    assert!(has_voted(&world, voter, term, first_candidate), "the vote must be sent once it is durable");
     world.assert_converges();
 }
 

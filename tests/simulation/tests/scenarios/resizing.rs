@@ -122,8 +122,8 @@ fn inject_fault_after(steps: u64, (initial_voters, grows): (usize, bool), fault:
         if world.checks.committed_log.len() == committed {
             return !completed;
         }
-        // Without a quorum of intact disks nothing commits, unless the leader saw the subject's new disk before
-        // it had to step down: the leader itself stores everything that the two had committed.
+        // Without a quorum of intact disks nothing commits. The exception is a leader that learned of the subject's new
+        // disk before it had to step down. That is safe, because the leader stores every committed entry itself.
         assert_eq!(fault, Fault::Wipe, "{context}: one of two voters must not commit");
         world.assert_converges();
         return !completed;

@@ -1,6 +1,8 @@
 //! Checks the coverage of random runs. A region is a coverage point: the conditions in which an item (a known failure
 //! mode) of `tests/simulation/catalogue.md` can occur. Some seed must enter each region, and the catalogue must
 //! describe it. `UPDATE_DOCS=1` rewrites the descriptions.
+//!
+//! `FIXED` and `FIXED_WITH_AUTOPILOT` hold the coverage totals of the runs with a fixed set of seeds.
 
 use std::collections::BTreeMap;
 
@@ -110,7 +112,7 @@ fn every_item_is_a_region_or_out_of_reach() {
     assert!(wrong.is_empty(), "items not listed exactly once: {wrong:?}");
 }
 
-/// The text of each item's "random runs" line.
+/// Returns the text of each catalogue item's "random runs" line, by item id.
 fn entered() -> BTreeMap<String, String> {
     let entered = REGIONS.iter().map(|(region, description)| (*region, (*description).to_owned()));
     let others = OUT_OF_REACH.iter().map(|(region, reason)| (*region, format!("none: {reason}")));

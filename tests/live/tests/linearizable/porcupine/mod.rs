@@ -17,7 +17,8 @@ const LINEARIZABLE: &str = "linearizable";
 
 static CHECKER: LazyLock<PathBuf> = LazyLock::new(|| go::build("tests/linearizable/porcupine", OUTPUT));
 
-/// The format of `main.go`. A refused write is left out, so reading its value is a violation.
+/// Converts an operation to the JSON that `main.go` reads. A refused write is left out, so reading its value is a
+/// violation.
 fn encode(operation: &Operation) -> Option<Json> {
     let text = |value: Option<Value>| value.map(|value| value.to_string()).unwrap_or_default();
     let (kind, value, expected) = match (operation.action, operation.end) {
@@ -51,6 +52,7 @@ fn check(model: &str, history: &Json, file: &Path) -> String {
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
+/// Checks the history that clients recorded while servers were killed and frozen with SIGSTOP.
 #[test]
 #[ignore = "needs Go"]
 fn accepts_key_history_under_kills_and_freezes() {

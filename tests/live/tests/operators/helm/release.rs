@@ -15,11 +15,11 @@ use super::kubernetes::{
 };
 use crate::operators::expect_success;
 
-/// An installed release whose pods are processes.
+/// An installed Helm release whose pods are processes.
 pub(super) struct Release<'a> {
     namespace: &'static str,
     pub(super) pods: BTreeMap<usize, Process>,
-    /// The address of each ordinal.
+    /// The IP address of each pod, by its ordinal in the stateful set.
     pub(super) addresses: Vec<String>,
     /// The pod template as installed.
     template: Value,
@@ -31,6 +31,7 @@ pub(super) struct Release<'a> {
 
 impl<'a> Release<'a> {
     /// Installs the chart, and starts no pod. Pods use fixed ports, so each test needs its own `subnet`, 0 to 9.
+    /// `secured` enables TLS, gossip encryption and tokens.
     pub(super) fn install(
         kubernetes: &'a Kubernetes,
         namespace: &'static str,
