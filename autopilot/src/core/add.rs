@@ -40,8 +40,9 @@ pub enum AddRefusal {
     },
 }
 
-/// Plans the addition of a server, with the guard of hashicorp/raft-autopilot: it evicts no more voters than may
-/// fail. The leader is never evicted, and an addition that evicts no member is always allowed.
+/// Plans the addition of a server, with the same limit as hashicorp/raft-autopilot: it evicts at most as many voters as
+/// the cluster can lose while keeping a quorum. The leader is never evicted, and an addition that evicts no member is
+/// always allowed.
 ///
 /// # Errors
 /// Fails if the leader or too many voters would have to be removed.
@@ -95,7 +96,7 @@ pub fn may_evict(
         if is_automatic && last_contact <= config.contact_limit(server.latency()) {
             return Err(refused(Reason::StillAnswers { last_contact }));
         }
-        safety.eviction(server).map_err(refused)?;
+        safety.check_and_apply_eviction(server).map_err(refused)?;
     }
     Ok(())
 }

@@ -83,8 +83,9 @@ impl Conditions {
             true => low_tolerance::findings(state, plan),
             false => self.alarms.clone(),
         };
-        let is_follower = |it: &ServerState| it.health.reasons.contains(&HealthReason::OnFollower);
-        if let Some(leader) = state.leader.as_ref().filter(|_| state.servers.values().any(is_follower)) {
+        // `OnFollower` means that autopilot runs on a follower, which cannot measure health.
+        let is_unmeasured = |it: &ServerState| it.health.reasons.contains(&HealthReason::OnFollower);
+        if let Some(leader) = state.leader.as_ref().filter(|_| state.servers.values().any(is_unmeasured)) {
             let text =
                 format!("health is unknown, because this server is a follower; ask the leader, {leader}");
             findings.push(Finding::new("health-unknown", text));
@@ -103,7 +104,7 @@ impl Conditions {
     }
 }
 
-/// Reports a server that responds steadily, but whose round trip does not fit `last_contact_threshold`.
+/// Reports a server that responds steadily, but whose round trip is too long for `last_contact_threshold`.
 fn too_distant(server: &ServerState) -> Option<Finding> {
     let (last_contact, limit) = server.health.reasons.iter().find_map(|reason| match reason {
         HealthReason::LastContact { last_contact, limit } => Some((*last_contact, *limit)),

@@ -5,7 +5,7 @@ use raft_types::ServerId;
 use super::inputs::Inputs;
 use super::plan::Candidate;
 use super::safety::Safety;
-use crate::model::{Action, Override, Reason, ServerState, State, Step, preference};
+use crate::model::{Action, Override, Reason, ServerState, State, Step, candidate_order};
 
 /// Returns whether the drain is complete: the server is neither a voter nor the leader.
 pub(super) fn is_drained(state: &State, server: &ServerId) -> bool {
@@ -22,7 +22,7 @@ pub(super) fn drains(inputs: &Inputs, state: &State, safety: &Safety<'_>) -> Vec
             candidates.push(transfer_leadership(inputs, state, safety, reason, |_| true));
             continue;
         }
-        let result = safety.demotion(server).map(|()| (Step::Demote { id: id.clone() }, reason));
+        let result = safety.check_demotion(server).map(|()| (Step::Demote { id: id.clone() }, reason));
         candidates.push(Candidate { server: id.clone(), action: Action::Demote, result });
     }
     candidates
@@ -68,6 +68,6 @@ fn best_successor(
 ) -> Option<ServerId> {
     let is_unblocked = |server: &ServerState| !inputs.overrides().is_blocked(&server.id, inputs.now);
     let is_eligible =
-        |server: &&ServerState| safety.transfer(server).is_ok() && is_unblocked(server) && suitable(server);
-    state.servers.values().filter(is_eligible).min_by(|a, b| preference(a, b)).map(|server| server.id.clone())
+        |server: &&ServerState| safety.check_transfer(server).is_ok() && is_unblocked(server) && suitable(server);
+    state.servers.values().filter(is_eligible).min_by(|a, b| candidate_order(a, b)).map(|server| server.id.clone())
 }

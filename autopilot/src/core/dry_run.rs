@@ -91,6 +91,7 @@ impl Preview {
         for (id, server) in Round::run(inputs, &StablePromoter).state.servers {
             let fails = server.health.failed_checks().any(exceeds);
             if let Some(history) = inputs.history_mut().servers.get_mut(&id).filter(|_| fails) {
+                // `samples` is a bitmap of the recent checks, in which 1 is a failure.
                 history.samples = u32::MAX;
             }
         }
@@ -107,8 +108,8 @@ impl DryRunPlan {
     /// The maximum number of simulated steps.
     pub const STEPS_MAX: usize = 64;
 
-    /// Simulates rounds from these inputs. Ignores a pause and disabled reconciliation, because an operator decides
-    /// whether to apply the plan.
+    /// Simulates rounds from these inputs. It does so even if automatic changes are paused or disabled, because an
+    /// operator decides whether to apply the plan.
     #[must_use]
     pub fn compute(inputs: &Inputs, promoter: &dyn Promoter) -> Self {
         Self::simulate(inputs, promoter, false).0
@@ -184,7 +185,7 @@ fn advance_clock(simulated: &mut Inputs, wake: Time) {
     let config = simulated.config.clone().unwrap_or_default();
     let elapsed = wake.since(simulated.now);
     simulated.now = wake;
-    let limit = |id: &ServerId| config.contact_limit(measurements::of(&simulated.known, id).latency);
+    let limit = |id: &ServerId| config.contact_limit(measurements::latency_stats_of(&simulated.known, id).latency);
     for (id, stats) in simulated.view.stats.iter_mut().chain(simulated.fetched.iter_mut().flatten()) {
         if let Some(contact) = stats.last_contact.as_mut().filter(|contact| **contact > limit(id)) {
             *contact = contact.saturating_add(elapsed);

@@ -102,7 +102,7 @@ fn health(state: &State, server: &ServerState) -> Vec<Fact> {
                 (HealthReason::NotAlive { status: NodeStatus::Failed }, Some(time_since_contact)) => {
                     format!("Failed: no response for {}.", short(time_since_contact))
                 }
-                // A member that the application does not know is stale.
+                // "Stale" is the term for a member that the application does not know.
                 (HealthReason::NotAlive { .. }, _) if !server.known => {
                     format!("Unhealthy for {since}: {}.", Reason::Stale)
                 }

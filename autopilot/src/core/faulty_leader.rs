@@ -2,7 +2,7 @@
 
 use super::inputs::Inputs;
 use super::plan::Candidate;
-use crate::model::{Action, HealthReason, Reason, ServerState, State, Step, preference};
+use crate::model::{Action, HealthReason, Reason, ServerState, State, Step, candidate_order};
 
 /// Returns why the leader should transfer leadership, if it should.
 pub(super) fn cause(state: &State) -> Option<&HealthReason> {
@@ -30,7 +30,7 @@ pub(super) fn transfer(inputs: &Inputs, state: &State) -> Option<Candidate> {
         return refused(Reason::QuorumAfter { healthy, quorum: state.quorum });
     }
     let eligible = followers().filter(|server| !inputs.overrides().is_blocked(&server.id, inputs.now));
-    let Some(target) = eligible.min_by(|a, b| preference(a, b)) else {
+    let Some(target) = eligible.min_by(|a, b| candidate_order(a, b)) else {
         return refused(Reason::NoSuccessor);
     };
     let reason = Reason::LeaderUnhealthy { leader: leader.clone(), why: cause.to_string() };

@@ -1,5 +1,5 @@
 //! Exempts a flapping standby (a healthy non-voter that may be promoted) from flap damping if its vote is needed.
-//! Damping only chooses among working servers: one that fails often is still better than a dead voter.
+//! Damping delays the promotion of a server that fails often, but such a server is still better than a dead voter.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +9,8 @@ use super::inputs::Inputs;
 use super::policy::Policy;
 use crate::model::{Config, History, ServerState, State};
 
-/// Lets flapping standbys become stable after the usual stabilization time if no other standby can do their job.
-pub(super) fn lift_damping(
+/// Lets flapping standbys become stable after the usual stabilization time if no other standby can be promoted instead.
+pub(super) fn exempt_needed_standbys(
     inputs: &Inputs,
     config: &Config,
     histories: &History,
@@ -25,20 +25,20 @@ pub(super) fn lift_damping(
     {
         flapping().map(|server| server.id.clone()).collect()
     } else {
-        needed_for_spread(state, policy)
+        needed_to_balance_domains(state, policy)
     };
-    let mut damped = Vec::new();
+    let mut exempted = Vec::new();
     for id in needed {
         if let (Some(server), Some(history)) = (state.servers.get_mut(&id), histories.servers.get(&id)) {
             // `credit` is the healthy time that an earlier leader observed.
             let stable_at = history.since + config.server_stabilization_time.saturating_sub(history.credit);
             let before = std::mem::replace(&mut server.stable_at, stable_at);
-            damped.extend((stable_at <= inputs.now).then_some((id, before)));
+            exempted.extend((stable_at <= inputs.now).then_some((id, before)));
         }
     }
     // Undo the exemption unless it leads to a promotion. Otherwise it could make the promoter's choices oscillate.
-    if !damped.is_empty() && !has_promotion(inputs, config, state, policy) {
-        for (id, stable_at) in damped {
+    if !exempted.is_empty() && !has_promotion(inputs, config, state, policy) {
+        for (id, stable_at) in exempted {
             state.servers.entry(id).and_modify(|server| server.stable_at = stable_at);
         }
     }
@@ -52,8 +52,8 @@ fn standbys(state: &State) -> impl Iterator<Item = &ServerState> {
         .filter(|server| !server.is_voter() && server.health.healthy && server.blocked_by.is_none())
 }
 
-/// Returns whether a voter is unhealthy or missing, or their number is even: another vote then raises the failure
-/// tolerance, and its loss leaves the cluster no worse off.
+/// Returns whether a voter is unhealthy or missing, or their number is even: one more voter then raises the failure
+/// tolerance, and if it fails again the cluster is no worse off than before.
 fn needs_another_voter(state: &State) -> bool {
     let voters = state.voters.len();
     state.healthy_voters_count() < voters.max(state.stable_size.unwrap_or(0)) || voters.is_multiple_of(2)
@@ -65,8 +65,9 @@ fn has_promotion(inputs: &Inputs, config: &Config, state: &State, policy: &mut P
     proposed.any(|server| server.is_promotable(inputs.now))
 }
 
-/// Returns the flapping standbys of failure domains that have two votes fewer than another, and no other standby.
-fn needed_for_spread(state: &State, policy: &mut Policy<'_>) -> Vec<ServerId> {
+/// Returns the flapping standbys in failure domains that have no other standby and at least two voters fewer than
+/// another domain.
+fn needed_to_balance_domains(state: &State, policy: &mut Policy<'_>) -> Vec<ServerId> {
     let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
     for voter in state.servers.values().filter(|server| server.is_voter()) {
         if let Some(domain) = policy.failure_domain(voter) {

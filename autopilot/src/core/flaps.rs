@@ -58,14 +58,14 @@ pub(super) fn update(history: &mut ServerHistory, policy: &HealthPolicy, now: Ti
     history.flapping = reached || (history.flapping && limit > 0 && count > limit / 2);
 }
 
-/// Stores the count as decayed at `now`, for a reader with a different clock.
+/// Stores the count as decayed at `now`, for another leader, whose clock differs.
 pub(super) fn apply_decay(history: &mut ServerHistory, policy: &HealthPolicy, now: Time) {
     history.flaps = decayed(history.flaps, now.since(history.flaps_at), policy.flap_half_life);
     history.flaps_at = now;
 }
 
 /// Until when the server counts as flapping, if it does.
-pub(super) fn until(history: &ServerHistory, policy: &HealthPolicy) -> Option<Time> {
+pub(super) fn flapping_until(history: &ServerHistory, policy: &HealthPolicy) -> Option<Time> {
     let target = policy.flap_limit.saturating_mul(PENALTY) / 2;
     history.flapping.then(|| history.flaps_at + time_until(history.flaps, target, policy.flap_half_life))
 }
@@ -114,12 +114,12 @@ mod tests {
             assert_eq!(history.flapping, transition == 3, "{history:?}");
             now = now + Duration::from_nanos(1);
         }
-        let until = until(&history, &policy).unwrap();
+        let until = flapping_until(&history, &policy).unwrap();
         assert!(until > now + policy.flap_half_life / 2);
         update(&mut history, &policy, until - Duration::from_secs(1), false);
         assert!(history.flapping);
         update(&mut history, &policy, until, false);
         assert!(!history.flapping);
-        assert_eq!(super::until(&history, &policy), None);
+        assert_eq!(flapping_until(&history, &policy), None);
     }
 }

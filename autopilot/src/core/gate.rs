@@ -52,11 +52,11 @@ impl Purpose {
         probe: Option<&Probe>,
         now: Time,
     ) -> Result<(), Reason> {
-        if probe.is_some_and(Probe::is_deposed) {
+        if probe.is_some_and(Probe::has_lost_leadership) {
             return Err(Reason::NotLeader);
         }
         if let (Some(id), Some(probe)) = (self.presumed_absent(state), probe) {
-            let responds = matches!(self, Self::Move(_)) && probe.has_noop() && probe.contact(id).is_some();
+            let responds = matches!(self, Self::Move(_)) && probe.wrote_noop() && probe.contact(id).is_some();
             if probe.replicates(id) || responds {
                 return Err(Reason::StillAnswers { last_contact: probe.contact(id).unwrap_or_default() });
             }
@@ -71,7 +71,7 @@ impl Purpose {
     /// Returns the server that the change assumes to be dead, or gone from its address.
     pub(super) fn presumed_absent<'a>(&'a self, state: &State) -> Option<&'a ServerId> {
         match self {
-            // An atomic replacement with a `class` removes the outgoing voter as dead.
+            // A swap is the atomic replacement of a voter. `class` is set if the outgoing voter is dead and is removed.
             Self::Step(Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. }) => Some(id),
             // The leader knows its own address.
             Self::Move(id) => Some(id).filter(|id| state.leader.as_ref() != Some(id)),
@@ -93,12 +93,12 @@ fn quorum_without(
         return Ok(());
     };
     let is_working = |voter: &ServerState| match probe {
-        Some(probe) if probe.has_noop() => probe.has_persisted(&voter.id),
+        Some(probe) if probe.wrote_noop() => probe.has_persisted(&voter.id),
         _ => appears_alive(voter) && probe.is_none_or(|probe| probe.has_persisted(&voter.id)),
     };
     // Voters that were approved to stop do not count, unless the server to remove is dead anyway.
     let remains =
-        |voter: &ServerState| !appears_alive(server) || overrides.hold_remaining(&voter.id, now).is_none();
+        |voter: &ServerState| !appears_alive(server) || overrides.stop_hold_remaining(&voter.id, now).is_none();
     let others = state.voters.iter().filter(|other| *other != id).filter_map(|other| state.server(other));
     let (healthy, quorum) =
         (others.filter(|it| is_working(it) && remains(it)).count(), (state.voters.len() - 1) / 2 + 1);

@@ -2,7 +2,7 @@
 //!
 //! A status that the application reports takes effect immediately. A failed measurement first makes the server suspect
 //! (it is listed in `doubts`), and unhealthy only once enough recent samples agree. Recovery uses stricter limits.
-//! `HealthPolicy::reference` gives the rules of hashicorp/raft-autopilot.
+//! `HealthPolicy::reference` selects the simpler rules of hashicorp/raft-autopilot.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ pub(super) struct Thresholds<'a> {
     recovery: Limits,
     /// Samples closer together than this count as one.
     sample_gap: Duration,
-    /// Selects the stored samples that count.
+    /// Selects the most recent samples in a server's bitmap of failed samples.
     mask: u32,
 }
 
@@ -73,14 +73,14 @@ impl<'a> Thresholds<'a> {
             leader: leader_log(inputs),
             limits: Limits::of(config, 100),
             recovery: Limits::of(config, policy.recovery_percent),
-            // A measurement may be three update intervals old, so this is half an interval.
+            // `stats_age_max` is three update intervals, so this is half an interval.
             sample_gap: inputs.stats_age_max / 6,
             mask: u32::MAX >> (32 - policy.samples.clamp(1, 32)),
         }
     }
 }
 
-/// The end of the leader's log, as measured in this round. `None` without that, and while that log is empty.
+/// The end of the leader's log, as measured in this round. `None` if it was not measured or is empty.
 fn leader_log(inputs: &Inputs) -> Option<EntryId> {
     let view = &inputs.view;
     let last = if view.is_leader {
@@ -135,8 +135,9 @@ pub(super) fn sample(
     Sample { stats, at, allowance }
 }
 
-/// Evaluates one server into `health` and updates its `history`. `has_history` is false for a new server.
-/// `fault` is a stall or an unreachable leader, and takes effect immediately.
+/// Evaluates one server into `health` and updates its `history`. `has_history` is false for a new server. `fault`
+/// reports that the server persists nothing, or that it is a leader that its followers cannot reach. It takes effect
+/// immediately.
 pub(super) fn evaluate(
     thresholds: &Thresholds<'_>,
     status: NodeStatus,
@@ -173,8 +174,9 @@ pub(super) fn evaluate(
     }
     let healthy = reasons.is_empty();
     if was_healthy != Some(healthy) {
-        // `credit` offsets `since`: by the healthy time that an earlier leader observed or, for an unhealthy server, by
-        // the time until the application reported it dead.
+        // `since` is when the health last changed, and `credit` is a correction to it. For a healthy server, `credit`
+        // is the healthy time that an earlier leader observed. For an unhealthy one, it is how long the application
+        // took to report it dead.
         (history.since, history.credit) = (now, Duration::ZERO);
     }
     if !healthy && matches!(status, NodeStatus::Alive | NodeStatus::Unknown) {
@@ -193,7 +195,7 @@ pub(super) fn evaluate(
 
 /// Returns the reason if this is the leader and most followers cannot connect to it.
 pub(super) fn unreachable(inputs: &Inputs, id: &ServerId, status: NodeStatus) -> Option<HealthReason> {
-    // The followers that failed and succeeded to connect.
+    // `dead` counts the followers that failed to connect, and `alive` those that succeeded.
     let Witnesses { dead, alive } = *inputs.witnesses.get(id)?;
     let leads = inputs.view.is_leader && inputs.view.id == *id && status == NodeStatus::Alive;
     (leads && dead > alive)
@@ -272,7 +274,8 @@ fn record_sample(thresholds: &Thresholds<'_>, history: &mut ServerHistory, bad: 
     history.samples = (history.samples | u32::from(bad)) & thresholds.mask;
 }
 
-/// Returns `Some` if the recent samples make the server unhealthy, with a reason if the newest sample passed.
+/// Returns `Some` if the recent samples make the server unhealthy. It holds a reason only if the newest sample passed,
+/// because otherwise the failed checks of that sample are the reasons.
 fn sampled_verdict(
     history: &ServerHistory,
     policy: &HealthPolicy,
@@ -335,5 +338,5 @@ pub(super) fn stable_at(
     } else {
         history.since + required.saturating_sub(history.credit)
     };
-    flaps::until(history, policy).map_or(undamped, |until| until.max(undamped))
+    flaps::flapping_until(history, policy).map_or(undamped, |until| until.max(undamped))
 }

@@ -28,7 +28,7 @@ pub(super) struct ImpairedRules<'a, 'p> {
 }
 
 impl ImpairedRules<'_, '_> {
-    /// Returns the candidate steps. `proposed` are the promoter's own, which take precedence.
+    /// Returns the candidate steps. `proposed` holds the promoter's proposals, which take precedence.
     pub(super) fn candidates(&mut self, proposed: &[Candidate]) -> Vec<Candidate> {
         let PromoterInput { now, config, state, .. } = *self.input;
         let overrides = self.input.overrides();
@@ -36,16 +36,16 @@ impl ImpairedRules<'_, '_> {
             return Vec::new();
         }
         // Voters that are drained, in maintenance or approved to stop are exempt.
-        let is_unaffected = |voter: &&ServerState| {
+        let is_not_exempt = |voter: &&ServerState| {
             let has_override = overrides.drained.contains_key(&voter.id)
-                || overrides.maintenance(Some(&voter.id), now).is_some();
+                || overrides.maintenance_reason(Some(&voter.id), now).is_some();
             !has_override
-                && overrides.hold_remaining(&voter.id, now).is_none()
+                && overrides.stop_hold_remaining(&voter.id, now).is_none()
                 && proposed.iter().all(|it| it.server != voter.id)
         };
         let impaired = |it: &&ServerState| self.is_hung(it) || is_persistent_outlier(it);
         let voters =
-            state.servers.values().filter(|server| server.is_voter()).filter(impaired).filter(is_unaffected);
+            state.servers.values().filter(|server| server.is_voter()).filter(impaired).filter(is_not_exempt);
         let (hung, outliers): (Vec<_>, Vec<_>) = voters.partition(|voter| !voter.health.healthy);
 
         let mut candidates = Vec::new();
@@ -87,7 +87,7 @@ impl ImpairedRules<'_, '_> {
         let demote = |voter: &&ServerState| {
             let allowed = self
                 .safety
-                .demotion(voter)
+                .check_demotion(voter)
                 .and_then(|()| removal::check_vote_loss(self.inputs, self.input, voter));
             let result =
                 allowed.map(|()| (Step::Demote { id: voter.id.clone() }, Reason::Hung { before, after }));
@@ -102,7 +102,7 @@ impl ImpairedRules<'_, '_> {
             return None;
         }
         let failure = voter.health.reasons.first();
-        // A broken link has two ends, so it does not show which voter to replace.
+        // A voter is not replaced for failing to reach a member, because the fault may be at either end of the link.
         let faster =
             |it: &ServerState| voter.latency_stats().unreachable.unwrap_or(0) == 0 && is_faster(it, voter);
         let standby =
@@ -110,11 +110,12 @@ impl ImpairedRules<'_, '_> {
         let why = failure.map_or_else(|| slowness_text(voter, standby), ToString::to_string);
         let (id, address, out) = (standby.id.clone(), standby.address.clone(), voter.id.clone());
         let reason = Reason::Replaces { server: out.clone(), why };
+        // Without a `class` (a kind of dead server), the outgoing voter is demoted rather than removed.
         let step = Step::Swap { id: id.clone(), address, out, class: None };
         Some(Candidate {
             server: id,
             action: Action::Swap,
-            result: self.safety.swap(standby, voter).map(|()| (step, reason)),
+            result: self.safety.check_swap(standby, voter).map(|()| (step, reason)),
         })
     }
 
@@ -127,7 +128,7 @@ impl ImpairedRules<'_, '_> {
             None => is_faster(it, leader),
         };
         let eligible = |it: &&ServerState| {
-            self.safety.transfer(it).is_ok()
+            self.safety.check_transfer(it).is_ok()
                 && it.is_stable(now)
                 && !overrides.is_blocked(&it.id, now)
                 && better(it)

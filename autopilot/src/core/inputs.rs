@@ -112,9 +112,9 @@ pub enum Mode {
     /// Observe and explain, but choose no step.
     #[default]
     Watch,
-    /// Choose the step that is due.
+    /// Choose the next step (a membership change or leadership transfer), if one is needed.
     Reconcile,
-    /// Choose a removal, on request.
+    /// Choose a dead server to remove, on request.
     Prune,
 }
 
@@ -144,11 +144,12 @@ pub struct CoolDown {
 }
 
 impl CoolDown {
-    /// The error of a removal that was refused because the server still replicates. It lasts while the server responds.
+    /// The `error` of a removal that was refused because the server still replicates. Such a cool-down lasts for as
+    /// long as the server responds.
     pub(super) const STILL_RESPONDS: &str = "still-answers";
 
-    /// Returns the server that was found alive, if that is the cause.
-    pub(super) fn found_alive(&self) -> Option<&ServerId> {
+    /// Returns the server whose removal was refused because it still replicates, if that caused the cool-down.
+    pub(super) fn server_found_alive(&self) -> Option<&ServerId> {
         self.step.demoted_or_removed().filter(|_| self.error == Self::STILL_RESPONDS)
     }
 }

@@ -5,7 +5,7 @@ use raft_types::{ServerAddress, ServerId};
 
 use super::inputs::Inputs;
 use super::safety::Safety;
-use crate::model::{NodeStatus, Reason, ServerState, State, preference};
+use crate::model::{NodeStatus, Reason, ServerState, State, candidate_order};
 
 /// The next action for a server that wants to leave.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,11 +40,11 @@ pub fn leave(inputs: &Inputs, state: &State, server: &ServerId) -> Leave {
     let config = inputs.config.clone().unwrap_or_default();
     let safety = Safety::new(inputs, &config, state);
     let others = || state.servers.values().filter(|other| other.id != *server);
-    let is_eligible = |other: &&ServerState| may_vote(inputs, other) && safety.replacement(other).is_ok();
-    let standby = others().filter(is_eligible).min_by(|a, b| preference(a, b));
+    let is_eligible = |other: &&ServerState| may_vote(inputs, other) && safety.check_early_promotion(other).is_ok();
+    let standby = others().filter(is_eligible).min_by(|a, b| candidate_order(a, b));
     let replace =
         standby.map(|standby| Leave::Replace { id: standby.id.clone(), address: standby.address.clone() });
-    let Err(reason) = safety.departure(leaving) else {
+    let Err(reason) = safety.check_leave(leaving) else {
         let remaining = state.voters.len().saturating_sub(1);
         let needs_replacement = leaving.is_healthy_voter() && (remaining < 3 || remaining.is_multiple_of(2));
         return replace.filter(|_| needs_replacement).unwrap_or(Leave::Free);
@@ -53,7 +53,7 @@ pub fn leave(inputs: &Inputs, state: &State, server: &ServerId) -> Leave {
     if !join_pending && leaving.is_voter() && !others().any(|other| other.is_voter() || is_available(other)) {
         return Leave::Last;
     }
-    let soon = join_pending || others().any(|other| recovers(inputs, other));
+    let soon = join_pending || others().any(|other| may_unblock_soon(inputs, other));
     replace.unwrap_or(Leave::Needed { reason, soon })
 }
 
@@ -63,7 +63,8 @@ const fn is_available(server: &ServerState) -> bool {
 
 /// Returns whether a live server is about to become a member.
 fn has_pending_join(inputs: &Inputs, state: &State) -> bool {
-    // A tombstone records a removal. It bars the server until that restarts with a higher incarnation number.
+    // A tombstone records a removal. It bars the server from rejoining until it restarts with a higher incarnation (a
+    // number that increases with each process start).
     let tombstones = &inputs.history().tombstones;
     inputs.known.servers.values().any(|known| {
         known.node_status == NodeStatus::Alive
@@ -83,10 +84,10 @@ fn may_vote(inputs: &Inputs, server: &ServerState) -> bool {
     !server.is_voter() && !is_barred && !inputs.overrides().is_blocked(&server.id, inputs.now)
 }
 
-/// Returns whether the server may soon count towards the quorum, or soon be gone.
-fn recovers(inputs: &Inputs, server: &ServerState) -> bool {
-    // A server that was approved to stop has a hold.
-    let is_leaving = inputs.overrides().hold_remaining(&server.id, inputs.now).is_some();
+/// Returns whether the server may soon stop blocking another one's leave, by counting towards the quorum or by leaving.
+fn may_unblock_soon(inputs: &Inputs, server: &ServerState) -> bool {
+    // A server has a stop hold if it was approved to stop.
+    let is_leaving = inputs.overrides().stop_hold_remaining(&server.id, inputs.now).is_some();
     let is_failing = !server.health.healthy || server.health.is_suspect();
     let may_count = if server.is_voter() { is_failing } else { may_vote(inputs, server) };
     is_available(server) && (is_leaving || may_count)

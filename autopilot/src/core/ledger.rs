@@ -64,7 +64,8 @@ impl Ledger {
             flaps::apply_decay(server, &config.health, now);
         }
         expire_limits(&mut history, config, now);
-        // Keep only the entry with an empty id, which holds the promotion policy's own state.
+        // `refused` lists the refusals that were already reported. Keep only its entry with an empty id, which is where
+        // the promotion policy's own state (its memory) is stored.
         history.refused.retain(|refusal| refusal.server.as_str().is_empty());
         history.drained = CopyOnWrite::default();
         let mut overrides = overrides.clone();
@@ -158,7 +159,8 @@ impl Ledger {
     /// Imports the ledger for a leader that starts with these inputs. `age` is the application's upper bound on its
     /// age.
     ///
-    /// If this leader has already observed the cluster, its observations take precedence and get no health credit.
+    /// If this leader has already observed the cluster, its observations take precedence, and no earlier healthy time
+    /// is credited.
     ///
     /// If the ledger is too old, is not from an earlier term, or fewer than half of its voters are members, only
     /// its health history is dropped. Overrides, tombstones, the usual number of voters, rate limit usage and the
@@ -171,8 +173,9 @@ impl Ledger {
         self.import_between(inputs, age, age)
     }
 
-    /// Like [`Ledger::import`], for an age between `age_min` and `age`. The upper bound decides whether the ledger
-    /// is too old. Overrides and limits age by the lower bound, so that none expires early.
+    /// Like [`Ledger::import`], for an age between `age_min` and `age`. The upper bound decides whether the ledger is
+    /// too old. The lower bound is subtracted from the remaining time of overrides and rate limits, so that none
+    /// expires early.
     ///
     /// # Errors
     /// As for [`Ledger::import`].
@@ -306,7 +309,7 @@ impl Ledger {
     }
 }
 
-/// Forgets the steps that no limit counts any more.
+/// Forgets the changes and removals that are too old to count against any rate limit.
 fn expire_limits(history: &mut History, config: &Config, now: Time) {
     let retain_within = |times: &mut Vec<Time>, window| times.retain(|at| now.since(*at) < window);
     retain_within(&mut history.removals, config.removal.window);
@@ -315,13 +318,13 @@ fn expire_limits(history: &mut History, config: &Config, now: Time) {
         history.voter_removed_at.filter(|at| now.since(*at) < config.removal.cool_down);
 }
 
-/// Merges into this leader's history the parts of the ledger that cannot be observed.
+/// Merges into this leader's history the parts of the ledger that it cannot observe by itself.
 fn merge_history(inputs: &Inputs, imported: History) -> History {
     let mut history = inputs.history().clone();
     history.set_encoded_memory(imported.encoded_memory());
     for (id, server) in imported.servers {
         let Some(existing) = history.servers.get_mut(&id) else { continue };
-        // Whether it has ever been healthy.
+        // `proven` is whether the server has ever been healthy.
         existing.proven |= server.proven;
         if server.flaps > existing.flaps {
             (existing.flaps, existing.flaps_at, existing.flapping) =

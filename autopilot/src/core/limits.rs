@@ -1,12 +1,14 @@
 //! Enforces the minimum number of voters, and the rate limits on membership changes.
 //!
 //! `min_quorum` applies to every demotion and removal of a voter. In addition, autopilot tracks the stable size: the
-//! largest number of voters that were all stable at once. That size is the floor for removals, so a dead voter stays
-//! until it is replaced. If autopilot is configured to remove the voter anyway, the stable size is unchanged. It drops
-//! when an operator, the promotion policy or a graceful leave reduces the number of voters.
+//! largest number of voters that the cluster has had while every voter was stable (healthy for long enough). That size
+//! is the floor (the minimum that removals must leave), so a dead voter stays until it is replaced. If autopilot is
+//! configured to remove the voter anyway, the stable size is unchanged. It drops when an operator, the promotion policy
+//! or a graceful leave reduces the number of voters.
 //!
-//! All steps share a rate limit. Removals, whatever their cause, also have a budget and a cool-down. Repairs, which
-//! replace an unhealthy or lost voter or an unhealthy leader, are exempt from all three.
+//! All steps share a rate limit. Removals, whatever their cause, also have a budget (a maximum number per time window)
+//! and a cool-down (a minimum time between removals of voters). Repairs, which replace an unhealthy or lost voter or an
+//! unhealthy leader, are exempt from all three.
 
 use std::time::Duration;
 
@@ -41,9 +43,9 @@ pub(super) fn stable_size(inputs: &Inputs, state: &State) -> Option<usize> {
     }
 }
 
-/// Returns the floor for removals. Without a stable size it uses the configuration, where an even number of voters
-/// means that a replacement is in progress.
-const fn size(stable_size: Option<usize>, voters: usize) -> usize {
+/// Returns the floor for removals. Without a stable size, it is the current number of voters rounded down to an odd
+/// one, because an even number means that a replacement is in progress.
+const fn voter_floor(stable_size: Option<usize>, voters: usize) -> usize {
     match stable_size {
         Some(size) => size,
         None => voters.saturating_sub(1) | 1,
@@ -51,9 +53,9 @@ const fn size(stable_size: Option<usize>, voters: usize) -> usize {
 }
 
 /// Checks whether the number of voters allows the automatic removal of a dead voter.
-pub(super) fn may_shrink(config: &Config, state: &State) -> Result<(), Reason> {
+pub(super) fn check_voter_floor(config: &Config, state: &State) -> Result<(), Reason> {
     let voters = state.voters.len();
-    let size = size(state.stable_size, voters);
+    let size = voter_floor(state.stable_size, voters);
     let remaining = voters.saturating_sub(1);
     if remaining >= size {
         return Ok(());
@@ -75,8 +77,8 @@ fn is_replaced(state: &State, server: &ServerState) -> bool {
         && state.stable_size.is_some_and(|size| state.voters.len() > size)
 }
 
-/// Returns whether the server is the only unhealthy one of an even number of stable voters, as when its
-/// replacement was promoted before it stopped. Without it, the others tolerate as many failures as all did.
+/// Returns whether the stable size is even and this is the only unhealthy voter, as when its replacement was promoted
+/// before it stopped. The remaining odd number of voters tolerates as many failures as the even number did.
 fn is_surplus(state: &State, server: &ServerState) -> bool {
     let size = state.healthy_voters_count() + 1;
     server.is_voter() && !server.health.healthy && size.is_multiple_of(2) && state.stable_size == Some(size)
@@ -109,7 +111,7 @@ fn wait_time(times: &[Time], max: usize, window: Duration, now: Time) -> Option<
 }
 
 /// Returns the reason if the rate limit blocks all steps.
-pub(super) fn rate(inputs: &Inputs, config: &Config) -> Option<Reason> {
+pub(super) fn rate_limit_reason(inputs: &Inputs, config: &Config) -> Option<Reason> {
     let policy = &config.changes;
     let left = wait_time(&inputs.history().changes, policy.max, policy.window, inputs.now)?;
     Some(Reason::RateLimit { left, max: policy.max, window: policy.window })

@@ -1,8 +1,8 @@
 //! The pure decision logic of the control loop. Each iteration, or round, maps [`Inputs`] to a [`Round`]. This module
 //! reads no clock and does no I/O.
 //!
-//! A round first evaluates each server's health and builds the state. It exempts rejoined and flapping servers from
-//! their wait if their votes are needed, and suspends removals if the leader's own observations are unreliable. It then
+//! A round first evaluates each server's health and builds the state. It lets rejoined and flapping servers be promoted
+//! early if their votes are needed, and suspends removals if the leader's own observations are unreliable. It then
 //! collects candidate steps from the promoter (the policy that selects the voters) and from the rules for drained,
 //! dead, hung and slow servers. After the safety checks and rate limits it chooses at most one, records why each
 //! non-voter is not promoted, and derives the events.
@@ -103,7 +103,7 @@ impl Round {
             let candidates = consider(inputs, &input, &safety, &mut policy);
             plan::plan(inputs, &config, &state, candidates, suspended.as_ref(), &policy)
         };
-        let promotion_at = plan::blocked(inputs, &mut state.servers, &safety, &plan, &mut policy);
+        let promotion_at = plan::set_blocked_by(inputs, &mut state.servers, &safety, &plan, &mut policy);
         let waits = plan.decisions.iter().filter_map(|decision| Some(inputs.now + decision.reason.left()?));
         let next_wake = waits.chain(promotion_at).filter(|at| *at > inputs.now).min();
         let events = events::events(inputs, &state, &plan, &mut history);
@@ -126,7 +126,7 @@ fn observe(
     policy: &mut Policy<'_>,
     buffers: &mut RoundBuffers,
 ) -> (State, History) {
-    let (mut state, servers) = state::state(inputs, config, policy, buffers);
+    let (mut state, servers) = state::build_state(inputs, config, policy, buffers);
     let history = state::next_history(inputs, &state, servers);
     // Until the previous leader's state is loaded, the promoter's memory is unknown.
     if inputs.overrides_load_error().is_none() {
@@ -135,7 +135,7 @@ fn observe(
             state.set_encoded_memory(memory.as_deref());
         }
     }
-    flap_exemption::lift_damping(inputs, config, &history, &mut state, policy);
+    flap_exemption::exempt_needed_standbys(inputs, config, &history, &mut state, policy);
     (state, history)
 }
 

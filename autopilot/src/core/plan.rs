@@ -61,7 +61,7 @@ pub(super) fn plan(
     }
     let blocking_reason = blocking_reason(inputs);
     let automatic = blocking_reason.clone().or_else(|| automatic_blocking_reason(inputs));
-    let rate = limits::rate(inputs, config);
+    let rate = limits::rate_limit_reason(inputs, config);
     // Steps are taken only in those rounds (iterations) of the control loop that reconcile.
     let not_due = (inputs.mode != Mode::Reconcile).then_some(Reason::NextRound);
     let mut retry = None;
@@ -70,6 +70,7 @@ pub(super) fn plan(
         let repair =
             candidate.result.as_ref().ok().filter(|(step, _)| limits::is_repair(state, step)).cloned();
         let blocking_reason = match (inputs.mode, candidate.action) {
+            // A requested cleanup of dead servers is not subject to the limits on automatic changes.
             (Mode::Prune, Action::Remove) => blocking_reason.as_ref(),
             _ => automatic.as_ref().or(rate.as_ref().filter(|_| repair.is_none())).or(not_due.as_ref()),
         };
@@ -94,7 +95,7 @@ fn automatic_blocking_reason(inputs: &Inputs) -> Option<Reason> {
         return Some(Reason::ReconciliationDisabled);
     }
     let (overrides, now) = (inputs.overrides(), inputs.now);
-    overrides.pause(now).or_else(|| overrides.maintenance(None, now))
+    overrides.pause_reason(now).or_else(|| overrides.maintenance_reason(None, now))
 }
 
 /// Returns the reason if all changes are blocked, including requested ones.
@@ -158,8 +159,9 @@ fn cool_down_reason(inputs: &Inputs, cool_down: &CoolDown) -> Reason {
     Reason::CoolDown { left: cool_down.until.since(inputs.now), error: cool_down.error.clone() }
 }
 
-/// Sets `blocked_by` for every server, and returns the earliest time at which one of the waits ends.
-pub(super) fn blocked(
+/// Records why each non-voter is not promoted (`blocked_by`), and returns the earliest time at which one of the waits
+/// ends.
+pub(super) fn set_blocked_by(
     inputs: &Inputs,
     servers: &mut BTreeMap<ServerId, ServerState>,
     safety: &Safety<'_>,
@@ -189,6 +191,7 @@ fn blocked_by(
         return None;
     }
     let without_time = |reason| Some(BlockedBy { reason, earliest: None });
+    // The Raft implementation promotes a staging server by itself.
     if server.raft_state == RaftState::Staging {
         return without_time(Reason::IsStaging);
     }
@@ -204,7 +207,7 @@ fn blocked_by(
     }
     if !server.is_stable(inputs.now) {
         // The rest of its stabilization time.
-        let reason = safety.probation(server);
+        let reason = safety.stabilization_wait(server);
         return Some(BlockedBy { reason, earliest: Some(server.stable_at) });
     }
     let reason = match decision.map(|decision| (&decision.verdict, &decision.reason)) {

@@ -1,7 +1,7 @@
 //! The write probe: proof that the servers on which a decision depends can persist an entry.
 //!
-//! Health describes the past, and in an idle cluster it says nothing about disks. The driver therefore writes
-//! a no-op right before it acts, and records here which servers persist it.
+//! Health checks describe the past, and in an idle cluster they say nothing about disks. The driver therefore writes a
+//! no-op right before it acts, and records here which servers persist it.
 //!
 //! A failed probe is reported as [`Reason::Unproven`], with the servers that did not persist the entry. Voters with a
 //! stop hold (an approval to stop them) do not count towards a quorum.
@@ -38,7 +38,7 @@ pub struct Probe {
     installing: BTreeSet<ServerId>,
     configuration_index: LogIndex,
     joint: bool,
-    deposed: bool,
+    lost_leadership: bool,
 }
 
 impl Probe {
@@ -60,7 +60,7 @@ impl Probe {
             installing: BTreeSet::new(),
             configuration_index: view.configuration_index,
             joint: view.configuration.is_joint(),
-            deposed: !view.is_leader,
+            lost_leadership: !view.is_leader,
         }
     }
 
@@ -72,12 +72,12 @@ impl Probe {
     /// Records a view. `now` is the time at which it was requested.
     pub fn observe(&mut self, now: Time, view: &ClusterView) {
         (self.configuration_index, self.joint) = (view.configuration_index, view.configuration.is_joint());
-        self.deposed |= !view.is_leader || view.term != self.term;
+        self.lost_leadership |= !view.is_leader || view.term != self.term;
         for (id, stats) in &view.stats {
             self.observed.entry(id.clone()).or_insert((stats.last_index, *stats)).1 = *stats;
         }
         self.installing.clone_from(&view.installing);
-        if self.deposed || view.last.index < self.target {
+        if self.lost_leadership || view.last.index < self.target {
             return;
         }
         let overdue = now.since(*self.appended_at.get_or_insert(now)) > Self::SLOW;
@@ -106,13 +106,14 @@ impl Probe {
         self.persisted.contains_key(id)
     }
 
-    /// Returns whether the probe wrote a no-op. Otherwise a dead server may hold the whole log too.
-    pub(super) fn has_noop(&self) -> bool {
+    /// Returns whether the probe wrote a no-op. Without one, persistence does not prove liveness, because a dead server
+    /// may have the whole log too.
+    pub(super) fn wrote_noop(&self) -> bool {
         self.target > self.last
     }
 
-    pub(super) const fn is_deposed(&self) -> bool {
-        self.deposed
+    pub(super) const fn has_lost_leadership(&self) -> bool {
+        self.lost_leadership
     }
 
     /// Returns whether a server has responded so recently that it may still be running.
@@ -129,12 +130,12 @@ impl Probe {
     pub(super) fn replicates(&self, id: &ServerId) -> bool {
         let advanced = self.observed.get(id).is_some_and(|(first, stats)| stats.last_index > *first);
         let installs = self.installing.contains(id) && self.contact(id).is_some();
-        self.has_noop() && (self.has_persisted(id) || advanced || installs)
+        self.wrote_noop() && (self.has_persisted(id) || advanced || installs)
     }
 
-    /// Returns at most how long each server needed to persist the no-op.
+    /// Returns an upper bound on how long each server needed to persist the no-op.
     pub(super) fn durations(&self) -> impl Iterator<Item = (&ServerId, Duration)> {
-        let appended_at = self.appended_at.filter(|_| self.has_noop());
+        let appended_at = self.appended_at.filter(|_| self.wrote_noop());
         self.persisted.iter().filter_map(move |(id, at)| Some((id, at.since(appended_at?))))
     }
 
@@ -146,13 +147,14 @@ impl Probe {
             let mut problems = server.health.reasons.iter();
             !problems.any(|problem| problem.is_unresponsive() || problem.is_stall())
         };
-        self.deposed
+        self.lost_leadership
             || state.servers.values().filter(is_expected).all(|server| self.has_persisted(&server.id))
     }
 
     /// Returns whether the step depends on a quorum that persists the entry. Only the removal of a non-voter does not.
     #[must_use]
     pub const fn is_required(step: &Step) -> bool {
+        // `class` is the kind of dead server that is removed.
         !matches!(step, Step::Remove { class, .. } if !class.is_voter())
     }
 
@@ -166,7 +168,7 @@ impl Probe {
             return Ok(());
         }
         let transfer = matches!(step, Step::Transfer { .. });
-        if self.deposed || !transfer {
+        if self.lost_leadership || !transfer {
             self.still_applies(state)?;
         }
         let (outgoing, incoming) =
@@ -179,11 +181,11 @@ impl Probe {
         }
         let after =
             state.voters.iter().filter(|id| Some(*id) != outgoing).chain(incoming.filter(|_| !transfer));
-        self.quorum_of(after, |id| outgoing.is_none() || overrides.hold_remaining(id, self.began).is_none())
+        self.quorum_of(after, |id| outgoing.is_none() || overrides.stop_hold_remaining(id, self.began).is_none())
     }
 
-    /// Like [`safe_to_stop`], but counts only voters that have persisted the entry. Also refuses if commits
-    /// would have to wait for a slow disk after the stop and do not before.
+    /// Like [`safe_to_stop`], but counts only voters that have persisted the entry. Also refuses if the stop would make
+    /// commits depend on a slow disk.
     #[must_use]
     pub fn safe_to_stop(
         &self,
@@ -194,7 +196,7 @@ impl Probe {
     ) -> StopResponse {
         let mut response = safe_to_stop(state, overrides, server, now);
         let Some(member) = state.server(server).filter(|_| response.safe) else { return response };
-        let remains = |id: &ServerId| id != server && overrides.hold_remaining(id, now).is_none();
+        let remains = |id: &ServerId| id != server && overrides.stop_hold_remaining(id, now).is_none();
         // An undoubted voter is healthy and passed its latest health check.
         let remaining = state.servers.values().filter(|it| it.is_undoubted_voter() && remains(&it.id));
         let (confirmed, unproven): (Vec<_>, Vec<_>) =
@@ -228,7 +230,7 @@ impl Probe {
     /// Checks that leader and configuration are still those of `state`.
     fn still_applies(&self, state: &State) -> Result<(), Reason> {
         let index = self.configuration_index;
-        if self.deposed {
+        if self.lost_leadership {
             Err(Reason::NotLeader)
         } else if self.joint {
             Err(Reason::ChangeInProgress { index })

@@ -27,8 +27,8 @@ pub struct Probing {
     /// How long it waits at most.
     pub timeout: Duration,
     /// The current pause, and the sum of the earlier ones. The sum ends the probe even if the clock stands still.
-    pause: Duration,
-    paused: Duration,
+    poll_delay: Duration,
+    total_delay: Duration,
 }
 
 impl Probing {
@@ -37,21 +37,21 @@ impl Probing {
     #[must_use]
     pub fn begin(now: Time, view: &ClusterView, config: &Config, purpose: Purpose) -> Option<Self> {
         let (probe, timeout) = (Probe::begin(now, view), config.stall_timeout()?);
-        Some(Self { probe, purpose, timeout, pause: Duration::ZERO, paused: Duration::ZERO })
+        Some(Self { probe, purpose, timeout, poll_delay: Duration::ZERO, total_delay: Duration::ZERO })
     }
 
     /// Returns how long to wait before the next poll.
     pub fn next_pause(&mut self) -> Duration {
-        self.paused += self.pause;
-        self.pause = (self.pause * 2).clamp(POLL_MIN, POLL_MAX);
-        self.pause
+        self.total_delay += self.poll_delay;
+        self.poll_delay = (self.poll_delay * 2).clamp(POLL_MIN, POLL_MAX);
+        self.poll_delay
     }
 
     /// Returns whether the question is answered, waiting longer is pointless, or the timeout has expired.
     #[must_use]
     pub fn is_over(&self, state: &State, overrides: &Overrides, now: Time) -> bool {
         let probe = &self.probe;
-        let waited = now.since(probe.began()).max(self.paused);
+        let waited = now.since(probe.began()).max(self.total_delay);
         let is_decided = match &self.purpose {
             Purpose::Periodic => false,
             Purpose::Step(_) | Purpose::Removal(_) | Purpose::Move(_) => {
@@ -65,9 +65,10 @@ impl Probing {
                     || (waited > Probe::SLOW && probe.safe_to_stop(state, overrides, server, now).safe)
             }
         };
-        // A server that was in contact a moment ago either replicates or stops responding.
+        // If the change assumes that a server is gone but it was in contact a moment ago, wait until it either
+        // replicates or stops responding.
         let undecided = self.purpose.presumed_absent(state).is_some_and(|id| {
-            probe.has_noop() && !probe.is_deposed() && probe.contact(id).is_some() && !probe.replicates(id)
+            probe.wrote_noop() && !probe.has_lost_leadership() && probe.contact(id).is_some() && !probe.replicates(id)
         });
         (!undecided && (is_decided || probe.is_complete(state))) || waited >= self.timeout
     }

@@ -31,15 +31,15 @@ pub(super) fn candidates(
             return Err(Reason::NeverVotes { promoter, node_type });
         }
         check_overrides(inputs, server)?;
-        safety.promotion(server)?;
+        safety.check_promotion(server)?;
         Ok(Step::Promote { id: server.id.clone(), address: server.address.clone() })
     });
     let promotions: Vec<_> =
         promotions.into_iter().map(|candidate| with_return_reason(inputs, input, candidate)).collect();
     let mut demotions = check_changes(input.state, policy, Action::Demote, demotions, |_, server| {
-        match inputs.overrides().maintenance(Some(&server.id), inputs.now) {
+        match inputs.overrides().maintenance_reason(Some(&server.id), inputs.now) {
             Some(reason) => return Err(reason),
-            None => safety.demotion(server)?,
+            None => safety.check_demotion(server)?,
         }
         removal::check_vote_loss(inputs, input, server)?;
         Ok(Step::Demote { id: server.id.clone() })
@@ -47,11 +47,11 @@ pub(super) fn candidates(
     defer_paired_demotions(inputs, input, &promotions, &mut demotions);
     let transfer = check_changes(input.state, policy, Action::Transfer, leader.as_slice(), |_, server| {
         check_overrides(inputs, server)?;
-        safety.transfer(server)?;
+        safety.check_transfer(server)?;
         // A preferred leader that keeps failing would otherwise get leadership back every time, so it must
         // wait until it is stable.
         if server.flapping_until.is_some_and(|until| until > inputs.now) {
-            return Err(safety.probation(server));
+            return Err(safety.stabilization_wait(server));
         }
         Ok(Step::Transfer { id: server.id.clone() })
     });
@@ -63,7 +63,7 @@ pub(super) fn candidates(
     let mut ordered = Vec::new();
     if !input.config.removal.swap && input.state.voters.len() % 2 == 1 {
         let unhealthy = |id: &ServerId| input.state.server(id).is_some_and(|server| !server.health.healthy);
-        // Order by intent; the safety checks apply to each candidate separately.
+        // The order depends on what was proposed, not on the safety checks, which apply to each candidate separately.
         let is_demotable = |candidate: &Candidate| {
             !matches!(
                 candidate.result,
@@ -105,7 +105,7 @@ fn transfer_before_demotion(
 }
 
 /// Defers one demotion for each promotion that cannot be made now, so that the voters never become fewer than the
-/// promoter intends. The promoter's last demotions wait first.
+/// promoter intends. The demotions that it listed last are deferred first.
 fn defer_paired_demotions(
     inputs: &Inputs,
     input: &PromoterInput<'_>,
@@ -121,7 +121,8 @@ fn defer_paired_demotions(
         let is_new = proposed.insert(&promotion.server) && !state.voters.contains(&promotion.server);
         is_new && promotion.result.as_ref().map_or(true, |(step, _)| is_cooling_down(step))
     });
-    // Demoting an unhealthy voter need not wait if it lowers the quorum. Without swaps it comes first anyway.
+    // Demoting an unhealthy voter need not wait if it lowers the quorum. Without `removal.swap`, it precedes the
+    // promotions anyway.
     let lowers_quorum = !input.config.removal.swap || state.voters.len().is_multiple_of(2);
     let shrinks = |it: &&mut Candidate| {
         it.result.is_ok()
@@ -143,7 +144,7 @@ fn with_return_reason(inputs: &Inputs, input: &PromoterInput<'_>, mut candidate:
     candidate
 }
 
-/// Refuses a server that an operator override bars.
+/// Refuses a server that an operator override bars from promotion and leadership.
 fn check_overrides(inputs: &Inputs, server: &ServerState) -> Result<(), Reason> {
     inputs.overrides().blocked_by(&server.id, inputs.now).map_or(Ok(()), Err)
 }

@@ -20,7 +20,7 @@ use crate::promoter::{DeadServers, PromoterInput};
 #[derive(Clone, Debug)]
 pub(super) struct Removal {
     pub(super) candidate: Candidate,
-    /// Its class and the cause, if another server may replace it in one atomic change.
+    /// The kind of dead server and the reason for its removal, if another server may replace it in one atomic change.
     pub(super) replaceable: Option<(DeadClass, Reason)>,
 }
 
@@ -49,7 +49,7 @@ pub(super) fn removals(
     let context = RemovalContext {
         list_error: server_list_error(inputs, state),
         cleanup_disabled: inputs.mode != Mode::Prune && !input.config.cleanup_dead_servers,
-        keep: policy.keep_failed(input, &dead),
+        vetoes: policy.keep_failed(input, &dead),
     };
     let mut removals = Vec::new();
     for (class, ids) in &dead {
@@ -62,7 +62,7 @@ pub(super) fn removals(
         removals.push(refused(&server.id, failure.unwrap_or(Reason::StatusUnknown)));
     }
     let is_dead = |id: &ServerId| dead.values().any(|ids| ids.contains(id));
-    for id in context.keep.iter().flat_map(|keep| keep.keys()).filter(|id| !is_dead(id)) {
+    for id in context.vetoes.iter().flat_map(|vetoes| vetoes.keys()).filter(|id| !is_dead(id)) {
         removals.push(refused(
             id,
             policy.fault_reason("keep_failed returned a server that is not a dead member"),
@@ -81,7 +81,7 @@ struct RemovalContext {
     list_error: Option<Reason>,
     cleanup_disabled: bool,
     /// The servers whose removal the promoter (the promotion policy) vetoes; `None` if it failed.
-    keep: Option<BTreeMap<ServerId, String>>,
+    vetoes: Option<BTreeMap<ServerId, String>>,
 }
 
 fn evaluate(
@@ -93,20 +93,22 @@ fn evaluate(
     server: &ServerState,
     class: DeadClass,
 ) -> Removal {
+    // `Prune` is the mode of a requested cleanup of dead servers.
     let is_requested = inputs.mode == Mode::Prune;
-    // A requested removal or a graceful leave needs no grace period. A test write later shows that it is gone.
+    // A requested removal or a graceful leave needs no grace period. A test write later confirms that the server no
+    // longer replicates.
     let skips_grace = is_requested || left_gracefully(server);
     let may_remove =
-        may_remove(inputs, context, server, policy).and_then(|()| not_found_alive(inputs, server));
-    let count_check = safety.removal(server).and_then(|()| match skips_grace || !server.is_voter() {
+        may_remove(inputs, context, server, policy).and_then(|()| check_not_replicating(inputs, server));
+    let count_check = safety.check_removal(server).and_then(|()| match skips_grace || !server.is_voter() {
         true => Ok(()),
-        false => limits::may_shrink(input.config, input.state),
+        false => limits::check_voter_floor(input.config, input.state),
     });
     let confirmed_dead = match skips_grace {
         true => Ok(()),
-        false => joining(inputs, server)
-            .and_then(|()| corroborated(inputs, input.config, server))
-            .and_then(|()| grace(inputs, input, server, policy)),
+        false => check_not_joining(inputs, server)
+            .and_then(|()| require_witness_confirmation(inputs, input.config, server))
+            .and_then(|()| check_grace_period(inputs, input, server, policy)),
     };
     let timing_check = confirmed_dead.clone().and_then(|()| match is_requested {
         true => Ok(()),
@@ -135,12 +137,12 @@ pub(super) fn check_vote_loss(
     limits::check_removal_rate(inputs, input.config, input.state, server)
 }
 
-/// Checks that enough witnesses confirm the failure. They are only asked about a server that the application
-/// does not report as alive: they would contradict if it were merely behind.
+/// Checks that enough witnesses confirm the failure. They are only asked about a server that the application does not
+/// report as alive: they would report a server that is merely lagging as alive.
 pub(super) fn check_witnesses(inputs: &Inputs, config: &Config, server: &ServerState) -> Result<(), Reason> {
     match server.node_status == NodeStatus::Alive || left_gracefully(server) {
         true => Ok(()),
-        false => corroborated(inputs, config, server),
+        false => require_witness_confirmation(inputs, config, server),
     }
 }
 
@@ -163,30 +165,30 @@ fn may_remove(
     if context.cleanup_disabled {
         return Err(Reason::CleanupDisabled);
     }
-    let Some(keep) = &context.keep else {
+    let Some(vetoes) = &context.vetoes else {
         return Err(policy.fault_reason("keep_failed returned no result"));
     };
-    if let Some(text) = keep.get(&server.id) {
+    if let Some(text) = vetoes.get(&server.id) {
         return Err(Reason::KeptByPolicy { promoter: policy.name().clone(), text: text.clone() });
     }
     // Downtime is expected during maintenance.
-    inputs.overrides().maintenance(Some(&server.id), inputs.now).map_or(Ok(()), Err)
+    inputs.overrides().maintenance_reason(Some(&server.id), inputs.now).map_or(Ok(()), Err)
 }
 
 /// Checks that no test write has shown the server to replicate.
-fn not_found_alive(inputs: &Inputs, server: &ServerState) -> Result<(), Reason> {
-    match inputs.cool_downs.iter().any(|cool_down| cool_down.found_alive() == Some(&server.id)) {
+fn check_not_replicating(inputs: &Inputs, server: &ServerState) -> Result<(), Reason> {
+    match inputs.cool_downs.iter().any(|cool_down| cool_down.server_found_alive() == Some(&server.id)) {
         true => Err(Reason::StillAnswers { last_contact: time_since_contact(inputs, server) }),
         false => Ok(()),
     }
 }
 
-fn joining(inputs: &Inputs, server: &ServerState) -> Result<(), Reason> {
+fn check_not_joining(inputs: &Inputs, server: &ServerState) -> Result<(), Reason> {
     server.joining_for(inputs.now).map_or(Ok(()), |left| Err(Reason::Joining { left }))
 }
 
 /// Checks that enough witnesses confirm the failure, if witnesses are required.
-fn corroborated(inputs: &Inputs, config: &Config, server: &ServerState) -> Result<(), Reason> {
+fn require_witness_confirmation(inputs: &Inputs, config: &Config, server: &ServerState) -> Result<(), Reason> {
     let required = config.health.witnesses;
     let Witnesses { dead, alive } = inputs.witnesses.get(&server.id).copied().unwrap_or_default();
     if required == 0 || (dead >= required && dead > alive) {
@@ -199,7 +201,7 @@ fn corroborated(inputs: &Inputs, config: &Config, server: &ServerState) -> Resul
 /// the application has not discovered yet all briefly look like failures; the period depends on the server's role.
 /// A server that responded to the leader within the period is not dead, so wrong application data cannot remove a
 /// live server.
-fn grace(
+fn check_grace_period(
     inputs: &Inputs,
     input: &PromoterInput<'_>,
     server: &ServerState,

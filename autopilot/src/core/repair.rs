@@ -19,7 +19,7 @@ const DOWN_AFTER_MIN: Duration = Duration::from_secs(2);
 pub(super) struct Repair {
     /// When autopilot started, from which the downtime of a server that never responded is counted.
     started: Time,
-    update: Duration,
+    update_interval: Duration,
     /// When the last update began.
     checked_at: Time,
     /// When the last early reconciliation began. Each failure gets one, so a failing swap is not retried faster.
@@ -36,8 +36,8 @@ pub(super) struct Latest<'a> {
 }
 
 impl Repair {
-    pub(super) const fn new(started: Time, update: Duration) -> Self {
-        Self { started, update, checked_at: started, expedited_at: None }
+    pub(super) const fn new(started: Time, update_interval: Duration) -> Self {
+        Self { started, update_interval, checked_at: started, expedited_at: None }
     }
 
     /// Returns when to run an extra update: to confirm that an unresponsive voter is down, or to replace it.
@@ -47,12 +47,12 @@ impl Repair {
             return Some(state.at);
         }
         let servers = || state.servers.values();
-        // A flapping standby becomes stable once a voter is down.
+        // A flapping standby counts too, because it is exempt from flap damping once a voter is down.
         let is_standby =
             |it: &ServerState| it.is_stable(state.at) || (it.health.healthy && it.flapping_until.is_some());
         let has_standby = servers().any(|server| !server.is_voter() && is_standby(server));
         let voters = servers().filter(|server| has_standby && server.is_voter());
-        voters.filter_map(|voter| self.confirm_at(latest, voter)).filter(|at| *at > self.checked_at).min()
+        voters.filter_map(|voter| self.next_check_at(latest, voter)).filter(|at| *at > self.checked_at).min()
     }
 
     /// Records the start of an update, and returns whether it must reconcile.
@@ -65,26 +65,27 @@ impl Repair {
         due
     }
 
-    /// Returns whether a voter whose stop was approved may still be restarting. Reconciliation then waits, so that
-    /// the restart moves no vote.
+    /// Returns whether a voter whose stop was approved may still be restarting. Reconciliation then waits, so that the
+    /// voter is not replaced during its restart.
     pub(super) fn awaits_restart(Latest { state, overrides, .. }: Latest<'_>, limit: Duration) -> bool {
         // An approval to stop places a hold on the server.
         let approved =
-            |it: &&ServerState| it.is_voter() && overrides.hold_remaining(&it.id, state.at).is_some();
+            |it: &&ServerState| it.is_voter() && overrides.stop_hold_remaining(&it.id, state.at).is_some();
         state.servers.values().filter(approved).any(|voter| match voter.health.healthy {
             true => voter.health.is_suspect(),
             false => state.at.since(voter.health.stable_since) < limit,
         })
     }
 
-    /// Returns whether a swap only awaits reconciliation, and every unhealthy voter is down without approval to stop.
+    /// Returns whether to reconcile early: a swap is waiting only for the next reconciliation, and every unhealthy
+    /// voter is down and was not approved to stop.
     fn is_due(&self, Latest { state, plan, overrides, history }: Latest<'_>) -> bool {
         let mut decisions = plan.decisions.iter();
         let swap_pending = decisions.any(|it| it.action == Action::Swap && it.reason == Reason::NextRound);
         let failed = || state.servers.values().filter(|server| server.is_voter() && !server.health.healthy);
         let is_down = |voter: &ServerState| {
-            self.time_since_contact(voter, state.at) >= self.limit()
-                && overrides.hold_remaining(&voter.id, state.at).is_none()
+            self.time_since_contact(voter, state.at) >= self.down_after()
+                && overrides.stop_hold_remaining(&voter.id, state.at).is_none()
         };
         swap_pending
             && history.suspended.is_none()
@@ -93,18 +94,18 @@ impl Repair {
     }
 
     /// Returns the earliest time at which another measurement can show that an unresponsive voter is down.
-    fn confirm_at(&self, Latest { state, history, .. }: Latest<'_>, voter: &ServerState) -> Option<Time> {
+    fn next_check_at(&self, Latest { state, history, .. }: Latest<'_>, voter: &ServerState) -> Option<Time> {
         let health = &voter.health;
         let is_unresponsive = health.failed_checks().any(HealthReason::is_unresponsive);
         let time_since_contact = self.time_since_contact(voter, state.at);
-        let down_at = state.at + self.limit().saturating_sub(time_since_contact);
+        let down_at = state.at + self.down_after().saturating_sub(time_since_contact);
         if !health.healthy {
             return (is_unresponsive && down_at > state.at).then_some(down_at);
         }
         // Samples count separately only if they are half an update interval apart.
-        let sample_gap = self.update / 2;
+        let sample_gap = self.update_interval / 2;
         let next_sample = history.servers.get(&voter.id)?.sampled_at? + sample_gap;
-        (is_unresponsive && time_since_contact < self.limit() + sample_gap)
+        (is_unresponsive && time_since_contact < self.down_after() + sample_gap)
             .then_some(down_at.max(next_sample))
     }
 
@@ -115,7 +116,7 @@ impl Repair {
         }
     }
 
-    fn limit(&self) -> Duration {
-        self.update.max(DOWN_AFTER_MIN)
+    fn down_after(&self) -> Duration {
+        self.update_interval.max(DOWN_AFTER_MIN)
     }
 }

@@ -77,7 +77,7 @@ pub fn replay<R: Borrow<Record>>(
 /// Replays rounds one at a time, each with its own configuration and promoter. See [`replay`] for the semantics.
 #[derive(Debug, Default)]
 pub struct Replay {
-    history: Option<Previous>,
+    history: Option<PreviousRound>,
 }
 
 impl Replay {
@@ -95,7 +95,7 @@ impl Replay {
         }
         inputs.config = inputs.config.as_ref().map(map_config);
         let mut round = Round::run(&inputs, promoter);
-        self.history = Some(Previous {
+        self.history = Some(PreviousRound {
             recorded: Round::run(&record.inputs, promoter).take_history(),
             replayed: round.take_history(),
             before_import: inputs.overrides_load_error().is_some(),
@@ -112,7 +112,7 @@ impl Replay {
 
 /// The history after a round.
 #[derive(Debug)]
-struct Previous {
+struct PreviousRound {
     /// Under the recorded configuration.
     recorded: History,
     /// Under the replay's configuration.
@@ -121,7 +121,7 @@ struct Previous {
     before_import: bool,
 }
 
-impl Previous {
+impl PreviousRound {
     /// Returns whether the next record continues from this one: with no restart or import in between.
     fn continues_in(&self, next: &History) -> bool {
         let health_summary = |history: &History| (history.first_state_at, history.stable_size);
@@ -146,7 +146,7 @@ impl Previous {
         History {
             // Includes the time for which autopilot was busy after the last round.
             last_state_at: next.last_state_at,
-            // Without those that were removed since.
+            // Excludes the voters that were removed after the last round.
             voters: next.voters,
             changes: next.changes.clone(),
             removals: next.removals.clone(),

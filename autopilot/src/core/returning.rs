@@ -85,7 +85,7 @@ pub(super) fn reason(
     Some(Reason::Returned { before: state.failure_tolerance, after })
 }
 
-/// Returns whether a needed server has just returned, so that the next reconciliation should run early.
+/// Returns whether a server whose vote is needed has just returned, so that the next reconciliation should run early.
 pub(super) fn needs_early_reconcile(history: &History, config: &Config, state: &State, now: Time) -> bool {
     let is_recent = |server: &&ServerState| now.since(server.health.stable_since) < EARLY_RECONCILE_WINDOW;
     let rejoined: Vec<&ServerState> = rejoined(history, config, state).collect();

@@ -1,5 +1,5 @@
 //! Makes a round (one iteration of the control loop) cheap in the steady state: refills the maps of earlier rounds
-//! instead of allocating, and iterates the inputs in step instead of looking up each server.
+//! instead of allocating, and iterates the sorted input maps side by side instead of looking up each server.
 //!
 //! This takes a round of 100 servers from 62 µs to 25 µs. It never affects the result.
 
@@ -73,18 +73,19 @@ pub(super) fn initial_state(member: &Server) -> ServerState {
     }
 }
 
-/// Clones `from` into `to` unless they are the same `Arc`. Comparing pointers is cheaper than updating the count.
-pub(super) fn share<T: ?Sized>(to: &mut Arc<T>, from: &Arc<T>) {
+/// Clones `from` into `to` unless they are the same `Arc`. Comparing pointers is cheaper than updating the reference
+/// count.
+pub(super) fn share_arc<T: ?Sized>(to: &mut Arc<T>, from: &Arc<T>) {
     if !Arc::ptr_eq(to, from) {
         *to = Arc::clone(from);
     }
 }
 
-/// Copies every field like `clone_from`, but uses `share` for those in an `Arc`.
-pub(super) fn copy(to: &mut ServerHistory, from: &ServerHistory) {
-    share(&mut to.name, &from.name);
-    share(&mut to.version, &from.version);
-    share(&mut to.meta, &from.meta);
+/// Copies every field like `clone_from`, but uses `share_arc` for those in an `Arc`.
+pub(super) fn copy_history(to: &mut ServerHistory, from: &ServerHistory) {
+    share_arc(&mut to.name, &from.name);
+    share_arc(&mut to.version, &from.version);
+    share_arc(&mut to.meta, &from.meta);
     // `credit` is the healthy time that an earlier leader observed.
     (to.healthy, to.since, to.credit) = (from.healthy, from.since, from.credit);
     (to.stats, to.stats_at) = (from.stats, from.stats_at);

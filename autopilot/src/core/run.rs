@@ -22,10 +22,12 @@ use crate::model::{
 };
 
 /// The maximum age of a measurement or an application response, in update intervals.
-const ROUNDS_OLD_MAX: u32 = 3;
-/// The minimum number of reconcile intervals before a failed step is retried, so that other steps get a turn.
+const AGE_MAX_INTERVALS: u32 = 3;
+/// The minimum number of reconcile intervals before a failed step is retried (its cool-down), so that other steps get a
+/// turn.
 const COOL_DOWN_INTERVALS: u32 = 2;
-/// The maximum number of cool-downs, far more than can accumulate within one. Beyond it the oldest is dropped.
+/// The maximum number of steps in cool-down, far more than can fail within one cool-down period. Beyond it the oldest
+/// is dropped.
 const COOL_DOWNS_MAX: usize = 64;
 /// The bounds of the time between two periodic probes, which otherwise is the reconcile interval.
 const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(5);
@@ -33,9 +35,9 @@ const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// How long a new leader waits for the first responses from the other servers.
 const FIRST_CONTACT_WAIT: Duration = Duration::from_millis(400);
 /// The poll interval while a server that rejoined after its removal is awaiting promotion.
-const RETURN_PAUSE: Duration = Duration::from_millis(100);
+const REJOIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The shortest pause before an extra update.
-const EXTRA_PAUSE_MIN: Duration = Duration::from_millis(5);
+const EXTRA_UPDATE_DELAY_MIN: Duration = Duration::from_millis(5);
 
 /// Why an update runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,8 +62,8 @@ pub struct Run {
     /// The history from the last round. Empty while a round is in progress.
     pub memory: History,
     term: Term,
-    update: Duration,
-    reconcile: Duration,
+    update_interval: Duration,
+    reconcile_interval: Duration,
     config: Option<Config>,
     known: KnownServers,
     known_at: Time,
@@ -70,15 +72,15 @@ pub struct Run {
     last_probe: Time,
     /// The servers that were approved to stop.
     stop_holds: StopHolds,
-    /// When the demotion of each unhealthy server was charged to the removal budget.
+    /// When the demotion of each unhealthy server was counted against the removal budget (the rate limit on removals).
     budget_charges: BTreeMap<ServerId, Time>,
-    /// `None` if fast repair is disabled.
+    /// Schedules fast repair, the early replacement of a failed voter. `None` if that is disabled.
     repair: Option<Repair>,
     /// Whether the Raft engine and the configuration of the last round allow swaps (atomic replacements of a voter).
-    swaps: bool,
+    swaps_allowed: bool,
     /// Whether the last round allows this run to write to the log without a request.
     may_write: bool,
-    stored_at: Time,
+    ledger_stored_at: Time,
     measurements: Measurements,
 }
 
@@ -116,8 +118,8 @@ impl Run {
         Self {
             memory: History::default(),
             term,
-            update,
-            reconcile,
+            update_interval: update,
+            reconcile_interval: reconcile,
             config: None,
             known: KnownServers::default(),
             known_at: now,
@@ -127,9 +129,9 @@ impl Run {
             stop_holds: StopHolds::default(),
             budget_charges: BTreeMap::new(),
             repair: None,
-            swaps: false,
+            swaps_allowed: false,
             may_write: false,
-            stored_at: Time::ZERO,
+            ledger_stored_at: Time::ZERO,
             measurements: Measurements::default(),
         }
     }
@@ -138,7 +140,7 @@ impl Run {
     /// first round. The caller must use [`Run::extra_update`] and [`Run::check_repair`].
     #[must_use]
     pub fn with_fast_repair(mut self, enabled: bool) -> Self {
-        self.repair = enabled.then(|| Repair::new(self.known_at, self.update));
+        self.repair = enabled.then(|| Repair::new(self.known_at, self.update_interval));
         self
     }
 
@@ -151,7 +153,7 @@ impl Run {
     /// Returns the maximum age of a measurement or an application response: three update intervals.
     #[must_use]
     pub const fn age_max(&self) -> Duration {
-        self.update.saturating_mul(ROUNDS_OLD_MAX)
+        self.update_interval.saturating_mul(AGE_MAX_INTERVALS)
     }
 
     pub(crate) const fn history(&self) -> &History {
@@ -163,17 +165,17 @@ impl Run {
     }
 
     pub(super) const fn update_interval(&self) -> Duration {
-        self.update
+        self.update_interval
     }
 
     pub(super) const fn may_write(&self) -> bool {
         self.may_write
     }
 
-    /// Returns for how long the first round is repeated until [`Run::is_first_round_complete`].
+    /// Returns how long to keep repeating the first round while [`Run::is_first_round_complete`] is false.
     #[must_use]
     pub fn first_round_wait(&self) -> Duration {
-        FIRST_CONTACT_WAIT.min(self.update / 2)
+        FIRST_CONTACT_WAIT.min(self.update_interval / 2)
     }
 
     /// Returns whether a first round can be published. A newly elected leader has had no responses yet, so it waits
@@ -186,7 +188,7 @@ impl Run {
         !outdated && (caught_up || !leads) && all_responded(state)
     }
 
-    /// Returns the pause before the next update that is ahead of the update interval, if one is needed.
+    /// If an update is needed before the update interval has passed, returns the delay until then and the cause.
     #[must_use]
     pub fn early_update(
         &self,
@@ -197,8 +199,8 @@ impl Run {
     ) -> Option<(Duration, Trigger)> {
         let repair = self
             .extra_update(state, plan, overrides)
-            .map(|at| (at.since(now).max(EXTRA_PAUSE_MIN), Trigger::Repair));
-        let returned = self.awaits_vote(state, now).then_some((RETURN_PAUSE, Trigger::Return));
+            .map(|at| (at.since(now).max(EXTRA_UPDATE_DELAY_MIN), Trigger::Repair));
+        let returned = self.awaits_vote(state, now).then_some((REJOIN_POLL_INTERVAL, Trigger::Return));
         repair.into_iter().chain(returned).min_by_key(|(pause, _)| *pause)
     }
 
@@ -210,7 +212,7 @@ impl Run {
 
     /// Records a reconciliation and schedules the next one an interval later.
     pub fn reconciled(&mut self, now: Time) {
-        self.next_reconcile = now + self.reconcile;
+        self.next_reconcile = now + self.reconcile_interval;
     }
 
     /// Makes the next update a reconcile: after a step the next one need not wait for the whole interval.
@@ -218,7 +220,8 @@ impl Run {
         self.next_reconcile = now;
     }
 
-    /// Returns whether a needed server has just rejoined, so that the next reconciliation should run early.
+    /// Returns whether a removed server whose vote is needed has just rejoined, so that the next reconciliation should
+    /// run early.
     #[must_use]
     pub fn awaits_vote(&self, state: &State, now: Time) -> bool {
         self.config
@@ -237,20 +240,22 @@ impl Run {
     /// and `plan` are those of the latest round. The time may have passed.
     #[must_use]
     pub fn extra_update(&self, state: &State, plan: &Plan, overrides: &Overrides) -> Option<Time> {
-        let repair = self.repair.as_ref().filter(|_| self.swaps)?;
+        let repair = self.repair.as_ref().filter(|_| self.swaps_allowed)?;
         repair.next_update(Latest { state, plan, overrides, history: &self.memory })
     }
 
     /// Call this at the start of each update, before [`Run::check_leader`]. It makes the update a reconcile if a
-    /// standby can replace a voter that is down. It postpones a reconcile while an approved voter restarts, until
-    /// that voter has been unhealthy for one and a half reconcile intervals.
+    /// standby can replace a voter that is down. It postpones a reconcile while a voter that was approved to stop
+    /// restarts, until that voter has been unhealthy for one and a half reconcile intervals.
     pub fn check_repair(&mut self, state: &State, plan: &Plan, overrides: &Overrides, now: Time) {
         let Some(repair) = &mut self.repair else { return };
         let latest = Latest { state, plan, overrides, history: &self.memory };
         if repair.begin_update(latest, now) {
             self.reconcile_soon(now);
-        } else if self.swaps && Repair::awaits_restart(latest, self.reconcile + self.reconcile / 2) {
-            self.next_reconcile = self.next_reconcile.max(now + self.update / 2);
+        } else if self.swaps_allowed
+            && Repair::awaits_restart(latest, self.reconcile_interval + self.reconcile_interval / 2)
+        {
+            self.next_reconcile = self.next_reconcile.max(now + self.update_interval / 2);
         }
     }
 
@@ -259,23 +264,23 @@ impl Run {
     #[must_use]
     pub fn has_new_standby(&self, state: &State, stored_at: Time) -> bool {
         let is_new = |it: &ServerState| !it.is_voter() && it.is_stable(state.at) && it.stable_at > stored_at;
-        self.repair.is_some() && self.swaps && state.servers.values().any(is_new)
+        self.repair.is_some() && self.swaps_allowed && state.servers.values().any(is_new)
     }
 
     /// Records that the application stored a ledger that was exported at this time.
     pub const fn stored(&mut self, at: Time) {
-        self.stored_at = at;
+        self.ledger_stored_at = at;
     }
 
-    pub(super) fn has_unstored_standby(&self, state: &State) -> bool {
-        self.may_write && self.has_new_standby(state, self.stored_at)
+    pub(super) fn has_standby_missing_from_ledger(&self, state: &State) -> bool {
+        self.may_write && self.has_new_standby(state, self.ledger_stored_at)
     }
 
     /// Returns whether the periodic probe is due, and if so schedules the next one.
     pub fn probe_due(&mut self, now: Time) -> bool {
-        let interval = self.reconcile.clamp(PROBE_INTERVAL_MIN, PROBE_INTERVAL_MAX);
+        let interval = self.reconcile_interval.clamp(PROBE_INTERVAL_MIN, PROBE_INTERVAL_MAX);
         // Updates are not exactly periodic, and missing one would add a whole update interval.
-        let due = now.since(self.last_probe) + self.update / 2 >= interval;
+        let due = now.since(self.last_probe) + self.update_interval / 2 >= interval;
         if due {
             self.last_probe = now;
         }
@@ -319,7 +324,7 @@ impl Run {
         }
     }
 
-    /// Records the engine's latencies and the application's links for the next round.
+    /// Records the engine's latencies and the application's round trips between servers (`links`) for the next round.
     pub fn measured(&mut self, latencies: BTreeMap<ServerId, Latency>, links: Links) {
         (self.measurements.reported, self.measurements.links) = (latencies, links);
     }
@@ -330,7 +335,7 @@ impl Run {
     }
 
     /// Records that the step would have removed a server that still replicates, so that rounds choose other steps.
-    pub(super) fn found_alive(&mut self, step: &Step) {
+    pub(super) fn record_found_alive(&mut self, step: &Step) {
         if self.cool_downs.len() >= COOL_DOWNS_MAX {
             self.cool_downs.remove(0);
         }
@@ -340,7 +345,7 @@ impl Run {
 
     /// Forgets which servers were found alive, so that each is checked again.
     pub fn recheck_dead_servers(&mut self) {
-        self.cool_downs.retain(|cool_down| cool_down.found_alive().is_none());
+        self.cool_downs.retain(|cool_down| cool_down.server_found_alive().is_none());
     }
 
     /// Returns the latest configuration from the application, if any.
@@ -364,13 +369,13 @@ impl Run {
         self.reset_timers_after_gap(requested_at);
         let Gathered { view, capabilities, fetched, witnesses, hand: overrides, reconciliation_enabled } =
             gathered;
-        self.swaps = capabilities.atomic && self.config.as_ref().is_some_and(|config| config.removal.swap);
+        self.swaps_allowed = capabilities.atomic && self.config.as_ref().is_some_and(|config| config.removal.swap);
         self.may_write =
             view.is_leader && view.term == self.term && reconciliation_enabled && self.config.is_some();
         let mut known = self.known.clone();
         self.measurements.annotate(requested_at, &view, &mut known);
         let responds = |id: &ServerId| view.stats.get(id).is_some_and(Probe::is_in_contact);
-        self.cool_downs.retain(|cool_down| cool_down.found_alive().is_none_or(responds));
+        self.cool_downs.retain(|cool_down| cool_down.server_found_alive().is_none_or(responds));
         Inputs {
             now: requested_at,
             term: self.term,
@@ -413,7 +418,7 @@ impl Run {
     /// Returns whether the plan is too old to apply: its inputs are more than an update interval old.
     #[must_use]
     pub fn is_outdated(&self, plan: &Plan, now: Time) -> bool {
-        now.since(plan.at) > self.update
+        now.since(plan.at) > self.update_interval
     }
 
     /// Records an applied step.
@@ -423,6 +428,7 @@ impl Run {
                 self.refund_budget(id);
                 self.budget_charges.insert(id.clone(), details.at);
             }
+            // A swap with a `class` (a kind of dead server) removes the outgoing voter.
             Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. } => self.refund_budget(id),
             _ => {}
         }
@@ -435,7 +441,7 @@ impl Run {
         self.memory.removed(id, was_voter, details);
     }
 
-    /// Takes back the earlier charge of a server that is about to be charged again.
+    /// Removes the server's earlier demotion from the removal budget, so that the server is not counted twice.
     fn refund_budget(&mut self, id: &ServerId) {
         let removals = &mut self.memory.removals;
         if let Some(at) =
@@ -462,7 +468,7 @@ impl Run {
                 self.cool_downs.remove(0);
             }
             let others = u32::try_from(self.cool_downs.len()).unwrap_or(u32::MAX);
-            let until = now + self.reconcile.saturating_mul(COOL_DOWN_INTERVALS + others);
+            let until = now + self.reconcile_interval.saturating_mul(COOL_DOWN_INTERVALS + others);
             self.cool_downs.push(CoolDown { step: step.clone(), until, error: error.to_string() });
         }
     }

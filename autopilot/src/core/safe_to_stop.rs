@@ -10,10 +10,11 @@ use crate::model::{Overrides, Reason, State, StopResponse};
 /// remaining voters must form a quorum of the current configuration. Only undoubted voters count (those that are
 /// healthy and passed their latest health check), and none with a stop hold.
 ///
-/// After an approval the caller must add the server to [`Overrides::leaving`], which is then known to have capacity.
+/// After an approval the caller must add the server to [`Overrides::leaving`], the map of stop holds. An approval
+/// guarantees that the map has room for it.
 #[must_use]
 pub fn safe_to_stop(state: &State, overrides: &Overrides, server: &ServerId, now: Time) -> StopResponse {
-    let leaving = |id: &ServerId| overrides.hold_remaining(id, now).is_some();
+    let leaving = |id: &ServerId| overrides.stop_hold_remaining(id, now).is_some();
     let is_stopping = |id: &ServerId| id == server || leaving(id);
     let healthy = state.servers.values().filter(|s| s.is_undoubted_voter() && !is_stopping(&s.id)).count();
     let mut reasons = Vec::new();
@@ -34,7 +35,7 @@ pub fn safe_to_stop(state: &State, overrides: &Overrides, server: &ServerId, now
         if member.is_voter() && healthy < state.quorum {
             reasons.push(Reason::QuorumAfter { healthy, quorum: state.quorum });
             for other in state.voters.iter().filter(|id| *id != server) {
-                let hold = overrides.hold_remaining(other, now);
+                let hold = overrides.stop_hold_remaining(other, now);
                 reasons.extend(hold.map(|left| Reason::StopHold { server: other.clone(), left }));
             }
         }

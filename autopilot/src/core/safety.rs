@@ -5,12 +5,12 @@
 //!   cluster stays available;
 //! * when a voter is demoted or removed, suspect voters (which failed their latest health check) and voters approved
 //!   to stop do not count;
-//! * the leader is never demoted, and `removal` ensures that it is never removed;
+//! * the leader is never demoted, and the module `removal` ensures that it is never removed;
 //! * no demotion or removal leaves fewer than `min_quorum` voters;
 //! * only a healthy member is promoted, and only after its stabilization time, unless it replaces a leaving member
 //!   or is needed after rejoining (see `returning`);
 //! * a voter is swapped with a non-voter in one step only if the Raft implementation applies both changes atomically;
-//! * non-voters never count, for or against.
+//! * the health of non-voters never affects a quorum check.
 //!
 //! Under the first rule fewer than half of the voters can be unhealthy, so no sequence of removals takes half of
 //! the original voters. This matches the minority limit of hashicorp/raft-autopilot.
@@ -44,21 +44,22 @@ impl<'a> Safety<'a> {
     }
 
     /// Checks whether the member may be promoted.
-    pub(super) fn promotion(&self, server: &ServerState) -> Result<(), Reason> {
+    pub(super) fn check_promotion(&self, server: &ServerState) -> Result<(), Reason> {
         match server.raft_state {
+            // The Raft implementation promotes a staging server by itself.
             RaftState::Staging => return Err(Reason::IsStaging),
             RaftState::Leader | RaftState::Voter | RaftState::None => return Err(Reason::AlreadyVoter),
             RaftState::Nonvoter => {}
         }
         check_health(server)?;
         if !server.is_stable(self.now) {
-            return Err(self.probation(server));
+            return Err(self.stabilization_wait(server));
         }
-        self.replacement(server)
+        self.check_early_promotion(server)
     }
 
     /// Checks whether the member may be promoted to replace a leaving voter, without the stabilization time.
-    pub(super) fn replacement(&self, server: &ServerState) -> Result<(), Reason> {
+    pub(super) fn check_early_promotion(&self, server: &ServerState) -> Result<(), Reason> {
         check_health(server)?;
         self.quorum_before()?;
         quorum_after(self.voters + 1, self.healthy_voters + 1)
@@ -66,7 +67,7 @@ impl<'a> Safety<'a> {
 
     /// Checks whether the cluster keeps its quorum after this server leaves. The server stays up until it is
     /// removed, even if it was approved to stop.
-    pub(super) fn departure(&self, server: &ServerState) -> Result<(), Reason> {
+    pub(super) fn check_leave(&self, server: &ServerState) -> Result<(), Reason> {
         if !server.is_voter() {
             return self.quorum_before();
         }
@@ -75,7 +76,7 @@ impl<'a> Safety<'a> {
     }
 
     /// Checks whether the voter may be demoted.
-    pub(super) fn demotion(&self, server: &ServerState) -> Result<(), Reason> {
+    pub(super) fn check_demotion(&self, server: &ServerState) -> Result<(), Reason> {
         if server.is_leader() {
             return Err(Reason::IsLeader);
         }
@@ -92,7 +93,7 @@ impl<'a> Safety<'a> {
     }
 
     /// Checks whether the dead member, which is not the leader, may be removed.
-    pub(super) fn removal(&self, server: &ServerState) -> Result<(), Reason> {
+    pub(super) fn check_removal(&self, server: &ServerState) -> Result<(), Reason> {
         if server.is_voter() { self.check_vote_loss(server) } else { self.quorum_before() }
     }
 
@@ -100,8 +101,8 @@ impl<'a> Safety<'a> {
     ///
     /// While the change is under way both configurations must agree, so the healthy voters must be a quorum
     /// of each.
-    pub(super) fn swap(&self, incoming: &ServerState, outgoing: &ServerState) -> Result<(), Reason> {
-        self.promotion(incoming)?;
+    pub(super) fn check_swap(&self, incoming: &ServerState, outgoing: &ServerState) -> Result<(), Reason> {
+        self.check_promotion(incoming)?;
         if outgoing.is_leader() {
             return Err(Reason::IsLeader);
         }
@@ -115,7 +116,7 @@ impl<'a> Safety<'a> {
     }
 
     /// Checks whether leadership may be transferred to the server.
-    pub(super) fn transfer(&self, server: &ServerState) -> Result<(), Reason> {
+    pub(super) fn check_transfer(&self, server: &ServerState) -> Result<(), Reason> {
         if server.is_leader() {
             return Err(Reason::IsLeader);
         }
@@ -129,8 +130,9 @@ impl<'a> Safety<'a> {
         self.quorum_before()
     }
 
-    /// Returns the remaining probation: the wait until the healthy server counts as stable and can be promoted.
-    pub(super) fn probation(&self, server: &ServerState) -> Reason {
+    /// Returns why, and for how long, the healthy server must still wait before it counts as stable and can be
+    /// promoted. `Probation` stands for the stabilization time.
+    pub(super) fn stabilization_wait(&self, server: &ServerState) -> Reason {
         if let Some(until) =
             server.flapping_until.filter(|until| *until > self.now && server.stable_at >= *until)
         {
@@ -142,8 +144,8 @@ impl<'a> Safety<'a> {
         }
     }
 
-    /// Checks whether the member may be evicted for a new server. Later checks assume that it was.
-    pub(super) fn eviction(&mut self, server: &ServerState) -> Result<(), Reason> {
+    /// Checks whether the member may be removed because a new server has its address. Later checks assume that it was.
+    pub(super) fn check_and_apply_eviction(&mut self, server: &ServerState) -> Result<(), Reason> {
         if !server.is_voter() {
             return self.quorum_before();
         }
@@ -181,7 +183,7 @@ impl<'a> Safety<'a> {
 fn is_reliable(overrides: &Overrides, server: &ServerState, now: Time) -> bool {
     server.is_healthy_voter()
         && !server.health.is_suspect()
-        && overrides.hold_remaining(&server.id, now).is_none()
+        && overrides.stop_hold_remaining(&server.id, now).is_none()
 }
 
 fn check_health(server: &ServerState) -> Result<(), Reason> {

@@ -31,7 +31,7 @@ pub enum Operation {
         planned: PlannedStep,
         /// Why it is not taken.
         reason: Reason,
-        /// Whether a probe refused it, which is an event.
+        /// Whether a probe rejected the step, which the caller reports as an event.
         refused: bool,
     },
     /// Submit the step to Raft, on the configuration of the latest plan, and wait for the outcome.
@@ -94,17 +94,25 @@ pub struct Sequence {
 /// What happens at the next call.
 #[derive(Clone, Debug)]
 enum Stage {
+    /// Run a round.
     Observe,
+    /// Take the step that the round chose, if any.
     Choose,
+    /// Check that the plan is recent and that there is no alarm, and request a probe.
     Check(PlannedStep),
+    /// Evaluate the probe.
     Confirm(PlannedStep),
-    /// A new round has run. The index is that of the configuration on which the step was confirmed.
+    /// Check that a new round has chosen the same step. The index is that of the configuration on which the step was
+    /// confirmed.
     Compare(PlannedStep, LogIndex),
     Perform(PlannedStep),
+    /// Record the outcome of the step.
     Record,
     Notify,
+    /// Run another round, to publish the state after the step.
     Refresh,
     NotifyAgain,
+    /// Store the ledger if that is due.
     Store,
     FinishJointChange,
     PeriodicProbe,
@@ -112,13 +120,14 @@ enum Stage {
 }
 
 impl Sequence {
-    /// Begins an update, which also reconciles if that is due.
+    /// Begins an update. It may change membership only if a reconciliation is due.
     pub fn update(run: &mut Run, trigger: Trigger, latest: Published<'_>) -> Self {
         let Published { now, state, plan, overrides, .. } = latest;
         // A server that rejoined after its removal is promoted without waiting for the reconcile interval.
         let mode = if trigger == Trigger::Return {
             Mode::Reconcile
         } else {
+            // These bring the reconciliation forward if a failed voter or an unhealthy leader must be replaced.
             run.check_repair(state, plan, overrides, now);
             run.check_leader(state);
             run.mode(now)
@@ -163,6 +172,7 @@ impl Sequence {
         match stage {
             Stage::Observe => (Stage::Choose, Some(Operation::Round(self.mode))),
             Stage::Choose if matches!(outcome, Outcome::Failed(_)) => (Stage::End, None),
+            // In `Watch` mode a round only observes.
             Stage::Choose if self.mode == Mode::Watch => (Stage::Notify, None),
             Stage::Choose => {
                 run.reconciled(now);
@@ -189,7 +199,7 @@ impl Sequence {
             }
             Stage::Store => {
                 // The next leader must also learn of any non-voter that has become ready for promotion.
-                let due = self.mode != Mode::Watch || run.has_unstored_standby(state);
+                let due = self.mode != Mode::Watch || run.has_standby_missing_from_ledger(state);
                 (Stage::FinishJointChange, due.then_some(Operation::StoreLedger))
             }
             Stage::FinishJointChange => {
@@ -223,7 +233,7 @@ impl Sequence {
             && let Err(reason) = Purpose::Step(planned.step.clone()).check(state, overrides, Some(probe), now)
         {
             if matches!(reason, Reason::StillAnswers { .. }) {
-                run.found_alive(&planned.step);
+                run.record_found_alive(&planned.step);
             }
             // Another non-voter may be able to take over.
             if state.healthy_voters_count() < state.voters.len() {
@@ -271,7 +281,7 @@ fn proceed(planned: PlannedStep, run: &mut Run) -> Transition {
     if let Reason::Outlier { leader, .. } = &planned.reason {
         Measurements::mark_stepped_down(run.history_mut(), leader);
     }
-    // The next leader must know that this server failed, or a policy may move leadership straight back.
+    // The next leader must know that this server was unhealthy or slow, or a policy may move leadership straight back.
     let store = matches!(planned.reason, Reason::LeaderUnhealthy { .. } | Reason::Outlier { .. });
     (Stage::Perform(planned), store.then_some(Operation::StoreLedger))
 }

@@ -11,7 +11,7 @@ use super::health::{self, Thresholds};
 use super::inputs::Inputs;
 use super::policy::Policy;
 use super::progress::Progress;
-use super::reuse::{self, Cursor, RoundBuffers, share};
+use super::reuse::{self, Cursor, RoundBuffers, share_arc};
 use super::{flaps, limits, returning, tolerance};
 use crate::model::{
     BlockedBy, Config, CopyOnWrite, History, KnownServer, LatencyStats, NodeStatus, NodeType, RaftState,
@@ -20,7 +20,7 @@ use crate::model::{
 use crate::promoter::Description;
 
 /// Returns the state, without the final `blocked_by` (which depends on decisions), and each server's history.
-pub(super) fn state(
+pub(super) fn build_state(
     inputs: &Inputs,
     config: &Config,
     policy: &mut Policy<'_>,
@@ -69,15 +69,16 @@ pub(super) fn state(
     describe(inputs, &mut state, policy, &mut descriptions);
     // The promoter may set that size itself.
     let target = state.details.get(State::VOTERS_WANTED).and_then(|text| text.parse::<usize>().ok());
-    // A large cluster keeps an odd size while it is one server short. Otherwise the upgrade policy would mistake six
-    // voters for the old and the new servers of a cluster of three.
+    // Above five, round up to an odd size, so that a cluster of seven keeps its size while one server is missing.
+    // Otherwise the rolling-upgrade policy would mistake its six voters for three old and three new servers.
     let eligible = if eligible > 5 { eligible | 1 } else { eligible };
     let possible = eligible.max(observed.unwrap_or_default());
     state.stable_size = target.map(|target| target.min(possible)).or(observed);
     (state, histories)
 }
 
-/// Leaves only this round's measurements in the details, and returns the promoter's earlier details for reuse.
+/// Resets each server's `details` (key-value pairs for operators) to this round's latency measurements. Returns the
+/// entries that the promoter set earlier, for reuse.
 fn reset_details(inputs: &Inputs, servers: &mut BTreeMap<ServerId, ServerState>) -> Vec<Description> {
     let mut known = Cursor::new(&inputs.known.servers);
     let reset = |server: &mut ServerState| {
@@ -91,8 +92,8 @@ fn reset_details(inputs: &Inputs, servers: &mut BTreeMap<ServerId, ServerState>)
     servers.values_mut().map(reset).collect()
 }
 
-/// Shows the promoter which servers `may_vote` or an override rules out, so that a policy wrapped in another one
-/// can choose among the rest. Returns how many servers may vote.
+/// Marks the servers that the promoter's `may_vote` or an operator override bars from voting, so that a policy wrapped
+/// in another one can choose among the rest. Returns how many servers may vote.
 fn mark_blocked(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>) -> usize {
     let mut eligible = 0;
     for server in state.servers.values_mut() {
@@ -137,7 +138,7 @@ fn evaluate_member(
     let Sources { inputs, config, first_state_at, thresholds, .. } = sources;
     let (view, policy) = (&inputs.view, &config.health);
     match previous {
-        Some(previous) => reuse::copy(history, previous),
+        Some(previous) => reuse::copy_history(history, previous),
         None => *history = ServerHistory::default(),
     }
     // A member counts as left if the application omits it, but not if the application failed to respond.
@@ -160,9 +161,9 @@ fn evaluate_member(
     if let Some(known) = known {
         remember_identity(known, &measured, history);
     }
-    share(&mut server.name, &history.name);
-    share(&mut server.version, &history.version);
-    share(&mut server.meta, &history.meta);
+    share_arc(&mut server.name, &history.name);
+    share_arc(&mut server.version, &history.version);
+    share_arc(&mut server.meta, &history.meta);
     if server.address != member.address {
         server.address = member.address.clone();
     }
@@ -180,18 +181,18 @@ fn evaluate_member(
     (server.stats, server.stats_at) = (sample.stats, sample.at);
     let required = config.server_stabilization_time;
     server.stable_at = health::stable_at(history, policy, is_voter, *first_state_at, required);
-    (server.flapping_until, server.flaps) = (flaps::until(history, policy), history.flaps);
+    (server.flapping_until, server.flaps) = (flaps::flapping_until(history, policy), history.flaps);
     // The promoter and the plan fill these in later.
     (server.node_type, server.blocked_by) = (NodeType::VOTER, None);
 }
 
 /// Keeps a member's name for operators and its metadata for the promoter, in case the application forgets it.
 fn remember_identity(known: &KnownServer, measured: &LatencyStats, history: &mut ServerHistory) {
-    share(&mut history.name, &known.name);
-    share(&mut history.version, &known.version);
+    share_arc(&mut history.name, &known.name);
+    share_arc(&mut history.version, &known.version);
     let application_meta = known.meta.iter().filter(|(key, _)| !LatencyStats::is_key(key));
     if *measured == LatencyStats::default() {
-        share(&mut history.meta, &known.meta);
+        share_arc(&mut history.meta, &known.meta);
     } else if !application_meta.clone().eq(history.meta.iter()) {
         history.meta = Arc::new(application_meta.map(|(key, value)| (key.clone(), value.clone())).collect());
     }
@@ -202,7 +203,7 @@ pub(super) fn summarise(state: &mut State) {
     voters.extend(state.servers.values().filter(|server| server.is_voter()));
     voters.sort_unstable_by(|a, b| server_order(a, b));
     let healthy = voters.iter().filter(|voter| voter.health.healthy).count();
-    // The severity reports what is known to be wrong.
+    // For the severity, voters of unknown health are presumed healthy.
     let presumed = healthy + voters.iter().filter(|voter| voter.health.is_unknown()).count();
     let all_voters_healthy = !voters.is_empty() && presumed == voters.len();
     state.voters = voters.into_iter().map(|voter| voter.id.clone()).collect();

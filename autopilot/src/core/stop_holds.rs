@@ -2,7 +2,7 @@
 //! has restarted and is healthy.
 //!
 //! Health alone is not enough, because the server is also healthy between the approval and its stop. A restart shows in
-//! its incarnation, a number that each start of its process raises.
+//! its incarnation, a number that increases with each process start.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +51,7 @@ impl StopHolds {
                 ended.push(id.clone());
             }
         }
-        ended.retain(|id| overrides.release_hold(id));
+        ended.retain(|id| overrides.release_stop_hold(id));
         ended
     }
 }

@@ -36,7 +36,7 @@ pub(super) fn swap(
         drained(inputs, state).chain(unhealthy(inputs, config, state, changes)).chain(dead(removals));
     let (out, outgoing) = outgoing_voters
         .filter_map(|outgoing| Some((state.server(outgoing.id)?, outgoing)))
-        .find(|(out, _)| safety.swap(incoming, out).is_ok())?;
+        .find(|(out, _)| safety.check_swap(incoming, out).is_ok())?;
     let reason = Reason::Replaces { server: out.id.clone(), why: outgoing.why };
     let step = Step::Swap { id: id.clone(), address, out: out.id.clone(), class: outgoing.class };
     Some(Candidate { server: id, action: Action::Swap, result: Ok((step, reason)) })
@@ -46,7 +46,7 @@ pub(super) fn swap(
 struct Outgoing<'a> {
     id: &'a ServerId,
     why: String,
-    /// Set if it is dead, and is to be removed rather than demoted.
+    /// The kind of dead server, if it is dead. It is then removed rather than demoted.
     class: Option<DeadClass>,
 }
 
@@ -88,8 +88,8 @@ fn unhealthy<'a>(
         })
 }
 
-/// Dead voters are removed rather than demoted: remaining members must show that they support such a change, and a
-/// dead one cannot.
+/// Dead voters are removed rather than demoted: every server that remains a member must have advertised support for
+/// atomic changes, which a dead one cannot do.
 fn dead(removals: &[Removal]) -> impl Iterator<Item = Outgoing<'_>> {
     removals.iter().filter_map(|removal| {
         let (class, why) = removal.replaceable.as_ref()?;

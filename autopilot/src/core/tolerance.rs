@@ -36,7 +36,7 @@ pub(super) fn compute(
     (standbys, (!domains.is_empty()).then(|| by_domain(state, domains, without_domain)))
 }
 
-/// `without_domain` healthy voters are in no domain.
+/// Computes the tolerance by domain. `without_domain` is the number of healthy voters that are in no domain.
 fn by_domain(
     state: &State,
     mut domains: BTreeMap<String, DomainState>,

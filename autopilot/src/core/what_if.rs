@@ -23,8 +23,8 @@ pub(super) fn accepts_leader(input: &PromoterInput<'_>, policy: &mut Policy<'_>,
 }
 
 /// Returns the non-voter that the promoter would promote if `voter` were gone, among those that are `suitable`. The
-/// promoter must accept the result although `voter` remains a member, and the voters must span as many failure
-/// domains.
+/// promoter must accept the result although `voter` remains a member, and the voters must span at least as many failure
+/// domains as before.
 pub(super) fn replacement<'a>(
     input: &PromoterInput<'a>,
     policy: &mut Policy<'_>,
@@ -50,11 +50,11 @@ pub(super) fn replacement<'a>(
     let mut after = input.state.clone();
     set_role(&mut after, &voter.id, RaftState::Nonvoter);
     set_role(&mut after, &nonvoter.id, RaftState::Voter);
-    let keeps_spread = domains(&after, policy) >= domains(input.state, policy);
+    let keeps_spread = voter_domain_count(&after, policy) >= voter_domain_count(input.state, policy);
     (keeps_spread && proposed_changes(input, policy, after).is_empty()).then_some(nonvoter)
 }
 
-fn domains(state: &State, policy: &mut Policy<'_>) -> usize {
+fn voter_domain_count(state: &State, policy: &mut Policy<'_>) -> usize {
     let voters = state.servers.values().filter(|server| server.is_voter());
     voters.filter_map(|voter| policy.failure_domain(voter)).collect::<BTreeSet<_>>().len()
 }

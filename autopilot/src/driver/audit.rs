@@ -1,5 +1,5 @@
-//! Adds audit entries that are not events, and returns the entries of earlier leaders. The audit log reaches the next
-//! leader in the ledger, the autopilot state that survives a failover.
+//! Adds entries to the audit log that do not come from an autopilot event, and returns the entries of earlier leaders.
+//! The audit log reaches the next leader in the ledger, the autopilot state that survives a failover.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -54,7 +54,7 @@ impl Autopilot {
 }
 
 impl Task {
-    /// Adds an audit entry that is not an event, and stores the ledger.
+    /// Adds an audit entry that has no corresponding event, and stores the ledger.
     pub(super) async fn add_audit_entry(
         &mut self,
         kind: String,

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::faults::Faults;
 use super::handle::{Autopilot, Shared};
 use super::intervals::Intervals;
-use super::ports::{CallSlots, Ports};
+use super::ports::{CallSlots, ExternalCalls};
 use super::state::{Published, Subscriptions, Task};
 use crate::model::Actor;
 use crate::ports::{ApplicationIntegration, Cluster};
@@ -31,12 +31,14 @@ pub struct Builder {
     promoter: Arc<dyn Promoter>,
     intervals: Intervals,
     reconciliation: bool,
-    /// Whether the caller chose the reconcile interval.
+    /// Whether the caller set the reconcile interval.
     custom_reconcile: bool,
     fast_repair: Option<bool>,
+    /// Whether `supervise` starts a new run for each term.
     pub(super) is_supervised: bool,
     clock: Clock,
-    /// Shared between runs, because a call that blocks its thread outlives the run that made it.
+    /// Admits one call of each kind into user code at a time. Shared between runs, because a call that blocks its
+    /// thread outlives the run that made it.
     slots: Arc<CallSlots>,
     /// The run that was started last.
     last_run: Arc<Mutex<Option<Autopilot>>>,
@@ -117,18 +119,20 @@ impl Builder {
     /// Sets whether a stable non-voter replaces a failed voter without waiting for the reconcile interval. Default:
     /// true, unless that interval was set.
     ///
-    /// It applies to a voter that has not responded for 2 s, or for one update interval if that is longer. A voter
-    /// whose stop [`Autopilot::safe_to_stop`] approved instead gets one and a half reconcile intervals to restart. The
-    /// engine must support atomic swaps, and `removal.swap` must be on. Other steps follow the reconcile interval.
+    /// It applies to a voter that has not responded for 2 s, or for one update interval if that is longer. If
+    /// [`Autopilot::safe_to_stop`] approved its stop, the voter gets one and a half reconcile intervals to restart. The
+    /// engine must be able to swap two members in one atomic change, and `removal.swap` must be on. Other steps follow
+    /// the reconcile interval.
     #[must_use]
     pub fn fast_repair(mut self, enabled: bool) -> Self {
         self.fast_repair = Some(enabled);
         self
     }
 
-    /// Sets whether automatic changes are enabled at start. Default: true. Disable them on a follower, or to
-    /// monitor only. A run on a follower accepts no operator overrides, and neither loads nor stores the
-    /// state that leaders pass on. A run that starts disabled moves to each later term in which this server leads.
+    /// Sets whether automatic changes are enabled at start. Default: true. Disable them on a follower, or to monitor
+    /// only. A run on a follower accepts no operator overrides, and neither loads nor stores the state that leaders
+    /// pass on. A run that starts disabled is not tied to one term: it continues whenever this server leads a later
+    /// one.
     #[must_use]
     pub fn reconciliation(mut self, enabled: bool) -> Self {
         self.reconciliation = enabled;
@@ -136,7 +140,7 @@ impl Builder {
     }
 
     /// Sets the clock that all rules use. Default: [`Clock::system`], which keeps running while the machine is
-    /// suspended. After a clock jump, no server is demoted or removed for `health.suspension`.
+    /// suspended. After a clock jump, no server is demoted or removed for the time set in `health.suspension`.
     ///
     /// Intervals and timeouts always use the runtime's timers, so a test with paused time should pass
     /// [`runtime_clock`](crate::testing::runtime_clock).
@@ -180,7 +184,7 @@ impl Builder {
             events: broadcast::Sender::new(Autopilot::EVENTS_MAX),
             inherited_audit: parking_lot::Mutex::default(),
         });
-        let ports = Ports {
+        let external = ExternalCalls {
             cluster: self.cluster.clone(),
             application: self.application.clone(),
             promoter: self.promoter.clone(),
@@ -189,9 +193,9 @@ impl Builder {
             slots: self.slots.clone(),
             faults: Faults::default(),
         };
-        let autopilot = Autopilot { shared: shared.clone(), by: Actor::REQUESTER, forced: false };
+        let autopilot = Autopilot { shared: shared.clone(), by: Actor::REQUESTER, skip_safety_check: false };
         *last_run = Some(autopilot.clone());
-        Task::new(ports, shared, request_rx, published).launch().await;
+        Task::new(external, shared, request_rx, published).launch().await;
         autopilot
     }
 }

@@ -28,7 +28,7 @@ pub(super) struct Join {
 pub(super) enum JoinKind {
     /// An explicit request, which overrides an earlier removal.
     Explicit,
-    /// The server joins by itself. Its incarnation is a number that each start of its process raises.
+    /// The server joins by itself. Its incarnation is a number that increases with each process start.
     Automatic { incarnation: Option<u64> },
 }
 
@@ -49,8 +49,8 @@ impl std::fmt::Debug for PreviewSettings {
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) by: Actor,
-    /// Whether the request skips the last safety check.
-    pub(super) forced: bool,
+    /// Whether the request was forced, and so skips the last safety check before a change.
+    pub(super) skip_safety_check: bool,
     pub(super) command: Command,
 }
 

@@ -11,10 +11,10 @@ use crate::model::{Actor, Reason, Tombstone};
 impl Task {
     /// Handles one request to completion, even if the caller has gone.
     pub(super) async fn handle_request(&mut self, request: Request) {
-        let Request { by, forced, command } = request;
-        self.forced = forced;
+        let Request { by, skip_safety_check, command } = request;
+        self.skip_safety_check = skip_safety_check;
         self.dispatch(command, by).await;
-        self.forced = false;
+        self.skip_safety_check = false;
     }
 
     async fn dispatch(&mut self, command: Command, by: Actor) {
@@ -23,9 +23,9 @@ impl Task {
                 let _ = reply.send(self.add_server(join, &by).await);
             }
             Command::RemoveServer { id, reply } => {
-                self.removal = Some(PendingRemoval { id: id.clone(), index: None, reply });
+                self.pending_removal = Some(PendingRemoval { id: id.clone(), index: None, reply });
                 let result = self.remove_server(id, &by).await;
-                let _ = self.removal.take().map(|removal| removal.reply.send(result));
+                let _ = self.pending_removal.take().map(|removal| removal.reply.send(result));
             }
             Command::CheckRemoval { id, reply } => drop(reply.send(self.check_removal(&id).await)),
             Command::Transfer { to, reply } => self.transfer_leadership(to, &by, reply).await,
@@ -45,7 +45,7 @@ impl Task {
                 let _ = reply.send(self.cancel_leave(&id).await);
             }
             Command::Overrides { reply } => {
-                // The overrides of earlier leaders are in the ledger, the state that survives a failover.
+                // The overrides of earlier leaders are in the ledger, the autopilot state that survives a failover.
                 let loaded = self.ensure_ledger_loaded().await;
                 let _ = reply.send(loaded.map(|()| Arc::new(self.overrides.clone())));
             }
@@ -58,7 +58,7 @@ impl Task {
             }
             Command::Ledger { reply } => {
                 let ready = self.ensure_ready().await;
-                let _ = reply.send(ready.map(|()| self.export()));
+                let _ = reply.send(ready.map(|()| self.export_ledger()));
             }
             Command::ComputeState { reply } => {
                 let _ = reply.send(self.compute_state().await.map_err(Into::into));
@@ -76,10 +76,10 @@ impl Task {
                 let _ = reply.send(self.apply(&plan, &by).await);
             }
             Command::Records { reply } => {
-                let _ = reply.send(Ok(self.records.list()));
+                let _ = reply.send(Ok(self.recent_rounds.list()));
             }
             Command::VotersCount { reply } => {
-                let count = self.ports.view().await.map(|view| view.configuration.voters_count());
+                let count = self.external.view().await.map(|view| view.configuration.voters_count());
                 let _ = reply.send(count.map_err(Into::into));
             }
         }
@@ -90,7 +90,7 @@ impl Task {
         self.ensure_ledger_loaded().await?;
         let state = self.shared.state.borrow().clone();
         Ok(self
-            .run
+            .loop_state
             .history()
             .tombstones
             .values()

@@ -14,22 +14,22 @@ use crate::promoter::Promoter;
 
 /// How long and how often a preview of health thresholds samples the cluster.
 const SAMPLING_TIME: Duration = Duration::from_millis(300);
-const SAMPLE_PAUSE: Duration = Duration::from_millis(7);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(7);
 
 impl Task {
     pub(super) async fn dry_run(&mut self) -> Result<DryRunPlan, RequestError> {
-        // Until the overrides are loaded, the plan would be empty.
+        // Until the operator overrides are loaded, the plan would be empty.
         self.ensure_ready().await?;
-        let inputs = self.inputs(Mode::Reconcile).await?;
-        self.run.history_mut().clone_from(inputs.history());
+        let inputs = self.fresh_inputs(Mode::Reconcile).await?;
+        self.loop_state.history_mut().clone_from(inputs.history());
         let result = self.call_promoter(move |promoter| DryRunPlan::compute(&inputs, promoter)).await;
         result.map_err(|error| RequestError::Promoter { fault: error.to_string() })
     }
 
     pub(super) async fn preview(&mut self, settings: PreviewSettings) -> Result<Preview, RequestError> {
         self.ensure_ready().await?;
-        let mut inputs = self.inputs(Mode::Reconcile).await?;
-        self.run.history_mut().clone_from(inputs.history());
+        let mut inputs = self.fresh_inputs(Mode::Reconcile).await?;
+        self.loop_state.history_mut().clone_from(inputs.history());
         let current = inputs.config.replace(settings.config.clone()).unwrap_or_default();
         let thresholds = |it: &Config| (it.last_contact_threshold, it.max_trailing_logs, it.health.clone());
         let same_health = thresholds(&current) == thresholds(&settings.config);
@@ -39,7 +39,7 @@ impl Task {
         }
         let compute = move |promoter: &dyn Promoter| Preview::compute(&inputs, promoter);
         let preview = match settings.promoter {
-            Some(promoter) => self.ports.call_promoter(promoter, compute).await,
+            Some(promoter) => self.external.call_promoter(promoter, compute).await,
             None => self.call_promoter(compute).await,
         };
         let mut preview = preview.map_err(|error| RequestError::Promoter { fault: error.to_string() })?;
@@ -49,13 +49,14 @@ impl Task {
         Ok(preview)
     }
 
-    /// Polls Raft across several heartbeats, since the last contact depends on the moment of the poll.
+    /// Polls Raft across several heartbeats, because the time since the last contact varies within a heartbeat
+    /// interval.
     async fn sample_views(&self) -> Vec<ClusterView> {
         let (mut views, deadline) =
-            (Vec::new(), Instant::now() + SAMPLING_TIME.min(self.ports.intervals.query));
+            (Vec::new(), Instant::now() + SAMPLING_TIME.min(self.external.intervals.query));
         while Instant::now() < deadline {
-            views.extend(self.ports.view().await);
-            tokio::time::sleep(SAMPLE_PAUSE).await;
+            views.extend(self.external.view().await);
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
         views
     }
@@ -70,9 +71,9 @@ impl Task {
             return Err(ApplyError::Stale { proposed, current });
         }
         let report = self.perform_due(plan, by).await;
-        self.notify().await;
+        self.notify_application().await;
         if !report.performed.is_empty() {
-            self.refresh().await;
+            self.refresh_state().await;
             // Persist the records of removed servers for the next leader.
             self.store_tombstones().await;
         }
@@ -83,7 +84,7 @@ impl Task {
         let mut expected = plan.configuration_index;
         let mut report = ApplyReport { left: plan.steps.len(), ..ApplyReport::default() };
         for proposed in plan.due() {
-            let round = match self.approved_round().await {
+            let round = match self.run_approved_round().await {
                 Ok(round) => round,
                 Err(error) => {
                     report.stopped = Some(Reason::EngineRefused { error: error.to_string() });
@@ -98,7 +99,7 @@ impl Task {
                 break;
             };
             let step = planned.step.clone();
-            match self.execute(planned, Mode::Reconcile, by).await {
+            match self.execute_step(planned, Mode::Reconcile, by).await {
                 Ok(index) => {
                     expected = index.unwrap_or(expected);
                     report.performed.push(AppliedStep { step, index });

@@ -88,7 +88,7 @@ pub enum AddServerError {
         reason: Reason,
     },
     /// A removed server tried to rejoin by itself. Nothing was changed; retries fail until the server is added
-    /// explicitly or restarts with a higher generation (a number that each start of its process raises).
+    /// explicitly or restarts with a higher generation (a number that increases with each process start).
     #[error("server {} was removed by {}: {}", .tombstone.id, .tombstone.by, .tombstone.why)]
     Removed {
         /// The record of the removal.
@@ -110,7 +110,7 @@ impl From<ClusterError> for AddServerError {
     }
 }
 
-/// Why an operator override was rejected. Nothing was changed.
+/// Why an operator override (such as a cordon, drain or pause) was rejected. Nothing was changed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OverrideError {
@@ -135,8 +135,8 @@ pub enum RemoveServerError {
         /// The server to remove.
         id: ServerId,
     },
-    /// The remaining voters would not be a working quorum. Nothing was changed; a retry may succeed once more voters
-    /// work, and [`Autopilot::force`](crate::Autopilot::force) overrides the refusal.
+    /// The remaining voters would not be a working quorum. Nothing was changed; a retry may succeed when more voters
+    /// are healthy, and [`Autopilot::force`](crate::Autopilot::force) overrides the refusal.
     #[error("server {id} was not removed: {reason}")]
     Refused {
         /// The server to remove.

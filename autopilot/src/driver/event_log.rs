@@ -1,5 +1,5 @@
-//! Buffers events for the application, and keeps changes for the audit log. The latest audit entries are stored for the
-//! next leader.
+//! Buffers events for the application. Those that report a change or an operator override are also kept for the audit
+//! log. The latest audit entries are stored for the next leader.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -34,29 +34,30 @@ pub enum Status {
 ///
 /// # Calls to the engine, application and promoter
 ///
-/// Every such call runs on its own thread with a timeout (`Intervals::query`, or `Intervals::change` for changes).
-/// A blocked call keeps its thread and prevents further calls of its kind, even in later runs of the same builder.
-/// `stop` does not wait for it; to exit without waiting, end the runtime with `shutdown_background`. If the
-/// promoter panics or times out, no vote changes.
+/// Every such call runs on its own thread with a timeout (`Intervals::query`, or `Intervals::change` for changes). A
+/// blocked call keeps its thread and prevents further calls of its kind, even in later runs of the same builder. `stop`
+/// does not wait for it; to exit without waiting, end the runtime with `shutdown_background`. If the promoter panics or
+/// times out, no server is promoted or demoted.
 ///
 /// # Events
 ///
-/// Every change, override and refusal is a numbered event with actor, reason and term. A change also carries the
-/// old and new configurations, and a hash that identifies its inputs in the recorded rounds. A failed change is
-/// reported as `failed`. A change of unknown outcome is reported and counted once a later poll confirms it. A run
-/// also reports the transfer or leader removal that ends it; use `Autopilot::transfer_leadership`, so that a
-/// transfer has an event. Subscribers receive events through a bounded channel, the application once per round and
-/// at the end of a run. `audit` holds the last 1,024 changes of the run. The last 64 pass to the next leader, in
-/// `inherited_audit`. A healthy leader stores a `transferring` entry before it transfers leadership.
+/// Every change, override and refusal is a numbered event with actor, reason and term. A change also carries the old
+/// and new configurations, and a hash that identifies its inputs in the recorded rounds. A failed change is reported as
+/// `failed`. A change of unknown outcome is reported and counted once a later poll confirms it. A leadership transfer
+/// or a removal of the leader ends the run, and is still reported. A transfer made directly in the engine has no event,
+/// so use `Autopilot::transfer_leadership`. Subscribers receive events through a bounded channel, the application once
+/// per round and at the end of a run. `audit` holds the last 1,024 changes of the run. The last 64 pass to the next
+/// leader, in `inherited_audit`. A healthy leader stores a `transferring` entry before it transfers leadership.
 #[derive(Clone)]
 pub struct Autopilot {
     pub(super) shared: Arc<Shared>,
+    /// The actor to whom this handle's requests are attributed.
     pub(super) by: Actor,
-    pub(super) forced: bool,
+    pub(super) skip_safety_check: bool,
 }
 
-/// The start time of every run on its own clock. It is late enough that all times inherited from earlier leaders,
-/// however old, can lie before it.
+/// The time at which the clock of every run starts. It is far from zero, so that timestamps inherited from earlier
+/// leaders can be represented however old they are.
 const RUN_START: Time = Time::from_millis(Overrides::SPAN_MAX.as_secs() * 1_000 * 10);
 
 /// What the handles share with the task: channels and flags only.
@@ -168,9 +169,8 @@ impl Autopilot {
 
     /// Enables automatic changes. Requests such as [`Autopilot::add_server`] are not affected.
     ///
-    /// From then on, a run without a supervisor moves to each later term in which this server leads, with the state
-    /// of the previous leader. So a program can start one run per server, and call this whenever it gains
-    /// leadership.
+    /// From then on, a run without a supervisor continues whenever this server leads a later term, and loads the state
+    /// of the previous leader. So a program can start one run per server, and call this whenever it gains leadership.
     pub fn enable_reconciliation(&self) {
         self.shared.follows_terms.store(true, Ordering::Relaxed);
         self.shared.reconciliation.store(true, Ordering::Relaxed);
@@ -188,12 +188,14 @@ impl Autopilot {
     }
 
     /// Returns a handle whose requests skip the last safety check of every change. They can remove a server that the
-    /// quorum needs or that still replicates, and move a member that still responds. The engine's own checks remain.
+    /// quorum needs or that still replicates, and change the address of a member that still responds. The engine's own
+    /// checks remain.
     ///
-    /// An engine with an address provider may already reach a member at its new address; use this to record that address.
+    /// An engine that resolves addresses by itself may already reach a member at its new address. Use this to record
+    /// that address in the configuration.
     #[must_use]
     pub fn force(&self) -> Self {
-        Self { forced: true, ..self.clone() }
+        Self { skip_safety_check: true, ..self.clone() }
     }
 
     /// Adds a server as a non-voter; the promoter decides when to promote it. An existing member keeps its
@@ -212,9 +214,9 @@ impl Autopilot {
             .await
     }
 
-    /// Adds a server that joins by itself. Like [`Autopilot::add_server`], except that a removed server is
-    /// rejected until it is added explicitly or restarts with a higher `incarnation`, a number that each start of its
-    /// process raises.
+    /// Adds a server that joins by itself. Like [`Autopilot::add_server`], except that a removed server is rejected
+    /// until it is added explicitly or restarts with a higher `incarnation`, a number that increases with each process
+    /// start.
     ///
     /// # Errors
     /// See [`AddServerError`]. Dropping the future does not undo anything.
@@ -249,9 +251,9 @@ impl Autopilot {
         self.call(|reply| Command::CheckRemoval { id, reply }).await
     }
 
-    /// Transfers leadership to `to`, or else to the most suitable healthy voter that no operator override
-    /// excludes. Returns the target once this server is no longer the leader. The transfer is refused unless
-    /// the target and a quorum persist a test write.
+    /// Transfers leadership to `to`, or else to the most suitable healthy voter that no operator override bars from
+    /// leading. Returns the target once this server is no longer the leader. The transfer is refused unless the target
+    /// and a quorum persist a test write.
     ///
     /// # Errors
     /// See [`RequestError`]. Membership is never changed. After an error this server may or may not be the
@@ -390,7 +392,7 @@ impl Autopilot {
         if self.shared.cancel.is_cancelled() {
             return Err(RequestError::NotRunning);
         }
-        let request = Request { by: self.by.clone(), forced: self.forced, command };
+        let request = Request { by: self.by.clone(), skip_safety_check: self.skip_safety_check, command };
         self.shared.requests.try_send(request).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => RequestError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => RequestError::NotRunning,

@@ -11,7 +11,7 @@ use super::state::Task;
 use crate::core::{Leave, Purpose, leave};
 use crate::model::{Actor, ClusterError, LeaveResponse, Reason, Step};
 
-/// More steps than one leave takes: up to three promotions, then the removal.
+/// An upper bound on the steps of one leave, which takes up to three promotions, then the removal.
 const STEPS_MAX: usize = 5;
 
 impl Autopilot {
@@ -26,8 +26,8 @@ impl Autopilot {
         self.call(|reply| Command::Leave { id, reply }).await
     }
 
-    /// Cancels a server's pending leave, or its hold (an approval to stop, under which it counts as down). It is
-    /// eligible to vote and lead, and counts as available again.
+    /// Cancels a server's pending leave, or its hold (an approval to stop, under which it counts as down). The server
+    /// then counts as available again, and may be promoted or made leader.
     ///
     /// # Errors
     /// See [`RequestError`]. A retry is safe. Dropping the future does not undo anything.
@@ -54,7 +54,7 @@ impl Task {
                 _ => None,
             };
             if let Some(step) = change
-                && let Err(reason) = self.confirm(&observation.state, Purpose::Step(step)).await
+                && let Err(reason) = self.check_safety(&observation.state, Purpose::Step(step)).await
             {
                 self.leader_view().await?;
                 return Ok(LeaveResponse::Needed { reason, soon: true });
@@ -68,7 +68,7 @@ impl Task {
                     let step = Step::Promote { id: replacement, address };
                     let reason = Reason::Replaces { server: id.clone(), why: String::from("it is leaving") };
                     let precondition = observation.precondition()?;
-                    self.change(ChangeRequest {
+                    self.submit_change(ChangeRequest {
                         change: Change::Step(step),
                         reason,
                         by: by.clone(),
@@ -77,8 +77,8 @@ impl Task {
                     .await?;
                 }
                 Leave::Free if observation.leads(&id) => {
-                    // The next leader must not give leadership back.
-                    self.place_hold(id, by).await?;
+                    // The hold keeps the next leader from transferring leadership back to this server.
+                    self.place_stop_hold(id, by).await?;
                     return Ok(LeaveResponse::Leads);
                 }
                 Leave::Free => {
@@ -92,7 +92,7 @@ impl Task {
 
     pub(super) async fn cancel_leave(&mut self, id: &ServerId) -> Result<(), RequestError> {
         self.ensure_ready().await?;
-        if self.overrides.release_hold(id) {
+        if self.overrides.release_stop_hold(id) {
             self.publish_overrides();
             self.overrides_dirty = true;
         }

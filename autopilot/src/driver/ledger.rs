@@ -29,8 +29,8 @@ impl Task {
             }
         }
         let started_at = self.now();
-        let result = self.ports.caught_up(timeout).await;
-        self.was_busy(started_at, timeout);
+        let result = self.external.caught_up(timeout).await;
+        self.record_busy_time(started_at, timeout);
         match result {
             Ok(()) => self.caught_up = true,
             Err(error) => {
@@ -46,7 +46,7 @@ impl Task {
     /// could still be updating the ledger. Until loading succeeds, autopilot must neither overwrite the ledger
     /// nor take a step that an override in it could forbid.
     pub(super) async fn load_ledger(&mut self, inputs: &mut Inputs) {
-        let stored = match self.ports.load_ledger().await {
+        let stored = match self.external.load_ledger().await {
             Ok(stored) => stored,
             Err(error) => {
                 tracing::warn!(error, "failed to load the ledger; retrying in the next round");
@@ -68,7 +68,7 @@ impl Task {
                 self.inherit_audit(audit);
                 inputs.history_mut().clone_from(inherited.history());
                 inputs.overrides_mut().clone_from(inherited.overrides());
-                self.run.imported(inputs);
+                self.loop_state.imported(inputs);
                 self.overrides.clone_from(inherited.overrides());
                 self.publish_overrides();
                 inherited.refused
@@ -79,13 +79,14 @@ impl Task {
         match refused {
             None => {
                 tracing::info!("loaded the previous leader's ledger");
+                // "Taken" means imported.
                 let reason = Reason::LedgerTaken { age: stored.age };
-                self.emit(self.event(EventKind::LedgerTaken, leader, reason));
+                self.emit(self.new_event(EventKind::LedgerTaken, leader, reason));
             }
             Some(error) => {
                 tracing::warn!(%error, code = error.code(), "rejected the previous leader's ledger");
                 let reason = Reason::LedgerRefused { error: error.to_string() };
-                self.emit(self.event(EventKind::LedgerRefused, leader, reason));
+                self.emit(self.new_event(EventKind::LedgerRefused, leader, reason));
                 if error.is_unreadable() {
                     self.pause_for_operator(inputs, &error);
                 }
@@ -115,16 +116,16 @@ impl Task {
         let reason = pause.reason(&Actor::AUTOPILOT);
         if self.overrides.apply(pause, &Actor::AUTOPILOT, self.now()).is_ok() {
             let leader = inputs.view.leader.clone().unwrap_or_else(|| inputs.view.id.clone());
-            self.emit(self.event(EventKind::Paused, leader, reason));
+            self.emit(self.new_event(EventKind::Paused, leader, reason));
             self.publish_overrides();
         }
         inputs.overrides_mut().clone_from(&self.overrides);
     }
 
     /// Builds the ledger from the current state.
-    pub(super) fn export(&self) -> Ledger {
+    pub(super) fn export_ledger(&self) -> Ledger {
         let state = self.shared.state.borrow().clone();
-        let ledger = Ledger::export(&state, self.run.history(), &self.overrides, &self.config, self.now());
+        let ledger = Ledger::export(&state, self.loop_state.history(), &self.overrides, &self.config, self.now());
         Ledger { term: self.shared.term(), ..ledger }.with_audit(self.event_log.audit_log())
     }
 
@@ -136,38 +137,40 @@ impl Task {
         }
         self.leader_view().await.map_err(|error| error.to_string())?;
         let started_at = self.now();
-        let stored = self.ports.store_ledger(Arc::new(self.export()), timeout).await;
-        self.was_busy(started_at, timeout);
+        let stored = self.external.store_ledger(Arc::new(self.export_ledger()), timeout).await;
+        self.record_busy_time(started_at, timeout);
         let is_stored = stored?;
         self.overrides_dirty = false;
-        self.run.stored(started_at);
+        self.loop_state.stored(started_at);
         // The promoter's memory is the state that the promotion policy keeps between calls.
-        if !is_stored && (!self.overrides.is_empty() || self.run.history().encoded_memory().is_some()) {
+        if !is_stored && (!self.overrides.is_empty() || self.loop_state.history().encoded_memory().is_some()) {
             let text = "operator overrides and the promoter's memory will not survive a change of leader; implement \
                         `store_ledger` and `load_ledger`";
-            self.ports.faults.set("ledger", "ledger-not-stored", text.to_owned());
+            self.external.faults.set("ledger", "ledger-not-stored", text.to_owned());
             self.publish_findings();
         }
         Ok(())
     }
 
-    /// Stores the ledger, best effort. A failure only leaves the stored ledger older until the next reconcile.
+    /// Stores the ledger, best effort. After a failure, the stored ledger is merely out of date until the next
+    /// reconciliation.
     pub(super) async fn try_store_ledger(&mut self) {
-        let _ = self.store_ledger(self.ports.intervals.query).await;
+        let _ = self.store_ledger(self.external.intervals.query).await;
     }
 
     /// Stores the ledger so that tombstones survive failover. A failure does not affect the removals, and the
     /// next reconcile retries.
     pub(super) async fn store_tombstones(&mut self) {
-        let _ = self.store_ledger(self.ports.intervals.change).await;
+        let _ = self.store_ledger(self.external.intervals.change).await;
     }
 
-    /// Stores any unstored overrides, also after a failed attempt. An acknowledged override must survive failover.
+    /// Stores the ledger if the overrides have changed since it was last stored successfully. An acknowledged override
+    /// must survive failover.
     pub(super) async fn store_overrides(&mut self) -> Result<(), RequestError> {
         if !self.overrides_dirty {
             return Ok(());
         }
-        let stored = self.store_ledger(self.ports.intervals.change).await;
+        let stored = self.store_ledger(self.external.intervals.change).await;
         stored.map_err(|why| RequestError::NotStored { why })
     }
 }

@@ -17,10 +17,11 @@ use crate::model::{
 };
 
 impl Task {
-    /// Takes a fresh observation to decide a request on. Fails unless this server is the leader.
+    /// Runs a round (an iteration of the control loop) to get a fresh observation for a request. Fails unless this
+    /// server is the leader.
     pub(super) async fn observe_as_leader(&mut self) -> Result<Observation, ClusterError> {
-        self.observe(Mode::Watch).await?;
-        let Some(record) = self.records.newest().cloned() else {
+        self.run_round_and_notify(Mode::Watch).await?;
+        let Some(record) = self.recent_rounds.newest().cloned() else {
             return Err(ClusterError::Unavailable {
                 reason: String::from("the cluster state is not known yet"),
             });
@@ -45,9 +46,9 @@ impl Task {
             self.ensure_ready().await?;
         }
         let view = self.leader_view().await?;
-        // A tombstone records a removal. It bars the server from rejoining by itself until that restarts with a higher
-        // incarnation number.
-        let tombstone = self.run.history().tombstones.get(&id);
+        // A tombstone records a removal. It bars the server from rejoining by itself until it restarts with a higher
+        // incarnation (a number that increases with each process start).
+        let tombstone = self.loop_state.history().tombstones.get(&id);
         if let (JoinKind::Automatic { incarnation }, Some(tombstone)) = (kind, tombstone)
             && view.configuration.server(&id).is_none()
             && tombstone.applies_to(incarnation)
@@ -64,24 +65,24 @@ impl Task {
             AddPlan::Change { removals, as_voter, member } => (removals, as_voter, member),
         };
         let mut precondition = observation.precondition()?;
-        self.confirm_add(&observation, &id, &removals, is_automatic).await?;
+        self.check_add_safety(&observation, &id, &removals, is_automatic).await?;
         let mut removed = Vec::new();
         for other in removals {
             let change = Change::Remove { id: other.clone(), was_voter: view.configuration.is_voter(&other) };
             match self.request_change(change, precondition, by).await {
                 Ok(index) => precondition.index = index,
-                Err(error) => return Err(self.partly_done(removed, error).await),
+                Err(error) => return Err(self.failed_add_error(removed, error).await),
             }
             removed.push(other);
         }
-        let readmitted = self.run.history().tombstones.contains_key(&id);
+        let readmitted = self.loop_state.history().tombstones.contains_key(&id);
         let change = Change::Add { id, address, as_voter };
         let index = match self.request_change(change, precondition, by).await {
             Ok(index) => index,
-            Err(error) => return Err(self.partly_done(removed, error).await),
+            Err(error) => return Err(self.failed_add_error(removed, error).await),
         };
         self.reconcile_soon();
-        self.refresh().await;
+        self.refresh_state().await;
         if readmitted || !removed.is_empty() {
             self.store_tombstones().await;
         }
@@ -92,7 +93,7 @@ impl Task {
     }
 
     /// Checks the removals that an addition needs, and the change of a member's address.
-    async fn confirm_add(
+    async fn check_add_safety(
         &mut self,
         observation: &Observation,
         id: &ServerId,
@@ -101,16 +102,16 @@ impl Task {
     ) -> Result<(), AddServerError> {
         let address_taken =
             |(server, reason)| AddServerError::AddressTaken { id: id.clone(), server, reason };
-        if !self.forced {
+        if !self.skip_safety_check {
             may_evict(&observation.record.inputs, &observation.state, removals, is_automatic)
                 .map_err(address_taken)?;
         }
         for other in removals {
-            let confirmed = self.confirm(&observation.state, Purpose::Removal(other.clone())).await;
+            let confirmed = self.check_safety(&observation.state, Purpose::Removal(other.clone())).await;
             confirmed.map_err(|reason| address_taken((other.clone(), reason)))?;
         }
         let Some(member) = observation.state.server(id) else { return Ok(()) };
-        self.confirm(&observation.state, Purpose::Move(id.clone())).await.map_err(|reason| match reason {
+        self.check_safety(&observation.state, Purpose::Move(id.clone())).await.map_err(|reason| match reason {
             Reason::NotLeader => ClusterError::NotLeader { leader: None }.into(),
             reason => {
                 AddServerError::StillAtAddress { id: id.clone(), address: member.address.clone(), reason }
@@ -120,7 +121,7 @@ impl Task {
 
     /// Builds the error for a failed add. Stores the tombstones of any servers already removed for it, so that
     /// they do not rejoin after a failover.
-    async fn partly_done(&mut self, removed: Vec<ServerId>, source: ClusterError) -> AddServerError {
+    async fn failed_add_error(&mut self, removed: Vec<ServerId>, source: ClusterError) -> AddServerError {
         if removed.is_empty() {
             return source.into();
         }
@@ -136,7 +137,7 @@ impl Task {
         by: &Actor,
     ) -> Result<LogIndex, ClusterError> {
         let index = self
-            .change(ChangeRequest { change, reason: Reason::Requested, by: by.clone(), precondition })
+            .submit_change(ChangeRequest { change, reason: Reason::Requested, by: by.clone(), precondition })
             .await?;
         Ok(index.unwrap_or(precondition.index))
     }
@@ -149,48 +150,48 @@ impl Task {
         let observation = self.observe_as_leader().await?;
         let configuration = &observation.record.inputs.view.configuration;
         if configuration.server(&id).is_none() {
-            return self.confirm_earlier_removal(id, &observation, by).await;
+            return self.make_removal_permanent(id, &observation, by).await;
         }
         observation.precondition()?;
-        self.confirm_removal(&observation, &id).await?;
+        self.check_removal_safety(&observation, &id).await?;
         Ok(self.remove_member(id, &observation, by).await?)
     }
 
     pub(super) async fn check_removal(&mut self, id: &ServerId) -> Result<(), RemoveServerError> {
         let observation = self.observe_as_leader().await?;
         observation.state.server(id).ok_or_else(|| RemoveServerError::NotMember { id: id.clone() })?;
-        self.confirm_removal(&observation, id).await
+        self.check_removal_safety(&observation, id).await
     }
 
-    async fn confirm_removal(
+    async fn check_removal_safety(
         &mut self,
         observation: &Observation,
         id: &ServerId,
     ) -> Result<(), RemoveServerError> {
-        match self.confirm(&observation.state, Purpose::Removal(id.clone())).await {
+        match self.check_safety(&observation.state, Purpose::Removal(id.clone())).await {
             Ok(()) => Ok(()),
             Err(Reason::NotLeader) => Err(ClusterError::NotLeader { leader: None }.into()),
             Err(reason) => {
-                self.emit(self.event(EventKind::Refused, id.clone(), reason.clone()));
+                self.emit(self.new_event(EventKind::Refused, id.clone(), reason.clone()));
                 Err(RemoveServerError::Refused { id: id.clone(), reason })
             }
         }
     }
 
     /// Records an explicit removal of a server that autopilot had already removed as dead.
-    async fn confirm_earlier_removal(
+    async fn make_removal_permanent(
         &mut self,
         id: ServerId,
         observation: &Observation,
         by: &Actor,
     ) -> Result<LogIndex, RemoveServerError> {
         // Mark the removal as permanent.
-        if !self.run.history_mut().dismissed(&id, by) {
+        if !self.loop_state.history_mut().dismissed(&id, by) {
             return Err(RemoveServerError::NotMember { id });
         }
-        let event = self.event(EventKind::Removed, id, Reason::Requested);
+        let event = self.new_event(EventKind::Removed, id, Reason::Requested);
         self.emit(Event { actor: by.clone(), ..event });
-        self.refresh().await;
+        self.refresh_state().await;
         self.store_tombstones().await;
         Ok(observation.record.inputs.view.configuration_index)
     }
@@ -207,7 +208,7 @@ impl Task {
             self.request_change(Change::Remove { id, was_voter }, observation.precondition()?, by).await?;
         // A non-voter may have to fill the vacancy.
         self.reconcile_soon();
-        self.refresh().await;
+        self.refresh_state().await;
         self.store_tombstones().await;
         Ok(index)
     }
@@ -218,12 +219,12 @@ impl Task {
         by: &Actor,
         reply: Reply<ServerId, RequestError>,
     ) {
-        match self.successor(to).await {
+        match self.choose_transfer_target(to).await {
             Ok((to, precondition)) => {
                 let change = Change::Transfer(to);
                 let request =
                     ChangeRequest { change, reason: Reason::Requested, by: by.clone(), precondition };
-                self.change_leader(request, reply).await;
+                self.submit_transfer(request, reply).await;
             }
             Err(error) => {
                 let _ = reply.send(Err(error.into()));
@@ -231,7 +232,7 @@ impl Task {
         }
     }
 
-    async fn successor(&mut self, to: Option<ServerId>) -> Result<(ServerId, Precondition), ClusterError> {
+    async fn choose_transfer_target(&mut self, to: Option<ServerId>) -> Result<(ServerId, Precondition), ClusterError> {
         let observation = self.observe_as_leader().await?;
         let refused = |reason: Reason| ClusterError::Refused { reason: reason.to_string() };
         if !observation.record.inputs.capabilities.transfer {
@@ -241,11 +242,11 @@ impl Task {
         let to = loop {
             let id = to.clone().or_else(|| successor(&observation.record.inputs, &candidates));
             let id = id.ok_or_else(|| refused(Reason::NoSuccessor))?;
-            // Raft reports an invalid target.
+            // Leave it to Raft to reject a target that is not a voter.
             if !observation.state.voters.contains(&id) {
                 break id;
             }
-            match self.confirm(&observation.state, Purpose::Step(Step::Transfer { id: id.clone() })).await {
+            match self.check_safety(&observation.state, Purpose::Step(Step::Transfer { id: id.clone() })).await {
                 Ok(()) => break id,
                 // The target did not persist a test write, so try the next best.
                 Err(Reason::Unproven { servers }) if to.is_none() && servers == [id.clone()] => {
@@ -267,20 +268,21 @@ impl Task {
     /// Removes one dead server at a time, each on a fresh observation, until none is eligible.
     pub(super) async fn remove_dead(&mut self, by: &Actor) -> Result<PruneReport, PruneError> {
         let report = self.remove_each_dead(by).await;
-        self.notify().await;
+        self.notify_application().await;
         self.store_tombstones().await;
         report
     }
 
     async fn remove_each_dead(&mut self, by: &Actor) -> Result<PruneReport, PruneError> {
         let (mut report, mut alive) = (PruneReport::default(), BTreeSet::new());
-        self.run.recheck_dead_servers();
+        self.loop_state.recheck_dead_servers();
         loop {
-            let plan = self.plan_round(Mode::Prune).await?;
+            let plan = self.run_round(Mode::Prune).await?;
             let Some(planned) = plan.step.clone() else {
                 report.kept = kept_servers(&plan);
                 return Ok(report);
             };
+            // `class` tells whether the dead server is a voter, and whether it failed or is unknown to the application.
             let (id, class) = match planned.step.clone() {
                 // A Raft implementation that reports success without removing the server would cause an endless loop.
                 Step::Remove { id, class } if report.removed.iter().all(|removed| removed.id != id) => {
@@ -291,7 +293,7 @@ impl Task {
                     return Ok(report);
                 }
             };
-            match self.execute(planned, Mode::Prune, by).await {
+            match self.execute_step(planned, Mode::Prune, by).await {
                 Ok(index) => {
                     let index = index.unwrap_or(plan.configuration_index);
                     report.removed.push(RemovedServer { id, class, index });

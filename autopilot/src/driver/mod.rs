@@ -6,7 +6,7 @@
 //!
 //! Each file uses only those before it:
 //! * values: `error`, `intervals`, `command`, `change`, `records`, `running_probe`;
-//! * calls into user code: `isolate`, `faults`, `ports`;
+//! * calls into user code: `isolate`, `faults`, `ports` (the Raft engine, the application and the promotion policy);
 //! * the state on both ends of the channel: `handle`, `event_log`, `state`;
 //! * the control loop: `expiry`, `ledger` (the state that survives a failover), `audit`, `submit`, `round`, `probing`
 //!   (test writes), `sequence`;

@@ -55,8 +55,9 @@ impl Autopilot {
         self.apply_override(OverrideRequest::Uncordon { server: server.into() }).await
     }
 
-    /// Moves leadership off a server and then demotes it, each as soon as it is safe. It regains neither while
-    /// it is drained. [`EventKind::DrainDone`] reports completion; until then, use [`Autopilot::safe_to_stop`].
+    /// Moves leadership off a server and then demotes it, each as soon as it is safe. It is neither promoted nor made
+    /// leader while it is drained. [`EventKind::DrainDone`] reports completion; until then, use
+    /// [`Autopilot::safe_to_stop`].
     ///
     /// # Errors
     /// As for [`Autopilot::apply_override`].
@@ -171,7 +172,7 @@ impl Task {
         self.expire_overrides();
         if self.overrides.apply(request, by, self.now())? {
             let server = subject.unwrap_or_else(|| self.leader());
-            self.emit(Event { actor: by.clone(), ..self.event(kind, server, reason) });
+            self.emit(Event { actor: by.clone(), ..self.new_event(kind, server, reason) });
             // A drain or a lifted override may make a step possible.
             self.reconcile_soon();
             self.publish_overrides();
@@ -183,7 +184,7 @@ impl Task {
 
     /// Refuses a drain that the Raft implementation could never complete.
     fn check_drain(&self, server: &ServerId) -> Result<(), ClusterError> {
-        let Some(inputs) = self.records.newest().map(|record| &record.inputs) else { return Ok(()) };
+        let Some(inputs) = self.recent_rounds.newest().map(|record| &record.inputs) else { return Ok(()) };
         if !inputs.capabilities.demotion
             && inputs.view.configuration.voters().any(|voter| voter.id == *server)
         {
@@ -201,11 +202,11 @@ impl Task {
         by: &Actor,
     ) -> Result<StopResponse, RequestError> {
         self.ensure_ready().await?;
-        self.observe(Mode::Watch).await?;
+        self.run_round_and_notify(Mode::Watch).await?;
         self.expire_overrides();
         let response = self.check_stop(&server).await?;
         if response.safe {
-            self.place_hold(server, by).await?;
+            self.place_stop_hold(server, by).await?;
         }
         Ok(response)
     }
@@ -217,13 +218,13 @@ impl Task {
         let mut response = safe_to_stop(&state, &self.overrides, server, self.now());
         let Some(member) = state.server(server) else { return Ok(response) };
         // In a joint configuration, a non-voter may still be one of the outgoing voters.
-        let joint = self.records.newest().is_some_and(|record| record.inputs.view.configuration.is_joint());
+        let joint = self.recent_rounds.newest().is_some_and(|record| record.inputs.view.configuration.is_joint());
         if response.safe
             && (member.is_voter() || joint)
-            && let Some(probe) = self.probe(Purpose::Stop(server.clone())).await
+            && let Some(probe) = self.run_probe(Purpose::Stop(server.clone())).await
         {
             if self.now().since(state.at) > Probe::SLOW {
-                self.observe(Mode::Watch).await?;
+                self.run_round_and_notify(Mode::Watch).await?;
             }
             response = probe.safe_to_stop(&shared.state.borrow(), &self.overrides, server, self.now());
         }
@@ -235,13 +236,13 @@ impl Task {
     }
 
     /// Places a safe-to-stop hold, so that the server counts as down.
-    pub(super) async fn place_hold(&mut self, server: ServerId, by: &Actor) -> Result<(), RequestError> {
+    pub(super) async fn place_stop_hold(&mut self, server: ServerId, by: &Actor) -> Result<(), RequestError> {
         let until = self.now() + Overrides::LEAVING;
         self.overrides.leaving.insert(server.clone(), until);
         let state = self.shared.state.borrow().clone();
-        self.end_holds(&state);
-        // The event of an approval to stop.
-        let released = self.event(EventKind::Released, server, Reason::Requested);
+        self.end_stop_holds(&state);
+        // `Released` is the event for an approval to stop.
+        let released = self.new_event(EventKind::Released, server, Reason::Requested);
         self.emit(Event { actor: by.clone(), ..released });
         self.publish_overrides();
         // The next leader must know of the hold, or it could let a second server stop.

@@ -20,19 +20,21 @@ use crate::model::{
 use crate::ports::{ApplicationError, ApplicationIntegration, Cluster, StoredLedger};
 use crate::promoter::Promoter;
 
-/// The engine, the application and their timeouts.
-pub(super) struct Ports {
+/// Everything outside autopilot that the task calls, with the timeouts and other options from the builder.
+pub(super) struct ExternalCalls {
     pub(super) cluster: Arc<dyn Cluster>,
     pub(super) application: Arc<dyn ApplicationIntegration>,
     /// The policy to use if the application provides none.
     pub(super) promoter: Arc<dyn Promoter>,
     pub(super) intervals: Intervals,
+    /// Whether a failed voter is replaced without waiting for the reconcile interval.
     pub(super) fast_repair: bool,
     pub(super) slots: Arc<CallSlots>,
+    /// The failing calls to the application, which are reported to the operator.
     pub(super) faults: Faults,
 }
 
-/// One slot for each kind of call.
+/// One slot for each kind of call. A slot admits one call at a time.
 #[derive(Debug, Default)]
 pub(super) struct CallSlots {
     view: CallSlot,
@@ -43,8 +45,8 @@ pub(super) struct CallSlots {
     links: CallSlot,
     config: CallSlot,
     policy: CallSlot,
-    known: CallSlot,
-    fetch: CallSlot,
+    known_servers: CallSlot,
+    fetch_stats: CallSlot,
     witnesses: CallSlot,
     load: CallSlot,
     store: CallSlot,
@@ -62,7 +64,7 @@ struct EngineReport {
     latencies: BTreeMap<ServerId, Latency>,
 }
 
-impl Ports {
+impl ExternalCalls {
     pub(super) async fn view(&self) -> Result<ClusterView, ClusterError> {
         let cluster = self.cluster.clone();
         let result = self.slots.view.call(self.intervals.query, async move { cluster.view().await });
@@ -97,6 +99,7 @@ impl Ports {
         }
     }
 
+    /// Returns whether a no-op entry would interrupt other work, such as a snapshot transfer.
     pub(super) async fn noop_is_disruptive(&self) -> bool {
         let cluster = self.cluster.clone();
         let result = self.slots.view.call(self.intervals.query, async move { cluster.noop_is_disruptive() });
@@ -107,6 +110,7 @@ impl Ports {
         self.change(|cluster| async move { cluster.finish_joint_change().await }).await
     }
 
+    /// Returns how many followers can and cannot connect to this server.
     async fn leader_reachability(&self) -> Option<Witnesses> {
         let application = self.application.clone();
         let query = async move { application.leader_reachability().await };
@@ -132,23 +136,24 @@ impl Ports {
     pub(super) async fn gather(
         &self,
         now: Time,
-        run: &mut Run,
+        loop_state: &mut Run,
     ) -> Result<(Gathered, Vec<Finding>), ClusterError> {
         let (engine, config, known, reachability, links) = tokio::join!(
             self.engine_report(),
             self.config(),
-            self.known(),
+            self.known_servers(),
             self.leader_reachability(),
             self.links()
         );
         let EngineReport { view, capabilities, alarms, latencies } = engine?;
-        run.measured(latencies, links);
-        run.record_responses(now, config, known);
-        let enabled = run.config().is_some_and(|config| config.health.witnesses > 0);
-        let known = run.known();
-        let (fetched, mut witnesses) = tokio::join!(self.fetch(known), self.witnesses(enabled, &view, known));
+        loop_state.measured(latencies, links);
+        loop_state.record_responses(now, config, known);
+        let enabled = loop_state.config().is_some_and(|config| config.health.witnesses > 0);
+        let known = loop_state.known();
+        let (fetched, mut witnesses) =
+            tokio::join!(self.fetch_server_stats(known), self.witnesses(enabled, &view, known));
         witnesses.extend(reachability.filter(|_| view.is_leader).map(|counts| (view.id.clone(), counts)));
-        // Placeholders. `hand` is the field for the operator overrides.
+        // The task replaces both values. `hand` is the field for the operator overrides.
         let (overrides, reconciliation_enabled) = (Overrides::default(), false);
         Ok((
             Gathered { view, capabilities, fetched, witnesses, hand: overrides, reconciliation_enabled },
@@ -219,21 +224,21 @@ impl Ports {
         Ok(self.faults.record("promoter", result.await)?.unwrap_or_else(|| self.promoter.clone()))
     }
 
-    async fn known(&self) -> Result<Vec<KnownServer>, String> {
+    async fn known_servers(&self) -> Result<Vec<KnownServer>, String> {
         let application = self.application.clone();
         let result =
-            self.slots.known.call(self.intervals.query, async move { application.known_servers().await });
+            self.slots.known_servers.call(self.intervals.query, async move { application.known_servers().await });
         self.faults.record("known_servers", flatten_error(result.await))
     }
 
     /// Fetches the application's server statistics. A failure yields an empty map.
-    pub(super) async fn fetch(&self, known: &KnownServers) -> Option<BTreeMap<ServerId, ServerStats>> {
+    pub(super) async fn fetch_server_stats(&self, known: &KnownServers) -> Option<BTreeMap<ServerId, ServerStats>> {
         let is_present = |server: &&KnownServer| server.node_status != NodeStatus::Left;
         let servers: Vec<KnownServer> = known.servers.values().filter(is_present).cloned().collect();
         let application = self.application.clone();
         let result = self
             .slots
-            .fetch
+            .fetch_stats
             .call(self.intervals.query, async move { application.fetch_server_stats(&servers).await });
         self.faults.record("fetch_server_stats", result.await).unwrap_or_else(|_| Some(BTreeMap::new()))
     }

@@ -16,28 +16,28 @@ impl Task {
     /// Begins a probe. Returns `None` if the configuration disables probes.
     async fn begin_probe(&mut self, purpose: Purpose) -> Option<RunningProbe> {
         self.config.stall_timeout()?;
-        let view = self.ports.view().await.ok();
-        let view = view.as_ref().or(self.records.newest().map(|record| &record.inputs.view))?;
+        let view = self.external.view().await.ok();
+        let view = view.as_ref().or(self.recent_rounds.newest().map(|record| &record.inputs.view))?;
         let mut probing = Probing::begin(self.now(), view, &self.config, purpose)?;
         self.periodic_probe = None;
-        let write = Some(AbortOnDropHandle::new(tokio::spawn(self.ports.write_noop(probing.timeout))));
+        let write = Some(AbortOnDropHandle::new(tokio::spawn(self.external.write_noop(probing.timeout))));
         Some(RunningProbe { next_poll: Instant::now() + probing.next_pause(), probing, write })
     }
 
     /// Polls the engine once, and returns whether the probe is over.
-    async fn poll(&mut self, RunningProbe { probing, next_poll, .. }: &mut RunningProbe) -> bool {
+    async fn poll_probe(&mut self, RunningProbe { probing, next_poll, .. }: &mut RunningProbe) -> bool {
         let state = self.shared.state.borrow().clone();
         let requested_at = self.now();
-        if let Ok(mut view) = self.ports.view().await {
+        if let Ok(mut view) = self.external.view().await {
             probing.probe.observe(requested_at, &view);
-            let fetches_stats = self.records.newest().is_some_and(|record| record.inputs.fetched.is_some());
+            let fetches_stats = self.recent_rounds.newest().is_some_and(|record| record.inputs.fetched.is_some());
             let mut unmeasured =
                 state.servers.keys().filter(|id| **id != view.id && !view.stats.contains_key(*id));
             if fetches_stats
                 && unmeasured.next().is_some()
                 && !probing.is_over(&state, &self.overrides, requested_at)
             {
-                for (id, stats) in self.ports.fetch(self.run.known()).await.unwrap_or_default() {
+                for (id, stats) in self.external.fetch_server_stats(self.loop_state.known()).await.unwrap_or_default() {
                     view.stats.entry(id).or_insert(stats);
                 }
                 probing.probe.observe(requested_at, &view);
@@ -49,45 +49,45 @@ impl Task {
         }
         let is_over = probing.is_over(&state, &self.overrides, self.now());
         if is_over {
-            self.run.probed(&probing.probe);
+            self.loop_state.probed(&probing.probe);
             self.conditions.probed(&probing.probe, &state);
         }
         is_over
     }
 
     /// Runs a probe to its end. Returns `None` if the configuration disables probes.
-    pub(super) async fn probe(&mut self, purpose: Purpose) -> Option<Probe> {
+    pub(super) async fn run_probe(&mut self, purpose: Purpose) -> Option<Probe> {
         let mut running = self.begin_probe(purpose).await?;
         loop {
             RunningProbe::due(Some(&mut running)).await;
-            if self.poll(&mut running).await {
+            if self.poll_probe(&mut running).await {
                 let Probing { probe, timeout, .. } = running.probing;
-                self.was_busy(probe.began(), timeout + self.ports.intervals.query);
+                self.record_busy_time(probe.began(), timeout + self.external.intervals.query);
                 return Some(probe);
             }
         }
     }
 
-    /// Runs the last safety check of a requested change, with a probe if it needs one, unless the request is forced.
-    pub(super) async fn confirm(&mut self, state: &State, purpose: Purpose) -> Result<(), Reason> {
-        if self.forced {
+    /// Runs the last safety check of a requested change, with a probe if it needs one. A forced request skips it.
+    pub(super) async fn check_safety(&mut self, state: &State, purpose: Purpose) -> Result<(), Reason> {
+        if self.skip_safety_check {
             return Ok(());
         }
-        let probe = if purpose.needs_probe(state) { self.probe(purpose.clone()).await } else { None };
+        let probe = if purpose.needs_probe(state) { self.run_probe(purpose.clone()).await } else { None };
         purpose.check(state, &self.overrides, probe.as_ref(), self.now())
     }
 
     /// Begins the periodic probe if it is due.
     pub(super) async fn begin_periodic_probe(&mut self) {
-        let due = self.periodic_probe.is_none() && self.run.probe_due(self.now());
-        if due && !self.ports.noop_is_disruptive().await {
+        let due = self.periodic_probe.is_none() && self.loop_state.probe_due(self.now());
+        if due && !self.external.noop_is_disruptive().await {
             self.periodic_probe = self.begin_probe(Purpose::Periodic).await;
         }
     }
 
     pub(super) async fn poll_periodic_probe(&mut self) {
         if let Some(mut running) = self.periodic_probe.take()
-            && !self.poll(&mut running).await
+            && !self.poll_probe(&mut running).await
         {
             self.periodic_probe = Some(running);
         }

@@ -8,14 +8,14 @@ use crate::model::{CopyOnWrite, History, PlannedStep};
 
 /// The latest rounds, for replay. Bounded by count (about half an hour) and by size.
 #[derive(Debug, Default)]
-pub(super) struct Records {
+pub(super) struct RecentRounds {
     ring: VecDeque<RecordedRound>,
-    /// The total of servers, overrides and tombstones (records of removed servers). Data shared by consecutive
-    /// rounds counts once.
+    /// The number of servers, operator overrides and tombstones (records of removed servers) in all rounds. Data shared
+    /// by consecutive rounds counts once.
     size: usize,
 }
 
-impl Records {
+impl RecentRounds {
     const ROUNDS_MAX: usize = 1_024;
     /// Bounds memory use with very large clusters or thousands of overrides.
     const SIZE_MAX: usize = 32_768;
@@ -84,25 +84,25 @@ mod tests {
 
     #[test]
     fn unchanged_overrides_are_counted_once() {
-        let (situation, mut records) = (cordoned(Overrides::OVERRIDES_MAX), Records::default());
-        for _ in 0..Records::ROUNDS_MAX * 2 {
+        let (situation, mut records) = (cordoned(Overrides::OVERRIDES_MAX), RecentRounds::default());
+        for _ in 0..RecentRounds::ROUNDS_MAX * 2 {
             records.push(situation.inputs.clone(), None, None);
         }
-        assert_eq!((records.ring.len(), records.size), (Records::ROUNDS_MAX, Records::ROUNDS_MAX + 4_096));
+        assert_eq!((records.ring.len(), records.size), (RecentRounds::ROUNDS_MAX, RecentRounds::ROUNDS_MAX + 4_096));
     }
 
     #[test]
     fn changing_overrides_evict_older_rounds() {
-        let (mut situation, mut records) = (cordoned(Overrides::OVERRIDES_MAX - 1), Records::default());
+        let (mut situation, mut records) = (cordoned(Overrides::OVERRIDES_MAX - 1), RecentRounds::default());
         for _ in 0..20 {
             let server = "n2".into();
             situation.apply_override(OverrideRequest::Cordon { server, why: String::new() });
             records.push(situation.inputs.clone(), None, None);
             situation.apply_override(OverrideRequest::Uncordon { server: "n2".into() });
         }
-        assert_eq!(records.ring.len(), Records::SIZE_MAX / (Overrides::OVERRIDES_MAX + 1));
+        assert_eq!(records.ring.len(), RecentRounds::SIZE_MAX / (Overrides::OVERRIDES_MAX + 1));
         records.push(Situation::new("n1").inputs, None, None);
-        (0..Records::ROUNDS_MAX).for_each(|_| drop(records.push(Situation::new("n1").inputs, None, None)));
-        assert_eq!(records.size, Records::ROUNDS_MAX, "evicted rounds no longer count");
+        (0..RecentRounds::ROUNDS_MAX).for_each(|_| drop(records.push(Situation::new("n1").inputs, None, None)));
+        assert_eq!(records.size, RecentRounds::ROUNDS_MAX, "evicted rounds no longer count");
     }
 }

@@ -15,69 +15,69 @@ use crate::model::{ClusterError, EventKind, Plan, State};
 use crate::promoter::{Promoter, StablePromoter};
 
 impl Task {
-    /// Runs the first round, and repeats it briefly until it is complete.
+    /// Runs the first round. Repeats it for a short time until this server has caught up and the others have responded.
     pub(super) async fn first_round(&mut self) -> Result<(), ClusterError> {
-        let deadline = Instant::now() + self.run.first_round_wait();
+        let deadline = Instant::now() + self.loop_state.first_round_wait();
         loop {
             self.catch_up(deadline.saturating_duration_since(Instant::now())).await?;
             let inputs = self.gather_inputs(Mode::Watch).await?;
-            let (mut inputs, round) = self.round(inputs).await;
-            let complete = self.run.is_first_round_complete(&inputs.view, &round.state, self.caught_up);
+            let (mut inputs, round) = self.compute_round(inputs).await;
+            let complete = self.loop_state.is_first_round_complete(&inputs.view, &round.state, self.caught_up);
             if complete || Instant::now() >= deadline {
                 self.publish(inputs, round);
-                self.notify().await;
+                self.notify_application().await;
                 return Ok(());
             }
-            *self.run.history_mut() = std::mem::take(inputs.history_mut());
+            *self.loop_state.history_mut() = std::mem::take(inputs.history_mut());
             let pause = tokio::time::sleep(Run::FIRST_ROUND_PAUSE);
             let _ = tokio::time::timeout_at(deadline, pause).await;
         }
     }
 
     /// Publishes the state after a change. If that fails, the next update does it.
-    pub(super) async fn refresh(&mut self) {
-        let _ = self.observe(Mode::Watch).await;
+    pub(super) async fn refresh_state(&mut self) {
+        let _ = self.run_round_and_notify(Mode::Watch).await;
     }
 
     /// Gathers inputs, runs a round, publishes it and notifies the application.
-    pub(super) async fn observe(&mut self, mode: Mode) -> Result<Arc<Plan>, ClusterError> {
-        let plan = self.plan_round(mode).await?;
-        self.notify().await;
+    pub(super) async fn run_round_and_notify(&mut self, mode: Mode) -> Result<Arc<Plan>, ClusterError> {
+        let plan = self.run_round(mode).await?;
+        self.notify_application().await;
         Ok(plan)
     }
 
-    /// Like [`Task::observe`], but the caller calls [`Task::notify`] after executing the step, so that a slow
-    /// application cannot make the plan stale.
-    pub(super) async fn plan_round(&mut self, mode: Mode) -> Result<Arc<Plan>, ClusterError> {
-        let inputs = self.inputs(mode).await?;
-        let (inputs, round) = self.round(inputs).await;
+    /// Like [`Task::run_round_and_notify`], but the caller calls [`Task::notify_application`] after executing the
+    /// step, so that a slow application cannot make the plan stale.
+    pub(super) async fn run_round(&mut self, mode: Mode) -> Result<Arc<Plan>, ClusterError> {
+        let inputs = self.fresh_inputs(mode).await?;
+        let (inputs, round) = self.compute_round(inputs).await;
         Ok(self.publish(inputs, round))
     }
 
-    /// Runs a round for an operator-approved step, ignoring a pause and disabled reconciliation.
-    pub(super) async fn approved_round(&mut self) -> Result<Round, ClusterError> {
-        let mut inputs = self.inputs(Mode::Reconcile).await?;
+    /// Runs a round for an operator-approved step, even if automatic changes are paused or disabled.
+    pub(super) async fn run_approved_round(&mut self) -> Result<Round, ClusterError> {
+        let mut inputs = self.fresh_inputs(Mode::Reconcile).await?;
         inputs.reconciliation_enabled = true;
         inputs.overrides_mut().paused = None;
-        let (inputs, round) = self.round(inputs).await;
+        let (inputs, round) = self.compute_round(inputs).await;
         self.publish(inputs, round.clone());
         Ok(round)
     }
 
     /// Gathers inputs and runs a round without recording or publishing it.
     pub(super) async fn compute_state(&mut self) -> Result<Arc<State>, ClusterError> {
-        let inputs = self.inputs(Mode::Watch).await?;
-        self.run.history_mut().clone_from(inputs.history());
-        let (_, mut round) = self.round(inputs).await;
+        let inputs = self.fresh_inputs(Mode::Watch).await?;
+        self.loop_state.history_mut().clone_from(inputs.history());
+        let (_, mut round) = self.compute_round(inputs).await;
         self.conditions.apply(&mut round.state);
         Ok(Arc::new(round.state))
     }
 
     /// If there is a new state, sends it and the pending events to the application.
-    pub(super) async fn notify(&mut self) {
+    pub(super) async fn notify_application(&mut self) {
         if std::mem::take(&mut self.notify_pending) {
             let state = self.shared.state.borrow().clone();
-            self.ports.notify(state, self.event_log.take_undelivered()).await;
+            self.external.notify(state, self.event_log.take_undelivered()).await;
         }
     }
 
@@ -88,7 +88,7 @@ impl Task {
         self.leader_view().await?;
         let no_members = |task: &Self| task.shared.state.borrow().is_empty();
         if self.ledger_load_error.is_some() || no_members(self) {
-            self.observe(Mode::Watch).await?;
+            self.run_round_and_notify(Mode::Watch).await?;
         }
         match &self.ledger_load_error {
             Some(why) => Err(RequestError::LedgerUnread { why: why.clone() }),
@@ -106,8 +106,8 @@ impl Task {
     }
 
     /// Gathers fresh inputs from the Raft engine and the application.
-    pub(super) async fn inputs(&mut self, mode: Mode) -> Result<Inputs, ClusterError> {
-        self.catch_up(self.ports.intervals.query).await?;
+    pub(super) async fn fresh_inputs(&mut self, mode: Mode) -> Result<Inputs, ClusterError> {
+        self.catch_up(self.external.intervals.query).await?;
         self.gather_inputs(mode).await
     }
 
@@ -115,7 +115,7 @@ impl Task {
         self.expire_overrides();
         let requested_at = self.now();
         let (gathered, policy) =
-            tokio::join!(self.ports.gather(requested_at, &mut self.run), self.ports.policy());
+            tokio::join!(self.external.gather(requested_at, &mut self.loop_state), self.external.policy());
         match policy {
             Ok(policy) => self.policy = Ok(policy),
             // Keep the previous policy.
@@ -137,7 +137,7 @@ impl Task {
             reconciliation_enabled: self.shared.reconciliation.load(Ordering::Relaxed),
             ..gathered
         };
-        let mut inputs = self.run.inputs(requested_at, mode, gathered);
+        let mut inputs = self.loop_state.inputs(requested_at, mode, gathered);
         if self.ledger_load_error.is_some() && self.caught_up && self.leads(&inputs.view) {
             self.load_ledger(&mut inputs).await;
         }
@@ -147,7 +147,7 @@ impl Task {
     }
 
     /// Runs a round. If the promoter (the promotion policy) fails or times out, the round runs without it.
-    async fn round(&mut self, inputs: Inputs) -> (Inputs, Round) {
+    async fn compute_round(&mut self, inputs: Inputs) -> (Inputs, Round) {
         let inputs = Arc::new(inputs);
         let (shared_inputs, mut buffers) = (inputs.clone(), std::mem::take(&mut self.buffers));
         let result = self.call_promoter(move |promoter| {
@@ -157,8 +157,8 @@ impl Task {
         match result.await {
             Ok((round, settings)) => {
                 // Settings rarely change, so rounds share one allocation.
-                if self.settings.as_deref() != settings.as_deref() {
-                    self.settings = settings.map(Arc::from);
+                if self.policy_settings.as_deref() != settings.as_deref() {
+                    self.policy_settings = settings.map(Arc::from);
                 }
                 (Arc::unwrap_or_clone(inputs), round)
             }
@@ -175,12 +175,12 @@ impl Task {
         }
     }
 
-    /// Calls the policy for the latest observation.
+    /// Calls the promoter that the application last returned.
     pub(super) async fn call_promoter<T: Send + 'static>(
         &self,
         call: impl FnOnce(&dyn Promoter) -> T + Send + 'static,
     ) -> Result<T, CallError> {
-        self.ports.call_promoter(self.policy.clone()?, call).await
+        self.external.call_promoter(self.policy.clone()?, call).await
     }
 
     fn publish(&mut self, inputs: Inputs, mut round: Round) -> Arc<Plan> {
@@ -189,19 +189,19 @@ impl Task {
             if what == EventKind::Refused {
                 tracing::info!(%server, %reason, "refused a membership change");
             }
-            self.emit(self.event(what, server, reason));
+            self.emit(self.new_event(what, server, reason));
         }
         self.config = inputs.config.clone().unwrap_or_default();
-        let (step, settings) = (round.plan.step.clone(), self.settings.clone());
+        let (step, settings) = (round.plan.step.clone(), self.policy_settings.clone());
         // Reuse the allocations of an evicted record's history.
-        self.buffers.memory = self.records.push(inputs, step, settings).unwrap_or_default();
-        *self.run.history_mut() = history;
+        self.buffers.memory = self.recent_rounds.push(inputs, step, settings).unwrap_or_default();
+        *self.loop_state.history_mut() = history;
         self.conditions.apply(&mut round.state);
         // Findings are warnings for the operator.
         self.cluster_findings = self.conditions.findings(&round.state, &round.plan);
         self.publish_findings();
         // Servers that were approved to stop count as available again once they have restarted.
-        self.end_holds(&round.state);
+        self.end_stop_holds(&round.state);
         let plan = Arc::new(round.plan);
         let previous_state = self.published.state.send_replace(Arc::new(round.state));
         self.buffers.state = Arc::try_unwrap(previous_state).unwrap_or_default();

@@ -25,7 +25,7 @@ impl RunningProbe {
         running.write = None;
         match written {
             Ok(Err(ClusterError::Unsupported { .. })) => running.probing.probe.without_noop(),
-            // Any other new entry serves as well.
+            // The probe can still succeed, because any other new entry proves the same.
             Ok(Err(error)) => tracing::debug!(%error, "failed to write the no-op of a probe"),
             Ok(Ok(())) | Err(_) => {}
         }

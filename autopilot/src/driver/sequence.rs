@@ -1,6 +1,8 @@
-//! Carries out the operations of a [`Sequence`], for one tick of the control loop (an update) or for one requested
-//! step. The operations are to run a round, which computes the state and chooses a step; to confirm the step with a
-//! probe (a test write); to perform it; and to store the ledger, the state that survives a failover.
+//! Executes the I/O that a [`Sequence`] state machine asks for, either for one tick of the control loop (an update) or
+//! for one requested step (a membership change or leadership transfer).
+//!
+//! A typical update runs a round, which computes the cluster state and chooses a step. It then confirms the step with a
+//! probe (a test write), submits it to Raft, and stores the ledger (the autopilot state that survives a failover).
 
 use raft_types::LogIndex;
 
@@ -10,12 +12,12 @@ use crate::core::{Mode, Operation, Outcome, Published, Sequence, Trigger};
 use crate::model::{Actor, ClusterError, EventKind, PlannedStep, Reason};
 
 impl Task {
-    /// Runs one update, which also reconciles if that is due.
-    pub(super) async fn update(&mut self, trigger: Trigger) {
+    /// Runs one update. It may change membership only if a reconciliation is due.
+    pub(super) async fn run_update(&mut self, trigger: Trigger) {
         let sequence = {
-            let (state, plan) = self.latest();
+            let (state, plan) = self.latest_state_and_plan();
             let latest = Published::new(self.now(), &state, &plan, &self.overrides, &self.conditions);
-            Sequence::update(&mut self.run, trigger, latest)
+            Sequence::update(&mut self.loop_state, trigger, latest)
         };
         // A refusal or failure has been logged and published.
         let _ = self.run_sequence(sequence, &Actor::AUTOPILOT, false).await;
@@ -25,43 +27,44 @@ impl Task {
     ///
     /// # Errors
     /// Why the step was deferred or failed. It may still take effect if its outcome in Raft is unknown.
-    pub(super) async fn execute(
+    pub(super) async fn execute_step(
         &mut self,
         planned: PlannedStep,
         mode: Mode,
-        by: &Actor,
+        actor: &Actor,
     ) -> Result<Option<LogIndex>, Reason> {
-        self.run_sequence(Sequence::step(planned, mode), by, mode == Mode::Reconcile).await
+        self.run_sequence(Sequence::step(planned, mode), actor, mode == Mode::Reconcile).await
     }
 
-    /// Returns the index of the configuration that the sequence created, if any. If an operator `approved` its step,
-    /// its rounds ignore a pause.
+    /// Returns the index of the configuration that the sequence created, if any. If an operator approved the step, it
+    /// proceeds even while automatic changes are paused or disabled.
     async fn run_sequence(
         &mut self,
         mut sequence: Sequence,
-        by: &Actor,
-        approved: bool,
+        actor: &Actor,
+        operator_approved: bool,
     ) -> Result<Option<LogIndex>, Reason> {
         let (mut outcome, mut index) = (Outcome::Done, None);
         while let Some(operation) = self.next_operation(&mut sequence, &outcome) {
             outcome = Outcome::Done;
             match operation {
-                Operation::Round(_) if approved => outcome = outcome_of(self.approved_round().await),
-                Operation::Round(mode) => outcome = outcome_of(self.plan_round(mode).await),
-                Operation::Notify => self.notify().await,
-                Operation::Probe(_) if self.forced => {}
+                Operation::Round(_) if operator_approved => outcome = outcome_of(self.run_approved_round().await),
+                Operation::Round(mode) => outcome = outcome_of(self.run_round(mode).await),
+                Operation::Notify => self.notify_application().await,
+                Operation::Probe(_) if self.skip_safety_check => {}
                 Operation::Probe(purpose) => {
-                    outcome = self.probe(purpose).await.map_or(outcome, Outcome::Probed);
+                    outcome = self.run_probe(purpose).await.map_or(outcome, Outcome::Probed);
                 }
                 Operation::Defer { planned: PlannedStep { step, .. }, reason, refused } => {
                     tracing::warn!(%step, %reason, "step deferred");
                     self.defer_step(&reason);
+                    // `refused` means that the probe rejected the step, which is also reported as an event.
                     if refused {
-                        self.emit(self.event(EventKind::Refused, step.id().clone(), reason));
+                        self.emit(self.new_event(EventKind::Refused, step.id().clone(), reason));
                     }
                 }
                 Operation::Perform(planned) => {
-                    outcome = outcome_of(self.perform(planned, by).await.map(|new_index| index = new_index));
+                    outcome = outcome_of(self.submit_step(planned, actor).await.map(|new_index| index = new_index));
                 }
                 Operation::StoreLedger => self.try_store_ledger().await,
                 Operation::FinishJointChange => self.finish_joint_change().await,
@@ -72,25 +75,26 @@ impl Task {
     }
 
     fn next_operation(&mut self, sequence: &mut Sequence, outcome: &Outcome) -> Option<Operation> {
-        let (state, plan) = self.latest();
+        let (state, plan) = self.latest_state_and_plan();
         let latest = Published::new(self.now(), &state, &plan, &self.overrides, &self.conditions);
-        sequence.next(&mut self.run, latest, outcome)
+        sequence.next(&mut self.loop_state, latest, outcome)
     }
 
-    async fn perform(&mut self, planned: PlannedStep, by: &Actor) -> Result<Option<LogIndex>, ClusterError> {
+    async fn submit_step(&mut self, planned: PlannedStep, actor: &Actor) -> Result<Option<LogIndex>, ClusterError> {
         let PlannedStep { step, reason } = planned;
-        let inputs = self.records.newest().map(|record| record.inputs.hash_of_all());
+        let inputs = self.recent_rounds.newest().map(|record| record.inputs.hash_of_all());
         let precondition = Precondition { index: self.shared.plan.borrow().configuration_index, inputs };
-        self.change(ChangeRequest { change: Change::Step(step), reason, by: by.clone(), precondition }).await
+        let request = ChangeRequest { change: Change::Step(step), reason, by: actor.clone(), precondition };
+        self.submit_change(request).await
     }
 
     async fn finish_joint_change(&mut self) {
         let (started_at, index) = (self.now(), self.shared.state.borrow().configuration_index);
         tracing::info!(%index, "finishing an abandoned joint configuration");
-        if let Err(error) = self.ports.finish_joint_change().await {
+        if let Err(error) = self.external.finish_joint_change().await {
             tracing::warn!(%index, %error, "failed to finish the joint configuration");
         }
-        self.was_busy(started_at, self.ports.intervals.change);
+        self.record_busy_time(started_at, self.external.intervals.change);
     }
 }
 

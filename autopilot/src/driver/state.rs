@@ -12,8 +12,8 @@ use super::command::Request;
 use super::event_log::EventLog;
 use super::handle::{Shared, Status};
 use super::isolate::CallError;
-use super::ports::Ports;
-use super::records::Records;
+use super::ports::ExternalCalls;
+use super::records::RecentRounds;
 use super::running_probe::RunningProbe;
 use crate::core::{Conditions, RoundBuffers, Run};
 use crate::model::{
@@ -80,11 +80,12 @@ impl Drop for Published {
 /// Everything that one run of autopilot owns.
 pub(super) struct Task {
     /// The Raft engine, the application and the promotion policy.
-    pub(super) ports: Ports,
+    pub(super) external: ExternalCalls,
     pub(super) shared: Arc<Shared>,
     pub(super) requests: mpsc::Receiver<Request>,
     pub(super) published: Published,
-    pub(super) run: Run,
+    /// What the decision logic carries from one round to the next.
+    pub(super) loop_state: Run,
     pub(super) overrides: Overrides,
     /// Alarms and slow disks.
     pub(super) conditions: Conditions,
@@ -93,11 +94,11 @@ pub(super) struct Task {
     pub(super) event_log: EventLog,
     /// The configuration used in the last round.
     pub(super) config: Config,
-    /// The policy for the latest observation, or the error if none has been obtained yet.
+    /// The promotion policy that the application last returned, or the error if none has been obtained yet.
     pub(super) policy: Result<Arc<dyn Promoter>, CallError>,
     /// The policy settings of the last round.
-    pub(super) settings: Option<Arc<str>>,
-    pub(super) records: Records,
+    pub(super) policy_settings: Option<Arc<str>>,
+    pub(super) recent_rounds: RecentRounds,
     /// Whether everything that earlier leaders committed is applied on this server.
     pub(super) caught_up: bool,
     /// Why the previous leader's ledger is not loaded yet; `None` once it is.
@@ -105,16 +106,16 @@ pub(super) struct Task {
     /// Whether there are overrides that the application has not stored yet.
     pub(super) overrides_dirty: bool,
     /// Whether the request in progress skips the last safety check.
-    pub(super) forced: bool,
+    pub(super) skip_safety_check: bool,
 
-    /// The findings of the last round, without the application's faults.
+    /// The findings of the last round, without those about failed calls to the application.
     pub(super) cluster_findings: Vec<Finding>,
     /// The requested removal in progress. Removing the leader stops this run, and the caller gets a reply even then.
-    pub(super) removal: Option<PendingRemoval>,
+    pub(super) pending_removal: Option<PendingRemoval>,
     /// The change that the engine is executing.
     pub(super) in_flight: Option<InFlight>,
     /// Changes with an unknown outcome, which a later observation may resolve.
-    pub(super) unresolved: Vec<ChangeRequest>,
+    pub(super) unresolved_changes: Vec<ChangeRequest>,
     /// Whether the application has yet to be notified of the latest state.
     pub(super) notify_pending: bool,
     /// Allocations that the next round can reuse.
@@ -123,57 +124,58 @@ pub(super) struct Task {
 
 impl Task {
     pub(super) fn new(
-        ports: Ports,
+        external: ExternalCalls,
         shared: Arc<Shared>,
         requests: mpsc::Receiver<Request>,
         published: Published,
     ) -> Self {
-        let run = Self::new_run(&ports, &shared);
+        let loop_state = Self::new_loop_state(&external, &shared);
         Self {
-            ports,
+            external,
             shared,
             requests,
             published,
-            run,
+            loop_state,
             overrides: Overrides::default(),
             conditions: Conditions::default(),
             periodic_probe: None,
             event_log: EventLog::default(),
             config: Config::default(),
             policy: Err(CallError::Blocked),
-            settings: None,
-            records: Records::default(),
+            policy_settings: None,
+            recent_rounds: RecentRounds::default(),
             caught_up: false,
             ledger_load_error: Some(String::from(NOT_REQUESTED_YET)),
             overrides_dirty: false,
-            forced: false,
+            skip_safety_check: false,
 
             cluster_findings: Vec::new(),
-            removal: None,
+            pending_removal: None,
             in_flight: None,
-            unresolved: Vec::new(),
+            unresolved_changes: Vec::new(),
             notify_pending: false,
             buffers: RoundBuffers::default(),
         }
     }
 
-    pub(super) fn new_run(ports: &Ports, shared: &Shared) -> Run {
-        Run::new(shared.term(), shared.now(), ports.intervals.update, ports.intervals.reconcile)
-            .with_fast_repair(ports.fast_repair)
+    pub(super) fn new_loop_state(external: &ExternalCalls, shared: &Shared) -> Run {
+        Run::new(shared.term(), shared.now(), external.intervals.update, external.intervals.reconcile)
+            .with_fast_repair(external.fast_repair)
     }
 
     /// Returns the published state and plan.
-    pub(super) fn latest(&self) -> (Arc<State>, Arc<Plan>) {
+    pub(super) fn latest_state_and_plan(&self) -> (Arc<State>, Arc<Plan>) {
         (self.shared.state.borrow().clone(), self.shared.plan.borrow().clone())
     }
 
-    /// Makes the next update a reconcile, so that a follow-up step need not wait for the full interval.
+    /// Makes the next tick of the control loop reconcile (change membership if needed), so that a follow-up step need
+    /// not wait for the full interval.
     pub(super) fn reconcile_soon(&mut self) {
-        self.run.reconcile_soon(self.now());
+        self.loop_state.reconcile_soon(self.now());
     }
 
     /// Creates an event with autopilot as the actor and without a configuration index.
-    pub(super) fn event(&self, what: EventKind, server: ServerId, reason: Reason) -> Event {
+    pub(super) fn new_event(&self, what: EventKind, server: ServerId, reason: Reason) -> Event {
         Event {
             sequence: 0,
             at: self.now(),
@@ -206,7 +208,7 @@ impl Task {
     /// Publishes the findings and logs the new ones.
     pub(super) fn publish_findings(&self) {
         let findings: Arc<[Finding]> =
-            self.cluster_findings.iter().cloned().chain(self.ports.faults.findings()).collect();
+            self.cluster_findings.iter().cloned().chain(self.external.faults.findings()).collect();
         let previous = self.published.findings.send_replace(findings.clone());
         for finding in findings.iter() {
             if !previous.iter().any(|old| old.code == finding.code && old.server == finding.server) {
@@ -233,18 +235,18 @@ impl Task {
     }
 
     pub(super) async fn leader_view(&self) -> Result<ClusterView, ClusterError> {
-        let view = self.ports.view().await?;
+        let view = self.external.view().await?;
         if self.leads(&view) {
             return Ok(view);
         }
         Err(ClusterError::NotLeader { leader: view.leader })
     }
 
-    /// Handles a failed engine query. The last state stays published until it is older than a measurement may be.
+    /// Handles a failed engine query. The last state stays published until it exceeds the maximum age of a measurement.
     pub(super) fn on_view_error(&self, error: &ClusterError) {
         tracing::warn!(%error, "failed to get the cluster view from the engine");
         let published = self.published.state.borrow().clone();
-        if !published.is_empty() && self.now().since(published.at) > self.run.age_max() {
+        if !published.is_empty() && self.now().since(published.at) > self.loop_state.age_max() {
             self.published.clear();
         }
     }
@@ -256,13 +258,14 @@ impl Task {
         }
     }
 
-    /// Records time spent in one of autopilot's own calls, capped at `limit`.
-    pub(super) fn was_busy(&mut self, since: Time, limit: Duration) {
-        self.run.was_busy(self.now().since(since).min(limit));
+    /// Records time spent in one of autopilot's own calls, capped at `limit`, so that it is not mistaken for a process
+    /// pause.
+    pub(super) fn record_busy_time(&mut self, since: Time, limit: Duration) {
+        self.loop_state.was_busy(self.now().since(since).min(limit));
     }
 
     pub(super) fn known_server(&self, id: &ServerId) -> Option<KnownServer> {
-        self.run.known().servers.get(id).cloned()
+        self.loop_state.known().servers.get(id).cloned()
     }
 
     pub(super) fn now(&self) -> Time {

@@ -20,15 +20,15 @@ const NEW_LEADER_POLL: Duration = Duration::from_millis(20);
 impl Task {
     /// Submits a change, waits for the outcome and emits its event. Returns `None` for a leadership transfer,
     /// which creates no configuration entry.
-    pub(super) async fn change(&mut self, request: ChangeRequest) -> Result<Option<LogIndex>, ClusterError> {
+    pub(super) async fn submit_change(&mut self, request: ChangeRequest) -> Result<Option<LogIndex>, ClusterError> {
         self.audit_transfer(&request).await;
         self.in_flight = Some(InFlight { request, reply: None });
-        self.submit().await
+        self.execute_in_flight_change().await
     }
 
-    /// Like [`Task::change`], for a leadership transfer. A transfer usually stops autopilot before the engine
+    /// Like [`Task::submit_change`], for a leadership transfer. A transfer usually stops autopilot before the engine
     /// responds, and the caller gets a reply even then.
-    pub(super) async fn change_leader(
+    pub(super) async fn submit_transfer(
         &mut self,
         request: ChangeRequest,
         reply: Reply<ServerId, RequestError>,
@@ -36,11 +36,11 @@ impl Task {
         self.audit_transfer(&request).await;
         self.in_flight = Some(InFlight { request, reply: Some(reply) });
         // The outcome has already been sent to the caller.
-        let _ = self.submit().await;
+        let _ = self.execute_in_flight_change().await;
     }
 
     /// Stores the audit entry of a transfer beforehand, because this server cannot write afterwards. An unhealthy
-    /// leader does not wait for that.
+    /// leader skips this, so that the transfer is not delayed.
     async fn audit_transfer(&mut self, request: &ChangeRequest) {
         let state = self.shared.state.borrow().clone();
         let is_healthy =
@@ -58,12 +58,12 @@ impl Task {
         }
     }
 
-    async fn submit(&mut self) -> Result<Option<LogIndex>, ClusterError> {
+    async fn execute_in_flight_change(&mut self) -> Result<Option<LogIndex>, ClusterError> {
         let Some(InFlight { request, .. }) = &self.in_flight else { return Ok(None) };
         tracing::info!(change = %request.change, reason = %request.reason, by = %request.by, "submitting a change");
         let started_at = self.now();
-        let outcome = self.ports.perform(request.change.clone(), request.precondition.index).await;
-        self.was_busy(started_at, self.ports.intervals.change);
+        let outcome = self.external.perform(request.change.clone(), request.precondition.index).await;
+        self.record_busy_time(started_at, self.external.intervals.change);
         if let Some(InFlight { request, reply }) = self.in_flight.take() {
             self.finish_change(request, reply, &outcome).await;
         }
@@ -92,32 +92,33 @@ impl Task {
     async fn on_completed(&mut self, request: ChangeRequest, index: Option<LogIndex>) {
         let ChangeRequest { change, reason, by, precondition } = request;
         // Otherwise an earlier attempt would be reported as completed too.
-        self.unresolved.retain(|other| !other.change.has_same_effect(&change));
+        self.unresolved_changes.retain(|other| !other.change.has_same_effect(&change));
         let known_server = change.demoted_or_removed().and_then(|id| self.known_server(id));
-        // A removal leaves a tombstone with the server's incarnation, a number that each start of its process raises.
+        // A removal leaves a tombstone with the server's incarnation, a number that increases with each process start.
         let incarnation = known_server.as_ref().and_then(|server| server.incarnation);
+        // The details for the history of completed changes.
         let (at, term, why) = (self.now(), self.shared.term(), &reason);
         let details = Performed { at, term, by: &by, why, index, incarnation };
-        let tombstones = self.run.history().tombstones.clone();
+        let tombstones = self.loop_state.history().tombstones.clone();
         let kind = match &change {
             Change::Step(step) => {
-                self.run.performed(step, &details);
+                self.loop_state.performed(step, &details);
                 event_kind(step)
             }
             Change::Remove { id, was_voter } => {
-                self.run.removed(id, *was_voter, &details);
-                if let Some(removal) = self.removal.as_mut().filter(|removal| removal.id == *id) {
+                self.loop_state.removed(id, *was_voter, &details);
+                if let Some(removal) = self.pending_removal.as_mut().filter(|removal| removal.id == *id) {
                     removal.index = index;
                 }
                 EventKind::Removed
             }
             Change::Add { id, .. } => {
                 // Adding a server cancels its hold (an approval to stop).
-                if self.overrides.release_hold(id) {
+                if self.overrides.release_stop_hold(id) {
                     self.publish_overrides();
                 }
                 let address_changed = self.shared.state.borrow().server(id).is_some();
-                match self.run.history_mut().readmitted(id) && !address_changed {
+                match self.loop_state.history_mut().readmitted(id) && !address_changed {
                     true => EventKind::Readmitted,
                     false => EventKind::Added,
                 }
@@ -127,7 +128,7 @@ impl Task {
         if change.demoted_or_removed().is_some() {
             self.drop_orphaned_overrides(&tombstones);
         }
-        let event = self.event(kind, change.server().clone(), reason);
+        let event = self.new_event(kind, change.server().clone(), reason);
         self.emit(Event {
             actor: by,
             decided_on: Some(precondition.index),
@@ -140,9 +141,10 @@ impl Task {
         else {
             return;
         };
+        // The dead server is one that the application knows, and reported as failed or left.
         if class.is_failed() {
             // Only after the removal: if the application forgot a current member, it would look dead again.
-            self.ports.notify_removed(server).await;
+            self.external.notify_removed(server).await;
         }
     }
 
@@ -150,7 +152,7 @@ impl Task {
     fn on_failed(&mut self, request: ChangeRequest, error: &ClusterError) {
         let ChangeRequest { change, by, precondition, .. } = &request;
         tracing::warn!(?change, %error, "the change failed");
-        let event = self.event(
+        let event = self.new_event(
             EventKind::Failed,
             change.server().clone(),
             Reason::EngineRefused { error: error.to_string() },
@@ -163,40 +165,40 @@ impl Task {
             ..event
         });
         if let Change::Step(step) = change {
-            self.run.failed(self.now(), step, error);
+            self.loop_state.failed(self.now(), step, error);
         }
         // Transfers are not tracked: one that succeeds stops autopilot, and one that fails leaves no trace.
         let is_tracked = error.may_have_changed() && !change.is_transfer();
         if is_tracked {
-            self.unresolved.retain(|other| !other.change.has_same_effect(&request.change));
-            if self.unresolved.len() < UNRESOLVED_MAX {
-                self.unresolved.push(request);
+            self.unresolved_changes.retain(|other| !other.change.has_same_effect(&request.change));
+            if self.unresolved_changes.len() < UNRESOLVED_MAX {
+                self.unresolved_changes.push(request);
             }
         }
     }
 
     /// Reports tracked changes that turn out to have completed. Drops those that can no longer take effect.
     pub(super) async fn resolve_changes(&mut self, view: &ClusterView) {
-        for request in std::mem::take(&mut self.unresolved) {
+        for request in std::mem::take(&mut self.unresolved_changes) {
             match (request.has_final_outcome(view), request.change.is_reflected_in(view)) {
                 (true, true) => self.on_completed(request, Some(view.configuration_index)).await,
                 (true, false) => {}
-                (false, _) => self.unresolved.push(request),
+                (false, _) => self.unresolved_changes.push(request),
             }
         }
     }
 
     /// On stop, acknowledges a requested removal that has completed.
     pub(super) fn reply_to_removal(&mut self) {
-        if let Some(PendingRemoval { index: Some(index), reply, .. }) = self.removal.take() {
+        if let Some(PendingRemoval { index: Some(index), reply, .. }) = self.pending_removal.take() {
             // The caller may have gone.
             let _ = reply.send(Ok(index));
         }
     }
 
-    /// On stop, resolves outstanding changes as far as one last view allows.
+    /// On stop, queries the engine one last time to determine the outcome of outstanding changes.
     pub(super) async fn resolve_on_stop(&mut self) {
-        if self.in_flight.is_none() && self.unresolved.is_empty() {
+        if self.in_flight.is_none() && self.unresolved_changes.is_empty() {
             return;
         }
         let view = self.last_view().await;
@@ -224,9 +226,9 @@ impl Task {
     /// which becomes known shortly after this server steps down.
     async fn last_view(&self) -> Option<ClusterView> {
         let is_transfer = self.in_flight.as_ref().is_some_and(|change| change.request.change.is_transfer());
-        let deadline = Instant::now() + self.ports.intervals.query;
+        let deadline = Instant::now() + self.external.intervals.query;
         loop {
-            let view = self.ports.view().await.ok()?;
+            let view = self.external.view().await.ok()?;
             let has_new_leader = view.leader.is_some() && !view.is_leader;
             if !is_transfer || has_new_leader || Instant::now() >= deadline {
                 return Some(view);

@@ -138,7 +138,7 @@ struct SupervisorTask {
 #[derive(Clone, Copy)]
 struct Restart {
     at: Instant,
-    pause: Duration,
+    delay: Duration,
 }
 
 impl SupervisorTask {
@@ -196,9 +196,9 @@ impl SupervisorTask {
             self.restart = None;
             return;
         }
-        let pause = self.restart.map_or(RESTART_MIN, |last| (last.pause * 2).min(RESTART_MAX));
-        tracing::error!(?pause, "autopilot exited unexpectedly; restarting after a delay");
-        self.restart = Some(Restart { at: Instant::now() + pause, pause });
+        let delay = self.restart.map_or(RESTART_MIN, |last| (last.delay * 2).min(RESTART_MAX));
+        tracing::error!(pause = ?delay, "autopilot exited unexpectedly; restarting after a delay");
+        self.restart = Some(Restart { at: Instant::now() + delay, delay });
     }
 }
 

@@ -36,18 +36,18 @@ impl Task {
         self.resolve_on_stop().await;
         self.reply_to_removal();
         self.published.clear();
-        self.ports.notify(Arc::default(), self.event_log.take_undelivered()).await;
+        self.external.notify(Arc::default(), self.event_log.take_undelivered()).await;
         tracing::info!(term = %self.shared.term(), "autopilot stopped");
     }
 
     async fn serve(&mut self) {
-        let update = self.ports.intervals.update;
+        let update = self.external.intervals.update;
         let mut updates = tokio::time::interval_at(Instant::now() + update, update);
         updates.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let (state, plan) = self.latest();
-            let early = self.run.early_update(&state, &plan, &self.overrides, self.now());
-            let (pause, trigger) = early.unwrap_or((update, Trigger::Interval));
+            let (state, plan) = self.latest_state_and_plan();
+            let early = self.loop_state.early_update(&state, &plan, &self.overrides, self.now());
+            let (delay, trigger) = early.unwrap_or((update, Trigger::Interval));
             // The next round reuses the state's allocations if nothing else refers to it.
             drop(state);
             tokio::select! {
@@ -57,31 +57,31 @@ impl Task {
                 }
                 _ = updates.tick() => {
                     self.follow_term().await;
-                    self.update(Trigger::Interval).await;
+                    self.run_update(Trigger::Interval).await;
                 }
-                () = tokio::time::sleep(pause), if early.is_some() => self.update(trigger).await,
+                () = tokio::time::sleep(delay), if early.is_some() => self.run_update(trigger).await,
                 () = RunningProbe::due(self.periodic_probe.as_mut()) => self.poll_periodic_probe().await,
             }
         }
     }
 
-    /// If this server leads in a later term and `follows_terms` is set, starts over in that term. Another leader may
-    /// have changed everything that autopilot knew.
+    /// If autopilot is set to continue across terms (`follows_terms`) and this server leads a later one, resets its
+    /// state for that term. Another leader may have changed everything that autopilot knew.
     async fn follow_term(&mut self) {
         if self.shared.is_supervised || !self.shared.follows_terms.load(Ordering::Relaxed) {
             return;
         }
-        let Ok(view) = self.ports.view().await else { return };
+        let Ok(view) = self.external.view().await else { return };
         if !view.is_leader || view.term <= self.shared.term() {
             return;
         }
         tracing::info!(term = %view.term, "autopilot continues in a new term");
         self.shared.term.store(view.term.0, Ordering::Relaxed);
-        self.run = Self::new_run(&self.ports, &self.shared);
+        self.loop_state = Self::new_loop_state(&self.external, &self.shared);
         (self.overrides, self.conditions, self.periodic_probe) = Default::default();
         (self.caught_up, self.overrides_dirty, self.ledger_load_error) =
             (false, false, Some(String::from(NOT_REQUESTED_YET)));
-        self.unresolved.clear();
+        self.unresolved_changes.clear();
         self.publish_overrides();
         // If this fails, the next update tries again.
         let _ = self.first_round().await;

@@ -40,7 +40,7 @@ pub struct AuditEntry {
 }
 
 impl AuditEntry {
-    /// How many of the latest entries are stored. They are written in every reconcile, so the number is small.
+    /// How many of the latest entries are stored. They are rewritten at every reconciliation, so the number is small.
     pub const KEPT_MAX: usize = 64;
 
     /// Returns how long before `now` it happened.

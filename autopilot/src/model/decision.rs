@@ -21,7 +21,7 @@ pub struct Plan {
     pub configuration_index: LogIndex,
     /// The step, if one is due and safe.
     pub step: Option<PlannedStep>,
-    /// The changes that were considered, in rule order.
+    /// The changes that were considered, in order of priority.
     pub decisions: Vec<Decision>,
 }
 
@@ -181,8 +181,8 @@ impl fmt::Display for Action {
     }
 }
 
-/// The class of a dead server, in removal order: non-voters first, because their removal cannot affect quorum,
-/// and stale servers before failed ones.
+/// The class of a dead server, in removal order: non-voters first, because their removal cannot affect quorum, and
+/// stale servers (unknown to the application) before failed ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DeadClass {

@@ -24,7 +24,8 @@ pub struct History {
     pub servers: BTreeMap<ServerId, ServerHistory>,
     /// The number of voters, less those that autopilot has since removed as unresponsive.
     pub voters: usize,
-    /// The largest number of voters observed all stable, less any intentional reductions since.
+    /// The number of voters that autopilot maintains: the most that the cluster has had while every voter was stable
+    /// (healthy for long enough), minus any later intentional reductions.
     pub stable_size: Option<usize>,
     /// The current suspension of removals and demotions, if any.
     pub suspended: Option<Suspension>,
@@ -70,9 +71,9 @@ pub struct ServerHistory {
     pub samples: u32,
     /// When the newest of them was taken, if any was.
     pub sampled_at: Option<Time>,
-    /// How often it turned unhealthy, in thousandths, decayed up to `flaps_at`.
+    /// The flap count as of `flaps_at`. Each transition to unhealthy adds 1,000, and the count decays over time.
     pub flaps: u32,
-    /// See `flaps`.
+    /// The time up to which decay has been applied to `flaps`.
     pub flaps_at: Time,
     /// Whether the count reached the flap limit and has not decayed enough since.
     pub flapping: bool,
@@ -83,7 +84,7 @@ pub struct ServerHistory {
 }
 
 impl ServerHistory {
-    /// Returns the time from which an unhealthy server can have been dead.
+    /// Returns the earliest time from which an unhealthy server counts as dead.
     pub(crate) fn dead_since(&self) -> Time {
         self.since + self.credit
     }
@@ -118,7 +119,7 @@ pub struct Performed<'a> {
     pub why: &'a Reason,
     /// The log index of the resulting configuration.
     pub index: Option<LogIndex>,
-    /// The generation of a removed server (a number that each start of its process raises), if known.
+    /// The generation of a removed server (a number that increases with each process start), if known.
     pub incarnation: Option<u64>,
 }
 
@@ -126,8 +127,8 @@ impl History {
     /// How many removed servers are remembered.
     pub const TOMBSTONES_MAX: usize = 256;
 
-    /// Records an applied step. The rate limit counts only automatic steps; the removal budget and the tombstones
-    /// also count requested ones.
+    /// Records an applied step. The rate limit counts only automatic steps; the removal budget (the rate limit on
+    /// removals) and the tombstones also count requested ones.
     pub fn performed(&mut self, step: &Step, details: &Performed<'_>) {
         if *details.by == Actor::AUTOPILOT {
             push(&mut self.changes, details.at);
@@ -139,6 +140,7 @@ impl History {
                     self.voters = self.voters.saturating_sub(1);
                 }
             }
+            // A swap replaces the voter `out`. `class`, the kind of dead server, is set if that voter is removed.
             Step::Swap { out: id, class: Some(_), .. } => self.removed(id, true, details),
             Step::Demote { id } => {
                 if self.servers.get(id).is_some_and(|history| !history.healthy) {

@@ -19,7 +19,7 @@ const IN_FLIGHT: &str = "autopilot.latency.in-flight";
 const UNREACHABLE: &str = "autopilot.latency.unreachable";
 const OUTLIER_FOR: &str = "autopilot.latency.outlier-for";
 
-/// A server's disk and link, as the leader measures them.
+/// A server's disk and network latency, as the leader measures them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Latency {
@@ -47,7 +47,7 @@ pub(crate) struct LatencyStats {
     pub(crate) latency: Latency,
     /// Its sync time plus its round trip to a quorum: what a write would take if it led.
     pub(crate) commit_time: Option<Duration>,
-    /// How many entries it lacks at the current write rate, even if it keeps up.
+    /// How many entries are in flight to it at the current write rate. It trails by this many even if it keeps up.
     pub(crate) in_flight: u64,
     /// How many members it cannot reach although another voter can; `None` if it has not reported its links.
     pub(crate) unreachable: Option<u64>,

@@ -52,10 +52,10 @@ pub use report::{
     RemovedServer,
 };
 pub use server::{KnownServer, Metadata, NodeStatus, NodeType, RaftState, ServerStats, Witnesses};
-pub(crate) use state::preference;
+pub(crate) use state::candidate_order;
 pub use state::{ServerState, State, server_order};
 pub use tolerance::{DomainState, DomainTolerance};
 pub use tombstone::Tombstone;
 
-/// How many changes are remembered for rate limits, and so the highest limit.
+/// How many changes are remembered for rate limits. No limit can be set higher than this.
 pub(crate) const CHANGES_REMEMBERED_MAX: usize = 256;

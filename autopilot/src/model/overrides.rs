@@ -138,11 +138,11 @@ impl Overrides {
         match request {
             OverrideRequest::Cordon { server, .. } => Self::insert(&mut self.cordoned, server, entry),
             OverrideRequest::Uncordon { server } => {
-                Ok(self.release_hold(&server) | self.cordoned.remove(&server).is_some())
+                Ok(self.release_stop_hold(&server) | self.cordoned.remove(&server).is_some())
             }
             OverrideRequest::Drain { server, .. } => Self::insert(&mut self.drained, server, entry),
             OverrideRequest::Undrain { server } => {
-                Ok(self.release_hold(&server) | self.drained.remove(&server).is_some())
+                Ok(self.release_stop_hold(&server) | self.drained.remove(&server).is_some())
             }
             OverrideRequest::Pause { lasts, .. } => {
                 check_span(lasts)?;
@@ -189,7 +189,7 @@ impl Overrides {
     }
 
     /// Releases the server's stop hold and returns whether it had one.
-    pub(crate) fn release_hold(&mut self, server: &ServerId) -> bool {
+    pub(crate) fn release_stop_hold(&mut self, server: &ServerId) -> bool {
         self.leaving.contains_key(server) && self.leaving.remove(server).is_some()
     }
 
@@ -224,23 +224,23 @@ impl Overrides {
         if let Some(Override { by, why, .. }) = self.cordoned.get(server) {
             return Some(Reason::Cordoned { by: by.clone(), why: why.clone() });
         }
-        let leaving = || Some(Reason::Leaving { left: self.hold_remaining(server, now)? });
-        self.maintenance(Some(server), now).or_else(leaving)
+        let leaving = || Some(Reason::Leaving { left: self.stop_hold_remaining(server, now)? });
+        self.maintenance_reason(Some(server), now).or_else(leaving)
     }
 
     /// Returns the remaining time of the server's stop hold, if any.
-    pub(crate) fn hold_remaining(&self, server: &ServerId, now: Time) -> Option<Duration> {
+    pub(crate) fn stop_hold_remaining(&self, server: &ServerId, now: Time) -> Option<Duration> {
         self.leaving.get(server).filter(|until| now < **until).map(|until| until.since(now))
     }
 
     /// The pause, while it lasts.
-    pub(crate) fn pause(&self, now: Time) -> Option<Reason> {
+    pub(crate) fn pause_reason(&self, now: Time) -> Option<Reason> {
         let Pause { order: entry, until } = self.paused.as_ref().filter(|pause| now < pause.until)?;
         Some(Reason::Paused { by: entry.by.clone(), why: entry.why.clone(), left: until.since(now) })
     }
 
     /// Returns the open maintenance window that ends last, for this server or (with `None`) the whole cluster.
-    pub(crate) fn maintenance(&self, server: Option<&ServerId>, now: Time) -> Option<Reason> {
+    pub(crate) fn maintenance_reason(&self, server: Option<&ServerId>, now: Time) -> Option<Reason> {
         let open = self.windows.iter().filter(|w| w.server.as_ref() == server && w.is_open(now));
         let last = open.max_by_key(|window| window.until)?;
         let (by, why) = (last.order.by.clone(), last.order.why.clone());

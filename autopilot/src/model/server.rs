@@ -31,7 +31,7 @@ pub struct KnownServer {
     /// Metadata for promoters (the policies that select the voters), for example `zone` or `read_replica`.
     #[serde(default)]
     pub meta: Metadata,
-    /// The generation: a number that each start of the server raises, if the application tracks one.
+    /// The generation: a number that increases with each process start, if the application tracks one.
     #[serde(default)]
     pub incarnation: Option<u64>,
 }
@@ -103,7 +103,7 @@ pub enum RaftState {
     /// Receives the log and does not vote.
     #[serde(rename = "non-voter")]
     Nonvoter,
-    /// Being caught up by an engine that promotes on its own; autopilot leaves it alone.
+    /// Catching up under an engine that promotes it automatically; autopilot leaves it alone.
     Staging,
 }
 

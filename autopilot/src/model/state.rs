@@ -34,7 +34,8 @@ pub struct State {
     /// The failure tolerance by failure domain, if the promoter (the policy that selects the voters) reports domains.
     #[serde(default)]
     pub domain_tolerance: Option<DomainTolerance>,
-    /// The largest number of voters observed all stable, less any intentional reductions since.
+    /// The number of voters that autopilot maintains: the most that the cluster has had while every voter was stable
+    /// (healthy for long enough), minus any later intentional reductions.
     #[serde(default)]
     pub stable_size: Option<usize>,
     /// How many voters make a quorum.
@@ -64,8 +65,8 @@ impl State {
     /// The key in [`State::details`] with which a promoter sets [`State::stable_size`], for example while an
     /// upgrade adds voters temporarily. `Promoter::state_details` sees the size of the previous round.
     pub const VOTERS_WANTED: &str = "voters-wanted";
-    /// The key in [`State::details`] under which such a promoter finds a nonzero `Config::min_quorum`, so that
-    /// the status it derives from a state agrees with its decisions.
+    /// The key in [`State::details`] that holds `Config::min_quorum`, if that is not zero. A promoter that sets the
+    /// stable size reads it there, so that the status it reports agrees with its decisions.
     pub const MIN_QUORUM: &str = "min-quorum";
 
     /// Returns whether the state is empty, because autopilot is stopped or has not observed the cluster yet.
@@ -162,11 +163,11 @@ pub struct ServerState {
     /// Until when it counts as flapping, and is promoted only if its vote is needed.
     #[serde(default)]
     pub flapping_until: Option<Time>,
-    /// Its decaying count of transitions to unhealthy, in thousandths.
+    /// Its flap count. Each transition to unhealthy adds 1,000, and the count decays over time.
     #[serde(default)]
     pub flaps: u32,
-    /// Why it is not a voter yet; `None` for a voter. During a round the promoter sees only whether `may_vote` or
-    /// an operator override rules the server out, and sees that for voters too.
+    /// Why it is not a voter yet; `None` for a voter. In the state that is passed to the promoter, it is set only if
+    /// `Promoter::may_vote` or an operator override bars the server from voting, and is then set for voters too.
     pub blocked_by: Option<BlockedBy>,
     /// Server details from the promoter, and the measurements behind [`ServerState::latency`].
     #[serde(default)]
@@ -210,7 +211,8 @@ impl ServerState {
         self.raft_state == RaftState::Nonvoter && self.is_stable(now) && !self.is_ruled_out()
     }
 
-    /// Whether an operator override or `may_vote` bars it. After a round, that is recorded only for non-voters.
+    /// Whether an operator override or `may_vote` bars it from voting. After a round, that is recorded only for
+    /// non-voters.
     pub(crate) fn is_ruled_out(&self) -> bool {
         matches!(
             self.blocked_by.as_ref().map(|blocked| &blocked.reason),
@@ -224,7 +226,7 @@ impl ServerState {
         )
     }
 
-    /// Whether the promoter's `may_vote` bars it. After a round, that is recorded only for non-voters.
+    /// Whether the promoter's `may_vote` bars it from voting. After a round, that is recorded only for non-voters.
     pub(crate) fn never_votes(&self) -> bool {
         self.blocked_by.as_ref().is_some_and(|blocked| matches!(blocked.reason, Reason::NeverVotes { .. }))
     }
@@ -301,7 +303,7 @@ pub fn server_order(a: &ServerState, b: &ServerState) -> Ordering {
 }
 
 /// Sorts candidates for a vote or for leadership: outliers and flapping servers last, otherwise in [`server_order`].
-pub(crate) fn preference(a: &ServerState, b: &ServerState) -> Ordering {
+pub(crate) fn candidate_order(a: &ServerState, b: &ServerState) -> Ordering {
     let drawbacks = |server: &ServerState| (server.flapping_until.is_some(), server.is_outlier());
     drawbacks(a).cmp(&drawbacks(b)).then_with(|| server_order(a, b))
 }

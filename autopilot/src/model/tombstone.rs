@@ -10,7 +10,7 @@ use super::{Actor, NodeStatus, Reason};
 #[allow(missing_docs, reason = "the remaining fields are self-explanatory")]
 pub struct Tombstone {
     pub id: ServerId,
-    /// Its generation (incarnation) at the time: a number that each start of its process raises, if known.
+    /// Its incarnation when it was removed, if known: a number that increases with each process start.
     #[serde(default)]
     pub incarnation: Option<u64>,
     /// Who removed it.

@@ -45,13 +45,13 @@ impl Promoter for Restricted {
     }
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
-        let is_excluded = |id: &ServerId| input.state.server(id).is_some_and(|it| !(self.may_vote)(it));
+        let must_not_vote = |id: &ServerId| input.state.server(id).is_some_and(|it| !(self.may_vote)(it));
         let mut changes = self.inner.changes(input);
-        // A promotion that an override bars would defer the demotions.
-        let is_barred = |id: &ServerId| is_excluded(id) || input.overrides().is_blocked(id, input.now);
-        changes.promotions.retain(|promotion| !is_barred(&promotion.server));
-        changes.leader.take_if(|transfer| is_excluded(&transfer.server));
-        for demotion in changes.demotions.iter_mut().filter(|demotion| is_excluded(&demotion.server)) {
+        // Also drop promotions that an operator override forbids: autopilot would defer the demotions to wait for them.
+        let is_unpromotable = |id: &ServerId| must_not_vote(id) || input.overrides().is_blocked(id, input.now);
+        changes.promotions.retain(|promotion| !is_unpromotable(&promotion.server));
+        changes.leader.take_if(|transfer| must_not_vote(&transfer.server));
+        for demotion in changes.demotions.iter_mut().filter(|demotion| must_not_vote(&demotion.server)) {
             demotion.reason.clone_from(&self.reason);
         }
         let is_stabilizing = |it: &ServerState| {
@@ -59,7 +59,7 @@ impl Promoter for Restricted {
             !it.is_voter() && is_steady && !it.is_stable(input.now) && !it.is_ruled_out()
         };
         if changes.is_empty() && !input.state.servers.values().any(is_stabilizing) {
-            for voter in input.voters().filter(|voter| is_excluded(&voter.id)) {
+            for voter in input.voters().filter(|voter| must_not_vote(&voter.id)) {
                 changes.demote(&voter.id, &self.reason);
             }
         }

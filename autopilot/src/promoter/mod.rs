@@ -27,7 +27,7 @@ pub use settings::{Configurable, SettingsError, updated_settings};
 pub use stable::StablePromoter;
 
 pub use crate::model::PromoterMemory;
-use crate::model::{Config, DeadClass, NodeType, Overrides, ServerState, State, preference};
+use crate::model::{Config, DeadClass, NodeType, Overrides, ServerState, State, candidate_order};
 
 /// A policy that chooses the voters. It must be pure (results depend only on the arguments), so that recorded
 /// rounds can be replayed.
@@ -160,7 +160,7 @@ impl<'a> PromoterInput<'a> {
     pub fn candidates(&self) -> impl Iterator<Item = &'a ServerState> + use<'a> {
         let mut servers: Vec<_> =
             self.state.servers.values().filter(|it| it.is_promotable(self.now)).collect();
-        servers.sort_by(|a, b| preference(a, b));
+        servers.sort_by(|a, b| candidate_order(a, b));
         servers.into_iter()
     }
 
@@ -228,7 +228,7 @@ pub struct Description {
     pub details: BTreeMap<String, String>,
 }
 
-/// The dead members by class.
+/// The dead members, grouped by whether they vote and whether the application knows them.
 pub type DeadServers = BTreeMap<DeadClass, BTreeSet<ServerId>>;
 
 /// The changes that a promoter proposes, in order of priority.

@@ -16,7 +16,7 @@ impl Promoter for StablePromoter {
 
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
         let mut changes = Changes::default();
-        // A server that an override bars is proposed too, so that the plan shows the refusal.
+        // A server is proposed even if an operator override forbids its promotion, so that the plan shows the refusal.
         let is_ready = |it: &&ServerState| it.raft_state == RaftState::Nonvoter && it.is_stable(input.now);
         for server in input.state.servers.values().filter(is_ready) {
             let healthy_for = short(input.now.since(server.health.stable_since));

@@ -30,18 +30,19 @@ pub struct Config {
     /// A server that the leader has had no contact with for longer is unhealthy. Default: 200 ms; at least 1 ms.
     ///
     /// Below twice the heartbeat interval, healthy servers occasionally look unhealthy, which restarts their
-    /// stabilization time. A much higher value delays failure detection. The default grows by each server's round trip,
-    /// up to 400 ms; any other value is used exactly.
+    /// stabilization time. A much higher value delays failure detection. At the default value, each server's round trip
+    /// (up to 400 ms) is added to its threshold; any other value is used exactly.
     #[serde(with = "duration_text")]
     pub last_contact_threshold: Duration,
     /// A server whose log is further behind the leader's, in entries, is unhealthy. Default: 250.
     ///
     /// If this is below the number of entries in flight under load, healthy servers look unhealthy. If it is much
-    /// higher, a server is promoted long before it can help to commit entries. The default grows by the entries in
-    /// flight to each server; any other value is used exactly.
+    /// higher, a server is promoted long before it can help to commit entries. At the default value, the entries in
+    /// flight to each server are added to its limit; any other value is used exactly.
     pub max_trailing_logs: u64,
-    /// Autopilot never reduces the number of voters below this. Default: 0 (unset), in which case the largest
-    /// stable number of voters observed is the minimum that removals leave; see [`RemovalPolicy::floor_from_size`].
+    /// Autopilot never reduces the number of voters below this. Default: 0 (unset), in which case removals must leave
+    /// the largest number of voters that the cluster has had while every voter was stable; see
+    /// [`RemovalPolicy::floor_from_size`].
     ///
     /// If this exceeds the number of voters, dead voters are never removed.
     pub min_quorum: usize,
@@ -100,7 +101,7 @@ impl Config {
         self.health == HealthPolicy { witnesses: self.health.witnesses, ..HealthPolicy::reference() }
     }
 
-    /// Returns what a server's distance adds to `last_contact_threshold`.
+    /// Returns the time that a server's network round trip adds to `last_contact_threshold`.
     pub(crate) fn contact_allowance(&self, latency: Latency) -> Duration {
         let adapts =
             || self.last_contact_threshold == LAST_CONTACT_THRESHOLD && !self.uses_hashicorp_health_rules();

@@ -27,8 +27,8 @@ pub struct HealthPolicy {
     /// With 100, a server at the limit can flap. If the reduced `last_contact_threshold` is below the heartbeat
     /// interval, no server recovers.
     pub recovery_percent: u32,
-    /// A server that becomes unhealthy this many times is flapping until the count has decayed to half of this, and is
-    /// promoted only if its vote is needed. Default: 3; from 0 (disabled) to 1,000.
+    /// A server that becomes unhealthy this many times counts as flapping until its flap count has decayed to half of
+    /// this limit. In that time it is promoted only if its vote is needed. Default: 3; from 0 (disabled) to 1,000.
     pub flap_limit: u32,
     /// The half-life of the flap count. Default: 5 min; from 1 s to a day.
     #[serde(with = "duration_text")]
@@ -105,15 +105,16 @@ impl Default for HealthPolicy {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RemovalPolicy {
-    /// If `min_quorum` is 0, whether the largest stable number of voters observed is the floor (the minimum that
-    /// removals must leave). A dead voter then stays until its replacement is promoted. Default: true.
+    /// If `min_quorum` is 0, whether the stable size is the floor (the minimum number of voters that removals must
+    /// leave). The stable size is the most voters that the cluster has had while every voter was stable. A dead voter
+    /// then stays until its replacement is promoted. Default: true.
     ///
     /// The floor drops when an operator removes or demotes a voter, a voter leaves gracefully, or the policy
     /// demotes one. A leader that has not observed a stable size yet uses the number of configured voters, minus
     /// one if it is even, because an even number suggests a replacement in progress.
     pub floor_from_size: bool,
-    /// Whether a dead voter is removed only if the stable number of voters remains, even if `min_quorum` allows
-    /// fewer. Default: false.
+    /// Whether a dead voter is removed only if the remaining voters still reach the stable size, even if `min_quorum`
+    /// allows fewer. Default: false.
     pub only_when_replaced: bool,
     /// Whether a stable non-voter replaces a dead voter in a single step, if the engine supports atomic changes of
     /// several members. Default: true.

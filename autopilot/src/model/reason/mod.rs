@@ -100,8 +100,8 @@ pub enum Reason {
     NotVoter,
     /// The server is already a voter.
     AlreadyVoter,
-    /// The healthy voters are not a quorum, so nothing can be committed; for a demotion or removal, voters that
-    /// are suspect or approved to stop do not count.
+    /// The healthy voters are not a quorum, so nothing can be committed; for a demotion or removal, voters that are
+    /// suspect (failed their latest health check) or approved to stop do not count.
     NoQuorum { healthy: usize, quorum: usize },
     /// The healthy voters would not be a quorum after the change; for a demotion or removal, voters that are
     /// suspect or approved to stop do not count.
@@ -195,19 +195,18 @@ pub enum Reason {
         #[serde(with = "duration_text")]
         required: Duration,
     },
-    /// The removal would leave fewer voters than the largest stable number seen; it proceeds once a replacement
-    /// is promoted.
+    /// The removal would leave fewer voters than the cluster normally has; it proceeds once a replacement is promoted.
     Floor {
         /// How many voters would be left.
         voters: usize,
-        /// The largest stable number of voters seen.
+        /// The largest number of voters that the cluster has had while every voter was stable.
         size: usize,
     },
     /// `removal.only_when_replaced` is enabled and no replacement has been promoted yet.
     NotReplaced {
         /// How many voters would be left.
         voters: usize,
-        /// The number of voters when all were last stable.
+        /// The number of voters that the cluster should have: its last size at which every voter was stable.
         size: usize,
     },
     /// The server replaces a dead, unhealthy or drained voter in one atomic change.
@@ -250,7 +249,7 @@ pub enum Reason {
     Flapping {
         #[serde(with = "duration_text")]
         left: Duration,
-        /// The decayed failure count, in thousandths.
+        /// The failure count. Each failure adds 1,000, and the count decays over time.
         count: u32,
     },
     /// The leader restored the health history from a previous leader's ledger (the state that survives a failover).
