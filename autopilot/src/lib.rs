@@ -16,7 +16,7 @@
 //! * `Autopilot` (feature `tokio`) runs the rounds. `supervise` runs it while this server is the leader.
 //!
 //! `docs/guides/library.md` in the repository is the guide. Read the source in this order: model, promoter, core,
-//! ports, driver.
+//! ports (the traits for the engine and the application), driver.
 //!
 //! # Start when this server leads
 //!
@@ -243,7 +243,7 @@ pub use ports::{ApplicationError, ApplicationIntegration, Cluster};
 pub use promoter::{Changes, Promoter, PromoterExt, PromoterInput, StablePromoter};
 pub use raft_types::{LogIndex, Server, ServerAddress, ServerId, Term, Time};
 
-/// The groups of [`Config`] and the intervals of the loops.
+/// The nested settings of [`Config`], and the intervals of the control loop.
 pub mod config {
     #[cfg(feature = "tokio")]
     pub use crate::driver::Intervals;

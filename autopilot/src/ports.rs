@@ -260,8 +260,8 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
     /// Stores the ledger where the next leader can load it, for example in the replicated state machine, and
     /// returns once it is stored.
     ///
-    /// Called after every reconcile, when a non-voter becomes stable, and before autopilot acknowledges an operator
-    /// override, a positive safe-to-stop check or a requested removal.
+    /// Called after every reconciliation, when a non-voter becomes stable, and before autopilot acknowledges an
+    /// operator override, a positive safe-to-stop check or a requested removal.
     ///
     /// Calls are made one at a time. A cancelled call that completes
     /// late must not overwrite a later one. The default stores nothing, so overrides and the promoter's memory
@@ -289,9 +289,9 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
 /// An encoded ledger and its age, as loaded by the application.
 ///
 /// Leaders share no clock, so a ledger holds times relative to its creation, and the application reports lower and
-/// upper bounds on its age. Overrides age by the lower bound, so they may expire late by that uncertainty, and
-/// early only by skew beyond what the application assumes. The agent assumes one second; if it observes more, the
-/// age counts as unknown.
+/// upper bounds on its age. Only the lower bound is subtracted from the remaining time of operator overrides. They may
+/// therefore expire late, but expire early only if the clock skew exceeds what the application assumes. This project's
+/// server assumes at most one second of skew; if it observes more, it reports the age as unknown.
 #[derive(Clone, Debug)]
 pub struct StoredLedger {
     /// The output of [`Ledger::encode`]. The application need not validate it: if decoding fails, autopilot

@@ -53,7 +53,7 @@ impl Autopilots {
         self.running().map(|autopilot| autopilot.state()).collect()
     }
 
-    /// Waits until any autopilot reports such a state.
+    /// Waits until any autopilot reports a state that satisfies the predicate.
     pub(super) async fn wait_until(&self, what: &str, predicate: impl Fn(&State) -> bool) {
         wait_for(what, async || match self.states() {
             states if states.iter().any(|state| predicate(state)) => Ok(()),
@@ -71,7 +71,8 @@ impl Autopilots {
         for autopilot in self.running() {
             match autopilot.safe_to_stop(server.id.clone()).await {
                 Ok(response) if response.safe => {
-                    // An approved server counts as down, which must not influence the next response.
+                    // An approved server counts as down, which must not influence the next response. An uncordon
+                    // revokes the approval.
                     autopilot.uncordon(server.id.clone()).await.expect("the stop approval can be revoked");
                     return Ok(());
                 }

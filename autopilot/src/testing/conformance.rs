@@ -153,13 +153,13 @@ impl Conformance {
     /// Fails or recovers one server at a time.
     fn check_churn(&self, promoter: &dyn Promoter) {
         let (mut rng, mut tag_rng) = (Lcg(1), Lcg(2));
-        let mut label =
+        let mut with_tags =
             |situation, number| self.tagged(with_zone_and_version(situation, number), number, &mut tag_rng);
-        let mut situation = label(Situation::new("n0"), 0);
+        let mut situation = with_tags(Situation::new("n0"), 0);
         for number in 1..CHURN_SERVERS {
             let id = format!("n{number}");
             situation =
-                label(if number % 2 == 0 { situation.voter(&id) } else { situation.nonvoter(&id) }, number);
+                with_tags(if number % 2 == 0 { situation.voter(&id) } else { situation.nonvoter(&id) }, number);
         }
         let mut rounds = 0;
         while rounds < CHURN_ROUNDS {
@@ -169,7 +169,7 @@ impl Conformance {
             situation = match inputs.known.servers.get(&id).map(|server| server.node_status) {
                 _ if inputs.view.id == id => situation,
                 _ if inputs.view.configuration.server(&id).is_none() => {
-                    label(situation.nonvoter(id.as_str()), number)
+                    with_tags(situation.nonvoter(id.as_str()), number)
                 }
                 Some(NodeStatus::Alive) => situation.failed(id.as_str()),
                 _ => situation.recovered(id.as_str()),
@@ -189,13 +189,14 @@ impl Lcg {
     }
 }
 
-/// Decodes a situation from its number, one digit per server.
+/// Builds situation number `code`, with a leader and `others` more servers. The lowest bit tells whether the leader is
+/// a read replica. The rest has one digit in base `options` per server, which encodes its kind and the same flag.
 fn situation(others: usize, code: usize, options: usize) -> Situation {
-    let replica = |situation: Situation, id: &str, declared: bool| {
+    let mark_read_replica = |situation: Situation, id: &str, declared: bool| {
         if declared { situation.meta(id, "read_replica", "true") } else { situation }
     };
     let mut situation = with_zone_and_version(Situation::new("n0"), 0);
-    situation = replica(situation, "n0", code % 2 == 1);
+    situation = mark_read_replica(situation, "n0", code % 2 == 1);
     let mut rest = code / 2;
     for other in 1..=others {
         let id = format!("n{other}");
@@ -210,7 +211,7 @@ fn situation(others: usize, code: usize, options: usize) -> Situation {
             Kind::FailedNonvoter => situation.nonvoter(&id).failed(&id),
         };
         situation = with_zone_and_version(situation, other);
-        situation = replica(situation, &id, digit % 2 == 1);
+        situation = mark_read_replica(situation, &id, digit % 2 == 1);
     }
     situation
 }

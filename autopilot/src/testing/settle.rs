@@ -10,7 +10,7 @@ use crate::core::Round;
 use crate::model::{History, Ledger, PlannedStep, Step};
 use crate::promoter::Promoter;
 
-/// How many waits without a step mean that the cluster has settled.
+/// The cluster has settled once time has been advanced this many times in a row without a step.
 const WAITS_MAX: usize = 3;
 /// The time that one step takes.
 const STEP_TIME: Duration = Duration::from_secs(10);

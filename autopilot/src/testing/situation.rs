@@ -106,7 +106,7 @@ impl Situation {
         let since = self.inputs.now - HOUR;
         let history = ServerHistory {
             healthy: true,
-            // It has been healthy before.
+            // `proven` means that it has been healthy before.
             proven: true,
             since,
             stats,
@@ -142,7 +142,7 @@ impl Situation {
         self
     }
 
-    /// Brings a failed or stale member back. It has been healthy for no time.
+    /// Brings a failed or stale member back. It has only just become healthy.
     #[must_use]
     pub fn recovered(mut self, id: &str) -> Self {
         let (server, now) = (ServerId::from(id), self.inputs.now);
