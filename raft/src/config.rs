@@ -1,3 +1,5 @@
+//! The settings of a Raft server, their bounds, and the subset that can be changed at runtime.
+
 use std::time::Duration;
 
 use thiserror::Error;

@@ -22,22 +22,22 @@ use tokio::time::timeout;
 use crate::support::{Endpoint, NEVER, TIMEOUT, read_to_end, round_trip};
 
 /// The accept queue of each address.
-type Ports = Arc<Mutex<BTreeMap<SocketAddr, mpsc::Sender<DuplexStream>>>>;
+type AcceptQueues = Arc<Mutex<BTreeMap<SocketAddr, mpsc::Sender<DuplexStream>>>>;
 
 /// In-process pipes that need no port. Writes are buffered until flushed.
 struct Pipes {
-    ports: Ports,
+    queues: AcceptQueues,
     address: SocketAddr,
     incoming: Mutex<mpsc::Receiver<DuplexStream>>,
     dial_count: Arc<AtomicUsize>,
 }
 
 impl Pipes {
-    fn at(ports: &Ports, address: &str) -> Self {
+    fn at(queues: &AcceptQueues, address: &str) -> Self {
         let address = address.parse().unwrap();
         let (sender, incoming) = mpsc::channel(16);
-        ports.lock().unwrap().insert(address, sender);
-        Self { ports: Arc::clone(ports), address, incoming: Mutex::new(incoming), dial_count: Arc::default() }
+        queues.lock().unwrap().insert(address, sender);
+        Self { queues: Arc::clone(queues), address, incoming: Mutex::new(incoming), dial_count: Arc::default() }
     }
 }
 
@@ -61,7 +61,7 @@ impl StreamLayer for Pipes {
     fn dial(&self, to: &Peer) -> Handshake {
         self.dial_count.fetch_add(1, Ordering::SeqCst);
         let address: SocketAddr = to.address.as_str().parse().unwrap();
-        let listener = self.ports.lock().unwrap().get(&address).cloned();
+        let listener = self.queues.lock().unwrap().get(&address).cloned();
         Box::pin(async move {
             let (local, remote) = duplex(4096);
             let listener = listener.ok_or(io::ErrorKind::ConnectionRefused)?;
@@ -71,14 +71,14 @@ impl StreamLayer for Pipes {
     }
 
     fn close(&self) {
-        self.ports.lock().unwrap().remove(&self.address);
+        self.queues.lock().unwrap().remove(&self.address);
     }
 }
 
 #[tokio::test]
 async fn custom_layer_carries_requests_and_snapshots() {
-    let ports = Ports::default();
-    let (local, remote) = (Pipes::at(&ports, "192.0.2.1:1"), Pipes::at(&ports, "192.0.2.2:1"));
+    let queues = AcceptQueues::default();
+    let (local, remote) = (Pipes::at(&queues, "192.0.2.1:1"), Pipes::at(&queues, "192.0.2.2:1"));
     let dial_count = Arc::clone(&local.dial_count);
     let (mut a, mut b) = (Endpoint::over("a", local), Endpoint::over("b", remote));
     assert_eq!(b.peer.address.as_str(), "192.0.2.2:1", "expected the layer's address");
@@ -94,10 +94,10 @@ async fn custom_layer_carries_requests_and_snapshots() {
     );
     b.transport.shutdown();
     a.send_expecting_failure(&b.peer).await;
-    assert_eq!(ports.lock().unwrap().len(), 1, "shutdown should close the layer");
+    assert_eq!(queues.lock().unwrap().len(), 1, "shutdown should close the layer");
 }
 
-/// TCP with a one-byte handshake. It hangs unless the client sends `!`.
+/// TCP with a one-byte handshake, which hangs unless the client sends `!`. It counts the completed handshakes.
 struct HandshakeLayer(TcpLayer, Arc<AtomicUsize>);
 
 impl StreamLayer for HandshakeLayer {

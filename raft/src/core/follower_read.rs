@@ -186,8 +186,8 @@ impl RaftCore {
         }
     }
 
-    /// Rejects reads whose state was replaced by a snapshot. It may be a user snapshot that the leader is restoring and
-    /// no quorum has yet, so it cannot stand in for their index.
+    /// Rejects reads whose state was replaced by a snapshot. That may be a backup that the leader is restoring and that
+    /// no quorum has yet, so it must not be used to serve them.
     pub(super) fn reject_superseded_reads(&mut self) {
         let superseded = self.follower_reads.take_committed(self.restore.installed_index());
         self.refuse_reads(superseded.into_iter().map(|(_, read)| read).collect(), &Refusal::ReadUnconfirmed);

@@ -58,11 +58,12 @@ pub(super) struct Leader {
     /// The server that is catching up before its promotion.
     pub(super) catch_up: Option<CatchUp>,
     pub(super) transfer: Option<Transfer>,
-    /// A restore of a user snapshot that has not started yet, and the index that the snapshot must exceed.
+    /// A restore of an external snapshot, such as a backup, that has not started yet, and the index that the snapshot
+    /// must exceed.
     pub(super) restore_requested: Option<(RequestId, LogIndex)>,
     pub(super) restoring: Option<Restoring>,
     pub(super) reads: VecDeque<PendingRead>,
-    /// The first sequence number of the read round in progress.
+    /// The first sequence number of the read round in progress: the requests that confirm leadership for pending reads.
     pub(super) read_round: Option<Sequence>,
     /// Whether a leadership transfer was already attempted because the state machine stalled.
     pub(super) transferred_for_apply_stall: bool,

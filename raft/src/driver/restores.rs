@@ -1,4 +1,5 @@
-//! Restores an external snapshot, such as a backup, into the whole cluster.
+//! Restores an external snapshot, such as a backup, into the whole cluster. `Raft` is the caller's handle, and `Actor`
+//! is the server's event loop.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::error::RestoreError;
 use crate::storage::{SnapshotStore, StorageError};
 use crate::telemetry;
 
-const CHUNK: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 /// The highest index accepted, so that the log can continue after it.
 const INDEX_MAX: LogIndex = LogIndex(1 << 62);
 
@@ -177,7 +178,7 @@ fn store(
     decided: &AtomicBool,
 ) -> Result<RestoreOutcome, RestoreError> {
     let mut sink = snapshots.create(meta)?;
-    let mut chunk = vec![0; CHUNK];
+    let mut chunk = vec![0; CHUNK_BYTES];
     let mut read = 0;
     loop {
         let count = match state.read(&mut chunk) {

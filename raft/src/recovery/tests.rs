@@ -1,5 +1,8 @@
-//! Tests of recovery from quorum loss. The prefix `m16` is the id, in `tests/simulation/catalogue.md`, of the rule that
-//! clusters that were recovered separately must not merge.
+//! Tests of recovery from quorum loss, which forces a new configuration on a surviving server. A recovery reports
+//! `repeated` if that configuration was already in place.
+//!
+//! The prefix `m16` is the id, in `tests/simulation/catalogue.md`, of the rule that clusters that were recovered
+//! separately must not merge.
 
 use std::io::{Read, Write as IoWrite};
 use std::sync::Arc;
@@ -449,8 +452,8 @@ fn peers_json_without_this_server_fails_and_is_kept() {
     assert!(run(&fs).expect("the file lists server a").is_some());
 }
 
-/// The leader sent a snapshot that lacks the user snapshot that only this server restored. A restart would replace
-/// the log with the leader's snapshot, so recovery continues from it too.
+/// This server restored a backup that no other server received, and then got a snapshot from the new leader. A restart
+/// would replace the log with the leader's snapshot, so recovery continues from that snapshot too.
 #[test]
 fn recovery_uses_snapshot_that_supersedes_abandoned_restore() {
     let (mut log, snapshots) = (MemoryLog::new(), MemorySnapshots::default());

@@ -315,7 +315,7 @@ impl Disk {
     }
 
     /// Counts a mutating operation, or fails it if the limit is reached.
-    fn operation(&mut self) -> io::Result<()> {
+    fn count_operation(&mut self) -> io::Result<()> {
         if self.operations_max.is_some_and(|max| self.operations >= max) {
             return Err(stopped());
         }
@@ -323,7 +323,8 @@ impl Disk {
         Ok(())
     }
 
-    fn sync_allowed(&mut self) -> Result<(), LostPages> {
+    /// Counts a sync against the injected faults. If it must fail, returns what happens to the dirty pages.
+    fn count_sync(&mut self) -> Result<(), LostPages> {
         match self.lost_pages {
             Some(_) if self.syncs_to_pass > 0 => {
                 self.syncs_to_pass -= 1;
@@ -361,7 +362,7 @@ impl Disk {
     }
 
     fn write(&mut self, number: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.operation()?;
+        self.count_operation()?;
         let used = self.capacity.map_or(0, |_| self.used());
         let inode = self.inodes.get_mut(&number).ok_or_else(stopped)?;
         let length = inode.content.len() as u64;
@@ -379,8 +380,8 @@ impl Disk {
     }
 
     fn sync(&mut self, number: u64) -> io::Result<()> {
-        self.operation()?;
-        let allowed = self.sync_allowed();
+        self.count_operation()?;
+        let allowed = self.count_sync();
         let inode = self.inodes.get_mut(&number).ok_or_else(stopped)?;
         match allowed {
             Ok(()) => {
@@ -397,8 +398,8 @@ impl Disk {
     }
 
     fn sync_dir(&mut self, path: &Path) -> io::Result<()> {
-        self.operation()?;
-        if self.sync_allowed().is_err() {
+        self.count_operation()?;
+        if self.count_sync().is_err() {
             return Err(io::Error::other("the simulated disk failed to sync"));
         }
         if !is_root(path) && self.names.get(path) != Some(&Node::Directory) {
@@ -486,7 +487,7 @@ impl FileSystem for MemoryFileSystem {
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
         let mut disk = self.disk();
-        disk.operation()?;
+        disk.count_operation()?;
         if disk.names.contains_key(path) {
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the directory exists"));
         }
@@ -506,7 +507,7 @@ impl FileSystem for MemoryFileSystem {
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn File>> {
         let mut disk = self.disk();
-        disk.operation()?;
+        disk.count_operation()?;
         disk.parent_exists(path)?;
         let number = if let Some(Node::File(number)) = disk.names.get(path).copied() {
             let inode = disk.inode_at(path)?;
@@ -544,7 +545,7 @@ impl FileSystem for MemoryFileSystem {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut disk = self.disk();
-        disk.operation()?;
+        disk.count_operation()?;
         if from.parent() != to.parent() {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
@@ -558,7 +559,7 @@ impl FileSystem for MemoryFileSystem {
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         let mut disk = self.disk();
-        disk.operation()?;
+        disk.count_operation()?;
         disk.inode_at(path)?;
         disk.change_name(path, None, None);
         Ok(())
@@ -572,7 +573,7 @@ impl FileSystem for MemoryFileSystem {
         let inside: Vec<PathBuf> = disk.names.keys().filter(|p| p.starts_with(path)).cloned().collect();
         // Children sort after their parents, so the directory itself is removed last.
         for path in inside.iter().rev() {
-            disk.operation()?;
+            disk.count_operation()?;
             disk.change_name(path, None, None);
         }
         Ok(())
@@ -608,6 +609,7 @@ impl FileSystem for MemoryFileSystem {
 
 struct MemoryFile {
     disk: Arc<Mutex<Disk>>,
+    /// The inode number.
     number: u64,
     generation: u64,
 }
@@ -626,7 +628,7 @@ impl File for MemoryFile {
 
     fn set_len(&mut self, length: u64) -> io::Result<()> {
         self.with(|disk| {
-            disk.operation()?;
+            disk.count_operation()?;
             let inode = disk.inodes.get_mut(&self.number).ok_or_else(stopped)?;
             inode.content.resize(usize::try_from(length).map_err(io::Error::other)?, 0);
             inode.pending.push(Change::SetLen(length));

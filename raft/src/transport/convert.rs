@@ -600,7 +600,7 @@ fn printable(bytes: &[u8]) -> String {
     String::from_utf8_lossy(truncated).chars().map(plain).collect()
 }
 
-/// Validates a response from the server `expected` and converts it for the core.
+/// Validates a response from `expected` and converts it for the core. `pre_vote` is the term of a pre-vote request.
 ///
 /// A response that names another server is rejected, because the address leads to the wrong process. Go
 /// servers omit their ID from some responses.

@@ -20,7 +20,7 @@ use crate::core::{ExpectedPeer, Peer, Request, Response, Sequence};
 
 /// The response timeout.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-const CHUNK: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// An in-memory network. Clones are handles to the same network.
 #[derive(Clone, Debug, Default)]
@@ -179,7 +179,9 @@ struct Endpoint {
 /// Requests awaiting a response.
 #[derive(Debug, Default)]
 struct PendingRequests {
+    /// This server's identity and inbox, once the transport has started.
     local: Option<(Peer, Inbox)>,
+    /// The number of the next request, which is its key in `requests`.
     next: u64,
     /// Ordered by number, so the first is the oldest.
     requests: BTreeMap<u64, PendingRequest>,
@@ -380,7 +382,7 @@ impl Transport for MemoryTransport {
         // Read inline: in tests a chunk is quick to read, and a paused clock would not wait for a separate
         // thread.
         tokio::spawn(async move {
-            let mut chunk = vec![0; CHUNK];
+            let mut chunk = vec![0; CHUNK_BYTES];
             loop {
                 let read = state.read(&mut chunk);
                 let is_last = !matches!(read, Ok(n) if n > 0);

@@ -1,4 +1,5 @@
-//! Builds wire messages field by field, so that any field can be made invalid.
+//! Builds hashicorp/raft wire messages field by field, so that any field can be made invalid. A request is a type byte
+//! followed by a `MessagePack` map; the functions at the end encode `MessagePack` values.
 
 /// A key and the bytes of its value.
 pub(crate) type Field = (&'static str, Vec<u8>);
@@ -24,6 +25,7 @@ pub(crate) const CALLS: [(&str, u8); 6] = [
 /// A request.
 #[derive(Clone, Debug)]
 pub(crate) struct Message {
+    /// An index into [`CALLS`].
     pub(crate) kind: usize,
     pub(crate) fields: Vec<Field>,
 }
@@ -45,6 +47,7 @@ impl Message {
                 ("Candidate", text("x:1")),
                 ("LastLogIndex", number(1)),
                 ("LastLogTerm", number(1)),
+                // MessagePack `false`.
                 ("LeadershipTransfer", vec![0xc2]),
             ],
             INSTALL_SNAPSHOT => vec![

@@ -1,4 +1,4 @@
-//! Records the events of one run and checks its invariants.
+//! Records the events of one simulation run and checks its invariants.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -80,15 +80,18 @@ pub(crate) struct Checker {
     order: Mutex<Vec<u64>>,
     leaders: Mutex<BTreeMap<Term, ServerId>>,
     violations: Mutex<Vec<String>>,
+    /// The invocation time and the status of each command, by its value.
     commands: Mutex<BTreeMap<u64, (u64, CommandStatus)>>,
     reads: Mutex<Vec<Operation>>,
     /// The time of each leader's last heartbeat to any peer.
     heartbeats: Mutex<BTreeMap<(ServerId, Term), Instant>>,
     timestamp: AtomicU64,
     last_value: AtomicU64,
+    /// A hash of all events so far, which shows whether two runs were identical.
     hash: AtomicU64,
     /// The number of disk writes and applies that fault injection made to hang forever.
     pub(crate) hung: AtomicU64,
+    /// Tells the clients to stop.
     pub(crate) stop: AtomicBool,
 }
 

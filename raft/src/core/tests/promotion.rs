@@ -54,7 +54,7 @@ fn promotion_rechecks_expected_configuration() {
     assert_eq!(voters(&cluster, "a"), ["a"]);
 }
 
-/// Each transfer fails after more time than an unresponsive server is allowed.
+/// Each snapshot transfer fails after ten seconds, which is longer than a promotion waits for an unresponsive server.
 #[test]
 fn promotion_tolerates_limited_snapshot_failures() {
     for failures in [1, 15] {

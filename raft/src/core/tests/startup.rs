@@ -33,8 +33,8 @@ fn startup_finishes_interrupted_compaction() {
     assert!(matches!(&effects[..], [Effect::Persist(write)] if write.compact_through == base), "{effects:?}");
 }
 
-/// The log starts at a restored user snapshot that was never committed. The disk also holds a snapshot from the
-/// rest of the cluster, with a higher term and a lower index.
+/// The log starts at a backup that this server restored, but that was never committed. The disk also holds a snapshot
+/// from the rest of the cluster, with a higher term and a lower index.
 #[test]
 fn startup_prefers_higher_term_snapshot_to_abandoned_restore() {
     let start = |term| {

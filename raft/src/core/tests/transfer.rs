@@ -44,12 +44,12 @@ fn stale_send_failure_does_not_abort_next_transfer() {
     cluster.advance(200);
     cluster.hold_timeout_now = true;
     let first = transfer(&mut cluster, "b");
-    let early = cluster.held_requests.pop().expect("a TimeoutNow request");
+    let stale_sequence = cluster.held_requests.pop().expect("a TimeoutNow request");
     cluster.advance(500);
     assert_eq!(cluster.outcomes[&first], Outcome::Refused(Refusal::TransferFailed));
     for to in ["b", "c"] {
         let second = transfer(&mut cluster, to);
-        cluster.queue.push_back(("a".into(), Input::SendFailed { to: "b".into(), sequence: early }));
+        cluster.queue.push_back(("a".into(), Input::SendFailed { to: "b".into(), sequence: stale_sequence }));
         cluster.run();
         assert!(!cluster.outcomes.contains_key(&second), "{:?}", cluster.outcomes.get(&second));
         cluster.advance(500);

@@ -10,9 +10,10 @@ use crate::core::{Input, Sequence};
 /// Known servers of other clusters, and the probes in flight.
 #[derive(Default)]
 pub(in crate::driver) struct ForeignPeers {
+    /// The cluster id of each such server, if it sent one.
     pub(in crate::driver) known: BTreeMap<ServerId, Option<ClusterId>>,
-    /// When each member without a cluster id was first rejected. A member that got its state from a leader
-    /// without an id learns the id from the rejection.
+    /// The members that may still be learning the cluster id, and when a request of each was first rejected for lacking
+    /// it. A member whose state came from a leader without an id learns the id from that rejection.
     pub(in crate::driver) learning: BTreeMap<ServerId, Time>,
     /// Membership changes that wait for a probe response.
     pub(in crate::driver) probes: BTreeMap<Sequence, Probe>,

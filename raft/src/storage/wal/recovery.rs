@@ -74,6 +74,7 @@ pub(super) fn run(log: &FileLog, bytes_max: usize) -> Result<Recovery, StorageEr
     }
     // Deletions may reach the disk in any order, so segments before a gap are leftovers. `check` fails below
     // if one of them was still needed.
+    // The start of the last run of consecutive sequence numbers.
     let run_start = (1..found.len()).rev().find(|at| found[at - 1] + 1 != found[*at]).unwrap_or(0);
     let (leftovers, needed) = found.split_at(run_start);
 
@@ -190,7 +191,9 @@ struct Replay {
     /// The size of `entries`, and the size beyond which committed ones move to `summary`.
     bytes: usize,
     bytes_max: usize,
+    /// What is remembered about the entries that were evicted from memory.
     summary: EvictedSummary,
+    /// The sequence number of the oldest segment that is still needed.
     first_segment: u64,
     segments: Segments,
     commit: LogIndex,
@@ -295,7 +298,7 @@ impl Replay {
         if self.segments.list.back().is_none_or(|(current, _)| *current != sequence) {
             self.segments.push(sequence);
             self.path = path.display().to_string();
-            self.start(&mut records)?;
+            self.check_start_record(&mut records)?;
         }
         for (at, record) in records {
             self.apply(record, (sequence, at)).map_err(|detail| self.corrupt(at, detail))?;
@@ -304,7 +307,7 @@ impl Replay {
     }
 
     /// Checks that the segment's start record matches the state left by the previous segments.
-    fn start(&mut self, records: &mut impl Iterator<Item = (u64, Record)>) -> Result<(), StorageError> {
+    fn check_start_record(&mut self, records: &mut impl Iterator<Item = (u64, Record)>) -> Result<(), StorageError> {
         let (Some((at, Record::Start(start))), Some((_, Record::HardState(hard_state)))) =
             (records.next(), records.next())
         else {

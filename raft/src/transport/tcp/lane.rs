@@ -380,7 +380,7 @@ impl ResponseReader<'_> {
                 }
             };
             let options = &self.context.options;
-            // A vote is synced before it is sent, like an entry.
+            // The peer syncs its vote to disk before it responds, so allow as much time as for an append.
             let sync_timeout =
                 if oldest.call == Call::RequestVote { options.append_timeout } else { Duration::ZERO };
             let limit = options.transfer_timeout(self.limit.max(sync_timeout), oldest.bytes);

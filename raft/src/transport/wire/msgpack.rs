@@ -150,7 +150,7 @@ pub(crate) fn put_array(out: &mut BytesMut, len: usize) {
     }
 }
 
-/// Writes the head of a struct with fewer than 16 fields; keys and values follow.
+/// Writes the head of a struct with `len` fields; keys and values follow.
 pub(crate) fn put_map(out: &mut BytesMut, len: u8) {
     if len < 16 {
         out.put_u8(0x80 | len);
