@@ -56,6 +56,7 @@ fn replay_shows_decisions_under_other_config() {
     assert!(output.contains("with min_quorum 3: remove n3: refused (min-quorum:"), "{output}");
 }
 
+/// A drain moves a server's vote to another server, so that the first can be stopped safely.
 #[test]
 fn drain_shows_stop_approval_and_audit_log() {
     let output = run("drain");
@@ -119,6 +120,7 @@ fn weighted_voters_follow_new_settings() {
     assert!(output.contains("demote server n1: the three heaviest servers vote"), "{output}");
 }
 
+/// That example's policy promotes a server only ten minutes after it last failed.
 #[test]
 fn cool_off_outlasts_a_failover() {
     let output = run("cool_off");

@@ -44,6 +44,7 @@ fn perform(inputs: &mut Inputs, planned: &PlannedStep) {
         // The generation of the server's process is unknown.
         incarnation: None,
     };
+    // Records the step in the history.
     inputs.memory.performed(&planned.step, &performed);
 }
 
@@ -151,6 +152,7 @@ fn removals_respect_cool_down_and_budget() {
         config.removal.cool_down = Duration::from_secs(20);
         config.removal.budget = 2;
         config.removal.window = Duration::from_secs(600);
+        // Never suspend removals on the suspicion that the leader itself is faulty.
         config.health.suspension = Duration::ZERO;
     };
     let mut situation = five_voters().voter("n6").voter("n7").config(config);
@@ -231,6 +233,7 @@ fn server_installing_snapshot_is_not_removed() {
         let stats =
             autopilot::health::ServerStats { last_contact, ..autopilot::health::ServerStats::default() };
         inputs.view.stats.insert(id("n4"), stats);
+        // The leader is sending it a snapshot. A new server counts as "joining" while it catches up.
         inputs.view.installing.insert(id("n4"));
     });
     assert_eq!(run_for(&mut situation, Duration::from_secs(300), &StablePromoter), []);
@@ -314,6 +317,7 @@ fn swap_requires_promotable_standby_and_confirmed_failure() {
     let new =
         five_voters().nonvoter("n6").healthy_for("n6", Duration::from_secs(3)).failed("n5").with(atomic);
     assert_eq!(step(&new), None, "probation, and the floor");
+    // A cordon is an operator override that blocks a server's promotion.
     let cordoned = five_voters().nonvoter("n6").cordoned("n6").failed("n5").with(atomic);
     assert_eq!(step(&cordoned), None);
     let short = five_voters().nonvoter("n6").failed("n5").with(atomic).with(|inputs| {
@@ -399,6 +403,7 @@ fn no_demotion_while_quorum_depends_on_suspect_voters() {
     assert_eq!(demoted.plan.step, None);
     let refused = decision(&demoted, "n3", Action::Demote);
     assert_eq!(refused.reason, Reason::QuorumAfter { healthy: 2, quorum: 3 });
+    // A drain is an operator's request that a server give up its vote.
     let drained = dying.clone().drained("n3");
     assert_eq!(step(&drained), None);
     let response =
@@ -470,6 +475,7 @@ fn requested_removals_count_against_budget() {
     memory.performed(&Step::Remove { id: id("n5"), class: DeadClass::FailedVoter }, &performed);
     assert_eq!((memory.removals.len(), memory.voter_removed_at), (1, Some(performed.at)));
     performed.at = autopilot::Time::from_millis(9);
+    // Records a removal; the flag says whether the server was a voter.
     memory.removed(&id("n4"), false, &performed);
     assert_eq!((memory.removals.len(), memory.voter_removed_at), (2, Some(autopilot::Time::from_millis(5))));
     memory.removed(&id("n3"), true, &performed);

@@ -130,6 +130,7 @@ fn s4_nonvoters_do_not_count_towards_quorum() {
     assert_eq!(situation.inputs.view.configuration.voters_count(), 5);
 }
 
+/// A promoter that proposes no changes, and never lets these servers vote.
 struct Ineligible(&'static [&'static str]);
 
 impl Promoter for Ineligible {

@@ -1,5 +1,6 @@
 //! Health checks, and the state that a round (one iteration of the control loop) computes. `Situation` builds its
-//! inputs, including the health history from earlier rounds (`memory`).
+//! inputs, including the health history from earlier rounds (`memory`). `reference_cluster` has three voters, and uses
+//! the rules of hashicorp/raft-autopilot.
 //!
 //! A test name that starts with an id such as `s1_` guards against that defect of hashicorp/raft-autopilot (listed in
 //! `../reference/README.md`), and goes on to state the correct behaviour.
@@ -112,6 +113,7 @@ fn reasons_and_rounds_round_trip_through_json() {
         assert!(Reason::CODES.contains(&reason.code()));
         assert_eq!(serde_json::from_str::<Reason>(&text).unwrap(), reason);
     }
+    // A stale server is a member that the application does not know.
     let situation = reference_cluster().nonvoter("n4").failed("n2").stale("n3");
     let text = serde_json::to_string(&situation.inputs).unwrap();
     let parsed: autopilot::core::Inputs = serde_json::from_str(&text).unwrap();
@@ -161,6 +163,7 @@ fn missing_stats_report_only_no_stats() {
     let silent = Situation::new("n1").voter("n2").voter("n3").with(|inputs| {
         inputs.view.stats.remove(&id("n2"));
         let history = inputs.memory.servers.get_mut(&id("n2")).unwrap();
+        // Each set bit of `samples` is a recent failed check.
         (history.healthy, history.samples) = (false, 0b111);
     });
     let reasons = run(&silent).state.servers[&id("n2")].health.reasons.clone();

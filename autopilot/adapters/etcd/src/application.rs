@@ -24,6 +24,7 @@ pub(crate) struct Application {
     pub(crate) config: Config,
     pub(crate) is_active: bool,
     pub(crate) events: mpsc::Sender<Event>,
+    /// The ledger that this instance last wrote to etcd.
     pub(crate) stored: Mutex<Option<Arc<Ledger>>>,
 }
 
@@ -55,7 +56,7 @@ impl ApplicationIntegration for Application {
         let text = String::from_utf8_lossy(&entry.value()).into_owned();
         let (stored_at, ledger) = text.split_once('\n').unwrap_or_default();
         // Fail here on a corrupt ledger. Otherwise autopilot would pause until an operator resumes it, and a watcher
-        // accepts no such request.
+        // offers no way to resume.
         Ledger::decode(ledger.as_bytes())
             .map_err(|error| format!("{error}; delete the key {LEDGER_KEY} to go on without it"))?;
         let age = stored_at

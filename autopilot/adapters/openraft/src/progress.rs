@@ -1,5 +1,5 @@
 //! Infers the last contact on openraft 0.9, which reports none: a server is in contact while it keeps up with
-//! the log. In an idle cluster, autopilot's no-ops test that.
+//! the log. In an idle cluster, autopilot appends no-op entries so that there is something to keep up with.
 
 use std::collections::BTreeMap;
 

@@ -266,8 +266,8 @@ async fn autopilot_replaces_dead_voter_and_stops_with_server() {
     wait_until(&*servers.adapters()[0], |view| view.configuration.servers() == healed).await;
 
     raft.shutdown().await.unwrap();
-    let mut runs = supervisor.changes();
-    assert!(tokio::time::timeout(Duration::from_secs(60), runs.wait_for(|_| false)).await.is_ok());
+    let mut instances = supervisor.changes();
+    assert!(tokio::time::timeout(Duration::from_secs(60), instances.wait_for(|_| false)).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]

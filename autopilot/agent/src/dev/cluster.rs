@@ -1,4 +1,5 @@
-//! A cluster of child processes, with its observer and display.
+//! The cluster that `autopilot dev` runs as child processes, with its observer and display. A server's label is its
+//! zone or version in a scripted scenario.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -76,7 +77,7 @@ pub(crate) struct LocalCluster {
 }
 
 impl LocalCluster {
-    /// Creates a session without servers.
+    /// Creates a cluster without servers.
     pub(crate) fn new(directory: Directory, program: PathBuf, screen: Screen, interrupt: Interrupt) -> Self {
         Self { children: Vec::new(), directory, program, observer: Observer::default(), screen, interrupt }
     }

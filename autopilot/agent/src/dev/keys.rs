@@ -101,6 +101,7 @@ struct Progress {
     /// The servers to write through.
     servers: Vec<String>,
     acknowledged: Acknowledged,
+    /// When the scenario killed the leader.
     killed: Option<Instant>,
     failover_time: Option<Duration>,
 }
@@ -149,7 +150,7 @@ impl Writer {
         lock(&self.progress).acknowledged.clone()
     }
 
-    /// Records the time of the kill. The first acknowledged write that starts after it measures the failover.
+    /// Records when the leader was killed. The first acknowledged write that starts after that measures the failover.
     pub(crate) fn killed_at(&self, at: Instant) {
         lock(&self.progress).killed = Some(at);
     }

@@ -1,4 +1,5 @@
-//! Polls the servers for the cluster state, frequently and with short timeouts.
+//! Polls the servers of `autopilot dev` for the cluster state, frequently and with short timeouts. The demo shows the
+//! result as a headline, a table of servers and a timeline of changes.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

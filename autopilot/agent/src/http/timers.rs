@@ -9,11 +9,11 @@ use crate::kv::session::Sessions;
 /// A session lasts this many TTLs. Consul documents one but waits two, and clients such as Patroni rely on that.
 const TTL_FACTOR: u32 = 2;
 
-/// The time from a server's confirmed death to the end of its sessions. If it is only partitioned, its clients'
-/// blocking queries fail first.
+/// The time from a server's confirmed death to the end of the sessions bound to it. If the server is only partitioned,
+/// its clients see their blocking queries fail before their sessions end.
 const DEAD_SERVER_GRACE: Duration = Duration::from_secs(15);
 
-/// The Raft term, and the number of snapshot restores.
+/// The Raft term, and the number of snapshot restores. A change in either one restarts all timers.
 pub(super) type Epoch = (u64, u64);
 
 #[derive(Debug, Default)]

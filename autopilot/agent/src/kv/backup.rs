@@ -27,11 +27,12 @@ fn decode_record(record: &[u8]) -> io::Result<State> {
 /// snapshot that a server could not restore.
 pub(super) fn stage(state: &mut dyn Read, out: &mut dyn Write) -> Result<StagedBackup, StateError> {
     let mut records = RecordWriter::begin(out).map_err(StateError::Write)?;
-    let (mut control, mut keys, mut last) = (ControlState::default(), 0, None::<String>);
+    let (mut control, mut keys, mut last_key) = (ControlState::default(), 0, None::<String>);
     // The data format (version of the commands and snapshots) that a server needs to read these records.
     let mut format = 0;
     let end = read_records(state, |record| {
         let decoded = decode_record(record)?;
+        // `has_long_keys` is set by the record that says that a key has exceeded the length limit of earlier versions.
         if decoded.has_long_keys || Sessions::is_record(record[0]) {
             format = format.max(if decoded.has_long_keys { FORMAT_LONG_KEYS } else { FORMAT_SESSIONS });
             return records.copy(record).map_err(StateError::Write);
@@ -39,15 +40,16 @@ pub(super) fn stage(state: &mut dyn Read, out: &mut dyn Write) -> Result<StagedB
         let Some((key, _)) = decoded.entries.iter().next() else {
             return Ok(control.restore_record(record).map_err(invalid)?);
         };
-        if last.as_deref().is_some_and(|last| last >= key) {
+        if last_key.as_deref().is_some_and(|last_key| last_key >= key) {
             return Err(invalid(out_of_order(key)).into());
         }
-        (last, keys) = (Some(key.to_owned()), keys + 1);
+        (last_key, keys) = (Some(key.to_owned()), keys + 1);
         records.copy(record).map_err(StateError::Write)
     })?;
     if end.keys != keys {
         return Err(invalid(DecodeError::Checksum).into());
     }
+    // The control state and the end record are written later, once the cluster's current control state is known.
     let mut rest = records.detach().map_err(StateError::Write)?;
     Ok(StagedBackup::new(control, move |control| {
         rest.control(control)?;

@@ -39,6 +39,7 @@ impl State {
                 self.end_session(index, &id);
                 true
             }
+            // An expiry counts only in the term of the leader whose timers decided it.
             SessionCommand::Expire { term, .. } if term != at.term.0 => false,
             SessionCommand::Expire { sessions, delays, .. } => {
                 for id in sessions {
@@ -89,6 +90,7 @@ impl State {
             (false, false) => return Err(LockError::NotHeld),
         };
         self.sessions.set_lock(&key, &lock);
+        // Unlike `put`, `write` raises the modify index even if the value is unchanged.
         self.write(index, &key, value, flags);
         Ok(())
     }

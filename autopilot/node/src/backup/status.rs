@@ -17,14 +17,15 @@ pub(crate) struct BackupStatus {
     /// When this server began to expect backups.
     pub(crate) since_unix_ms: u64,
     pub(crate) last: Option<Backup>,
+    /// Whether this server is taking a backup now.
     pub(crate) is_running: bool,
     /// The time and the error of its last attempt, if that failed.
     pub(crate) failure: Option<(u64, String)>,
 }
 
 impl BackupStatus {
-    /// The age of the latest backup, or else of the schedule. A time far in the future comes from a wrong clock, and
-    /// counts as unknown.
+    /// The age of the latest backup or, if there is none, the time since `since_unix_ms`. A backup time far in the
+    /// future comes from a wrong clock, and is ignored.
     pub(crate) fn age(&self, now: u64) -> Duration {
         let last =
             self.last.as_ref().map(|last| last.time_unix_ms).filter(|time| self.is_plausible(*time, now));
@@ -43,7 +44,7 @@ impl BackupStatus {
         self.interval_ms > 0 && self.age(now) > 2 * self.interval()
     }
 
-    /// Whether a server that waits `delay` longer than the leader should take a backup.
+    /// Whether this server should take a backup now. `delay` is how much longer it waits than the leader does.
     pub(super) fn is_due(&self, now: u64, delay: Duration) -> bool {
         let has_backup = self.last.as_ref().is_some_and(|last| self.is_plausible(last.time_unix_ms, now));
         self.interval_ms > 0 && self.age(now) >= if has_backup { self.interval() + delay } else { delay }

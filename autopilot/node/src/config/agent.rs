@@ -200,7 +200,7 @@ impl AgentConfig {
         config.validate_durations().map(|()| config)
     }
 
-    /// Applies a file and the flags over it.
+    /// Applies a file and the flags over it. `extra` is the part of the file that `Settings` has no fields for.
     pub(super) fn apply(
         &mut self,
         file: Settings,

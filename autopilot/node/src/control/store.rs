@@ -5,13 +5,13 @@ use std::io::{self, Read, Write};
 
 use super::state::ControlState;
 
-/// The reader of a state machine that holds a [`ControlState`].
+/// Read access to a state machine that holds a [`ControlState`].
 pub trait ControlStore: Send + Sync + 'static {
     /// Returns the control state as this server has applied it.
     fn control(&self) -> ControlState;
 
     /// Returns the [format](crate::Builder::format) (version of the application's commands and rules) that a server
-    /// must support to read this state. Other servers cannot join.
+    /// must support to read this state. A server that does not support it cannot join.
     fn format_in_use(&self) -> u32 {
         0
     }
@@ -42,7 +42,7 @@ impl From<io::Error> for StateError {
 /// The prefix and suffix to write around the staged bytes.
 type Frame = io::Result<(Vec<u8>, Vec<u8>)>;
 
-/// A backup that has been checked and copied.
+/// A backup that has been staged for a restore: checked, and copied without its control state.
 pub struct StagedBackup {
     pub(crate) control: ControlState,
     pub(crate) format: u32,

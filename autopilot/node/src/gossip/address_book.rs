@@ -12,7 +12,8 @@ use super::peer_file::{KnownPeer, PEERS_MAX};
 
 /// Delay after the first attempt; doubles each time.
 const INITIAL_DELAY: Duration = Duration::from_millis(500);
-/// Maximum delay. A wiped server that would bootstrap alone waits slightly longer, so former peers can reach it.
+/// Maximum delay. A server with an empty disk waits slightly longer than this before it bootstraps a cluster alone, so
+/// that its former peers can reach it first.
 const MAX_DELAY: Duration = Duration::from_secs(4);
 
 /// An exponential backoff schedule.
@@ -42,7 +43,8 @@ impl Retry {
 struct Entry {
     peer: KnownPeer,
     alive: bool,
-    /// Whether it failed. A later leave is then forced: it may return with an empty disk and no join addresses.
+    /// Whether the peer was last seen as failed. If it is then reported as left, that was a force-leave, and the entry
+    /// is kept: the peer may return with an empty disk and no addresses to join.
     failed: bool,
     /// When it was last seen alive, or when this server started.
     last_contact: Instant,
@@ -161,7 +163,8 @@ impl AddressBook {
             .is_some_and(|entry| std::mem::replace(&mut entry.peer.format, format) != format)
     }
 
-    /// Returns whether this is the server that was last at its address. One with an empty disk may have a new id.
+    /// Returns whether the server with this id or name is the one that was last known at `address`. The name suffices,
+    /// because a server whose disk was wiped may have a new id.
     pub(super) fn expects(&self, address: SocketAddr, id: &str, name: &str) -> bool {
         let mut peers = self.entries.values().map(|entry| &entry.peer);
         peers.any(|peer| peer.gossip == address && (peer.id == id || peer.name == name))

@@ -90,8 +90,8 @@ impl fmt::Display for ClusterMismatch {
 pub(super) struct ForeignPeers(BTreeMap<SocketAddr, ClusterId>);
 
 impl ForeignPeers {
-    /// Records a server and returns whether the record changed. Ignores new addresses beyond [`FOREIGN_PEERS_MAX`], so
-    /// that forged datagrams cannot fill memory or the log.
+    /// Records a server under its advertised address and the one it sent from, and returns whether the record changed.
+    /// Ignores new addresses beyond [`FOREIGN_PEERS_MAX`], so that forged datagrams cannot fill memory or the log.
     pub(super) fn record(&mut self, addresses: [SocketAddr; 2], cluster: ClusterId) -> bool {
         let mut changed = false;
         for address in addresses {

@@ -86,6 +86,7 @@ struct AuthGateway(Arc<Security>);
 impl Gateway for AuthGateway {
     async fn serve(&self, mut call: Call, endpoint: &Endpoint) -> Result<Reply, ApiError> {
         admit(&self.0, &mut call, endpoint.permission)?;
+        // On the built-in paths, reject the Consul parameters that are not supported.
         if unsupported::is_built_in(&call) {
             unsupported::refuse(&call)?;
         }

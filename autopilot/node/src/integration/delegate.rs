@@ -41,6 +41,7 @@ const META_READ_REPLICA: &str = <ReadReplicas>::META_KEY;
 
 /// The node's interface to autopilot.
 pub(crate) struct Integration {
+    /// Reads and changes autopilot's part of the replicated state.
     pub(crate) control: Control,
     pub(crate) members: Members,
     pub(crate) raft: Raft,
@@ -54,7 +55,9 @@ pub(crate) struct Integration {
     pub(crate) peers: PeerClient,
     /// How long other servers (witnesses) have to report whether they reach an unresponsive one.
     pub(crate) witness_timeout: Duration,
+    /// Checks whether the other voters can connect to the leader.
     pub(crate) reachability: Arc<Reachability>,
+    /// Polls the round-trip times that the servers measure to each other.
     pub(crate) links: LinkPoller,
     /// The members whose state differs from the majority's.
     pub(crate) quarantined: Quarantined,
@@ -142,6 +145,7 @@ impl ApplicationIntegration for Integration {
     }
 
     async fn promoter(&self) -> Option<Arc<dyn Promoter>> {
+        // The replicated settings that say how voters are chosen.
         let rules = self.control.rules();
         Some(Arc::new(match &self.promoter {
             // `ByRules` is the promoter type that the operator API expects.
@@ -252,6 +256,7 @@ mod tests {
         let inputs = Situation::new("n1").voter("n2").voter("n3").inputs;
         let state = Round::run(&inputs, &StablePromoter).state;
         let mut overrides = Overrides::default();
+        // A cordon blocks a server's promotion.
         let cordon = OverrideRequest::Cordon { server: "n2".into(), why: "noisy disk".to_owned() };
         overrides
             .apply(cordon, &autopilot::overrides::Actor::REQUESTER, inputs.now)

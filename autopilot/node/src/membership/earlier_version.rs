@@ -1,6 +1,6 @@
-//! Keeps earlier versions from meeting a policy, the replicated rules by which autopilot chooses voters. They cannot
-//! decode that log entry, and stop. So no policy can be set while a member may run such a version, and no such server
-//! can join once a policy was set.
+//! Protects servers of earlier versions from a policy, the replicated rules by which autopilot chooses voters. Such a
+//! server cannot decode the log entry that sets a policy, and would stop. So no policy can be set while a member may
+//! run an earlier version, and no such server can join once a policy is set.
 
 use raft::ServerId;
 

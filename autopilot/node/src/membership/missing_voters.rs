@@ -52,7 +52,9 @@ impl MissingVoters {
 /// What the leader has observed and logged.
 #[derive(Debug, Default)]
 pub(crate) struct Tracker {
+    /// The configuration index and the stable number of voters at the last poll.
     observed: Option<(LogIndex, Option<usize>)>,
+    /// The current and the earlier voter count in the last logged warning.
     logged: Option<(usize, usize)>,
 }
 

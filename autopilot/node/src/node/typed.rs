@@ -33,7 +33,7 @@ impl<S: Replicated> Node<S> {
         let bytes = self.encode_and_propose(command).await?;
         let index = match index_of_response(&bytes) {
             Some(index) => index,
-            // A later index is as good to wait for.
+            // The response has no index. Return a later one: waiting for that also waits for this command.
             None => self.read_index().await.map(CommandIndex::first_in).map_err(|error| {
                 ApiError::Failed(format!("the command was applied once, but its index is unknown: {error}"))
             })?,

@@ -31,7 +31,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const SUPERSEDED_WAIT: Duration = Duration::from_secs(1);
 /// How long a forwarded read waits after this server has lost its leader.
 const ABANDON_AFTER: Duration = Duration::from_secs(3);
-/// Attempts without a leader before another server is asked: this one may be removed or not added yet.
+/// After this many attempts without a known leader, the request goes to any other server. This server may know no
+/// leader because it was removed, or has not been added yet.
 const ATTEMPTS_PER_FALLBACK: usize = 10;
 /// A request passes at most this many servers after the first.
 const HOPS_MAX: u32 = 2;
@@ -145,6 +146,7 @@ impl LeaderClient {
         };
         let known = from_gossip.or_else(last_known);
         if known.is_none() {
+            // Asks gossip to probe the leader now, to learn its HTTP address.
             self.members.find(peer.id.as_str());
         }
         known.map_or(Leader::Unknown, Leader::Remote)
@@ -215,7 +217,7 @@ impl LeaderClient {
                 }
                 Leader::Remote(_) | Leader::Unknown => ApiError::NoLeader,
             };
-            // Only the first server waits, so that waits do not add up.
+            // Only the server that first received the request retries, so that waits do not add up.
             if hops(&call) > 0 || budget.is_exhausted(attempt_started, Instant::now()) {
                 return Err(failure);
             }

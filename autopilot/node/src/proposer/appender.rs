@@ -32,7 +32,8 @@ const PACKED_BYTES_MAX: usize = 4096;
 #[derive(Clone, Copy)]
 pub(super) enum Origin {
     Local,
-    /// The command may be appended only in this term.
+    /// From a leader task, application code that runs only while this server leads. The command may be appended only
+    /// in this term.
     LeaderTask(Term),
     /// From a server with this build; 0 if that is unknown.
     Forwarded {
@@ -63,11 +64,11 @@ impl Appender {
             let raft = membership.raft.clone();
             Outbox::new(ENTRIES_IN_FLIGHT_MAX, move |body, length| append_packed(raft.clone(), body, length))
         };
-        let ((local_to_pack, own), (forwarded_to_pack, forwarded)) = (packer(), packer());
+        let ((local_to_pack, local_task), (forwarded_to_pack, forwarded_task)) = (packer(), packer());
         // Each runs on its callers' runtime, so that they fill its batch while it yields. Both outlast a stop, so that
         // the commands in flight get their responses.
-        server.runtimes.application.spawn(own);
-        server.runtimes.node.handle.spawn(forwarded);
+        server.runtimes.application.spawn(local_task);
+        server.runtimes.node.handle.spawn(forwarded_task);
         Self { membership, disk: Arc::clone(&server.disk), check, to_check, local_to_pack, forwarded_to_pack }
     }
 
@@ -101,6 +102,7 @@ impl Appender {
 
     /// Appends a command that this server can apply.
     pub(super) async fn append(&self, data: Bytes, session: &[u8], origin: Origin) -> Outcome {
+        // `progress` describes the local state machine, and `statuses` is what the leader knows from polling members.
         let Membership { application, config, progress, statuses, raft, .. } = &*self.membership;
         self.disk.check()?;
         if application.has_serde_state()
@@ -170,7 +172,7 @@ pub(super) const fn check_size(command: &[u8]) -> Result<(), ApiError> {
     }
 }
 
-/// Has the members that run another build decode a batch, and returns their refusals.
+/// Asks the members that run another build to decode a batch of `length` commands, and returns their refusals.
 ///
 /// A member that does not respond is left out until the next status poll, or its failure would stop all writes. If it
 /// cannot decode a command later, it stops with its data intact.

@@ -19,10 +19,10 @@ use tokio::task::JoinSet;
 use crate::control::encoding::{DecodeError, Reader, put_bytes};
 use crate::machine::packed::COMMANDS_MAX;
 
-/// A batch takes no further entry once it has this size or length.
+/// A batch takes no further entry once it has this many bytes or entries.
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_ENTRIES: usize = COMMANDS_MAX;
-/// Release 0.1.0 sends longer batches.
+/// The limit for received batches. It is higher, because release 0.1.0 sends longer ones.
 const RECEIVED_ENTRIES_MAX: usize = 1024;
 pub(super) const BODY_BYTES_MAX: usize = 4 * BATCH_BYTES;
 /// Batches in flight to another server.
@@ -48,9 +48,8 @@ struct QueuedCommand {
 pub(super) struct Outbox(mpsc::Sender<QueuedCommand>);
 
 impl Outbox {
-    /// Returns the outbox and its task. `send` gets the body and length of each batch, and returns an outcome for each
-    /// entry.
-    /// While `in_flight_max` batches are being sent, the next one grows.
+    /// Returns the outbox and its task. `send` gets the body and the entry count of each batch, and returns an outcome
+    /// for each entry. While `in_flight_max` batches are being sent, the next one grows.
     pub(super) fn new<F: Future<Output = Vec<Outcome>> + Send + 'static>(
         in_flight_max: usize,
         send: impl Fn(Bytes, usize) -> F,
@@ -108,7 +107,7 @@ async fn run<F: Future<Output = Vec<Outcome>> + Send + 'static>(
     }
 }
 
-/// Splits the response to a batch of this length.
+/// Splits the response to a batch of `length` entries.
 pub(super) fn outcomes(response: Outcome, length: usize) -> Vec<Outcome> {
     let mut reader = response.map(Reader::new);
     let next = || {

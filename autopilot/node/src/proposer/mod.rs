@@ -39,6 +39,7 @@ pub(crate) struct Proposer {
     metrics: watch::Receiver<Arc<Metrics>>,
     appender: Appender,
     permits: Semaphore,
+    /// The pool of sessions that are not in use.
     idle: Mutex<Vec<Session>>,
     /// Entries for the leader.
     to_forward: Outbox,
@@ -96,9 +97,10 @@ impl Proposer {
         (proposer, routes.finish())
     }
 
-    /// With a `term`, the command is appended only by this server as the leader of that term.
+    /// With a `term`, the command is appended only by this server as the leader of that term. That is for a leader
+    /// task, application code that runs only while its server leads.
     pub(crate) async fn propose(&self, command: Bytes, term: Option<Term>) -> Outcome {
-        // A serde command was already decoded once when it was encoded.
+        // If the application uses serde types, encoding the command has already checked that it decodes.
         if self.membership.application.has_serde_state() {
             appender::check_size(&command)?;
         } else {
@@ -166,7 +168,7 @@ impl Proposer {
                     return Err(ApiError::Failed("the command was applied once, but its response was lost in a failover; do not propose it again".to_owned()));
                 }
                 // The session has expired, or a later request has superseded (overtaken) this one. A restore or newer
-                // sessions have replaced it, and probably the idle ones.
+                // sessions have evicted this session from the cluster's table, and probably the idle ones too.
                 Err(SessionError::Expired | SessionError::Overtaken) if !attempts.uncertain => {
                     pooled.1 = None;
                 }

@@ -1,4 +1,5 @@
-//! Keeps a copy of the small files that say whose data a directory holds, because they have no checksum. All calls block.
+//! Keeps a copy of the identity files, because they have no checksum. These small files name the server and the
+//! application that a data directory belongs to. All calls block.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -47,8 +48,8 @@ impl IdentityCopy {
         }
     }
 
-    /// Rewrites the files that differ from this copy, and describes each repair. `is_running` says that the files cannot
-    /// come from a later version.
+    /// Rewrites the files that differ from this copy, and describes each repair. A file with a higher format version is
+    /// left alone, since a later release may have written it, unless this server `is_running`, which rules that out.
     pub(crate) fn restore(&self, data_dir: &Path, is_running: bool) -> io::Result<Vec<String>> {
         let format =
             |bytes: &[u8]| serde_json::from_slice::<serde_json::Value>(bytes).ok()?["format"].as_u64();

@@ -74,7 +74,8 @@ pub(crate) async fn run(
     tokio::join!(check_identity, check_data);
 }
 
-/// Returns the damaged snapshots and the first damage to the log, for which the file may be missing. Blocks.
+/// Returns the damaged snapshots and the first damage to the log. The file is `None` if listing the files failed.
+/// Blocks.
 fn find_damage(scrubber: &Scrubber, stopping: &CancellationToken) -> Vec<(Option<StoredFile>, StorageError)> {
     let pace = |bytes: usize| {
         std::thread::sleep(Duration::from_secs_f64(
@@ -116,7 +117,7 @@ fn evict(file: &StoredFile) {
     }
 }
 
-/// Returns what was done.
+/// Rewrites the damaged file, and returns a description of what was done.
 async fn repair(membership: &Membership, file: Option<StoredFile>) -> io::Result<String> {
     let (raft, data_dir) = (&membership.raft, membership.config.data_dir.clone());
     let (name, what) = match file.as_ref().map(|file| file.kind) {
@@ -151,7 +152,7 @@ async fn repair(membership: &Membership, file: Option<StoredFile>) -> io::Result
     Ok(format!("the server wrote its {what} again from its state{saved_path}"))
 }
 
-/// Hard links keep the evidence without reading it.
+/// Preserves a damaged file or directory for diagnosis. It uses hard links, so that nothing has to be read.
 fn link_all(from: &Path, to: &Path) -> io::Result<()> {
     if from.is_file() {
         return fs::hard_link(from, to);

@@ -1,4 +1,4 @@
-//! Copies a snapshot to a server that asks for it.
+//! Copies a snapshot over HTTP to a server that asks for it. The response body is:
 //!
 //! ```text
 //! length:u32le metadata as JSON, the state, the CRC-32 of all before:u32le
@@ -68,7 +68,7 @@ impl Source for SnapshotStream {
     }
 }
 
-/// Returns the route on which the receiving server (`Place::Local`) sends its snapshot.
+/// Returns the route that serves this server's own snapshot. `Place::Local` means that it is never forwarded.
 pub(crate) fn endpoints(membership: &Arc<Membership>) -> Vec<Endpoint> {
     Routes::new(Arc::clone(membership))
         .route(Method::GET, PATH, Place::Local, Permission::Server, send)

@@ -41,8 +41,8 @@ pub(crate) enum Section {
 }
 
 impl Section {
-    /// The settings for certificate, key and CA.
-    const fn keys(self) -> [&'static str; 3] {
+    /// The names of the settings for certificate, key and CA.
+    const fn setting_names(self) -> [&'static str; 3] {
         match self {
             Self::Tls => ["tls.cert", "tls.key", "tls.ca"],
             Self::Raft { .. } => ["raft.tls_cert", "raft.tls_key", "raft.tls_ca"],
@@ -158,7 +158,7 @@ impl Certificates {
                  first add the new CA to the CA file of every server, or restart this server",
                 loaded.config.cert.display()
             );
-            return Err(SettingError { key: section.keys()[0], message });
+            return Err(SettingError { key: section.setting_names()[0], message });
         }
         Ok(Some(loaded))
     }
@@ -186,7 +186,7 @@ impl Certificates {
 pub(crate) fn read(config: TlsConfig, id: Option<&ServerId>) -> Result<LoadedCertificates, SettingError> {
     let fingerprint = config.fingerprint();
     let TlsConfig { section, cert, key, ca, verify_clients, .. } = &config;
-    let [cert_setting, key_setting, ca_setting] = section.keys();
+    let [cert_setting, key_setting, ca_setting] = section.setting_names();
     if *section == Section::Tls {
         reject_world_accessible(key_setting, key)?;
     }
@@ -255,7 +255,8 @@ fn is_mounted_secret(path: &Path) -> bool {
     })
 }
 
-/// Checks that the certificate identifies this server to peers. The error continues "the certificate in FILE".
+/// Checks that the certificate identifies this server to peers. The caller puts "the certificate in FILE" before the
+/// error text.
 fn check_names(
     config: &TlsConfig,
     id: Option<&ServerId>,

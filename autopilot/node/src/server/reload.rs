@@ -32,7 +32,9 @@ pub(crate) struct Reloader {
     pub(super) layers: Vec<Layer>,
     pub(super) cluster_name: Option<String>,
     pub(crate) shutdown_wait: Mutex<Option<Duration>>,
+    /// Gives access to the running tokens, certificates, gossip keys and Raft handle.
     pub(super) monitor: Arc<SecurityMonitor>,
+    /// The backup schedule.
     pub(super) schedule: Arc<Schedule>,
     pub(crate) logger: Option<Arc<dyn Logger>>,
 }
@@ -49,7 +51,8 @@ impl Reloader {
         self.apply(&config, Some(extra)).await
     }
 
-    /// Checks everything, then applies it. Without `extra`, tokens, keys and certificates stay as they are.
+    /// Checks everything, then applies it. `extra` holds the settings that `AgentConfig` lacks; without it, tokens,
+    /// keys and certificates stay as they are.
     pub(crate) async fn apply(
         &self,
         config: &AgentConfig,
@@ -137,7 +140,7 @@ fn check_security(
             "a reload never weakens security, and in the new settings {weaker}; restart the server if that is intended. To revoke the last token, replace it with a new one"
         )));
     }
-    // TLS that is only configured does not identify this server before its restart.
+    // Newly configured TLS takes effect only at a restart. Until then, no certificate authenticates this server.
     let mut effective = security.clone();
     effective.tls = effective.tls.filter(|_| monitor.security.certificates.is_some());
     let tokens = monitor.security.tokens();

@@ -58,9 +58,11 @@ pub(crate) struct ServerSpec {
     /// The application's own policy for choosing voters.
     pub(crate) promoter: Option<Arc<dyn Promoter>>,
     pub(crate) logger: Option<Arc<dyn Logger>>,
+    /// The state machine's progress, which the rest of the server can read without locking the state.
     pub(crate) progress: Arc<Progress>,
+    /// The servers from which a test has partitioned this one.
     pub(crate) partition: Arc<Partition>,
-    /// The program's default for the setting.
+    /// The program's default for whether damaged data is repaired at startup. The configuration overrides it.
     pub(crate) repair_at_start: Option<bool>,
 }
 
@@ -81,7 +83,7 @@ struct Ports {
     addresses: Addresses,
 }
 
-/// The parts that hold the replicated state.
+/// The parts that exist once Raft and gossip have started.
 struct Replica {
     control: Control,
     initial_state: Option<Bytes>,
@@ -89,7 +91,7 @@ struct Replica {
     transport: Arc<TcpTransport>,
     addresses: Addresses,
     members: Members,
-    provider: GossipAddresses,
+    address_provider: GossipAddresses,
     peers: PeerClient,
     startup_parts: StartupParts,
 }
@@ -131,7 +133,7 @@ fn assemble(spec: ServerSpec, replica: Replica, metrics: Metrics, runtimes: Runt
         transport,
         addresses,
         members,
-        provider,
+        address_provider,
         peers,
         startup_parts,
     } = replica;
@@ -144,7 +146,7 @@ fn assemble(spec: ServerSpec, replica: Replica, metrics: Metrics, runtimes: Runt
     let membership = Membership::new(application, config, addresses, control, members, supervisor, peers);
     let policy = setup.extra.policy;
     let membership =
-        Arc::new(Membership { resolver: provider, policy, progress, initial_state, ..membership });
+        Arc::new(Membership { resolver: address_provider, policy, progress, initial_state, ..membership });
     let Membership { config, raft, leader, .. } = &*membership;
     let disk = Arc::new(DiskGuard::new(Arc::clone(config), raft.clone(), leader.clone()));
     let monitor = Arc::new(monitor(&membership, security));
@@ -192,6 +194,7 @@ async fn start_replica<T>(
     open_machine: impl Future<Output = io::Result<(Machine, T)>>,
 ) -> Result<(Replica, TcpListener, T), StartError> {
     let may_repair = extra.repair_at_start.or(*repair_at_start).unwrap_or(false);
+    // The repairs to report, and the receiving end of their queue.
     let (events, queue) = Events::new();
     if let Some(copy) = IdentityCopy::load(&config.data_dir).filter(|_| may_repair) {
         // After a failure, opening the directory reports what is wrong with it.
@@ -201,9 +204,9 @@ async fn start_replica<T>(
     let (directory, id, security) = data_dir::open(config, application, extra.security.clone())?;
     let scrubber = directory.scrubber();
     let peers = PeerClient::new(Arc::clone(&security), Arc::clone(partition));
-    let provider = GossipAddresses::default();
+    let address_provider = GossipAddresses::default();
     let Ports { raft: transport, http, gossip, addresses } =
-        bind(config, &security, extra, runtime, &provider).await?;
+        bind(config, &security, extra, runtime, &address_provider).await?;
     let (Machine { machine, store, extensions, initial_state }, state) =
         open_machine.await.map_err(|cause| StartError::State { path: config.data_dir.clone(), cause })?;
     let start = RaftStart {
@@ -220,7 +223,7 @@ async fn start_replica<T>(
     let startup_parts =
         StartupParts { scrubber, identity: IdentityCopy::take(&config.data_dir), events, queue };
     if raft.has_state() {
-        provider.set_has_state();
+        address_provider.set_has_state();
     }
     if application.has_serde_state() {
         // Another version may have applied the entries in the snapshot. No server may replay them with this one.
@@ -228,7 +231,7 @@ async fn start_replica<T>(
     }
     let gossip = gossip.with_partition(Arc::clone(partition));
     let members = start_gossip(config, extra, application, &raft, gossip, addresses).await?;
-    provider.follow(&members);
+    address_provider.follow(&members);
     let control = Control { raft, store, extensions, promoter: config.promoter };
     Ok((
         Replica {
@@ -238,7 +241,7 @@ async fn start_replica<T>(
             transport,
             addresses,
             members,
-            provider,
+            address_provider,
             peers,
             startup_parts,
         },
@@ -265,14 +268,15 @@ async fn bind(
     security: &Arc<Security>,
     extra: &ExtraConfig,
     runtime: &OwnedRuntime,
-    provider: &GossipAddresses,
+    address_provider: &GossipAddresses,
 ) -> Result<Ports, StartError> {
     let raft = runtime.run(bind_raft(config.clone(), Arc::clone(security))).await;
     let raft = raft
         .map_err(port_error("Raft", "raft_addr", config.raft_addr))?
-        .with_address_provider(provider.clone());
-    let (provider, is_named) = (provider.clone(), extra.cluster_name.is_some());
-    let raft = raft.with_sender_filter(move |from| !is_named || provider.accepts(from));
+        .with_address_provider(address_provider.clone());
+    // If the cluster has a name, a server without data accepts Raft requests only from peers that gossip has admitted.
+    let (address_provider, has_cluster_name) = (address_provider.clone(), extra.cluster_name.is_some());
+    let raft = raft.with_sender_filter(move |from| !has_cluster_name || address_provider.accepts(from));
     let http =
         TcpListener::bind(config.http_addr).await.and_then(|listener| Ok((listener.local_addr()?, listener)));
     let (http_address, http) = http.map_err(port_error("HTTP", "http_addr", config.http_addr))?;

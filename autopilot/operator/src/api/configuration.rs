@@ -40,6 +40,7 @@ pub struct AutopilotConfiguration {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
 pub(crate) struct Health {
+    /// A server is unhealthy once this many of its last `samples` health checks have failed.
     bad_samples: u32,
     samples: u32,
     recovery_percent: u32,
@@ -62,12 +63,14 @@ pub(crate) struct Removal {
     only_when_replaced: bool,
     /// Whether a dead voter is swapped for a non-voter in one configuration change.
     swap: bool,
+    /// How long a voter, a non-voter or a read replica must be dead before it is removed.
     voter_after: Option<GoDuration>,
     nonvoter_after: Option<GoDuration>,
     replica_after: Option<GoDuration>,
     /// The maximum number of removals per `window`.
     budget: usize,
     window: GoDuration,
+    /// The minimum time between two removals of voters.
     cool_down: GoDuration,
 }
 
@@ -146,7 +149,7 @@ impl AutopilotConfiguration {
         }
         let new: Self = serde_path_to_error::deserialize(normalize_keys(Value::Object(input), &template))
             .map_err(|error| error.to_string())?;
-        // In a whole response that is sent back, a missing `Policy` means that none is set.
+        // A client that sends all three groups has read the whole configuration, so a missing `Policy` means no policy.
         let is_complete = health && removal && changes;
         let source = |is_present: bool| if is_present { &new } else { self };
         Ok(Self {

@@ -19,6 +19,7 @@ const WITH_UNDERSCORE: [&str; 4] = ["applied_index", "last_index", "failure_tole
 pub(crate) struct Report {
     timestamp: String,
     gauges: Vec<Gauge>,
+    /// Always empty, but part of Consul's format.
     points: [(); 0],
     counters: Vec<Sample>,
     samples: Vec<Sample>,

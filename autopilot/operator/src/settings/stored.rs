@@ -49,7 +49,8 @@ pub struct AutopilotSettings {
 impl AutopilotSettings {
     /// Returns the default removal policy. As in Consul, a dead server is removed after `server_stabilization_time`,
     /// even without a replacement, if the quorum and `min_quorum` allow. Removals are rate-limited, and a healthy
-    /// non-voter replaces a voter in one step (`swap`). With three voters, `min_quorum` has to allow it.
+    /// non-voter replaces a voter in one step (`swap`). With only three voters, a dead one is removed without a
+    /// replacement only if `min_quorum` is set and allows that.
     #[must_use]
     pub fn removal_default() -> RemovalPolicy {
         let library = RemovalPolicy::default();

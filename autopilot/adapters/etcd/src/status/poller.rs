@@ -21,7 +21,7 @@ const ALIVE_TIMEOUT_MULTIPLIER: u32 = 6;
 /// For this long after the start of a probe (no-op writes that test which members can persist), results are cached only
 /// briefly, or the cache would look like a slow disk.
 const PROBE_WINDOW: Duration = Duration::from_secs(4);
-/// The minimum time between two attempts to replace a token that may be stale.
+/// The minimum time between two attempts to replace an etcd auth token that may be stale.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(5);
 const OTHER_CLUSTER: &str =
     "a different cluster responds at this URL (restart the watcher if etcd was restored or rebuilt)";
@@ -38,6 +38,7 @@ struct MemberList {
 }
 
 pub(crate) struct Poller {
+    /// The options, TLS settings and auth token that all member clients share.
     shared: Arc<Shared>,
     endpoints: Vec<String>,
     /// The clients for the configured endpoints and for the advertised client URLs.
@@ -115,7 +116,8 @@ impl Poller {
         self.reload_tls();
         let cluster_status = self.collect().await;
         self.failed_at = cluster_status.is_err().then(Instant::now);
-        // A token names a log index. After a restore etcd does not reject it, but waits for that index.
+        // An auth token contains the Raft index at which it was issued. After etcd is restored from a backup, it does
+        // not reject an old token, but blocks until its log reaches that index. So log in again.
         if !cluster_status.as_ref().is_ok_and(|cluster_status| cluster_status.leader.is_ok())
             && self.shared.token().is_some()
             && self.token_renewed_at.is_none_or(|at| at.elapsed() >= LOGIN_INTERVAL)
@@ -151,6 +153,7 @@ impl Poller {
         let (at, tls_error) = (Instant::now(), self.tls_error.clone());
         let mut cluster_status =
             ClusterStatus { at, source, leader, split_brain, metrics_error, tls_error, members, index };
+        // `index` stands in for the configuration index, so it changes only when the membership does.
         if let Some(last) = &self.last {
             let same = last.configuration() == cluster_status.configuration();
             cluster_status.index = if same { last.index } else { index.max(last.index.next()) };
@@ -301,6 +304,7 @@ async fn apply_leader_metrics(list: &MemberList, members: &mut [Member]) -> Opti
     };
     let now = Instant::now();
     for member in &mut *members {
+        // What the leader's metrics say about its connection to this member.
         let link = metrics.as_ref().and_then(|metrics| Some(metrics.as_ref().ok()?.link(&member.id())));
         if unknown(member) {
             member.liveness = member.failure_detector.observe(link, now);

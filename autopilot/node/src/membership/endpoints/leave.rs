@@ -17,9 +17,9 @@ use crate::membership::admission::ACTOR;
 
 /// How often the leader checks whether the leaving server has been replaced.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long the other servers have to respond, which exposes one that just failed.
+/// How long to wait for fresh responses from the other servers. One that has just failed does not respond in time.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How many other servers a refusal explains.
+/// The maximum number of other servers for which a refusal says why they cannot take over.
 const EXPLAINED_SERVERS_MAX: usize = 8;
 /// How long a leaving voter waits for a new server to join and catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,10 +43,12 @@ pub(super) async fn remove_when_safe(
                 tracing::info!(%id, "removed a leaving server");
                 return Ok(Reply::empty());
             }
+            // It is the last server, and stays a member.
             Ok(LeaveResponse::Last) => {
                 tracing::info!("the last server is leaving; the cluster resumes when it restarts");
                 return Ok(Reply::empty());
             }
+            // The leaving server is the leader, so it must hand over first.
             Ok(LeaveResponse::Leads) => match autopilot.transfer_leadership(None).await {
                 Ok(successor) => {
                     return Err(ApiError::Unavailable(format!(
@@ -68,6 +70,7 @@ pub(super) async fn remove_when_safe(
         if !soon || Instant::now() >= deadline {
             // The server counts as available again, and may lead.
             let _ = autopilot.cancel_leave(id.clone()).await;
+            // `urgent` means that the server will stop soon even if its leave is refused.
             if call.params.flag("urgent") {
                 remove_dead_voters_despite_min_quorum(&autopilot).await;
             }
