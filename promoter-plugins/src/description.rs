@@ -18,7 +18,7 @@ use crate::{Policies, UpgradeMode};
 pub(crate) struct Describer<'a> {
     policies: &'a Policies,
     /// The first voter: the leader, or the one that has been healthy for longest.
-    first: Option<&'a ServerState>,
+    first_voter: Option<&'a ServerState>,
     /// The first voter of each zone, and the text for its standbys.
     zones: BTreeMap<&'a str, (&'a ServerId, String)>,
     /// The text for other non-voters, if the voter target is met.
@@ -43,7 +43,7 @@ impl<'a> Describer<'a> {
         let target_met = target_met.map(|target| format!("standby (the voter target of {target} is met)"));
         let upgrade = policies.upgrade.as_ref().filter(|upgrade| upgrade.mode == UpgradeMode::BlueGreen);
         let versions = upgrade.map(|upgrade| upgrade.versions(state)).filter(Versions::differ);
-        Self { policies, first: voters().next(), zones, target_met, versions }
+        Self { policies, first_voter: voters().next(), zones, target_met, versions }
     }
 
     /// Updates the server's description in place, since it rarely changes.
@@ -52,11 +52,11 @@ impl<'a> Describer<'a> {
         let is_read_replica = is_replica(self.policies, server);
         description.node_type =
             if is_read_replica { NodeType::READ_REPLICA } else { self.node_type(server, zone) };
-        let no_vote = match is_read_replica {
+        let nonvoter_reason = match is_read_replica {
             true => Some("read replica (never votes)"),
-            false => self.no_vote(server, zone),
+            false => self.nonvoter_reason(server, zone),
         };
-        let details = [("no-vote", no_vote), ("zone", zone)];
+        let details = [("no-vote", nonvoter_reason), ("zone", zone)];
         let details = details.into_iter().filter_map(|(key, text)| Some((key, text?)));
         if !description.details.iter().map(|(key, text)| (key.as_str(), text.as_str())).eq(details.clone()) {
             description.details = details.map(|(key, text)| (key.to_owned(), text.to_owned())).collect();
@@ -66,25 +66,25 @@ impl<'a> Describer<'a> {
     fn node_type(&self, server: &ServerState, zone: Option<&str>) -> NodeType {
         let Some(zone) = zone else { return NodeType::VOTER };
         match self.zones.get(zone) {
-            Some((first, _)) if **first == server.id => NodeType::ZONE_VOTER,
+            Some((first_voter, _)) if **first_voter == server.id => NodeType::ZONE_VOTER,
             Some(_) if server.is_voter() => NodeType::ZONE_EXTRA_VOTER,
             Some(_) => NodeType::ZONE_STANDBY,
-            // Any of them may become its voter.
+            // The zone has no voter yet, so any of its servers may become the zone's voter.
             None => NodeType::ZONE_VOTER,
         }
     }
 
     /// Why an eligible server is a non-voter.
-    fn no_vote(&self, server: &ServerState, zone: Option<&str>) -> Option<&str> {
+    fn nonvoter_reason(&self, server: &ServerState, zone: Option<&str>) -> Option<&str> {
         if server.is_voter() || is_barred_by_policy(server) {
             return None;
         }
-        if let (Some(versions), Some(first)) = (&self.versions, self.first) {
-            match (versions.version_class(server), versions.version_class(first)) {
+        if let (Some(versions), Some(first_voter)) = (&self.versions, self.first_voter) {
+            match (versions.version_class(server), versions.version_class(first_voter)) {
                 (VersionClass::New, VersionClass::Old) => {
                     return Some("waiting for the upgrade to promote the new version");
                 }
-                (VersionClass::Old, _) if versions.compare(server, first).is_some_and(Ordering::is_lt) => {
+                (VersionClass::Old, _) if versions.compare(server, first_voter).is_some_and(Ordering::is_lt) => {
                     return Some("superseded by voters on a newer version");
                 }
                 (VersionClass::Old, VersionClass::New) => {

@@ -1,7 +1,8 @@
 //! Blue/green upgrades: in a cutover, the servers of the new version are promoted and the old ones demoted, all
-//! together. A canary, the first new server, may have to vote for a soak period before that.
+//! together. A canary, the first new server, may have to vote for a soak period before that. The predecessors are the
+//! chosen voters of the old version, and the successors are the new servers that replace them.
 //!
-//! The cutover starts once the new servers could carry as many votes as the old ones, in as many zones and other
+//! The cutover starts once the new servers could supply as many voters as the old ones, in as many zones and other
 //! failure domains. Until then the cluster keeps its number of voters: any eligible server fills a vacancy, whatever
 //! its version.
 
@@ -19,10 +20,10 @@ use crate::view::View;
 pub(crate) struct Migration<'a> {
     /// The new version.
     pub(crate) to: &'a str,
-    /// Whether the new servers take over, or what they wait for.
+    /// `Ok` if the cutover can proceed; otherwise a description of what it is waiting for.
     pub(crate) ready: Result<(), String>,
     pub(crate) canary: Canary<'a>,
-    /// The number of voters to carry over to the next decision.
+    /// The desired number of voters, which the next iteration of the control loop starts from.
     pub(crate) size: usize,
 }
 
@@ -39,6 +40,7 @@ pub(crate) fn migrate<'a>(
     let voters_max = match candidates.size {
         // The settings give no number of voters, so any number is allowed.
         Size::Same => candidates.eligible.len() + candidates.failed.len(),
+        // Every eligible server should vote, or a configured odd number of them.
         Size::All | Size::Odd(_) => candidates.target_count(|_| true),
     };
     let needed = size.max(view.min_quorum).min(voters_max);
@@ -83,8 +85,8 @@ fn interim_voters(
             return (chosen, target_count);
         }
     }
-    // The servers that an interrupted cutover promoted stay voters. A single surplus voter is no sign of a cutover:
-    // it comes from moving a vote between zones.
+    // The servers that an interrupted cutover promoted stay voters. With `rules` that spread voters over zones, a
+    // single surplus voter is no sign of a cutover: it comes from moving a vote between zones.
     let interrupted = new > 0 && (candidates.rules.is_empty() || voters != voters_max + 1);
     let target_count = if interrupted { needed.max(voters) } else { needed.max(voters.min(voters_max)) };
     if matches!(canary, Canary::Off | Canary::Passed) {

@@ -13,16 +13,17 @@ use crate::selection::{Candidate, Candidates, Size, VOTERS_MIN, VersionClass};
 use crate::upgrade::Versions;
 use crate::view::View;
 
-/// The number of voters to keep, not counting a canary or the extra voters of a cutover.
+/// The number of voters to keep, not counting a canary (a first new server that votes on trial) or the extra voters of
+/// a cutover.
 pub(crate) fn desired_voter_count(
     candidates: &Candidates<'_>,
     view: &View<'_>,
     versions: &Versions<'_>,
     is_rollback: bool,
 ) -> usize {
-    // After a round, the state no longer shows which voters are drained, so use the number that the round computed.
-    let decided = view.state.details.get(State::VOTERS_WANTED).and_then(|text| text.parse().ok());
-    if let Some(size) = decided.filter(|_| !view.is_round()) {
+    // Outside a round, the state does not show which voters operators are draining, so reuse the last round's number.
+    let published_size = view.state.details.get(State::VOTERS_WANTED).and_then(|text| text.parse().ok());
+    if let Some(size) = published_size.filter(|_| !view.is_round()) {
         return size;
     }
     let has_canary = versions.upgrade.canary.is_some();
@@ -52,13 +53,13 @@ pub(crate) fn desired_voter_count(
         }
     }
     // The old and the new servers all became voters, because the policy or the versions were not known in time.
-    let doubled = size.is_multiple_of(2) && new_voters >= VOTERS_MIN && new_voters == all_old;
-    if doubled {
+    let both_versions_vote = size.is_multiple_of(2) && new_voters >= VOTERS_MIN && new_voters == all_old;
+    if both_versions_vote {
         size = size.min(new_voters);
     }
     // `Odd` is a configured number of voters, `All` lets every server vote, and `Same` keeps the current number.
-    let sized = matches!(candidates.size, Size::Odd(_));
-    if !is_rollback && candidates.size != Size::Same && (sized || new_voters == 0) {
+    let has_target = matches!(candidates.size, Size::Odd(_));
+    if !is_rollback && candidates.size != Size::Same && (has_target || new_voters == 0) {
         size = size.max(odd_at_most(old));
     }
     // A cutover replaces every healthy voter of the version in service, even if their number is even.
@@ -69,9 +70,9 @@ pub(crate) fn desired_voter_count(
         Size::Same => 0,
     });
     if old_voters == 0 {
-        size = size.max(odd_at_most(if sized { new } else { new.min(VOTERS_MIN).max(voters) }));
+        size = size.max(odd_at_most(if has_target { new } else { new.min(VOTERS_MIN).max(voters) }));
     }
-    // In a cluster whose servers leave before their replacements start, an even size is one short.
+    // If servers leave before their replacements start, an even size means that one replacement is still missing.
     let one_short =
         old_voters > 0 && all_old < size && old_nonvoters == 0 && voters == size && new + old > size;
     if size == 2 || one_short {

@@ -74,10 +74,12 @@ fn check(policies: &Policies, new_version: &str, is_expected: impl Fn(&SimCluste
     for seed in 0..HISTORIES {
         let mut cluster = SimCluster::new(policies.clone(), &SERVERS);
         let upgrade_at = seed % EVENTS;
+        // Whether the Raft implementation can swap two voters in one configuration change.
         cluster.capabilities.atomic = seed % 2 == 0;
         cluster.inject_failures(&mut Rng(seed as u64), upgrade_at, new_version);
         cluster.recover();
         cluster.messages.clear();
+        // `round` returns whether autopilot took a step.
         assert!(!cluster.round(), "seed {seed}: did not converge: {:#?}", cluster.messages);
         assert!(
             is_expected(&cluster),
