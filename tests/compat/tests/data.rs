@@ -8,7 +8,8 @@ use live_tests::http::{get, put};
 use live_tests::{Agent, wait_for};
 use serde_json::Value;
 
-/// The port before those stored in the data. The test binds it as a lock, so that a concurrent run waits.
+/// The stored Raft addresses use the three ports after this one. The test binds this port as a lock, so that a
+/// concurrent test run waits.
 const LOCK_PORT: u16 = 11870;
 
 fn copy(from: &Path, to: &Path) {

@@ -1,5 +1,5 @@
-//! Tests of real processes. They mostly wait, so they share one binary and run concurrently. `soak` measures behaviour
-//! under load, so it runs alone.
+//! Tests of real processes. They mostly wait, so they share one binary and run concurrently. The soak test in `soak/`
+//! measures behaviour under load, so it is a separate binary that runs alone.
 
 #![allow(
     clippy::disallowed_methods,

@@ -1,6 +1,6 @@
-//! Runs a cluster on custom implementations of the libraries' traits: the stores, the transport, the Raft adapter, the
-//! application and the policy that selects voters. Each is written against a release, without the implementations that
-//! the crates provide.
+//! Runs a cluster on custom implementations of the libraries' traits ("ports", as in ports and adapters): the stores,
+//! the transport, the Raft adapter, the application and the policy that selects voters. Each is written against a
+//! release, without the implementations that the crates provide.
 
 mod autopilot;
 mod raft;

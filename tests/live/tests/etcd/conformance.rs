@@ -51,6 +51,7 @@ impl TestCluster for Suite {
     }
 
     async fn start_newcomer(&mut self) {
+        // Parentheses mark a learner. Member 3 then joins the existing cluster, which has four members.
         self.etcd.wait_for_members("n0 n1 n2 (n3)");
         self.etcd.start(3, 4, "existing");
     }

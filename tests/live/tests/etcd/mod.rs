@@ -1,5 +1,6 @@
 //! Tests the watcher, `autopilot watch etcd`, which runs autopilot beside an etcd cluster and makes changes only with
-//! `--act`. Membership is verified by querying etcd itself.
+//! `--act`. Membership is verified by querying etcd itself; in a member list such as `n0 n1 (n2)`, parentheses mark a
+//! learner. `run_once` runs the watcher with `--once`, and expects an exit code and a text.
 
 mod access;
 mod adapter;

@@ -10,7 +10,7 @@ use live_tests::{Agent, Cluster, StopOnDrop, wait_for};
 
 use super::{Credentials, command};
 
-/// Runs the command line against a server. Returns its output, or its error output.
+/// Runs the CLI against a server, with the operator token `ops`. Returns its output, or its error output.
 fn cli(credentials: &Credentials, agent: &Agent, arguments: &[&str]) -> Result<String, String> {
     let output = run(command(credentials, agent, "ops").args(arguments));
     let text = |bytes| String::from_utf8(bytes).expect("valid UTF-8");
@@ -65,6 +65,7 @@ fn kill_leader_under_writes(cluster: &mut Cluster) -> (usize, Vec<u64>) {
 #[test]
 #[ignore = "slow"]
 fn counter_fails_over_and_counts_each_increment_once() {
+    // `sa`, `sb` and `sc` are the standby non-voters of the zones a, b and c.
     let credentials = Credentials::new(&["n1", "n2", "n3", "sa", "sb", "sc"]);
     credentials.append_config("[autopilot]\nredundancy_zone_tag = 'zone'");
     let configure = |agent: &mut Agent, zone: &str| {
@@ -135,6 +136,7 @@ fn counter_fails_over_and_counts_each_increment_once() {
 #[test]
 #[ignore = "slow"]
 fn notes_example_uses_redb_and_custom_promoter() {
+    // The server `same` joins a rack that has a voter, and `new` joins one that has none.
     let credentials = Credentials::new(&["n1", "n2", "n3", "same", "new"]);
     credentials.add_token(&["reader", "--read", "notes/public"]);
     let configure = |agent: &mut Agent, rack: usize| {

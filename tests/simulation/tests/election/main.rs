@@ -1,4 +1,5 @@
-//! Standalone leader election: `raft::election` on simulated clocks and a simulated network.
+//! Standalone leader election: `raft::election` on simulated clocks and a simulated network. `holster` models
+//! mailgun/holster, a Go library with which it interoperates.
 
 mod holster;
 mod random;

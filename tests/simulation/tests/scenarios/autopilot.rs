@@ -2,6 +2,10 @@
 //! its control loop. Each iteration plans at most one step: a membership change or leadership transfer. A server counts
 //! as stable, or as dead, after two seconds.
 //!
+//! `World::with_autopilot` takes the number of voters, and of new servers that will join. `terminate` destroys a
+//! machine permanently, whereas a server can restart after `crash`. `world.fleet` simulates everything besides Raft:
+//! machines, applications and operators. `mark_end_of_setup` tells the mutation tests where the scenario itself begins.
+//!
 //! Test prefixes such as `a01_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
 
 mod edge_cases;
@@ -148,6 +152,8 @@ fn a05_missing_application_data_changes_nothing() {
         world.wait_for("the new server is a member", |world| world.suffrage(5).is_some());
         let until = world.now + seconds(60);
         let (now, faults) = (world.now, world.fleet.application_faults.entry(leader).or_default());
+        // The application fails queries, lists no servers, has no configuration, reports outdated statuses, reports the
+        // status as unknown, or omits servers.
         match fault {
             0 => faults.unresponsive_until = until,
             1 => faults.empty_until = until,
@@ -319,6 +325,7 @@ fn a12_decision_does_not_outlive_its_leader() {
 #[test]
 fn a12_decision_on_stale_configuration_is_refused() {
     let mut world = World::with_autopilot(3, 2, |settings| settings.query_time = Duration::from_millis(100));
+    // Keeps server 4 from being admitted. An operator then changes the membership just before the next step.
     world.fleet.excluded.insert(4);
     world.fleet.race_with_next_step = true;
     world.wait_for("the new server is promoted", |world| world.counter("autopilot: promotions") == 1);
@@ -332,6 +339,7 @@ fn a12_decision_on_stale_configuration_is_refused() {
 fn a13_failing_step_backs_off_and_blocks_no_other() {
     let mut world = World::with_autopilot(3, 2, |_| {});
     let id = world.servers[3].id().clone();
+    // For 30 s, Raft rejects every change that concerns this server.
     world.fleet.rejected_server = Some((id, world.now + seconds(30)));
     world.wait_for("the other new server is promoted", |world| world.is_voter(4));
     world.run_for(seconds(20));
@@ -378,6 +386,7 @@ fn a14_only_leader_configuration_defines_membership() {
     // The application's view is frozen while another server joins.
     let now = world.now;
     world.fleet.application_faults.entry(leader).or_default().frozen_view = (now + seconds(20), now);
+    // Keeps the new server from being admitted automatically.
     world.fleet.excluded.insert(5);
     let new_server = world.spawn_server();
     world.run_for(Duration::from_millis(100));

@@ -1,5 +1,5 @@
-//! An application that acts on its leader's view. Autopilot changes nothing on a server that has lost leadership
-//! without knowing it.
+//! Autopilot on a leader whose view is out of date: it has lost leadership without knowing it, or its state machine
+//! lags. `World::with_autopilot` takes the number of voters, and of new servers that will join.
 //!
 //! Test prefixes such as `l12_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
 
@@ -14,7 +14,7 @@ use crate::{other_than, seconds};
 /// loop runs again on stale data before the leader steps down, and the promotion reaches no other voter.
 #[test]
 fn l12_deposed_leader_decisions_change_no_member() {
-    let mut decided = 0;
+    let mut attempted_promotions = 0;
     for offset in 0..20 {
         let mut world =
             World::with_autopilot(3, 1, |settings| settings.reconcile_interval = Duration::from_millis(200));
@@ -36,7 +36,7 @@ fn l12_deposed_leader_decisions_change_no_member() {
         world.wait_for("a new leader is elected", |world| others.iter().any(|node| world.leads(*node)));
         world.wait_for("the old leader steps down", |world| !world.leads(old));
         let attempted = world.core(old).configuration_index() > before;
-        decided += u32::from(attempted);
+        attempted_promotions += u32::from(attempted);
         assert!(
             !matches!(world.workload.outcome(read), Some(Outcome::Read { .. })),
             "the deposed leader served a read"
@@ -54,7 +54,7 @@ fn l12_deposed_leader_decisions_change_no_member() {
         });
         world.assert_converges();
     }
-    assert!(decided > 0, "expected some leader to decide after the partition");
+    assert!(attempted_promotions > 0, "expected some leader to decide after the partition");
 }
 
 /// The leader's application hangs while applying committed entries. Reads wait, but autopilot uses Raft's own

@@ -1,7 +1,9 @@
 //! Votes, terms and pre-votes, step by step.
 //!
-//! A leader is ready once it has committed an entry in its term. Test prefixes such as `e01_` are the ids of known
-//! failure modes in `tests/simulation/catalogue.md`.
+//! `fault_free` takes the number of voters, and of spare servers that are not members yet. A leader is ready once it
+//! has committed an entry in its term. `mark_end_of_setup` tells the mutation tests where the scenario itself begins.
+//!
+//! Test prefixes such as `e01_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -16,7 +18,7 @@ use crate::{
     mark_end_of_setup, other_than, seconds,
 };
 
-/// Newer than every log.
+/// A last log entry that is newer than that of any server.
 const AHEAD: EntryId = EntryId { term: Term(99), index: LogIndex(999) };
 
 #[test]
@@ -106,6 +108,7 @@ fn e04_requests_from_older_term_are_rejected() {
 #[test]
 fn e05_duplicate_votes_count_once() {
     let mut options = Options::fault_free(5, 2);
+    // Per mille, so every message is duplicated.
     options.duplicates = 1000;
     let mut world = World::new(options);
     let old = world.leader();
@@ -162,7 +165,7 @@ fn e05_only_current_term_votes_from_voters_count() {
         sent.map(|(sequence, to)| (*sequence, world.servers[*to].id().clone())).collect()
     };
     assert_eq!(requested.len(), 4, "expected one request to each other voter");
-    // The specification and the election checker only know of responses that servers really sent.
+    // The specification checker and the election checker know only of responses that servers really sent.
     world.spec_checker.disable();
     let mut wins_with = |from: &ServerId, sequence, term, granted| {
         let response = Response::Vote { term, granted, incarnation: INITIAL_DISK_ID };
@@ -351,25 +354,25 @@ fn e07_rolling_pre_vote_change_always_elects_leader() {
 #[test]
 fn e08_rejected_pre_vote_propagates_higher_term() {
     let mut world = World::fault_free(2, 0);
-    let long = world.leader();
-    let short = other_than(&world, &[long]);
+    let longer_log = world.leader();
+    let shorter_log = other_than(&world, &[longer_log]);
     drop_appends(&mut world);
-    world.propose(long);
-    let written = world.core(long).last();
+    world.propose(longer_log);
+    let written = world.core(longer_log).last();
     world.wait_for("the entry is durable on one server", |world| {
-        world.servers[long].disk.log.last() == written
+        world.servers[longer_log].disk.log.last() == written
     });
-    world.crash(long);
-    let term = Term(world.core(short).term().0 + 10);
-    world.isolate(short);
-    world.inject_request(long, short, Request::Vote { term, last: AHEAD, transfer: true });
+    world.crash(longer_log);
+    let term = Term(world.core(shorter_log).term().0 + 10);
+    world.isolate(shorter_log);
+    world.inject_request(longer_log, shorter_log, Request::Vote { term, last: AHEAD, transfer: true });
     world.wait_for("the higher term is durable on the other", |world| {
-        world.servers[short].disk.hard_state.term == term
+        world.servers[shorter_log].disk.hard_state.term == term
     });
-    world.start(long);
+    world.start(longer_log);
     world.request_filter = None;
     world.network.heal();
-    world.wait_for("the server with the longer log is elected", |world| world.leads(long));
+    world.wait_for("the server with the longer log is elected", |world| world.leads(longer_log));
     world.assert_converges();
 }
 

@@ -1,5 +1,9 @@
 //! Autopilot scenarios that `tests/simulation/catalogue.md` does not list: coinciding failures, pauses, policies and
 //! address changes.
+//!
+//! `World::with_autopilot` takes the number of voters, and of new servers that will join. `terminate` destroys a
+//! machine permanently, whereas a server can restart after `crash`. `world.fleet` simulates everything besides Raft:
+//! machines, applications and operators.
 
 use raft::core::Request;
 use raft::{ConfigurationChange, Suffrage};
@@ -125,6 +129,7 @@ fn server_removed_by_operator_stays_removed() {
     let leader = world.leader();
     let removed = followers(&mut world)[0];
     let id = world.servers[removed].id().clone();
+    // Marks it as removed by an operator, so that it is not readmitted.
     world.fleet.excluded.insert(removed);
     world.change_membership(leader, ConfigurationChange::RemoveServer { id });
     world.run_for(seconds(10));
@@ -175,6 +180,7 @@ fn server_without_stats_is_not_promoted() {
     let mut world = World::with_autopilot(3, 1, |settings| settings.supplies_stats = true);
     let leader = world.leader();
     world.wait_for("the new server is a member", |world| world.suffrage(3).is_some());
+    // For 20 s, the leader's application supplies stats for only a share of the members, here none.
     world.fleet.application_faults.entry(leader).or_default().partial_stats_until = world.now + seconds(20);
     world.fleet.partial_stats_per_mille = 0;
     world.run_for(seconds(10));
