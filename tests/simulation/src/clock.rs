@@ -1,5 +1,5 @@
 //! A server's monotonic clock, which can drift, change its rate, stop and jump ahead. It only runs backwards if a
-//! scenario forces it to.
+//! scenario forces it to. *Local time* is what this clock reads, and *true time* is the simulation's global time.
 
 use std::time::Duration;
 

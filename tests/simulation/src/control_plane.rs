@@ -1,12 +1,14 @@
-//! The simulated control plane: [`autopilot::core`] on the current leader, an application whose gossip can be late,
-//! incomplete or wrong, and machines that join, leave and are lost.
+//! The simulated control plane: [`autopilot::core`] on the current leader, the application that embeds it and whose
+//! gossip can be late, incomplete or wrong, and machines that join, leave and are lost.
 //!
-//! Each round (iteration) of autopilot's control loop yields a state and at most one step: a membership change or a
-//! leadership transfer. The application stores the ledger, the autopilot state that survives a failover, and identifies
-//! each process by a generation, a number that each restart raises.
+//! Each round (iteration) of autopilot's control loop yields a cluster state and at most one step: a membership change
+//! or a leadership transfer. An update is the work of one timer tick: rounds, and the steps that they decide. The
+//! application stores the ledger (the autopilot state that survives a failover), and identifies each process by a
+//! generation, a number that each restart increments.
 //!
-//! Events take the place of the tokio driver's tasks and deadlines. This module defines the state and the events;
-//! [`crate::world`] handles them.
+//! Events take the place of the production driver's tokio tasks and timers. This module defines the state and the
+//! events; [`crate::world`] handles them. *Local time* is a server's own clock, and *true time* is the simulation's
+//! global time.
 
 pub mod builtin_policies;
 pub mod operators;
@@ -54,17 +56,17 @@ pub struct AutopilotSettings {
     pub suspicion_timeout: Duration,
     /// Whether the application supplies server stats itself.
     pub supplies_stats: bool,
-    /// The policy.
+    /// The promotion policy, which selects the voters.
     pub policy: Policy,
-    /// Mean time between machine and application faults and manual changes; zero for none.
-    pub fleet_every: Duration,
+    /// Mean time between machine faults, application faults and manual membership changes; zero for none.
+    pub fleet_fault_interval: Duration,
     /// Whether the application stores ledgers in the replicated state. If so, a new leader starts autopilot only after
     /// it has applied all earlier entries.
     pub stores_ledgers: bool,
     /// The minimum time between two stored ledgers. New overrides are stored at once; other ledgers may be skipped.
-    pub ledger_every: Duration,
+    pub ledger_interval: Duration,
     /// Mean time between operator requests; zero for none.
-    pub operator_every: Duration,
+    pub operator_interval: Duration,
 }
 
 impl AutopilotSettings {
@@ -87,10 +89,10 @@ impl AutopilotSettings {
             suspicion_timeout: ms(500),
             supplies_stats: false,
             policy: Policy::Stable,
-            fleet_every: Duration::ZERO,
+            fleet_fault_interval: Duration::ZERO,
             stores_ledgers: false,
-            ledger_every: Duration::ZERO,
-            operator_every: Duration::ZERO,
+            ledger_interval: Duration::ZERO,
+            operator_interval: Duration::ZERO,
         }
     }
 
@@ -116,7 +118,7 @@ impl AutopilotSettings {
                 _ => Policy::Builtin(Arc::new(builtin)),
             },
             stores_ledgers: !chance_per_mille(r, 200),
-            ledger_every: seconds(r.random_range(0..=30)),
+            ledger_interval: seconds(r.random_range(0..=30)),
             ..Self::fault_free()
         }
     }
@@ -131,10 +133,12 @@ impl AutopilotSettings {
         let delays = health.suspension + health.joining + removal.cool_down + grace;
         let windows = [(removal.budget, removal.window), (changes.max, changes.window)];
         let limits = windows.iter().filter(|(max, _)| *max > 0).map(|(_, window)| *window);
+        // A flapping server is not promoted until its failure count has decayed.
         let flaps = if health.flap_limit > 0 { health.flap_half_life * 6 } else { Duration::ZERO };
         let limits: Duration = limits.sum();
         // Covers the longest pause and the latest maintenance window.
-        let overrides = if self.operator_every.is_zero() { Duration::ZERO } else { Duration::from_secs(5) };
+        let overrides =
+            if self.operator_interval.is_zero() { Duration::ZERO } else { Duration::from_secs(5) };
         *server_stabilization_time * 2
             + self.reconcile_interval * 3
             + self.suspicion_timeout
@@ -171,10 +175,10 @@ impl AutopilotSettings {
             suspicion_timeout: gossip * r.random_range(3..8),
             supplies_stats: chance_per_mille(r, 400),
             policy: random_policy(seed, r.random_range(0..4)),
-            fleet_every: between(r, ms(500), ms(5000)),
+            fleet_fault_interval: between(r, ms(500), ms(5000)),
             stores_ledgers: !chance_per_mille(&mut stream(seed, "ledgers"), 300),
-            ledger_every: between(&mut stream(seed, "ledger every"), ms(300), ms(4000)),
-            operator_every: operator_every(seed),
+            ledger_interval: between(&mut stream(seed, "ledger every"), ms(300), ms(4000)),
+            operator_interval: operator_interval(seed),
         }
     }
 }
@@ -188,7 +192,7 @@ fn random_policy(seed: u64, simple: usize) -> Policy {
     [Policy::Stable, Policy::Stable, Policy::ReadReplicas, Policy::Unsafe][simple].clone()
 }
 
-fn operator_every(seed: u64) -> Duration {
+fn operator_interval(seed: u64) -> Duration {
     let r = &mut stream(seed, "people every");
     let ms = Duration::from_millis;
     if chance_per_mille(r, 400) { Duration::ZERO } else { between(r, ms(300), ms(4000)) }
@@ -248,7 +252,7 @@ pub enum Stage {
     Querying,
     /// The next operation of the update in progress.
     Updating,
-    /// A probe (a no-op entry that shows which servers can persist) that a step or a response depends on.
+    /// A probe (a no-op entry that shows which servers can write to disk) that a step or a response depends on.
     Probing,
     /// The outcome of a change.
     Changing {
@@ -267,7 +271,7 @@ pub struct AutopilotTask {
     /// The server's process generation.
     pub generation: u64,
     /// The library's state between rounds.
-    pub run: Run,
+    pub loop_state: Run,
     /// The latest state; empty until the first round has finished.
     pub state: State,
     /// The latest plan.
@@ -276,21 +280,21 @@ pub struct AutopilotTask {
     pub stage: Stage,
     /// The probe in flight.
     pub probing: Option<Probing>,
-    /// The inputs of the round on which a pending request is decided.
-    pub request: Option<Inputs>,
-    /// The update in progress.
-    pub sequence: Option<Sequence>,
+    /// The inputs of the round on which an operator's request will be decided once its probe has finished.
+    pub request_inputs: Option<Inputs>,
+    /// The remaining operations of the update in progress.
+    pub operations: Option<Sequence>,
     /// The storage alarms and slow disks that autopilot knows of.
     pub storage_alarms: StorageAlarms,
-    /// The number of published rounds.
+    /// The number of completed rounds.
     pub rounds: u64,
-    /// How long the first round waits for responses, in local time.
-    pub first_deadline: Time,
+    /// Until when the first round waits for responses, in local time.
+    pub first_round_deadline: Time,
     /// When the update interval next ends, in true time.
     pub next_tick: Time,
     /// Identifies the pending timer; earlier ones are ignored.
     pub timer: u64,
-    /// The refusals of the last round, so that each is counted only once.
+    /// The actions that autopilot refused in the last round, with the reason codes, so that each is counted only once.
     pub refusals: BTreeSet<(ServerId, Action, &'static str)>,
     /// The server that the task last asked Raft to add.
     pub admitting: Option<ServerId>,
@@ -341,7 +345,7 @@ pub struct ApplicationFaults {
     pub empty_until: Time,
     /// Incoming gossip is dropped.
     pub no_gossip_until: Time,
-    /// Until the first time, it reports the statuses as of the second.
+    /// The end of the fault, and the past time as of which the application reports statuses until then.
     pub frozen_view: (Time, Time),
     /// It supplies no configuration.
     pub no_config_until: Time,
@@ -366,7 +370,7 @@ pub struct Fleet {
     pub leaving: BTreeSet<usize>,
     /// Servers that are permanently terminated.
     pub terminated: BTreeSet<usize>,
-    /// Servers that an operator removed and that must not be readmitted.
+    /// Servers that an operator removed permanently, so that autopilot must not add them again.
     pub excluded: BTreeSet<usize>,
     /// The software version of each server, known to every application.
     pub versions: BTreeMap<usize, u32>,
@@ -375,7 +379,7 @@ pub struct Fleet {
     /// The latest released version.
     pub latest_version: u32,
     /// Servers that run the latest version after their next start.
-    pub upgrading: BTreeSet<usize>,
+    pub upgrade_on_restart: BTreeSet<usize>,
     /// The random stream for upgrades.
     pub upgrade_random: Random,
     /// The operators.
@@ -387,7 +391,7 @@ pub struct Fleet {
     /// The server for which Raft rejects every change, and until when.
     pub rejected_server: Option<(ServerId, Time)>,
     /// Reconciliation is disabled until this time.
-    pub disabled_until: Time,
+    pub reconciliation_disabled_until: Time,
     /// Whether an operator changes the membership between the next decision and its step.
     pub race_with_next_step: bool,
     /// How long the leader is paused between the next decision and its step.
@@ -411,13 +415,13 @@ impl Fleet {
             versions: BTreeMap::new(),
             placements: BTreeMap::new(),
             latest_version: 1,
-            upgrading: BTreeSet::new(),
+            upgrade_on_restart: BTreeSet::new(),
             upgrade_random: stream(seed, "releases"),
             operators: Operators::new(seed),
             lying_witnesses: BTreeMap::new(),
             partial_stats_per_mille: 300,
             rejected_server: None,
-            disabled_until: Time::ZERO,
+            reconciliation_disabled_until: Time::ZERO,
             race_with_next_step: false,
             pause_before_next_step: None,
             last_task_id: 0,
@@ -437,7 +441,7 @@ impl Fleet {
         self.lying_witnesses.clear();
         self.operators.queued_overrides.clear();
         self.rejected_server = None;
-        self.disabled_until = Time::ZERO;
+        self.reconciliation_disabled_until = Time::ZERO;
         self.race_with_next_step = false;
         self.pause_before_next_step = None;
     }

@@ -26,6 +26,7 @@ pub struct StateBefore {
     applied: LogIndex,
     durable: LogIndex,
     last: EntryId,
+    /// Whether it was a leader that had committed an entry of its term.
     ready: bool,
     configuration: LogIndex,
     joint: bool,
@@ -60,7 +61,7 @@ impl StateBefore {
 /// One step of a core, before the simulator has performed its effects.
 #[derive(Debug)]
 pub struct ObservedStep<'a> {
-    /// True time.
+    /// The global simulated time.
     pub now: Time,
     /// The server that made the step.
     pub node: usize,
@@ -113,7 +114,8 @@ pub struct Regions {
     start_terms: BTreeMap<usize, Term>,
     /// Servers that lost leadership while they had unsynced entries.
     unsynced: BTreeSet<usize>,
-    /// The vote grants received so far.
+    /// The granted votes received so far, by candidate, its process generation (restart count) and the request's
+    /// sequence number.
     grants: BTreeSet<(usize, u64, Sequence)>,
     /// The leader and the receiver of each snapshot sent.
     snapshots: BTreeSet<(usize, ServerId)>,

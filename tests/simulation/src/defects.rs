@@ -20,7 +20,7 @@ use serde::Deserialize;
 /// One defect.
 #[derive(Debug, Deserialize)]
 pub struct Defect {
-    /// The related catalogue ids, followed by a description.
+    /// The ids of the related failure modes in `tests/simulation/catalogue.md`, followed by a description.
     pub about: String,
     /// What is expected to detect the defect.
     #[serde(default, rename = "found")]
@@ -51,11 +51,11 @@ impl Defect {
 /// What is expected to detect a defect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 pub enum Detection {
-    /// Random runs.
+    /// Simulation runs with random faults.
     #[default]
     #[serde(rename = "always")]
     ByRandomRuns,
-    /// A scenario. Random runs may miss it within the usual number of seeds.
+    /// A scripted scenario. Random runs may miss it within the usual number of seeds.
     #[serde(rename = "seldom")]
     RarelyByRandomRuns,
     /// Only scenarios: random runs almost never trigger it.

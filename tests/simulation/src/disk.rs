@@ -1,9 +1,12 @@
 //! A server's disk: durable state and pending writes.
 //!
-//! [`Disk`] models what must be durable, and the invariants are checked against it. The real stores ([`files`]) run
-//! underneath. They are read back at every start and must match the model, with or without the whole interrupted batch.
-//! Without the stores the model itself acts as the disk, which is faster and lets planted defects (deliberate bugs for
-//! mutation testing) alter what a restart recovers.
+//! [`Disk`] is an in-memory model of what must be durable, and the invariants are checked against it. The production
+//! log and snapshot stores (the "real stores", in [`files`]) run underneath on a simulated file system. They are read
+//! back at every start and must match the model; a batch of writes that a crash interrupted must be either complete or
+//! absent.
+//!
+//! Without the real stores the model itself acts as the disk, which is faster and lets mutants (deliberately planted
+//! bugs) alter what a restart recovers.
 
 pub mod files;
 
@@ -128,7 +131,8 @@ pub struct Disk {
     pub log: LogImage,
     /// Durable snapshots, oldest first.
     pub snapshots: Vec<Snapshot>,
-    /// The snapshot that represents a checkpoint: the position of a state machine that is itself durable.
+    /// The last entry of the snapshot that stands in for a checkpoint, if any. A checkpoint is the log position up to
+    /// which an on-disk state machine is durable.
     pub checkpoint: Option<EntryId>,
     /// Pending writes, which a crash may lose.
     pub queue: VecDeque<Write>,

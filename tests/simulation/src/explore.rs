@@ -1,4 +1,4 @@
-//! The `explore` subcommand.
+//! The `explore` subcommand, which model-checks the executable Raft specification within the given bounds.
 #![allow(clippy::disallowed_methods, reason = "the wall clock only measures the search's duration")]
 
 use std::time::Instant;

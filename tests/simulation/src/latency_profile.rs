@@ -31,6 +31,7 @@ impl LatencyProfile {
     /// Draws disk and link latencies independently. Each kind is fast in two seeds out of five.
     #[must_use]
     pub fn from_seed(seed: u64) -> Self {
+        // The name of the random stream is an arbitrary label.
         let r = &mut stream(seed, "conditions");
         let ms = Duration::from_millis;
         let (slow, distant) = (r.random_range(0..4), r.random_range(0..4));
@@ -61,8 +62,8 @@ impl LatencyProfile {
         if self.regions[a % SERVERS] == self.regions[b % SERVERS] { Duration::ZERO } else { self.round_trip }
     }
 
-    /// Whether only some disks need more than a second for two syncs. Autopilot then refuses to approve stopping a
-    /// server if the quorum would depend on those disks.
+    /// Whether some disks, but not all, need more than a second for two syncs and a round trip. Autopilot then refuses
+    /// to approve stopping a server if the quorum would depend on those disks.
     #[must_use]
     pub fn has_slow_minority(&self) -> bool {
         let slow = |sync: &Duration| *sync * 2 + self.round_trip > Duration::from_secs(1);

@@ -1,5 +1,5 @@
-//! The deterministic simulator: several [`raft::core::RaftCore`]s and the real stores over a simulated network and
-//! simulated disks.
+//! The deterministic simulator: several [`raft::core::RaftCore`]s and the production storage code over a simulated
+//! network and simulated disks.
 //!
 //! The seed determines the whole run: there is one event queue and one virtual clock, and every random choice comes
 //! from a named stream of the seed. After every event the invariants in [`check`] are checked across all servers,
@@ -12,7 +12,7 @@
 //! ([`mutant`], [`defects`], [`plant`]). Finally, [`swarm`] runs many seeds, [`shrink`] minimizes a failure, and
 //! [`coverage`] relates runs to the known failure modes in [`catalogue`].
 //!
-//! **Not here.** Threads, sockets and files: the tests in `tests/live` use real ones.
+//! The simulator uses no real threads, sockets or files for its servers. The tests in `tests/live` cover those.
 
 pub mod catalogue;
 pub mod check;

@@ -57,9 +57,9 @@ const DEFAULT_EVENTS: u64 = 6000;
 /// The kind of simulation to run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
-    /// Raft on the real stores.
+    /// Raft with the production storage code, on a simulated file system.
     Files,
-    /// Raft on a model of the stores.
+    /// Raft with an in-memory model of the disks.
     Model,
     /// Raft with autopilot.
     Autopilot,
@@ -113,6 +113,7 @@ impl Arguments {
         Some(self.0.get(at + 1).map_or("", String::as_str))
     }
 
+    /// The only checker whose failures count, if `--only` is given.
     fn only(&self) -> Option<&'static str> {
         self.text("--only").map(|name| &*name.to_owned().leak())
     }
@@ -205,7 +206,7 @@ fn run_swarm(arguments: &Arguments) -> Result<bool, String> {
     Ok(totals.failed.is_empty())
 }
 
-/// How many of a swarm's failures are shrunk.
+/// How many of a swarm's failures are shrunk (reduced to a smaller run that still fails).
 const SHRINK_MAX: usize = 3;
 
 fn print_shrunk(shrunk: &Shrunk, mutant: Option<Mutant>, mode: Mode) {
@@ -226,7 +227,7 @@ fn print_totals(totals: &Totals, seconds: f64) {
     for (name, count) in &totals.coverage {
         println!("{count:>12}  {name}");
     }
-    // A region is the situation in which one of the known failure modes in `catalogue.md` can occur.
+    // A region is the situation in which one of the failure modes in `tests/simulation/catalogue.md` can occur.
     println!("\nseeds that enter each region of the fault catalogue:");
     let seeds = |region| totals.regions.get(region).copied().unwrap_or(0);
     for (region, description) in REGIONS {

@@ -121,8 +121,8 @@ impl Mutant {
         PLANTED || !matches!(self, Self::Core(_) | Self::Autopilot(_) | Self::Policy(_))
     }
 
-    /// What is expected to detect the defect. A late restore is rare, and covered by
-    /// `tests/simulation/tests/scenarios/restores.rs`.
+    /// What is expected to detect the defect. `UnusedBackupKept` needs a backup that is stored too late, which is rare,
+    /// so it is covered by `tests/simulation/tests/scenarios/restores.rs`.
     #[must_use]
     pub fn detection(self) -> Detection {
         match self {
@@ -135,8 +135,8 @@ impl Mutant {
         }
     }
 
-    /// The defect that the environment selects for scripted scenarios, such as `PLANT=votes-twice`. It is used to show
-    /// that a scenario fails when its bug is reintroduced.
+    /// The defect that the environment variable `PLANT` selects for scripted scenarios, such as `PLANT=votes-twice`. It
+    /// is used to show that a scenario fails when its bug is reintroduced.
     ///
     /// # Panics
     /// If the defect is unknown or missing from this build.
@@ -171,7 +171,8 @@ impl Mutant {
         result
     }
 
-    /// Whether the defect alters the recovered state, which requires the disk model.
+    /// Whether the defect alters the state that a restart recovers. That requires the in-memory disk model instead of
+    /// simulated files.
     #[must_use]
     pub const fn alters_disk(self) -> bool {
         matches!(

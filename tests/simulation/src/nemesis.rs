@@ -31,7 +31,8 @@ impl Nemesis {
         Self { random: stream(seed, "faults"), faults_started: 0 }
     }
 
-    /// Counts a fault and returns whether to skip it. With a skip list, each fault gets its own random stream.
+    /// Counts a fault and returns whether `Options::skip` suppresses it. If that option is set, each fault gets its own
+    /// random stream, so that skipping one does not change the others.
     fn skip_next_fault(&mut self, options: &Options) -> bool {
         let number = self.faults_started;
         self.faults_started += 1;
@@ -44,7 +45,7 @@ impl Nemesis {
 impl World {
     pub(crate) fn inject_fault(&mut self) {
         let skipped = self.nemesis.skip_next_fault(&self.options);
-        let interval = self.options.fault_every;
+        let interval = self.options.fault_interval;
         self.update_readmissions();
         let next = interval.mul_f64(self.nemesis.random.random_range(0.1..2.0));
         self.schedule(next, Event::Fault);
@@ -103,8 +104,8 @@ impl World {
         }
     }
 
-    /// Instead of a plain crash, sometimes restarts the server from an older copy of its disk (D12). That requires a
-    /// copy, and that the other servers hold what it lacks. Returns whether it did.
+    /// Sometimes restarts the server from an older copy of its disk, instead of a plain crash (D12). This requires that
+    /// a copy exists, and that the other servers hold what the copy lacks. Returns whether the disk was rolled back.
     fn maybe_roll_back_disk(&mut self, node: usize, duration: Duration) -> bool {
         let Some(copy) =
             self.servers[node].disk_copy.take_if(|_| chance_per_mille(&mut self.nemesis.random, 300))
@@ -121,6 +122,7 @@ impl World {
 
     /// Schedules a restart late enough that all messages to the old process have expired.
     fn schedule_late_restart(&mut self, node: usize, duration: Duration) {
+        // The generation counts the server's starts and crashes. The event is ignored if it has changed by then.
         let generation = self.servers[node].generation;
         self.schedule(duration.max(Duration::from_millis(1200)), Event::Restart { node, generation });
     }
@@ -139,6 +141,7 @@ impl World {
             return;
         }
         let was_up = self.servers[node].is_up();
+        // The server may restart at a new address.
         let moves = was_up && self.should_move(node);
         self.crash(node);
         if moves {
@@ -267,7 +270,7 @@ impl World {
     pub(crate) fn corrupt_disk(&mut self, node: usize, duration: Duration) {
         if self.servers[node].permanently_down
             || self.servers[node].disk.files.is_none()
-            || !self.can_lose(&BTreeSet::from([node]))
+            || !self.can_lose_permanently(&BTreeSet::from([node]))
         {
             return;
         }
@@ -292,7 +295,7 @@ impl World {
         // lets a follower vote while the lease is still valid. So only a leader's clock may jump, and not in runs that
         // restore backups, where a new leader has to wait out its predecessor's lease.
         let has_leases = self.options.config.lease_reads;
-        let has_restores = !self.options.restore_every.is_zero();
+        let has_restores = !self.options.restore_interval.is_zero();
         let may_jump = !has_leases || (self.servers[node].leads() && !has_restores);
         if drift > 0 && (!may_jump || chance_per_mille(random, 500)) {
             let drift = crate::random::drift(random, drift);

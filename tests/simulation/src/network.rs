@@ -21,8 +21,11 @@ pub struct Network {
     pub undialable: Option<usize>,
     /// The message loss rate, per mille.
     pub loss: u32,
+    /// The message duplication rate, per mille.
     duplicates: u32,
+    /// The rate of messages that are delayed by up to a second, per mille.
     late: u32,
+    /// The minimum and maximum delay of other messages.
     delay: (Duration, Duration),
     latency_profile: LatencyProfile,
 }

@@ -42,7 +42,7 @@ pub struct Options {
     pub request_timeout: Duration,
     /// The minimum and maximum duration of a write.
     pub write_time: (Duration, Duration),
-    /// The permanent sync times and round trips.
+    /// The disk sync times and network round trips, which stay constant throughout the run.
     pub latency_profile: LatencyProfile,
     /// The rate of write completions that are reported late, twice, or only with a later one, per mille.
     pub unordered_completions: u32,
@@ -51,21 +51,21 @@ pub struct Options {
     /// Entries between snapshots.
     pub snapshot_every: u64,
     /// Mean time between client requests; zero for no clients.
-    pub client_every: Duration,
+    pub client_interval: Duration,
     /// Mean time between faults; zero for none.
-    pub fault_every: Duration,
+    pub fault_interval: Duration,
     /// Mean time between the operator's backups and restores; zero for none.
-    pub restore_every: Duration,
+    pub restore_interval: Duration,
     /// Whether clients change the membership and transfer leadership.
     pub membership_changes: bool,
     /// The maximum clock drift, in parts per million.
     pub drift: i64,
     /// Whether to check that the cluster stays stable after it has converged.
     pub check_stability: bool,
-    /// Whether to run the real stores on a simulated file system instead of a disk model.
+    /// Whether to run the production storage code on a simulated file system, instead of an in-memory disk model.
     pub real_storage: bool,
     /// Whether servers repair damage and divergence themselves. Otherwise the operator replaces a damaged server.
-    pub repairs: bool,
+    pub self_repair: bool,
     /// How servers compact their logs.
     pub compaction: Compaction,
     /// The size of the log's segments.
@@ -80,7 +80,8 @@ pub struct Options {
     pub autopilot: Option<AutopilotSettings>,
     /// For how long an operator runs [routine procedures](crate::routines) such as upgrades, in place of random faults.
     pub routines: Option<Duration>,
-    /// The numbers of the faults to skip. If set, each fault uses its own random stream.
+    /// The injected faults to skip, numbered in the order in which they occur. If set, each fault uses its own random
+    /// stream.
     pub skip: Option<std::collections::BTreeSet<u64>>,
     /// If set, the failures of all other checkers are ignored.
     pub only_checker: Option<&'static str>,
@@ -95,12 +96,12 @@ pub struct Options {
 /// How servers compact their logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Compaction {
-    /// Only behind a snapshot.
+    /// Only up to a snapshot.
     Snapshots,
-    /// They also evict applied entries from memory, and a restart leaves some entries on disk.
+    /// Servers also evict applied entries from memory, and a restart does not load all entries from disk.
     Eviction,
-    /// As `Eviction`, and a checkpoint (the position of an on-disk state machine) replaces each snapshot that no
-    /// follower needs.
+    /// Like `Eviction`, but unless a follower needs a snapshot, a server records a checkpoint instead: the log position
+    /// up to which its on-disk state machine is durable.
     Checkpoints,
 }
 
@@ -116,7 +117,7 @@ impl Options {
                 ..base
             },
             12..=21 => Self { legacy_bootstrap: true, ..base },
-            22..=41 => Self { repairs: true, ..base },
+            22..=41 => Self { self_repair: true, ..base },
             42..=56 => Self { compaction: Compaction::Eviction, ..base },
             57..=71 => Self { compaction: Compaction::Checkpoints, ..base },
             _ => base,
@@ -168,9 +169,9 @@ impl Options {
             unordered_completions: [0, 100, 600][stream(seed, "loose reports").random_range(0..3)],
             apply_time: between(r, ms(0), ms(10)),
             snapshot_every: [5, 20, 60, 200][r.random_range(0..4)],
-            client_every: between(r, ms(1), ms(30)),
-            fault_every: between(r, ms(50), ms(1500)),
-            restore_every: {
+            client_interval: between(r, ms(1), ms(30)),
+            fault_interval: between(r, ms(50), ms(1500)),
+            restore_interval: {
                 let r = &mut stream(seed, "restores");
                 if chance_per_mille(r, 250) { between(r, ms(200), ms(4000)) } else { Duration::ZERO }
             },
@@ -178,7 +179,7 @@ impl Options {
             drift: [0, 0, 2_000, 20_000][r.random_range(0..4)],
             check_stability: chance_per_mille(&mut stream(seed, "aftermath"), 200),
             real_storage: true,
-            repairs: false,
+            self_repair: false,
             compaction: Compaction::Snapshots,
             segment_bytes: [200, 2_000, 20_000, 1 << 20][r.random_range(0..4)],
             other_cluster: None,
@@ -223,16 +224,16 @@ impl Options {
             voters: [1, 2, 3, 3, 3, 4, 5, 5][r.random_range(0..8)],
             spares: r.random_range(0..=2),
             events: events * 3,
-            client_every: between(r, ms(20), ms(150)),
-            fault_every: between(r, ms(800), ms(8000)),
+            client_interval: between(r, ms(20), ms(150)),
+            fault_interval: between(r, ms(800), ms(8000)),
             membership_changes: false,
-            restore_every: Duration::ZERO,
+            restore_interval: Duration::ZERO,
             // Corrupt files would need an operator to replace the server, which these runs do not test.
             real_storage: false,
             autopilot: Some(AutopilotSettings::from_seed(seed, base.config.heartbeat_interval, base.delay.1)),
             other_cluster: None,
             legacy_bootstrap: false,
-            repairs: false,
+            self_repair: false,
             compaction: Compaction::Snapshots,
             ..base
         }
@@ -249,13 +250,14 @@ impl Options {
         options.with_spare_servers()
     }
 
-    /// Operator routines under the default limits and intervals: for ten minutes, and in one seed of 32 for two hours.
+    /// The options for a run of operator routines under autopilot's default limits and intervals. It lasts ten
+    /// simulated minutes, or two hours for one seed in 32.
     #[must_use]
     pub fn with_routines(seed: u64) -> Self {
         let r = &mut stream(seed, "operated");
         let settings = AutopilotSettings::with_defaults(seed);
-        // At least three servers may vote.
-        let spares = r.random_range(usize::from(settings.policy.is_replica(1))..=3);
+        // At least three servers must be able to vote, so add a spare if server 1 is a read replica.
+        let spares = r.random_range(usize::from(settings.policy.is_read_replica(1))..=3);
         let ms = Duration::from_millis;
         Self {
             seed,
@@ -282,14 +284,16 @@ impl Options {
         self
     }
 
-    /// The options used to search for a defect. Defects of the core or autopilot do not involve files, so they use the
-    /// faster disk model.
+    /// The options used to search for a seed that detects a planted defect. Defects of the Raft core or autopilot do
+    /// not involve files, so they use the faster disk model.
     #[must_use]
     pub fn for_mutant(mutant: Mutant, seed: u64, events: u64) -> Self {
         match mutant {
             Mutant::Autopilot(_) => Self::with_autopilot(seed, events),
             Mutant::Policy(_) => Self::with_policies(seed, events),
-            Mutant::Core(_) => Self { real_storage: false, repairs: false, ..Self::from_seed(seed, events) },
+            Mutant::Core(_) => {
+                Self { real_storage: false, self_repair: false, ..Self::from_seed(seed, events) }
+            }
             _ => Self::from_seed(seed, events),
         }
     }
@@ -322,14 +326,14 @@ impl Options {
             unordered_completions: 0,
             apply_time: Duration::ZERO,
             snapshot_every: u64::MAX,
-            client_every: Duration::ZERO,
-            fault_every: Duration::ZERO,
+            client_interval: Duration::ZERO,
+            fault_interval: Duration::ZERO,
             membership_changes: false,
-            restore_every: Duration::ZERO,
+            restore_interval: Duration::ZERO,
             drift: 0,
             check_stability: false,
             real_storage: !mutant.is_some_and(Mutant::alters_disk),
-            repairs: false,
+            self_repair: false,
             compaction: Compaction::Snapshots,
             segment_bytes: 4096,
             other_cluster: None,

@@ -2,8 +2,8 @@
 //! autopilot's default limits and intervals.
 //!
 //! Unlike the [random fault injector](crate::nemesis), the operator causes one failure at a time, so the cluster has to
-//! stay available throughout. `observer` advances time and checks [availability](crate::check::truth), `procedures`
-//! replaces and upgrades servers, `faults` breaks disks and links, and `mistakes` makes wrong requests.
+//! stay available throughout. `observer` advances time and checks [availability](crate::check::availability),
+//! `procedures` replaces and upgrades servers, `faults` breaks disks and links, and `mistakes` makes wrong requests.
 
 mod faults;
 mod mistakes;
@@ -40,7 +40,6 @@ pub fn run(mut world: World, length: Duration) -> Report {
         world,
         observer: observer::Observer::default(),
         fault: None,
-
         version: 1,
     };
     operator.wait(RECOVERY_TIME);
@@ -87,11 +86,13 @@ impl Operator {
         (0..self.world.servers.len()).filter(|node| !self.world.fleet.terminated.contains(node)).collect()
     }
 
-    /// The running machines that the policy allows to vote.
+    /// The running machines that the policy allows to vote, which excludes read replicas. A machine's placement is a
+    /// number that determines its zone and role.
     fn eligible(&self) -> Vec<usize> {
         let settings = self.world.options.autopilot.as_ref();
-        let replica =
-            |node: usize| settings.is_some_and(|f| f.policy.is_replica(self.world.fleet.placement(node)));
+        let replica = |node: usize| {
+            settings.is_some_and(|s| s.policy.is_read_replica(self.world.fleet.placement(node)))
+        };
         self.machines().into_iter().filter(|node| !replica(*node)).collect()
     }
 }

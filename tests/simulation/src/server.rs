@@ -1,4 +1,5 @@
-//! One simulated server: its core, disk, state machine and driver state.
+//! One simulated server: its Raft core, its disk, its state machine, and the state that the production driver would
+//! keep.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -66,7 +67,7 @@ pub struct PendingProposal {
     pub term: Term,
     /// The client's request.
     pub request: RequestId,
-    /// The command's value; `None` for a barrier.
+    /// The unique value that identifies the command; `None` for a barrier.
     pub value: Option<u64>,
 }
 
@@ -81,7 +82,7 @@ pub struct PendingRead {
     pub key: Key,
     /// When the client sent it.
     pub began: Time,
-    /// The interval in which it may be served, in local time. Only lease reads have bounds.
+    /// The interval in which it may be served, by the server's clock. It is unbounded except for lease reads.
     pub lease: (Time, Time),
 }
 
@@ -143,14 +144,14 @@ pub struct SimServer {
     pub unconfirmed_writes: VecDeque<(WriteId, Time)>,
     /// The state machine.
     pub state_machine: StateMachine,
-    /// The state machine's hash and injected divergence (zero for none) after each recently applied entry.
-    pub states: BTreeMap<EntryId, (u64, u64)>,
+    /// The state machine's hash after each recently applied entry, with its injected corruption (`divergence`).
+    pub recent_hashes: BTreeMap<EntryId, (u64, u64)>,
     /// Committed entries that are not applied yet.
     pub to_apply: VecDeque<Entry>,
     /// Whether a batch is being applied.
     pub applying: bool,
-    /// The state machine starts no batch before this time.
-    pub idle_until: Time,
+    /// The state machine is stalled until this time.
+    pub apply_stalled_until: Time,
     /// How many snapshots are being restored.
     pub restoring: u32,
     /// Whether a snapshot is being written.
@@ -187,8 +188,9 @@ pub struct SimServer {
     pub disk_copy: Option<Disk>,
     /// The highest term that it has reached, across restarts.
     pub highest_term: Term,
-    /// The highest term that it has sent in a message. No crash may take it below this term (invariant S3).
-    pub announced_term: Term,
+    /// The highest term that it has sent in a message. No crash may take it below this term (invariant S3 in
+    /// `tests/simulation/README.md`).
+    pub highest_sent_term: Term,
 }
 
 impl SimServer {
@@ -204,10 +206,10 @@ impl SimServer {
             log: LogImage::default(),
             unconfirmed_writes: VecDeque::new(),
             state_machine: StateMachine::default(),
-            states: BTreeMap::new(),
+            recent_hashes: BTreeMap::new(),
             to_apply: VecDeque::new(),
             applying: false,
-            idle_until: Time::ZERO,
+            apply_stalled_until: Time::ZERO,
             restoring: 0,
             snapshotting: false,
             pending_restore: None,
@@ -226,7 +228,7 @@ impl SimServer {
             lost_disks: Vec::new(),
             disk_copy: None,
             highest_term: Term(0),
-            announced_term: Term(0),
+            highest_sent_term: Term(0),
         }
     }
 
@@ -253,7 +255,7 @@ impl SimServer {
         self.core = None;
         self.generation += 1;
         self.state_machine = StateMachine::default();
-        self.states.clear();
+        self.recent_hashes.clear();
         self.log = LogImage::default();
         self.unconfirmed_writes.clear();
         self.to_apply.clear();
@@ -263,6 +265,6 @@ impl SimServer {
         self.pending_reads.clear();
         (self.applying, self.snapshotting, self.restoring) = (false, false, 0);
         (self.pending_restore, self.next_wake) = (None, None);
-        (self.paused_until, self.idle_until) = (Time::ZERO, Time::ZERO);
+        (self.paused_until, self.apply_stalled_until) = (Time::ZERO, Time::ZERO);
     }
 }

@@ -98,8 +98,8 @@ impl Part {
         let shorten = |range: (Duration, Duration)| (range.0, range.1.min(Duration::from_millis(1)));
         match self {
             Self::OtherCluster => options.other_cluster = None,
-            Self::Faults => options.fault_every = Duration::ZERO,
-            Self::Clients => options.client_every = Duration::ZERO,
+            Self::Faults => options.fault_interval = Duration::ZERO,
+            Self::Clients => options.client_interval = Duration::ZERO,
             Self::Changes => options.membership_changes = false,
             Self::Loss => options.loss = 0,
             Self::Duplicates => options.duplicates = 0,

@@ -17,7 +17,7 @@ pub struct StateMachine {
     pub last_applied: EntryId,
     /// A hash of all applied entries, in order.
     pub hash: u64,
-    /// The values of all commands, in order; each is unique.
+    /// The values of all applied commands, in order. Each command carries a unique number, its value.
     pub values: Vec<u64>,
     /// The registers that commands operate on.
     pub registers: Registers,
@@ -102,7 +102,7 @@ impl StateMachine {
         })
     }
 
-    /// Returns this state as a backup that is restored under `meta`.
+    /// The state that results from restoring this one as a backup, with `meta` as the new snapshot's metadata.
     #[must_use]
     pub fn restored_as(&self, meta: &SnapshotMeta) -> Self {
         let (last, restored) = (meta.last, meta.last);

@@ -30,7 +30,7 @@ const KEYS: Key = 3;
 pub enum ClientRequest {
     /// A batch of commands, identified by their values.
     Commands(Vec<u64>),
-    /// A read through the log: an empty entry, after which the register is read.
+    /// A read through the log: the leader appends an empty entry, and reads the register once that is applied.
     Barrier {
         /// The register to read.
         key: Key,
@@ -50,7 +50,7 @@ pub enum ClientRequest {
     Change,
     /// A leadership transfer.
     Transfer,
-    /// The first phase of restoring this backup: permission to store it.
+    /// The first phase of restoring the backup with this number: the leader gives permission to store it.
     BeginRestore(usize),
     /// The second phase of a restore: its completion.
     FinishRestore,
@@ -156,7 +156,7 @@ fn address_of(servers: &[SimServer], node: usize) -> (ServerId, raft::ServerAddr
 
 impl World {
     pub(crate) fn run_client(&mut self) {
-        let interval = self.options.client_every;
+        let interval = self.options.client_interval;
         let next = interval.mul_f64(self.workload.random.random_range(0.0..2.0));
         self.schedule(next.max(Duration::from_micros(10)), Event::Client);
         let up: Vec<usize> = (0..self.servers.len()).filter(|node| self.servers[*node].is_up()).collect();
@@ -183,7 +183,7 @@ impl World {
             return;
         }
         // A paused leader may be deposed meanwhile, and must not serve a stale read when it resumes (known failure mode
-        // L07).
+        // L07 in `tests/simulation/catalogue.md`).
         let now = self.now;
         let paused = leaders.iter().copied().find(|node| self.servers[*node].paused_until > now);
         if let Some(paused) = paused.filter(|_| chance_per_mille(random, 500)) {
@@ -241,6 +241,7 @@ impl World {
         }
     }
 
+    /// Sends a client request to a server. It is delayed if the server is paused, and dropped if the server is down.
     pub(crate) fn submit(
         &mut self,
         node: usize,
@@ -326,7 +327,7 @@ impl World {
     fn random_change(&mut self, node: usize) {
         let target = self.workload.random.random_range(0..self.servers.len());
         // Do not remove members while a lost server is being replaced.
-        if self.servers[target].permanently_down || self.is_replacing_server() {
+        if self.servers[target].permanently_down || self.is_recovering_server() {
             return;
         }
         let (id, address) = address_of(&self.servers, target);
@@ -360,6 +361,7 @@ impl World {
         }
     }
 
+    /// Handles and checks the outcome that a Raft core reports for a client request.
     pub(crate) fn resolve(&mut self, node: usize, before: CoreState, request: RequestId, outcome: Outcome) {
         self.record_coverage(outcome_counter(&outcome));
         let pending = self.workload.pending.remove(&request);
@@ -552,8 +554,8 @@ impl World {
         self.abandon_proposals(lost);
     }
 
-    /// Abandons the proposals that a snapshot covers. As in the driver, their outcome is unknown, because this server
-    /// never applies them.
+    /// Fails the proposals that an installed snapshot covers. As in the production driver, their outcome is unknown,
+    /// because this server never applies them.
     pub(crate) fn abandon_through(&mut self, node: usize, through: LogIndex) {
         let proposals = &mut self.servers[node].pending_proposals;
         let later = proposals.split_off(&through.next());
@@ -570,6 +572,7 @@ impl World {
         }
     }
 
+    /// Fails all requests that are pending at a server that has crashed.
     pub(crate) fn abandon_clients_of(&mut self, node: usize) {
         let lost = std::mem::take(&mut self.servers[node].pending_proposals);
         self.abandon_proposals(lost);

@@ -1,8 +1,9 @@
 //! One simulation run: the event queue, the virtual clock and the servers. Events are handled one at a time in time
 //! order, and schedule their consequences as new events.
 //!
-//! An event carries its server's generation, a number that each start and crash raises, so that events for an earlier
-//! process are dropped. A mutant is a deliberately planted bug that the checkers should detect.
+//! Each start and crash of a server increments its generation. An event carries the generation that it is meant for, so
+//! that events for an earlier process are dropped. A mutant is a deliberately planted bug that the checkers should
+//! detect.
 
 mod autopilot_driver;
 mod cluster_id;
@@ -65,7 +66,7 @@ pub type Filter = Box<dyn FnMut(usize, usize, &Request) -> bool>;
 pub struct World {
     /// The parameters of the run.
     pub options: Options,
-    /// True time.
+    /// The global simulated time ("true time"). Each server's own clock may deviate from it.
     pub now: Time,
     /// All servers, including those that never joined.
     pub servers: Vec<SimServer>,
@@ -73,7 +74,7 @@ pub struct World {
     pub network: Network,
     /// The checkers.
     pub checks: Checks,
-    /// The coverage regions entered: situations in which a known failure mode can occur.
+    /// Tracks which of the failure modes in `tests/simulation/catalogue.md` this run could have triggered.
     pub fault_coverage: Regions,
     /// Checks the run against the executable Raft specification.
     pub spec_checker: RefinementChecker,
@@ -91,6 +92,7 @@ pub struct World {
     pub hold_responses: Option<(usize, usize)>,
     /// The responses to injected requests, with their senders.
     pub injected_responses: Vec<(usize, Response)>,
+    /// The messages that `hold_requests` and `hold_responses` have held back.
     held: Vec<Event>,
     /// Another cluster on the same network.
     pub other_cluster: Option<Box<Self>>,
@@ -98,10 +100,11 @@ pub struct World {
     foreign_outbox: Vec<(Time, ForeignMessage)>,
     /// Whether the input being handled comes from the other cluster.
     input_is_foreign: bool,
-    /// The random stream for the operator's mix-ups of the two clusters, and for the messages between them.
+    /// The random stream for operator mistakes that confuse the two clusters, and for the messages between them.
     other_cluster_random: Random,
     /// Machines, applications and autopilot tasks, in runs with autopilot.
     pub fleet: Fleet,
+    /// The fault injector.
     pub(crate) nemesis: Nemesis,
     pub(crate) disk_random: Random,
     /// The random stream that reorders write completions.
@@ -114,14 +117,18 @@ pub struct World {
     pause_random: Random,
     queue: BinaryHeap<Reverse<Scheduled>>,
     scheduled_count: u64,
+    /// The number of events handled so far.
     events: u64,
+    /// A hash of everything that has happened, for determinism checks.
     hash: u64,
+    /// The counter from which reply tokens are allocated.
     next_token: u64,
     /// The number of completed syncs.
     sync_count: u64,
     faults_enabled: bool,
     /// Servers that stay down or partitioned after fault injection ends.
-    broken: BTreeSet<usize>,
+    left_broken: BTreeSet<usize>,
+    /// The number of snapshots sent to each server.
     snapshots_sent: BTreeMap<usize, u64>,
 }
 
@@ -176,9 +183,9 @@ impl World {
             hash: options.seed,
             next_token: 0,
             sync_count: 0,
-            broken: BTreeSet::new(),
+            left_broken: BTreeSet::new(),
             snapshots_sent: BTreeMap::new(),
-            faults_enabled: !options.fault_every.is_zero(),
+            faults_enabled: !options.fault_interval.is_zero(),
             servers: Vec::new(),
             options,
         };
@@ -192,11 +199,11 @@ impl World {
             world.start(node);
         }
         world.bootstrap();
-        if !world.options.client_every.is_zero() {
-            world.schedule(world.options.client_every, Event::Client);
+        if !world.options.client_interval.is_zero() {
+            world.schedule(world.options.client_interval, Event::Client);
         }
         if world.faults_enabled {
-            world.schedule(world.options.fault_every, Event::Fault);
+            world.schedule(world.options.fault_interval, Event::Fault);
         }
         world.start_backups();
         world.start_repairs();
@@ -391,7 +398,7 @@ impl World {
             Event::Restored { node, generation, index } => self.restored(node, generation, index),
             Event::Restart { node, generation } => {
                 let dead = self.servers[node].generation == generation && !self.servers[node].is_up();
-                if dead && !self.broken.contains(&node) {
+                if dead && !self.left_broken.contains(&node) {
                     self.start(node);
                 }
             }
@@ -437,7 +444,7 @@ impl World {
     }
 
     /// Whether fault injection and the clients are still active.
-    pub(crate) const fn has_faults(&self) -> bool {
+    pub(crate) const fn is_injecting_faults(&self) -> bool {
         self.faults_enabled
     }
 
@@ -449,8 +456,9 @@ impl World {
         if !self.is_same_process(node, generation) {
             return;
         }
-        // A superseded wake-up would schedule another one, and in the hours that operator routines take they would fill
-        // the queue. Short runs keep them: their length, and with it what each seed does, is counted in events.
+        // A superseded wake-up would schedule yet another one. A run with operator routines (upgrades, resizes) covers
+        // hours, in which these would fill the queue, so it drops them. Other runs keep them: their length is counted
+        // in events, so dropping any would change what each seed does.
         if self.options.routines.is_some() && self.servers[node].next_wake.is_none_or(|at| at > self.now) {
             return;
         }

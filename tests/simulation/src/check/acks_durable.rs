@@ -1,5 +1,5 @@
-//! Checks that a server acknowledges only what is durable (invariant S10), and that the term of a response survives a
-//! crash (S3).
+//! Checks that a server acknowledges only what is durable (invariant S10 in `tests/simulation/README.md`), and that the
+//! term of a response survives a crash (S3).
 
 use raft::core::{Request, Response};
 use raft::{EntryId, Term};
@@ -10,7 +10,8 @@ use crate::server::{ReceivedRequest, SimServer};
 /// Checks a response as it is sent. `term` is the server's term before the current step.
 ///
 /// # Errors
-/// The response acknowledges more than the disk holds, or carries a stale term (known failure mode R18).
+/// The response acknowledges more than the disk holds, or carries an older term than the server's (known failure mode
+/// R18 in `tests/simulation/catalogue.md`).
 pub fn check_response(
     server: &SimServer,
     term: Term,

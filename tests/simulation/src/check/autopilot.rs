@@ -38,11 +38,12 @@ pub struct TaskChecks {
     pub last_failure: Option<(Step, Time)>,
     /// The highest configuration index on which the task has decided a step.
     pub decided_index: LogIndex,
-    /// The voter removals since the set of dead voters last changed.
+    /// The voters removed since the set of dead voters last changed.
     pub removal_pass: RemovalPass,
     /// When the task imported an earlier leader's state, and how long each member had been healthy by then.
     pub inherited_health: Option<(Time, BTreeMap<ServerId, Duration>)>,
-    /// The largest number of voters that were all stable at once, capped by any later, lower voter count.
+    /// The voter count at the last time that every voter was stable (healthy for the stabilization time), or the lowest
+    /// voter count since then if that is less.
     pub stable_size: Option<usize>,
     /// How often each member has recently become unhealthy.
     pub flaps: BTreeMap<ServerId, Flaps>,
@@ -56,7 +57,7 @@ impl TaskChecks {
     /// Imports the ledger (the autopilot state that survives a failover) of an earlier leader. With `trust_history`,
     /// the members that it recorded as healthy count as healthy until a round shows otherwise.
     pub fn inherit(&mut self, stored: &StoredLedger, trust_history: bool, now: Time) {
-        self.stable_size = stored.size;
+        self.stable_size = stored.stable_size;
         if trust_history {
             self.observations.assume_healthy(stored.healthy_for.keys(), now);
             self.inherited_health = Some((now, stored.healthy_for.clone()));

@@ -12,18 +12,18 @@ use raft::{Configuration, ServerId, Time};
 use super::Verdict;
 use crate::latency_profile::LatencyProfile;
 
-/// The longest time without a committed write after a single failure, on fast disks and links: five of the longest
-/// election timeouts.
+/// The longest allowed write outage after a single failure, on fast disks and links: five times the maximum election
+/// timeout.
 const ELECTION_TIME: Duration = Duration::from_secs(4);
-/// How many replication latencies (a sync plus a round trip) a slow cluster adds to that: two each for a pending write,
-/// the pre-vote, the vote and the first commits.
+/// How many replication latencies (a disk sync plus a round trip) a slow cluster may add to `ELECTION_TIME`: two each
+/// for a pending write, the pre-vote, the vote and the first commits.
 pub const ELECTION_LATENCY_FACTOR: u32 = 8;
 /// The time in which autopilot must notice a failure while clients write.
 pub const DETECTION_TIME: Duration = Duration::from_secs(10);
 /// The time in which a cluster must regain its best failure tolerance. Failures are at least this far apart.
 pub const RECOVERY_TIME: Duration = Duration::from_secs(60);
 
-/// The longest time without a committed write after a single failure.
+/// The longest allowed write outage after a single failure, with these latencies.
 #[must_use]
 pub fn election_bound(latency_profile: &LatencyProfile) -> Duration {
     ELECTION_TIME + latency_profile.replication_latency_max() * ELECTION_LATENCY_FACTOR
@@ -51,7 +51,8 @@ impl Streak {
     }
 }
 
-/// Writes stop for at most an election. A leader that fails but keeps sending heartbeats has to be detected first.
+/// Checks that a write outage lasts no longer than an election. With `needs_detection`, the leader has failed but keeps
+/// sending heartbeats, so the time to detect that is allowed too.
 ///
 /// # Errors
 /// The outage is longer.
@@ -65,7 +66,8 @@ pub fn check_write_outage(
     if outage > bound { Err(format!("no write has committed for {outage:?}")) } else { Ok(()) }
 }
 
-/// The reported failure tolerance exceeds the true one for at most [`DETECTION_TIME`] plus the latency of an election.
+/// Checks that the reported failure tolerance has exceeded the actual one (for the duration `overstated`) for at most
+/// [`DETECTION_TIME`] plus the latency of an election.
 ///
 /// # Errors
 /// It has been too high for longer.

@@ -1,5 +1,6 @@
-//! Checks that a membership change is refused if it expects a configuration other than the one in force (invariant A5).
-//! Otherwise it completes once it is committed and no longer joint (C2).
+//! Checks that a conditional membership change is refused if it expects a configuration other than the current one
+//! (invariant A5 in `tests/simulation/README.md`), and that a change is reported as complete only once it is committed
+//! and no longer joint (C2).
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
 //! Checks that an acknowledged command is never lost, a refused one is never applied, and none is applied twice
-//! (invariant C3), and that every client request completes (C2).
+//! (invariant C3 in `tests/simulation/README.md`), and that every client request completes (C2).
 
 use std::collections::BTreeMap;
 
@@ -26,8 +26,8 @@ pub enum CommandStatus {
 #[derive(Debug, Default)]
 pub struct Clients {
     statuses: BTreeMap<u64, CommandStatus>,
-    /// The history and the index at which each command was applied. Restoring a backup starts a new history, identified
-    /// by the entry id of its snapshot.
+    /// Where each command was applied: the history and the log index. A history is a sequence of states; restoring a
+    /// backup starts a new one, identified by the entry id of its snapshot.
     applied: BTreeMap<u64, (EntryId, LogIndex)>,
 }
 

@@ -1,5 +1,5 @@
 //! Checks that a server never stores or serves another cluster's data, and that every cluster is bootstrapped with a
-//! cluster id (known failure mode M16).
+//! cluster id (known failure mode M16 in `tests/simulation/catalogue.md`).
 //!
 //! Liveness is checked separately for each cluster.
 

@@ -1,6 +1,6 @@
-//! Checks that the committed log only grows, and is the same on all servers (invariant S8). A committed entry is
-//! durable on a quorum (of both sets of voters, if joint), and the last entry that a leader commits is from its own
-//! term (S9).
+//! Checks that the committed log only grows, and is the same on all servers (invariant S8 in
+//! `tests/simulation/README.md`). A committed entry is durable on a quorum (of both sets of voters, if joint), and the
+//! last entry that a leader commits is from its own term (S9).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +28,7 @@ pub struct CommittedLog {
     /// The restores that were reported as complete.
     acknowledged_restores: BTreeSet<EntryId>,
     /// The committed histories in order, with the time at which each began.
-    known_logs: Vec<(EntryId, Time)>,
+    histories: Vec<(EntryId, Time)>,
 }
 
 /// A committed entry and its history.
@@ -48,7 +48,7 @@ impl Default for CommittedLog {
             positions: BTreeMap::new(),
             restores: BTreeMap::new(),
             acknowledged_restores: BTreeSet::new(),
-            known_logs: vec![(EntryId::default(), Time::ZERO)],
+            histories: vec![(EntryId::default(), Time::ZERO)],
         }
     }
 }
@@ -92,13 +92,13 @@ impl CommittedLog {
     /// The current history.
     #[must_use]
     pub fn history(&self) -> EntryId {
-        self.known_logs.last().map_or_else(EntryId::default, |(history, _)| *history)
+        self.histories.last().map_or_else(EntryId::default, |(history, _)| *history)
     }
 
     /// Whether this is the current history or an earlier one.
     #[must_use]
     pub fn is_restore_committed(&self, history: EntryId) -> bool {
-        self.known_logs.iter().any(|(known, _)| *known == history)
+        self.histories.iter().any(|(known, _)| *known == history)
     }
 
     /// Whether a restore was started that has not committed, and may never.
@@ -110,8 +110,8 @@ impl CommittedLog {
     /// When a history was replaced; `None` for the current one.
     #[must_use]
     pub fn replaced_at(&self, history: EntryId) -> Option<Time> {
-        let at = self.known_logs.iter().position(|(known, _)| *known == history)?;
-        self.known_logs.get(at + 1).map(|(_, since)| *since)
+        let at = self.histories.iter().position(|(known, _)| *known == history)?;
+        self.histories.get(at + 1).map(|(_, since)| *since)
     }
 
     /// Whether `history` descends from a restore that replaced the entry `other`.
@@ -188,7 +188,7 @@ impl CommittedLog {
             if next.history.index <= last {
                 return Err(format!("restore {} is not above the committed index {last}", next.history));
             }
-            self.known_logs.push((next.history, now));
+            self.histories.push((next.history, now));
         }
         let base = if next.history == current { last } else { next.history.index };
         if next.id.index != base.next() {
@@ -216,6 +216,7 @@ impl CommittedLog {
             }
         };
         self.commit_terms.resize(count, term);
+        // Figure 8 of the Raft paper shows why this is unsafe.
         if last.term != term {
             return Err(format!(
                 "{} commits {last} by counting replicas in term {term} (figure 8)",

@@ -1,6 +1,6 @@
-//! Checks that the configuration in force is the last one in the snapshot and log (invariants M4, M5). The checker
-//! recomputes it from the server's memory (also right after a start), and from its disk once all writes are complete.
-//! The log on disk must then match the one in memory too (S5, S12).
+//! Checks that the configuration in force is the last one in the snapshot and log (invariants M4, M5 in
+//! `tests/simulation/README.md`). The checker recomputes it from the server's memory (also right after a start), and
+//! from its disk once all writes are complete. The log on disk must then match the one in memory too (S5, S12).
 
 use super::{Step, Verdict};
 use crate::server::SimServer;

@@ -1,5 +1,5 @@
-//! Checks that a term has at most one leader (invariant S1), and that a quorum of voters (of both sets, if joint)
-//! elected it (M7).
+//! Checks that a term has at most one leader (invariant S1 in `tests/simulation/README.md`), and that a quorum of
+//! voters (of both sets, if joint) elected it (M7).
 
 use std::collections::BTreeMap;
 

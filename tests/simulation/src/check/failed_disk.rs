@@ -1,5 +1,5 @@
-//! Checks that a server whose disk has failed sends no requests and acknowledges nothing (known failure mode D01). It
-//! may still refuse a read.
+//! Checks that a server whose disk has failed sends no requests and acknowledges nothing (known failure mode D01 in
+//! `tests/simulation/catalogue.md`). It may still refuse a read.
 
 use std::fmt::Debug;
 

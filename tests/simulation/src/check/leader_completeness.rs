@@ -1,4 +1,5 @@
-//! Checks that a leader holds every entry that was committed in an earlier term (invariant S6).
+//! Checks that a leader holds every entry that was committed in an earlier term (invariant S6 in
+//! `tests/simulation/README.md`).
 
 use raft::core::Role;
 

@@ -1,7 +1,10 @@
-//! Checks the cases in which a leader lease is invalid (invariant L4). A server has no lease before it commits in its
-//! term, during a leadership transfer, for the rest of a term in which it sent TimeoutNow, or while its disk is
-//! stalled. Nor does a non-leader, a newly started server or one whose disk has failed. The `leases` checker covers
-//! expiry under clock drift, and the `reads` checker that no lease is used after a pause.
+//! Checks that a server holds no leader lease when that would be unsafe (invariant L4 in `tests/simulation/README.md`).
+//! Only a leader may hold one, and not before it commits an entry in its term, during a leadership transfer, for the
+//! rest of a term in which it sent TimeoutNow, or while its disk is stalled or has failed. A newly started server holds
+//! none either.
+//!
+//! The `leases` checker covers expiry under clock drift, and the `reads` checker covers the use of a lease after a
+//! process pause.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +25,7 @@ impl LeaseInvalidation {
         self.timeout_now_sent.insert((node, term));
     }
 
-    /// Checks one step by its server's clock.
+    /// Checks one step of a server. `local` is the time on that server's clock.
     ///
     /// # Errors
     /// The server holds a lease although it must not.

@@ -1,5 +1,6 @@
-//! Checks that in true time, at most one server holds a valid lease (invariant L1). While it does, no other server
-//! leads a newer term or commits new entries (L2). Clocks drift as far as the configuration allows.
+//! Checks that at any instant of global simulated time, at most one server holds a valid lease (invariant L1 in
+//! `tests/simulation/README.md`). While it does, no other server leads a newer term or commits new entries (L2). The
+//! servers' own clocks drift as far as the configuration allows.
 
 use raft::Time;
 use raft::core::{RaftCore, Role};

@@ -1,8 +1,10 @@
-//! Checks that the clients' history of register reads and writes is linearizable (invariant C1).
+//! Checks that the clients' history of register reads and writes is linearizable (invariant C1 in
+//! `tests/simulation/README.md`).
 //!
 //! The history is recorded during the run and checked at the end by [`crate::linearizable`]. Restoring a backup splits
-//! it: the operations on the states before and after are checked separately, the latter starting from the restored
-//! values. The `reads` and `commit` checkers verify that no operation on the old state starts after the restore.
+//! the history: the operations before and after the restore are checked separately, the latter starting from the
+//! restored values. A restore is identified by the entry id of its snapshot. The `reads` and `commit` checkers verify
+//! that no operation on the old state starts after the restore.
 
 use std::collections::BTreeMap;
 
@@ -20,6 +22,7 @@ const SEARCH_STEPS_MAX: u64 = 20_000;
 pub struct Linearizable {
     /// Each operation, with the restore whose state it ran on.
     history: Vec<(EntryId, Operation)>,
+    /// The position in `history` of the write of each value. Values are unique.
     by_value: BTreeMap<Value, usize>,
     /// For each restore, writes that produce its initial register values.
     restored: BTreeMap<EntryId, Vec<Operation>>,

@@ -1,5 +1,6 @@
-//! Checks that once the faults end, a leader is elected (invariant V1), a new command commits (V2), and all members
-//! converge (V3, V7). The cluster then stays stable (V5), and no joint configuration remains (V6).
+//! Checks that once the faults end, a leader is elected (invariant V1 in `tests/simulation/README.md`), a new command
+//! commits (V2), and all members converge (V3, V7). The cluster then stays stable (V5), and no joint configuration
+//! remains (V6).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,6 +29,7 @@ pub fn phase_timeout(options: &Options, servers: &[SimServer]) -> Duration {
     // Entries have about 100 bytes.
     let batch = options.config.append_entries_max.min(options.config.append_bytes_max / 100).max(1);
     let requests = (newest - oldest) / batch as u64;
+    // `delay` and `write_time` are (minimum, maximum) pairs.
     let round_trip = 2 * options.delay.1 + options.write_time.1;
     let backlog = round_trip * 4 * u32::try_from(requests).unwrap_or(u32::MAX);
     let slow = options.delay.1 + options.write_time.1 > SLOW_THRESHOLD;

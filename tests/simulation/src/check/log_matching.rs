@@ -1,4 +1,5 @@
-//! Checks that entries with the same term and index are identical, and so are all entries before them (invariant S5).
+//! Checks that entries with the same term and index are identical, and so are all entries before them (invariant S5 in
+//! `tests/simulation/README.md`).
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,7 @@
-//! Checks that a follower's match index never decreases within a leader's term (invariant S16; known failure mode R09),
-//! unless the follower has a new incarnation (the random number that identifies its disk).
+//! Checks that the match index that a leader keeps for a follower never decreases within a term (invariant S16 in
+//! `tests/simulation/README.md`), for example on a late rejection (known failure mode R09 in
+//! `tests/simulation/catalogue.md`). It may decrease if the follower has a new incarnation (the random number that
+//! identifies its disk).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,9 +14,9 @@ use super::{Step, Verdict};
 /// Tracks what each leader believes about each follower.
 #[derive(Debug, Default)]
 pub struct MatchIndexes {
-    /// The leader's term, and the follower's match index and incarnation, at the last check.
+    /// By leader and follower: the leader's term, and the follower's match index and incarnation, at the last check.
     last_view: BTreeMap<(usize, usize), (Term, EntryId, Option<Incarnation>)>,
-    /// The follower's incarnations that the leader has seen replaced, and in which term.
+    /// By leader and follower: the leader's term, and the follower's former incarnations that it has seen in that term.
     replaced: BTreeMap<(usize, usize), (Term, BTreeSet<Incarnation>)>,
 }
 

@@ -1,7 +1,7 @@
-//! The safety of membership changes.
+//! Checks the safety of membership changes.
 //!
 //! * A leader's log has at most one uncommitted configuration, so a joint one is committed before it is left (invariant
-//!   M1).
+//!   M1 in `tests/simulation/README.md`).
 //! * Any two quorums of consecutive configurations intersect. A joint configuration leads from its old voters to its
 //!   new ones (M2).
 //! * A leader makes no change before committing an entry of its own term (M3).
@@ -42,7 +42,7 @@ pub fn check_step(step: &Step<'_>, commit: &CommittedLog) -> Verdict {
 
 /// The number of membership changes above an index. An entry that only adds a cluster id is not a change.
 fn changes_above(step: &Step<'_>, index: LogIndex) -> usize {
-    // A checkpoint is the position of an on-disk state machine, which can take the place of a snapshot.
+    // A checkpoint is the log position of an on-disk state machine, and takes the place of a snapshot.
     let mut previous = step.core().checkpoint().or(step.core().snapshot()).map(|meta| &meta.configuration);
     let mut changes = 0;
     for entry in &step.server().log.entries {
@@ -63,7 +63,7 @@ pub fn check_write(step: &Step<'_>, write: &Write) -> Verdict {
         return Ok(());
     }
     let (core, server) = (step.core(), step.server());
-    // The core's own snapshot: a newer one may be stored that it has not accepted yet.
+    // Use the core's own snapshot, because a newer one may be stored that the core has not accepted yet.
     let snapshot = core.checkpoint().or(core.snapshot());
     let mut log = server.log.clone_without_entries_of(write);
     for entry in &write.entries {
@@ -94,7 +94,8 @@ pub fn check_write(step: &Step<'_>, write: &Write) -> Verdict {
     Ok(())
 }
 
-/// Checks the transitions into and out of a joint configuration (invariant M1; known failure mode M04).
+/// Checks the transitions into and out of a joint configuration (invariant M1), which a new leader could otherwise
+/// leave too early (known failure mode M04 in `tests/simulation/catalogue.md`).
 fn check_joint_transition(current: &Configuration, next: &Configuration) -> Verdict {
     if current.is_joint() && *next != current.leave_joint() {
         return Err(format!("the joint configuration {current:?} is followed by {next:?}"));

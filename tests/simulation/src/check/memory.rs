@@ -1,5 +1,5 @@
-//! Checks that the entries in a server's memory stay within the limits on the log and on uncommitted data (invariant
-//! R1), plus one request, because a request accepted just below a limit may exceed it.
+//! Checks that the entries in a server's memory stay within the limits on the log and on uncommitted data (invariant R1
+//! in `tests/simulation/README.md`), plus one request, because a request accepted just below a limit may exceed it.
 
 use raft::Config;
 

@@ -52,12 +52,12 @@ fn named(checker: &'static str, verdict: Verdict) -> NamedVerdict {
     verdict.map_err(|message| (checker, message))
 }
 
-/// One step of one server's core, after its effects were performed.
+/// One step (the handling of one input) of a server's Raft core, after its effects were performed.
 #[derive(Debug)]
 pub struct Step<'a> {
     /// The server's number.
     pub node: usize,
-    /// True time.
+    /// The global simulated time.
     pub now: Time,
     /// The core's state before the step.
     pub before: CoreState,
@@ -127,7 +127,7 @@ pub struct Checks {
     pub match_index: match_index::MatchIndexes,
     /// A leader has no lease while one would be unsafe, such as during a leadership transfer.
     pub lease_invalidation: lease_invalidation::LeaseInvalidation,
-    /// Leadership, reads and leases rest on recent responses from a quorum.
+    /// Leadership, reads and leases are backed by recent responses from a quorum.
     pub quorum_contact: quorum_contact::QuorumContact,
     /// A leadership transfer gets a response in time.
     pub transfers: transfer::Transfers,

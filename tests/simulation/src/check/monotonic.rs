@@ -1,6 +1,6 @@
-//! Checks that compacted ≤ snapshot ≤ applied ≤ commit ≤ last, and that neither these nor the term decrease within a
-//! process (invariant S11). A leader removes no entries, and no server removes committed ones (S4, S14). There is no
-//! gap before the log (S12).
+//! Checks the order of a server's log indexes (compacted ≤ snapshot ≤ applied ≤ commit ≤ last), and that neither these
+//! nor the term decrease while the process runs (invariant S11 in `tests/simulation/README.md`). A leader removes no
+//! entries, and no server removes committed ones (S4, S14). There is no gap between the snapshot and the log (S12).
 
 use raft::LogIndex;
 use raft::core::{Role, Write};
@@ -15,8 +15,8 @@ use crate::state_machine::Snapshot;
 pub fn check_step(step: &Step<'_>) -> Verdict {
     let (core, before, server) = (step.core(), step.before, step.server());
     let id = &core.me().id;
-    if core.term() < before.term.max(server.announced_term) {
-        let highest = before.term.max(server.announced_term);
+    if core.term() < before.term.max(server.highest_sent_term) {
+        let highest = before.term.max(server.highest_sent_term);
         return Err(format!("{id} goes back from term {highest} to {}", core.term()));
     }
     // A server that abandons a restored backup that never committed is left with only the leader's snapshot. Whether it
@@ -69,7 +69,8 @@ pub fn check_step(step: &Step<'_>) -> Verdict {
 /// Checks a write.
 ///
 /// # Errors
-/// It removes committed entries, a leader's own entries, or the entries after a matching snapshot.
+/// It removes committed entries, a leader's own entries, or the entries after a matching snapshot (Raft paper,
+/// figure 13).
 pub fn check_write(step: &Step<'_>, write: &Write) -> Verdict {
     let (core, before) = (step.core(), step.before);
     let id = &core.me().id;

@@ -1,6 +1,6 @@
-//! Checks that a server sends a vote for at most one candidate per term, across restarts (invariant S2), and that the
-//! vote is durable first (S3). A server whose disk was lost or replaced by an older copy has forgotten its vote, and
-//! may vote once more.
+//! Checks that a server sends a vote for at most one candidate per term, across restarts (invariant S2 in
+//! `tests/simulation/README.md`), and that the vote is durable first (S3). A server whose disk was lost or replaced by
+//! an older copy has forgotten its vote, and may vote once more.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,8 @@ use crate::server::SimServer;
 /// All votes sent.
 #[derive(Debug, Default)]
 pub struct OneVote {
-    /// The candidate, by voter and term, and then by the number of disks that the voter had lost.
+    /// The candidate that each server voted for, by voter and term. The inner key is the number of disks that the voter
+    /// had lost by then.
     votes: BTreeMap<(ServerId, Term), BTreeMap<usize, ServerId>>,
 }
 

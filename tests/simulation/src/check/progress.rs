@@ -1,4 +1,5 @@
-//! Checks that a leader never overestimates a follower's durable log, and tracks only members (invariant S16).
+//! Checks that a leader never overestimates a follower's durable log, and tracks only members (invariant S16 in
+//! `tests/simulation/README.md`).
 
 use raft::core::Role;
 

@@ -1,5 +1,5 @@
-//! Checks that a leader accepts no command during a leadership transfer (known failure mode L01), nor while its
-//! uncommitted entries, from any term, are at the size limit (R20).
+//! Checks that a leader accepts no command during a leadership transfer (known failure mode L01 in
+//! `tests/simulation/catalogue.md`), nor while its uncommitted entries, from any term, are at the size limit (R20).
 
 use raft::EntryId;
 use raft::core::{Entry, RaftCore};

@@ -1,9 +1,12 @@
-//! Checks that leadership, reads and leases rest on recent responses from a quorum.
+//! Checks that leadership, reads and leases are backed by recent responses from a quorum.
 //!
-//! * A leader confirms no read before it has committed an entry of its own term (invariant L8).
-//! * A leader steps down in time if no quorum of voters responds (known failure mode E14).
-//! * A response proves contact at the time its request was sent, not when it arrives (L05). So a read is confirmed only
-//!   by requests sent after the read arrived, and a lease starts when the requests behind it were sent.
+//! * A leader confirms no read before it has committed an entry of its own term (invariant L8 in
+//!   `tests/simulation/README.md`).
+//! * A leader steps down in time if no quorum of voters responds (known failure mode E14 in
+//!   `tests/simulation/catalogue.md`).
+//! * A response proves contact at the time its request was sent, not when it arrives (known failure mode L05). So a
+//!   read is confirmed only by requests sent after the read arrived, and a lease starts when the requests that earned
+//!   it were sent.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,15 +32,15 @@ pub struct QuorumContact {
     reads: BTreeMap<RequestId, Time>,
     /// When each follower's read index request arrived at the leader.
     read_indexes: BTreeMap<ReplyToken, Time>,
-    /// The term and configuration index of each leader, and the local time since which it has had both. All members
-    /// count as contacted at that time.
+    /// The term and configuration index of each leader, and the time on its clock at which either last changed. All
+    /// members count as contacted at that time.
     since: BTreeMap<usize, (Term, LogIndex, Time)>,
 }
 
 /// When a request was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SendTime {
-    /// In true time.
+    /// In global simulated time.
     pub at: Time,
     /// By the sender's clock.
     pub local: Time,
@@ -175,8 +178,8 @@ impl QuorumContact {
         self.slowest.range((node, 0)..=(node, usize::MAX)).map(|(_, time)| *time).max().unwrap_or_default()
     }
 
-    /// Checks one step by its server's clock. A leader may go without quorum contact for `bound`, plus one round trip
-    /// of at most `round_trip_max`.
+    /// Checks one step of a server, whose clock reads `local`. A leader may go without quorum contact for `bound`, plus
+    /// one round trip of at most `round_trip_max`.
     ///
     /// # Errors
     /// The server has led for longer without a quorum.

@@ -1,4 +1,5 @@
-//! Checks that a linearizable read sees everything that was acknowledged before it began (invariant L3).
+//! Checks that a linearizable read sees everything that was acknowledged before it began (invariant L3 in
+//! `tests/simulation/README.md`).
 
 use raft::{EntryId, LogIndex, Time};
 

@@ -1,10 +1,11 @@
 //! Checks that stale or illegitimate requests do not disrupt a server.
 //!
-//! * A request from an older term changes nothing (invariant S15).
-//! * A pre-vote changes no term, and is granted only if a vote would be (invariant M10; known failure mode E10).
-//! * A server in contact with its leader ignores other candidates (E13, E19).
-//! * Only the leader of the current term can send an effective TimeoutNow (E18).
-//! * Committed entries never conflict (R03).
+//! * A request from an older term changes nothing (invariant S15 in `tests/simulation/README.md`).
+//! * A pre-vote changes no term, and is granted only if a vote would be (invariant M10; known failure mode E10 in
+//!   `tests/simulation/catalogue.md`).
+//! * A server in contact with its leader ignores other candidates (failure modes E13, E19).
+//! * A server obeys TimeoutNow only from the leader of the current term (failure mode E18).
+//! * A server never rejects an append request as conflicting with its committed entries (failure mode R03).
 
 use std::cmp::Ordering;
 
@@ -71,7 +72,7 @@ impl IncomingRequest {
         })
     }
 
-    /// Whether this server's log starts with a restored backup that the leader went on without: the leader has a
+    /// Whether this server's log starts with a restored backup that the current leader never adopted: the leader has a
     /// different entry at that index, or one of a newer term before it.
     fn is_on_abandoned_restore(core: &RaftCore, prev: EntryId, entries: &[Entry]) -> bool {
         let Some(base) = core.snapshot().map(|meta| meta.last) else { return false };

@@ -1,12 +1,13 @@
-//! Checks that a leader steps down once its oldest write has been pending for longer than the limit, and that no server
-//! campaigns while its disk is stalled (known failure mode D03).
+//! Checks that a leader steps down once its oldest write has been pending for longer than `disk_stall_limit`, and that
+//! no server campaigns while its disk is stalled. Otherwise a leader that cannot write would block the cluster (known
+//! failure mode D03 in `tests/simulation/catalogue.md`).
 
 use raft::core::Role;
 use raft::{Config, Time};
 
 use super::{Step, Verdict};
 
-/// Checks one step by its server's clock. A leader checks its disk once per heartbeat interval.
+/// Checks one step of a server, whose clock reads `local`. A leader checks its disk once per heartbeat interval.
 ///
 /// # Errors
 /// The server still leads, or starts a campaign.

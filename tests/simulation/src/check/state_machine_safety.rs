@@ -1,5 +1,6 @@
-//! Checks that all state machines go through the same states, without gaps (invariant S7), and that snapshots do too
-//! (S13). Restoring a backup starts a new history: a separate sequence of states.
+//! Checks that all state machines go through the same states, without gaps (invariant S7 in
+//! `tests/simulation/README.md`), and that snapshots do too (S13). Restoring a backup starts a new history: a separate
+//! sequence of states.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +20,8 @@ fn state_of(machine: &StateMachine) -> (Term, u64, LogIndex) {
 }
 
 impl StateMachineSafety {
-    /// Records the state of a restore that is about to be stored, and may start a history. An abandoned restore's id
-    /// can be reused by the next one.
+    /// Records the initial state of the history that a restore may start, before the backup is stored. If that restore
+    /// is abandoned, the next one may reuse its entry id.
     pub fn record_restore(&mut self, machine: &StateMachine) {
         self.states.insert(machine.last_restore, vec![state_of(machine)]);
     }

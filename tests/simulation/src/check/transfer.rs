@@ -1,6 +1,6 @@
 //! Checks that leadership is transferred only to an up-to-date voter, and that the caller gets a response in time
-//! (known failure modes L01, L02). Other checkers verify that nothing is appended meanwhile, and that the leader has no
-//! lease.
+//! (known failure modes L01, L02 in `tests/simulation/catalogue.md`). Other checkers verify that the leader appends
+//! nothing and holds no lease during a transfer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -65,8 +65,8 @@ impl Transfers {
     }
 }
 
-/// Checks a TimeoutNow as it is sent. A leader that has just lost its vote picks the best target available, even if it
-/// is behind. An outgoing voter is never a valid target.
+/// Checks a TimeoutNow as it is sent. A leader that has just been demoted or removed picks the best target available,
+/// even if that one is behind. A voter that is only in the old half of a joint configuration is never a valid target.
 ///
 /// # Errors
 /// The target is not a voter, or lacks entries.

@@ -1,5 +1,6 @@
-//! Checks that server ids and addresses are unique in every configuration (invariant M9). The simulated network stands
-//! in for the transport's identity check: it delivers a request only to a server with the expected id at that address.
+//! Checks that server ids and addresses are unique in every configuration (invariant M9 in
+//! `tests/simulation/README.md`). The simulated network stands in for the transport's identity check: it delivers a
+//! request only to a server with the expected id at that address.
 
 use std::collections::BTreeSet;
 

@@ -27,6 +27,7 @@ impl BuiltinPolicies {
     #[must_use]
     pub fn from_seed(seed: u64) -> Self {
         let r = &mut stream(seed, "ready-made policies");
+        // Half of the seeds enable exactly one of the six policies, and the others a random combination.
         let single = r.random_range(0..12);
         let mut has = |policy| if single < 6 { single == policy } else { chance_per_mille(r, 500) };
         let [replicas, upgraded, has_target, zoned, spread, prefers_leader] = std::array::from_fn(&mut has);
@@ -49,7 +50,7 @@ impl BuiltinPolicies {
 
     /// Whether this server is a read replica.
     #[must_use]
-    pub const fn is_replica(&self, node: usize) -> bool {
+    pub const fn is_read_replica(&self, node: usize) -> bool {
         self.policies.read_replicas && node % 4 == 1
     }
 
@@ -58,7 +59,7 @@ impl BuiltinPolicies {
         let location = [("zone", node % self.zones), ("region", node % 3), ("rack", node / 3 % 2)];
         let mut meta: Vec<(&str, String)> =
             location.map(|(key, location)| (key, location.to_string())).to_vec();
-        if self.is_replica(node) {
+        if self.is_read_replica(node) {
             meta.push((ReadReplicas::META_KEY, "true".to_owned()));
         }
         if self.upgrades().is_some_and(|upgrade| upgrade.tag.is_some()) {
@@ -73,9 +74,12 @@ fn random_upgrade(r: &mut Random) -> Upgrade {
     let mut upgrade = Upgrade::default();
     upgrade.mode =
         [UpgradeMode::BlueGreen, UpgradeMode::BlueGreen, UpgradeMode::Rolling][r.random_range(0..3)];
+    // With a tag, the policy reads the version from that metadata key.
     upgrade.tag = chance_per_mille(r, 300).then(|| VERSION_TAG.to_owned());
+    // How long the first upgraded server must be healthy before others are promoted.
     upgrade.canary =
         chance_per_mille(r, 300).then(|| between(r, Duration::from_secs(3), Duration::from_secs(9)));
+    // The failure tolerance that must remain while a voter restarts.
     upgrade.tolerance = r.random_range(0..2);
     upgrade
 }
@@ -90,7 +94,7 @@ fn random_leader_preference(r: &mut Random) -> LeaderPreference {
     if chance_per_mille(r, 700) {
         leader.avoided.push(region((first + 1) % 3));
     }
-    // The minimum time for which a leader leads before a preferred server replaces it.
+    // The minimum tenure of a leader before a preferred server replaces it.
     leader.settle = between(r, Duration::from_secs(1), Duration::from_secs(8));
     leader
 }

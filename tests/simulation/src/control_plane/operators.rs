@@ -1,6 +1,8 @@
-//! Simulated operators, and the guarantees that autopilot gives them. Once a leader's ledger (autopilot's state that
-//! survives a failover) is replicated, its guarantees bind all later leaders too. A task is the autopilot of one leader
-//! in one term.
+//! Simulated operators, and the guarantees that autopilot gives them. A guarantee *binds* an autopilot task (the
+//! control loop of one leader in one term) if the task must honour it. Once a leader's ledger (autopilot's state that
+//! survives a failover) is replicated, its guarantees bind all later leaders too.
+//!
+//! *Local time* is a server's own clock, and *true time* is the simulation's global time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +24,7 @@ pub struct StoredLedger {
     pub at: Time,
     /// The task that exported it.
     pub task_id: u64,
-    /// Its term.
+    /// That task's term.
     pub term: Term,
     /// The latest configuration index that the task had seen.
     pub configuration: LogIndex,
@@ -30,8 +32,8 @@ pub struct StoredLedger {
     pub guarantees: usize,
     /// How long each healthy member had been healthy, according to the checkers.
     pub healthy_for: BTreeMap<ServerId, Duration>,
-    /// The largest number of voters that were all stable at once.
-    pub size: Option<usize>,
+    /// The voter count at the last time that every voter was stable (healthy for the stabilization time).
+    pub stable_size: Option<usize>,
 }
 
 /// What a guarantee requires.
@@ -45,16 +47,17 @@ pub enum GuaranteeKind {
     Paused,
     /// A maintenance window for one server, or for all.
     Maintenance(Option<ServerId>),
-    /// The server was removed in this process generation (a number that each restart raises), if known.
+    /// The server was removed, and must not rejoin until it restarts. The number is its process generation at the
+    /// removal, if known, which each restart increments.
     Tombstoned(ServerId, Option<u64>),
     /// The server was approved as safe to stop.
     StopApproved(ServerId),
     /// A dead server was removed, which counts against the removal budget.
-    BudgetSpent,
+    RemovalBudgetUsed,
     /// A dead voter was removed, so the next removal has to wait.
-    CoolDown,
+    RemovalCoolDown,
     /// A membership change or leadership transfer was performed, which counts against the rate limit.
-    RateSpent,
+    RateLimitUsed,
 }
 
 /// A guarantee, with its origin and validity.
@@ -79,7 +82,8 @@ pub struct Guarantee {
 }
 
 impl Guarantee {
-    /// Whether it binds this task now. For another task's guarantee, it must be valid under any clock skew and drift.
+    /// Whether the guarantee binds this task at `now`, given in true and in local time. A guarantee of another task
+    /// binds only if it is valid under any possible clock skew and drift.
     #[must_use]
     pub fn binds(&self, task_id: u64, term: Term, now: (Time, Time), clock_jumps: u64) -> bool {
         let (from, until) = self.validity;
@@ -109,7 +113,7 @@ pub const SKEW: Duration = Duration::from_millis(200);
 pub struct Operators {
     /// The random stream for operator actions.
     pub random: Random,
-    /// The ledgers, by the values of the commands that carry them.
+    /// The stored ledgers, by the unique value of the Raft command that carries each.
     pub ledgers: BTreeMap<u64, StoredLedger>,
     /// The ledger commands that are not yet known to be committed.
     pub uncommitted_ledgers: BTreeSet<u64>,
@@ -153,7 +157,8 @@ impl Operators {
             .for_each(|g| g.replicated = true);
     }
 
-    /// Lifts the matching guarantees. It is enough that an operator asked, because the outcome may be unknown.
+    /// Lifts the matching guarantees. This is done as soon as an operator asks, because a request with an unknown
+    /// outcome may have taken effect.
     pub fn lift(&mut self, predicate: impl Fn(&GuaranteeKind) -> bool) {
         self.guarantees
             .iter_mut()

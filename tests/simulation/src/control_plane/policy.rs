@@ -43,7 +43,7 @@ impl Policy {
     /// Adds the metadata that the policy needs to a server.
     pub fn add_metadata(&self, node: usize, server: &mut KnownServer) {
         match self {
-            Self::ReadReplicas if self.is_replica(node) => {
+            Self::ReadReplicas if self.is_read_replica(node) => {
                 server.meta = Arc::new([(ReadReplicas::META_KEY.to_owned(), "true".to_owned())].into());
             }
             Self::Builtin(builtin) => builtin.add_metadata(node, server),
@@ -51,8 +51,8 @@ impl Policy {
         }
     }
 
-    /// The target number of voters for servers with these placements (the numbers that determine their zones); `None`
-    /// if all should vote.
+    /// The target number of voters, rounded up to an odd number; `None` if all servers should vote. `placements` has
+    /// one number per server, which determines its zone.
     #[must_use]
     pub fn target_voters(&self, placements: impl Iterator<Item = usize>) -> Option<usize> {
         let Some(builtin) = self.builtin() else {
@@ -72,10 +72,10 @@ impl Policy {
 
     /// Whether this server is a read replica.
     #[must_use]
-    pub fn is_replica(&self, node: usize) -> bool {
+    pub fn is_read_replica(&self, node: usize) -> bool {
         match self {
             Self::ReadReplicas => node % 4 == 1,
-            Self::Builtin(builtin) => builtin.is_replica(node),
+            Self::Builtin(builtin) => builtin.is_read_replica(node),
             Self::Stable | Self::Unsafe => false,
         }
     }

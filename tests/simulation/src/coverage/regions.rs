@@ -1,6 +1,8 @@
-//! The coverage regions. A region is the situation in which a known fault can occur, and has that fault's id in
-//! `tests/simulation/catalogue.md`. [`REGIONS`] describes each id used below. A leader is ready once it has committed
-//! an entry in its term, and a server's process generation is a number that each restart raises.
+//! The coverage regions. A region is the situation in which a known failure mode can occur, and has that failure mode's
+//! id in `tests/simulation/catalogue.md`. [`REGIONS`] describes each id used below.
+//!
+//! A leader is *ready* once it has committed an entry in its term. A server's process generation is a number that each
+//! restart increments. A round is one iteration of autopilot's control loop, and its step is the resulting change.
 
 use raft::core::{Effect, EntryKind, Event, Input, Outcome, RaftCore, Refusal, Request, Response, Role};
 use raft::{Configuration, LogIndex, Suffrage, Time};
@@ -112,7 +114,7 @@ pub const REGIONS: &[(&str, &str)] = &[
     ("L13", "a client history with partitions, crashes, pauses and membership changes is checked"),
 ];
 
-/// Items that random runs do not enter, and why.
+/// The catalogue items whose regions random runs do not enter, and why.
 pub const OUT_OF_REACH: &[(&str, &str)] = &[
     (
         "R23",

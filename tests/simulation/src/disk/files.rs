@@ -1,4 +1,4 @@
-//! A server's real stores on a simulated file system, with fault injection.
+//! Runs a server's production log and snapshot stores on a simulated file system, with fault injection.
 //!
 //! ```text
 //! writes ──► FileLog ────────┐
@@ -263,11 +263,12 @@ impl Files {
         directory.bind_id(id)?;
         let mut options = LogOptions::default();
         options.segment_bytes = self.segment_bytes;
-        // The number of writes after which the next segment is preallocated; low enough for every run to reach it.
+        // The number of writes after which the next segment is preallocated. It is low enough for every run to reach
+        // it.
         options.spare_after_writes = u32::try_from(self.segment_bytes / 10_000).unwrap_or(u32::MAX);
         let mut log = directory.log(options)?;
         let snapshots = directory.snapshots(RETAIN)?.with_clock(|| 1000);
-        // Most entries are then read a second time, as for a replay.
+        // With this small memory budget, most entries are read a second time by `load`, as when a log is replayed.
         let recovered = log.recover_lazily(500)?.load()?;
         let newest = recovered.newest_snapshot(&snapshots)?;
         let snapshot = newest.map(|meta| read_snapshot(&snapshots, meta.last)).transpose()?;

@@ -116,8 +116,8 @@ impl World {
         })
     }
 
-    /// Cuts a follower off from the leader. Just before it campaigns, all other followers restart, which erases their
-    /// leader contact, and are cut off from the leader too (E15, L06).
+    /// Cuts a follower off from the leader. Just before that follower campaigns, all other followers are cut off from
+    /// the leader too, and restart, so that they forget their recent contact with it (E15, L06).
     pub(super) fn restart_during_partition(&mut self) {
         let Some(leader) = self.servers.iter().position(SimServer::leads) else { return };
         let (voters, _) = self.split_peers_by_suffrage(leader);
@@ -146,7 +146,7 @@ impl World {
         self.schedule(until_campaign + timeout * 2, Event::HealNetwork);
     }
 
-    /// Schedules the deposal of the leader, often after all logs have caught up.
+    /// Schedules a `Depose` fault for the leader, often after letting all logs catch up.
     pub(super) fn schedule_depose(&mut self) {
         let Some(leader) = self.servers.iter().position(SimServer::leads) else { return };
         let catch_up = self.maybe_suspend_writes(self.options.config.election_timeout / 2);
@@ -154,8 +154,8 @@ impl World {
     }
 
     /// Transfers leadership and delays all messages from the other voters to the old leader, including responses to
-    /// earlier requests. It keeps believing that it leads while its successor commits, and clients keep reading from it
-    /// (L05, L09, L10). Non-voters may stay on its side and respond at once (M11).
+    /// earlier requests. The old leader keeps believing that it leads while its successor commits, and clients keep
+    /// reading from it (L05, L09, L10). Non-voters may stay on its side and respond at once (M11).
     fn depose(&mut self, leader: usize) {
         let (voters, nonvoters) = self.split_peers_by_suffrage(leader);
         if voters.is_empty() || !self.servers[leader].leads() {
@@ -184,7 +184,7 @@ impl World {
 
     /// Writes through the new leader, then reads from the old one.
     pub(crate) fn read_at_deposed_leader(&mut self, node: usize, until: Time) {
-        if !self.has_faults() || self.now > until || !self.servers[node].leads() {
+        if !self.is_injecting_faults() || self.now > until || !self.servers[node].leads() {
             return;
         }
         if let Some(new_leader) =

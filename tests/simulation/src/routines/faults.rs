@@ -1,4 +1,5 @@
-//! Faults that leave the process running, and an operator who wants to restart another server meanwhile.
+//! Injects disk and network faults that leave the process running. Meanwhile, the simulated operator may try to restart
+//! another server.
 
 use std::time::Duration;
 
@@ -46,9 +47,11 @@ impl Operator {
         self.wait_for_recovery();
     }
 
-    /// A new server breaks during its stabilization time. Once it works again, it replaces the oldest server.
+    /// Injects a fault into a new server while it waits to be promoted (its stabilization time). Once it works again,
+    /// it replaces the oldest server.
     pub(super) fn break_new_server(&mut self) {
         let old = self.machines()[0];
+        // The placement determines a server's zone and role.
         let new = self.launch(self.world.fleet.placement(old));
         let delay = between(&mut self.random, Duration::from_secs(2), Duration::from_secs(20));
         self.wait(delay);
@@ -58,7 +61,8 @@ impl Operator {
         self.wait_for_recovery();
     }
 
-    /// A server restarts until it counts as flapping. Then another voter is lost, and replaced only afterwards.
+    /// Restarts a server until it counts as flapping. Then terminates another voter, and starts its replacement only
+    /// after the cluster has recovered.
     pub(super) fn crash_loop(&mut self) {
         let nonvoter = self.eligible().into_iter().find(|node| !self.world.is_voter(*node));
         let Some(node) = nonvoter.or_else(|| self.followers().pop()) else { return };
@@ -89,7 +93,8 @@ impl Operator {
         let ends_at = self.world.now + duration;
         self.trace_and_count(name);
         self.inject(node, fault, duration);
-        // A leader that accepts no connections still commits, so autopilot's test write does not reveal it.
+        // A leader that accepts no connections still commits, so the test write with which autopilot answers a
+        // safe-to-stop query does not reveal the fault.
         let earliest = if fault == Fault::Undialable { DETECTION_TIME } else { Duration::ZERO };
         let latest = if chance_per_mille(&mut self.random, 400) { earliest } else { DETECTION_TIME * 2 };
         let delay = between(&mut self.random, earliest, latest);

@@ -1,4 +1,4 @@
-//! Mistakes by the operator or the application.
+//! Simulates mistakes by the operator, or by the application that tells autopilot which servers are alive.
 
 use std::time::Duration;
 

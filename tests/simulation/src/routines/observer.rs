@@ -19,7 +19,9 @@ pub(super) struct Observer {
     /// The writes sent since the last acknowledgement.
     pending: Vec<u64>,
     acknowledged: u64,
+    /// How long no write has been acknowledged.
     outage: Streak,
+    /// How long autopilot has reported a higher failure tolerance than the actual one.
     overstated: Streak,
     /// Until when an outage may be due to a broken leader that keeps sending heartbeats.
     detecting_until: Time,
@@ -49,7 +51,7 @@ impl Operator {
             }
             if self.observer.writing {
                 self.write();
-                self.check_report();
+                self.check_tolerance_report();
             } else {
                 self.world.run_until(TICK, |_| false);
             }
@@ -57,7 +59,8 @@ impl Operator {
         false
     }
 
-    /// Sends a write through a follower, waits for a tick, and checks the length of the outage.
+    /// Sends a write, waits for a tick, and checks the length of the outage. The client is assumed to connect through a
+    /// follower, so the write is lost if the leader accepts no connections (is undialable).
     fn write(&mut self) {
         self.observer.outage.record(self.world.now, true);
         if let Some(leader) = established_leader(&self.world.servers) {
@@ -87,7 +90,8 @@ impl Operator {
         );
     }
 
-    fn check_report(&mut self) {
+    /// Checks that autopilot does not overstate the failure tolerance for too long.
+    fn check_tolerance_report(&mut self) {
         let task =
             established_leader(&self.world.servers).and_then(|leader| self.world.autopilot_task(leader));
         let Some(reported) = task.map(|task| task.state.failure_tolerance) else { return };
@@ -128,7 +132,7 @@ impl Operator {
         self.set_writing(writing);
     }
 
-    /// The best tolerance that the policy allows with the running servers.
+    /// The best failure tolerance that the promotion policy allows with the running servers.
     fn best_tolerance(&self) -> usize {
         let eligible = self.eligible();
         let placements = eligible.iter().map(|node| self.world.fleet.placement(*node));

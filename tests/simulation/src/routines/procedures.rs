@@ -1,5 +1,5 @@
-//! Planned work: replacing, upgrading, adding and removing servers. A server's placement is a number that determines
-//! its zone and role, and passes to its replacement.
+//! The operator's planned procedures: replacing, upgrading, adding and removing servers. A server's placement is a
+//! number that determines its zone and role. A replacement server gets the placement of the old one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,7 +54,7 @@ impl Operator {
         self.version += 1;
         let upgraded = self.deploy(&machines[..count], in_place);
         self.version -= 1;
-        // The cluster has to stay available even if the operator forgets to name the version.
+        // The cluster has to stay available even if the operator forgets to set the upgrade policy's target version.
         let target = chance_per_mille(&mut self.random, 700).then(|| format!("1.{}.0", self.version));
         self.set_target_version(target);
         self.deploy(&upgraded, in_place);
@@ -85,7 +85,7 @@ impl Operator {
         self.wait_for_recovery();
     }
 
-    /// Scales in to three eligible servers or, from there, out by two servers.
+    /// Scales in to three servers that may vote. If there are no more than three, scales out by two servers instead.
     pub(super) fn resize(&mut self) {
         if self.eligible().len() <= 3 {
             for _ in 0..2 {
@@ -162,6 +162,7 @@ impl Operator {
 
     /// Lets a server leave, then terminates it.
     pub(super) fn decommission(&mut self, node: usize) {
+        // Excluding the server keeps autopilot from adding it again.
         self.world.fleet.excluded.insert(node);
         if !self.wait_until(RECOVERY_TIME, |this| this.world.request_leave(node)) {
             self.check("recovery_time", Err(format!("s{node} is never allowed to leave")));

@@ -310,7 +310,8 @@ impl Action {
                 let Some(sent) = state.messages.appends.get(&server.term) else {
                     return Err("its term has no leader");
                 };
-                // Entries that are not newer than an abandoned restore do not have to be durable yet.
+                // After a server has abandoned a restore, entries up to that restore's term do not have to be durable
+                // yet.
                 let uncounted = |at: usize| {
                     sent.log.get(at).is_some_and(|entry| entry.term <= server.abandoned_restore.0)
                 };

@@ -2,11 +2,11 @@
 //!
 //! **Omitted without loss of coverage.**
 //!
-//! - *Restarts.* Every change is durable at once, so a restart loses only the server's role and its counts. To the
-//!   other servers, that is the same as a server that stops acting.
+//! - *Restarts.* Every change is durable at once, so a restart loses only the server's role and the votes and
+//!   acknowledgements that it has counted. To the other servers, that is the same as a server that stops acting.
 //! - *Followers' commit indexes.* A follower commits the part of its leader's committed log that it holds, and log
-//!   matching, checked in every state, makes both equal. A new leader is assumed to know every committed entry in its
-//!   log. That may be more than it was sent, so it can do more, never less.
+//!   matching, which is checked in every state, guarantees that its entries equal the leader's. A new leader is assumed
+//!   to know every committed entry in its log. That may be more than it was told, which only adds behaviours.
 //! - *Append requests that start in the middle of a log.* While log matching holds, a server that accepts one would
 //!   also accept the request from the first entry to the same end, with the same result.
 //! - *Messages that can no longer have an effect.* These are votes for a finished campaign, entries of a term that all

@@ -1,9 +1,10 @@
-//! Maps the simulator's servers to the specification's nodes. An incarnation is a random number that identifies a
-//! server's disk (the initial members share a fixed bootstrap value), and each incarnation is a separate node.
+//! Maps the simulator's servers to the nodes of the executable Raft specification. An incarnation is a random number
+//! that identifies a server's disk (the initial members share a fixed bootstrap value), and each incarnation is a
+//! separate node.
 //!
 //! A wiped server becomes a new node with an empty log, which is in no configuration. The old node never acts again,
-//! but the messages that it sent still count. Adding the server back is a change of two nodes. So the specification
-//! needs no rule about incarnations: it is enough that no server mistakes one node for another.
+//! but the messages that it sent still count. Adding the server back removes one node and adds another. So the
+//! specification needs no rule about incarnations: it is enough that no server mistakes one node for another.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,9 @@
-//! The invariants that hold in every state of the specification.
+//! The invariants that hold in every state of the executable Raft specification.
 
 use super::{Content, Entry, Members, Role, Rules, State};
 
 /// The name and description of the first violated invariant. An invariant that only restates a rule is skipped while
-/// that rule is disabled, so that the search goes on to find the harm that results.
+/// that rule is disabled, so that the model checker goes on to find the safety violation that the rule prevents.
 #[must_use]
 pub fn first_violation(state: &State, rules: Rules) -> Option<(&'static str, String)> {
     let named = |name, message: Option<String>| message.map(|message| (name, message));
@@ -87,7 +87,7 @@ fn configurations(log: &[Entry]) -> impl Iterator<Item = (usize, Members)> {
     })
 }
 
-/// No log holds two uncommitted configurations (invariant M1).
+/// No log holds two uncommitted configurations (invariant M1 in `tests/simulation/README.md`).
 fn one_uncommitted_change(state: &State, rules: Rules) -> Option<String> {
     let has_two =
         |log: &[Entry]| configurations(log).filter(|(index, _)| *index > state.committed.len()).count() > 1;

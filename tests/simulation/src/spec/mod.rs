@@ -10,10 +10,11 @@
 //! **No compaction.** A log always starts at index 1. A snapshot is a prefix of the [committed](State::committed)
 //! entries, and installing one adopts that prefix.
 //!
-//! **Restores.** Restoring a backup is modelled as an entry that replaces the whole state. Only snapshots carry it,
-//! never append requests, and [`GAP`] entries fill the indexes skipped before it. The restoring leader treats it as
-//! committed at once, but it is globally committed only when a majority holds an entry after it. A server that has it
-//! and follows a leader without it abandons it for that leader's snapshot, which may end at a lower index.
+//! **Restores.** Restoring a backup is modelled as an entry that replaces the whole state. Only snapshots carry that
+//! entry, never append requests, and [`GAP`] entries fill the indexes skipped before it. The restoring leader treats
+//! the restore as committed at once, but it is globally committed only when a majority holds an entry after it. If a
+//! server has the restore and a later leader does not, the server *abandons* the restore and installs that leader's
+//! snapshot, which may end at a lower index.
 //!
 //! **Messages are never removed.** They may be lost, delayed, duplicated and reordered, so the specification records
 //! only which were ever sent, and a server may receive any of them at any time. A leader only appends within its term,
@@ -267,7 +268,8 @@ impl Disk {
         newest.filter(|other| known_logs.end(*other) > known_logs.end(self.snapshot)).unwrap_or(self.snapshot)
     }
 
-    /// Whether the log has an entry of a newer term at or before a snapshot's end, so that its sender was deposed.
+    /// Whether the log has an entry of a newer term at or before a snapshot's end, which shows that the leader that
+    /// sent the snapshot was deposed.
     fn supersedes(&self, (term, through): (Term, usize)) -> bool {
         self.log[..through.min(self.log.len())].last().is_some_and(|entry| entry.term > term)
     }
@@ -335,8 +337,8 @@ pub struct Server {
     pub campaign_last: (Term, usize),
     /// The index of the restore that it is storing or has not deleted yet, which a restart may find.
     pub restoring: Option<usize>,
-    /// The end of the restore that it abandoned for a leader's history, until its log ends in something newer. Until
-    /// then it may lack entries that it acknowledged before the restore.
+    /// The term and index of a restore that the server has abandoned, until its log ends in a newer entry; zero if
+    /// there is none. Until then it may lack entries that it acknowledged before the restore.
     pub abandoned_restore: (Term, usize),
     /// Its disk; `None` if every change is durable at once.
     pub disk: Option<Disk>,
@@ -431,8 +433,8 @@ impl Server {
         last(&self.log).max(self.abandoned_restore)
     }
 
-    /// Whether this server's committed log ends in a restore that the leader went on without: the leader has a
-    /// different entry at that index, or one of a newer term before it.
+    /// Whether this server's committed log ends in a restore that the leader never adopted: the leader has a different
+    /// entry at that index, or one of a newer term before it.
     fn must_abandon_restore(&self, sent: &SentLog) -> bool {
         let Some(at) = self.commit.checked_sub(1).filter(|at| self.log[*at].content == RESTORE) else {
             return false;

@@ -1,4 +1,4 @@
-//! The preconditions of actions that are too long to write inline.
+//! The longer preconditions of the actions in the executable Raft specification.
 
 use raft::Term;
 

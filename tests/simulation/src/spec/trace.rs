@@ -127,7 +127,7 @@ impl RefinementChecker {
         }
     }
 
-    /// Continues a server as another node, with the same state but none of the messages that it sent.
+    /// Moves a server to a new node, which has the same state but is not the sender of the old node's messages.
     fn switch_node(&mut self, (old, new): (Node, Node)) {
         if old != new {
             self.state.servers[new] = self.state.servers[old].clone();
@@ -172,7 +172,7 @@ impl RefinementChecker {
             step.write().map_or_else(Vec::new, |write| entries_of(&write.entries, &mut self.incarnations));
         let first_index =
             step.write().and_then(|write| write.entries.first()).map_or(0, |entry| index(entry.id));
-        let mut mapper = StepMapper { trace: self, step, node, written, first_index };
+        let mut mapper = StepMapper { checker: self, step, node, written, first_index };
         mapper.map_input(&input)?;
         for effect in step.effects {
             mapper.map_effect(effect)?;
@@ -353,7 +353,7 @@ fn matches_persisted(
 
 /// Maps one step of a core to actions.
 struct StepMapper<'t, 'm> {
-    trace: &'t mut RefinementChecker,
+    checker: &'t mut RefinementChecker,
     step: &'m CoreStep<'m>,
     /// The server's current node.
     node: Node,
@@ -365,11 +365,11 @@ struct StepMapper<'t, 'm> {
 
 impl StepMapper<'_, '_> {
     fn spec(&self) -> &Server {
-        &self.trace.state.servers[self.node]
+        &self.checker.state.servers[self.node]
     }
 
     fn act(&mut self, action: Action) -> Verdict {
-        self.trace.act(action)
+        self.checker.act(action)
     }
 
     /// Maps the step's input, unless the core ignored it.
@@ -393,7 +393,7 @@ impl StepMapper<'_, '_> {
             SpecInput::Vote { voter, term } => {
                 // A wiped server reports the bootstrap incarnation, so any node of that server may have sent the vote.
                 // Which node the vote counts for is checked when the candidate becomes leader.
-                let RefinementChecker { state, incarnations, .. } = &*self.trace;
+                let RefinementChecker { state, incarnations, .. } = &*self.checker;
                 let server = incarnations.owner(*voter);
                 let mut votes = state.messages.votes.range((*term, 0, 0)..=(*term, NODES_MAX, NODES_MAX));
                 if votes
@@ -419,7 +419,7 @@ impl StepMapper<'_, '_> {
 
     fn map_vote_request(&mut self, server: usize, term: Term, last: (Term, usize)) -> Verdict {
         let node = self.node;
-        let RefinementChecker { state, incarnations, .. } = &*self.trace;
+        let RefinementChecker { state, incarnations, .. } = &*self.checker;
         let mut requests = state.messages.vote_requests.range((term, 0)..=(term, NODES_MAX));
         let Some(((_, candidate), _)) =
             requests.find(|((_, candidate), end)| incarnations.owner(*candidate) == server && **end == last)
@@ -463,9 +463,9 @@ impl StepMapper<'_, '_> {
     }
 
     fn was_sent(&self, append: &AppendRequest) -> bool {
-        let Some(sent) = self.trace.state.messages.appends.get(&append.term) else { return false };
+        let Some(sent) = self.checker.state.messages.appends.get(&append.term) else { return false };
         let (after, through) = (append.after.1, append.through());
-        self.trace.incarnations.owner(sent.leader) == append.leader
+        self.checker.incarnations.owner(sent.leader) == append.leader
             && through <= sent.log.len()
             && append.commit <= sent.commit
             && last(&sent.log[..after]) == append.after
@@ -508,7 +508,7 @@ impl StepMapper<'_, '_> {
         match role {
             RealRole::Leader => {
                 let own_vote = (spec_term, node, node);
-                if !self.trace.state.messages.votes.contains(&own_vote) {
+                if !self.checker.state.messages.votes.contains(&own_vote) {
                     self.act(Action::RequestVote { node })?;
                 }
                 self.act(Action::BecomeLeader { node })
@@ -575,8 +575,8 @@ impl StepMapper<'_, '_> {
             }
             Request::Heartbeat { .. } | Request::TimeoutNow { .. } | Request::ReadIndex => {}
         }
-        let server = self.trace.incarnations.owner(node);
-        if let Some(append) = append_request_of(server, request, &mut self.trace.incarnations)
+        let server = self.checker.incarnations.owner(node);
+        if let Some(append) = append_request_of(server, request, &mut self.checker.incarnations)
             && !self.was_sent(&append)
         {
             return Err(format!("s{node} sends {append:?}, which is not in its log"));
@@ -602,7 +602,7 @@ impl StepMapper<'_, '_> {
         self.map_term(response.term())?;
         match (&received.request, response) {
             (Request::Vote { .. }, Response::Vote { granted: true, .. }) => {
-                let voted_for = self.spec().voted_for.map(|node| self.trace.incarnations.owner(node));
+                let voted_for = self.spec().voted_for.map(|node| self.checker.incarnations.owner(node));
                 if voted_for != Some(received.from) {
                     return Err(format!("s{node} grants s{} a vote that it did not record", received.from));
                 }
@@ -620,7 +620,7 @@ impl StepMapper<'_, '_> {
 
     /// Checks that the core's state matches the specification's.
     fn check_state(&mut self) -> Verdict {
-        let members = self.trace.incarnations.members(self.step.core.configuration());
+        let members = self.checker.incarnations.members(self.step.core.configuration());
         let (core, spec, node) = (self.step.core, self.spec(), self.node);
         let vote = core.hard_state().voted_for.as_ref().map(number_of);
         let actual = (
@@ -630,7 +630,7 @@ impl StepMapper<'_, '_> {
             term_and_index(core.last()),
             core.commit_index().0,
         );
-        let voted_for = spec.voted_for.map(|node| self.trace.incarnations.owner(node));
+        let voted_for = spec.voted_for.map(|node| self.checker.incarnations.owner(node));
         let expected = (spec.term, voted_for, spec.role == Role::Leader, last(&spec.log), spec.commit as u64);
         if actual != expected {
             return Err(format!(

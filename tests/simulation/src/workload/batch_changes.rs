@@ -1,4 +1,4 @@
-//! Membership changes that affect several servers at once.
+//! Simulates clients that request membership changes for several servers at once.
 
 use raft::core::{Input, RequestId};
 use raft::{ConfigurationChange, Suffrage};
@@ -23,7 +23,7 @@ impl World {
     /// already members.
     pub(super) fn random_change_batch(&mut self, node: usize) {
         // Do not remove members while a lost server is being replaced.
-        if self.is_replacing_server() {
+        if self.is_recovering_server() {
             return;
         }
         let Some(core) = &self.servers[node].core else { return };
@@ -50,11 +50,12 @@ impl World {
             }
         }
         let index = core.configuration_index();
+        // Half of the requests are conditional on the current configuration index.
         let expected = Some(index).filter(|_| random.random_range(0..2) == 0);
         let input = |request| Input::ChangeMembership { request, changes, expected };
         self.submit(node, ClientRequest::Change, input);
         let is_joint = self.servers[node].core.as_ref().is_some_and(|core| core.configuration().is_joint());
-        if is_joint && self.has_faults() && chance_per_mille(&mut self.workload.random, 500) {
+        if is_joint && self.is_injecting_faults() && chance_per_mille(&mut self.workload.random, 500) {
             self.disrupt_joint_configuration(node);
         }
     }

@@ -1,5 +1,6 @@
 //! Lease reads. The client gets an index and the lease's expiry, reads the state after a delay, and checks the server's
-//! clock last, because the process may have been paused meanwhile (known failure mode L07).
+//! clock last, because the process may have been paused meanwhile (known failure mode L07 in
+//! `tests/simulation/catalogue.md`).
 
 use std::time::Duration;
 
@@ -56,6 +57,8 @@ impl World {
         request
     }
 
+    /// Checks that a lease ends within an election timeout of the last quorum contact, less the allowance for clock
+    /// drift.
     pub(super) fn check_lease(&mut self, node: usize, before: CoreState, until: Time) {
         let Some(core) = &self.servers[node].core else { return };
         let drift = self.options.config.clock_drift_permille;
@@ -67,7 +70,7 @@ impl World {
 
     /// Handles a confirmed lease read, which the client may act on only after a delay.
     pub(super) fn on_lease_confirmed(&mut self, node: usize, read: PendingRead) {
-        if !self.has_faults() || chance_per_mille(&mut self.workload.random, 500) {
+        if !self.is_injecting_faults() || chance_per_mille(&mut self.workload.random, 500) {
             return self.on_read_confirmed(node, read);
         }
         let random = &mut self.workload.random;

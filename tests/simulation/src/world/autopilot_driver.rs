@@ -1,10 +1,10 @@
-//! Runs autopilot on the leader, as one task per term. The library decides the sequence of operations, and this module
-//! carries them out as events.
+//! Runs autopilot on the leader, as one task per term. On each tick (an update), the `autopilot` library decides a
+//! sequence of operations, and this module carries them out as events.
 //!
-//! The main operation is a round, one iteration of the control loop, which yields a state and at most one step: a
-//! membership change or a leadership transfer. Others run a probe, a no-op entry that shows which servers can persist,
-//! or store the ledger, the autopilot state that survives a failover. `Run` holds the library's state between rounds,
-//! and a `Mutant` is a deliberately planted bug.
+//! The main operation is a round, one iteration of the control loop, which yields a cluster state and at most one step:
+//! a membership change or a leadership transfer. Other operations run a probe (a no-op entry that shows which servers
+//! can write to disk) or store the ledger (the autopilot state that survives a failover). `Run` is the library's state
+//! between rounds, and a `Mutant` is a deliberately planted bug.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -108,7 +108,7 @@ impl World {
             .tasks
             .get(&node)
             .filter(|task| task.generation == generation)
-            .map(|task| task.run.term());
+            .map(|task| task.loop_state.term());
         if leader_term != task_term {
             let lag = between(&mut self.fleet.random, Duration::ZERO, TASK_SWITCH_DELAY);
             self.schedule_control(lag, ControlEvent::LeadershipChanged { node, generation });
@@ -123,12 +123,12 @@ impl World {
         }
         let leader_term = server.core.as_ref().filter(|core| core.role() == Role::Leader).map(RaftCore::term);
         let current = self.fleet.tasks.get(&node).filter(|task| task.generation == generation);
-        if current.map(|task| task.run.term()) == leader_term {
+        if current.map(|task| task.loop_state.term()) == leader_term {
             return;
         }
         self.fleet.tasks.remove(&node);
         let Some(term) = leader_term else { return };
-        // Every later step of the core triggers this check again.
+        // If the leader has not caught up yet, the next input to its Raft core repeats this check.
         if settings.stores_ledgers && !self.has_caught_up(node) {
             return;
         }
@@ -136,19 +136,19 @@ impl World {
         let local = self.servers[node].clock.local(self.now);
         self.fleet.last_task_id += 1;
         let task_id = self.fleet.last_task_id;
-        let run = Run::new(term, local, settings.update_interval, settings.reconcile_interval)
+        let loop_state = Run::new(term, local, settings.update_interval, settings.reconcile_interval)
             .with_fast_repair(true);
         let task = AutopilotTask {
             id: task_id,
             generation,
-            first_deadline: local + run.first_round_wait(),
-            run,
+            first_round_deadline: local + loop_state.first_round_wait(),
+            loop_state,
             state: State::default(),
             plan: Plan::default(),
             stage: Stage::Idle,
             probing: None,
-            request: None,
-            sequence: None,
+            request_inputs: None,
+            operations: None,
             storage_alarms: StorageAlarms::default(),
             rounds: 0,
             next_tick: self.now + settings.update_interval,
@@ -190,8 +190,8 @@ impl World {
             task.next_tick = self.now + settings.update_interval;
         }
         let latest = Published::new(local, &task.state, &task.plan, &task.overrides, &task.storage_alarms);
-        task.sequence = Some(Mutant::with_enabled(self.options.mutant, || {
-            Sequence::update(&mut task.run, trigger, latest)
+        task.operations = Some(Mutant::with_enabled(self.options.mutant, || {
+            Sequence::update(&mut task.loop_state, trigger, latest)
         }));
         self.continue_update(node, task_id, &library::Outcome::Done);
     }
@@ -202,11 +202,11 @@ impl World {
         let Some(task) = self.fleet.tasks.get_mut(&node).filter(|_| exists) else { return };
         task.stage = Stage::Updating;
         let latest = Published::new(local, &task.state, &task.plan, &task.overrides, &task.storage_alarms);
-        let next = |sequence: &mut Sequence| sequence.next(&mut task.run, latest, outcome);
+        let next = |sequence: &mut Sequence| sequence.next(&mut task.loop_state, latest, outcome);
         let Some(operation) =
-            Mutant::with_enabled(self.options.mutant, || task.sequence.as_mut().and_then(next))
+            Mutant::with_enabled(self.options.mutant, || task.operations.as_mut().and_then(next))
         else {
-            task.sequence = None;
+            task.operations = None;
             return self.admit_new_server(node, task_id);
         };
         match operation {
@@ -222,8 +222,8 @@ impl World {
             }
             Operation::Defer { .. } => self.record_coverage("autopilot: stale decisions"),
             Operation::StoreLedger => {
-                task.run.stored(local);
-                // This application skips some ledgers, but never the one before a transfer.
+                task.loop_state.stored(local);
+                // The simulated application skips some ledgers, but never the one before a leadership transfer.
                 match task.plan.step.as_ref().map(|planned| &planned.step) {
                     Some(Step::Transfer { .. }) => self.store_ledger(node),
                     _ => task.ledger_due = true,
@@ -237,7 +237,7 @@ impl World {
         self.continue_update(node, task_id, &library::Outcome::Done);
     }
 
-    /// Continues the update in a later event, because a step of the core may be in progress.
+    /// Continues the update in a later event, because the Raft core may be handling an input right now.
     fn continue_after(&mut self, after: Duration, node: usize, task_id: u64, outcome: library::Outcome) {
         self.schedule_control(after, ControlEvent::Continue { node, task_id, outcome: Box::new(outcome) });
     }
@@ -265,7 +265,7 @@ impl World {
         let settings = self.options.autopilot.clone()?;
         let mutant = self.options.mutant;
         let fetched = self.application_stats(node);
-        let enabled = self.fleet.disabled_until <= self.now;
+        let enabled = self.fleet.reconciliation_disabled_until <= self.now;
         let local = self.servers[node].clock.local(self.now);
         let promoter = settings.policy.promoter();
         let QueryResults { at, mode, view, config, known } = results;
@@ -279,8 +279,8 @@ impl World {
         task.storage_alarms.observe(at, &view, Vec::new());
         let (overrides, loads_ledger) = (task.overrides.clone(), !task.ledger_loaded);
         let mut inputs = Mutant::with_enabled(mutant, || {
-            task.run.record_responses(at, Some(config), known);
-            task.run.measured(latencies, links);
+            task.loop_state.record_responses(at, Some(config), known);
+            task.loop_state.measured(latencies, links);
             let capabilities = CAPABILITIES;
             // The library calls the operator overrides `hand`, and the application's server stats `fetched`.
             let gathered = Gathered {
@@ -291,7 +291,7 @@ impl World {
                 hand: overrides,
                 reconciliation_enabled: enabled,
             };
-            task.run.inputs(at, mode, gathered)
+            task.loop_state.inputs(at, mode, gathered)
         });
         if loads_ledger {
             self.import_ledger(node, &mut inputs);
@@ -300,20 +300,20 @@ impl World {
         let task = self.fleet.tasks.get_mut(&node)?;
         let task_id = task.id;
         if task.rounds == 0
-            && local < task.first_deadline
-            && !task.run.is_first_round_complete(&inputs.view, &round.state, true)
+            && local < task.first_round_deadline
+            && !task.loop_state.is_first_round_complete(&inputs.view, &round.state, true)
         {
             // Keep the health history (`memory`) for the next attempt.
-            task.run.memory = inputs.memory;
+            task.loop_state.memory = inputs.memory;
             self.schedule_control(Run::FIRST_ROUND_PAUSE, ControlEvent::FirstRound { node, task_id });
             return None;
         }
         task.rounds += 1;
-        task.run.memory = round.memory.clone();
+        task.loop_state.memory = round.memory.clone();
         (task.state, task.plan) = (round.state.clone(), round.plan.clone());
         self.update_replicated_ledgers();
         self.check_round(node, &inputs, &round);
-        self.end_holds(node);
+        self.end_stop_approvals(node);
         self.failure.is_none().then_some((inputs, round))
     }
 
@@ -411,7 +411,7 @@ impl World {
         let decided_on = plan.configuration_index;
         let expected = Mutant::with_enabled(mutant, || expected(decided_on, CAPABILITIES));
         let step = planned.step.clone();
-        if self.raft_refuses(step.id()) {
+        if self.raft_rejects_changes_for(step.id()) {
             let refused = Outcome::Refused(Refusal::StorageFailed);
             return self.finish_change(node, Some(&step), &refused);
         }
@@ -492,12 +492,13 @@ impl World {
         let Some(task) = self.fleet.tasks.get_mut(&node) else { return };
         let task_id = task.id;
         task.stage = Stage::Updating;
-        let known = step.and_then(Step::demoted_or_removed).and_then(|id| task.run.known().servers.get(id));
+        let known =
+            step.and_then(Step::demoted_or_removed).and_then(|id| task.loop_state.known().servers.get(id));
         // The library's `incarnation` is the process generation, a number that each restart raises.
         let incarnation = known.and_then(|server| server.incarnation);
         let Some(step) = step else {
             if let (None, Some(id)) = (&failure, task.admitting.take()) {
-                task.run.reconcile_soon(local);
+                task.loop_state.reconcile_soon(local);
                 self.clear_tombstone(node, &id);
             }
             self.record_coverage(if failure.is_none() {
@@ -511,11 +512,11 @@ impl World {
             };
         };
         match (&failure, task.plan.step.as_ref().map(|planned| &planned.reason)) {
-            (Some(error), _) => Mutant::with_enabled(mutant, || task.run.failed(local, step, error)),
+            (Some(error), _) => Mutant::with_enabled(mutant, || task.loop_state.failed(local, step, error)),
             (None, Some(why)) => {
-                let (term, by) = (task.run.term(), &Actor::AUTOPILOT);
+                let (term, by) = (task.loop_state.term(), &Actor::AUTOPILOT);
                 let performed = Performed { at: local, term, by, why, index: None, incarnation };
-                task.run.performed(step, &performed);
+                task.loop_state.performed(step, &performed);
             }
             (None, None) => {}
         }
@@ -549,7 +550,8 @@ impl World {
         self.continue_after(Duration::ZERO, node, task_id, failure.map_or(library::Outcome::Done, failed));
     }
 
-    /// Counts a step by its outcome. A swap replaces one voter with another; its `class` is set if the old one is dead.
+    /// Counts a step by its outcome. A swap replaces a voter, and `class` (how a server is dead) is set if that one is
+    /// dead.
     fn count_step(&mut self, failure: Option<&ClusterError>, step: &Step) {
         self.record_coverage(match (failure, step) {
             (None, Step::Promote { .. }) => "autopilot: promotions",
@@ -575,16 +577,16 @@ impl World {
         let (now, local) = (self.now, self.servers[node].clock.local(self.now));
         let Some(task) = self.fleet.tasks.get_mut(&node) else { return };
         task.stage = Stage::Idle;
-        let store = task.ledger_due && now.since(task.ledger_stored_at) >= settings.ledger_every;
+        let store = task.ledger_due && now.since(task.ledger_stored_at) >= settings.ledger_interval;
         task.ledger_due &= !store;
         let tick = (task.next_tick.since(now).max(Duration::from_millis(1)), Trigger::Interval);
-        let early = task.run.early_update(&task.state, &task.plan, &task.overrides, local);
+        let early = task.loop_state.early_update(&task.state, &task.plan, &task.overrides, local);
         let (after, trigger) = early.filter(|(pause, _)| *pause < tick.0).unwrap_or(tick);
         task.timer += 1;
         let update = ControlEvent::Update { node, task_id, timer: task.timer, trigger };
         self.schedule_control(after, update);
         if store {
-            // Use a separate event, because this may be running inside a step of the core.
+            // Use a separate event, because the Raft core may be handling an input right now.
             self.schedule_control(Duration::ZERO, ControlEvent::StoreLedger { node, task_id });
         }
     }
@@ -619,7 +621,8 @@ impl World {
         self.submit(node, ClientRequest::Change, input)
     }
 
-    fn raft_refuses(&self, id: &ServerId) -> bool {
+    /// Whether an injected fault makes Raft reject all changes for this server.
+    fn raft_rejects_changes_for(&self, id: &ServerId) -> bool {
         self.fleet.rejected_server.as_ref().is_some_and(|(refused, until)| refused == id && *until > self.now)
     }
 

@@ -1,4 +1,5 @@
-//! Requests that are refused because their sender has no cluster id.
+//! Simulates the rejection of a request whose sender lacks the receiver's cluster id. The rejection carries that id, so
+//! that the sender can learn it.
 
 use raft::ClusterId;
 use raft::core::{Request, Sequence};
@@ -7,8 +8,9 @@ use super::{Event, World};
 use crate::server::ReceivedRequest;
 
 impl World {
-    /// Reports the cluster id to a sender that is ignored for having none or that campaigns, as the driver does. Other
-    /// refusals change nothing in the sender's core, so they are left to time out.
+    /// If the receiver rejects a request, and the sender has no cluster id or is campaigning, sends the receiver's
+    /// cluster id back, as the production Raft driver does. Other rejections would not change the sender's state, so
+    /// those requests simply time out.
     pub(super) fn report_cluster_id(&mut self, node: usize, received: &ReceivedRequest) {
         let ReceivedRequest { from, generation, sequence, expected_peer, .. } = *received;
         let Some(core) = &self.servers[node].core else { return };

@@ -25,7 +25,7 @@ impl World {
         let others = core.configuration().all_servers().filter_map(|member| {
             let progress = core.follower(&member.id)?;
             let stats = ServerStats {
-                // `heard`: whether the follower has responded in this term.
+                // `heard` says whether the follower has responded in this term, and `contact` when it last did.
                 last_contact: progress.heard.then(|| local.since(progress.contact)),
                 last_term: progress.matched.term,
                 last_index: progress.matched.index,
@@ -64,13 +64,14 @@ impl World {
             .collect()
     }
 
-    /// The round trips from each voter that responds to the leader to the other members.
+    /// The round-trip times from each voter to the other members. Voters that the leader cannot reach are omitted.
     pub(super) fn links(&self, leader: usize) -> Links {
         let Some(core) = &self.servers[leader].core else { return Links::new() };
         let (id, cuts) = (|node: usize| self.servers[node].id(), &self.network.cuts);
         let members: Vec<usize> =
             (0..self.servers.len()).filter(|node| core.configuration().server(id(*node)).is_some()).collect();
         let round_trip = |from: usize, to: usize| {
+            // An undialable server accepts no incoming connections.
             let cut = cuts.contains(&(from, to))
                 || cuts.contains(&(to, from))
                 || self.network.undialable == Some(to);

@@ -1,8 +1,8 @@
-//! Compaction without a snapshot. A server either evicts applied entries from memory and keeps them only on disk, or
-//! records a checkpoint: the log position that an on-disk state machine has made durable.
+//! Simulates log compaction without a snapshot. A server either evicts applied entries from memory and keeps them only
+//! on disk, or records a checkpoint: the log position up to which an on-disk state machine is durable.
 //!
-//! The simulated disk stores a checkpoint as a snapshot that represents the database. The server can restart from it,
-//! but cannot send it.
+//! The simulated disk stores a checkpoint as a snapshot, which stands in for the state machine's database. The server
+//! can restart from that snapshot, but cannot send it to a follower.
 
 use raft::core::{EntryKind, Input, Persisted, Prefix, SnapshotMeta};
 use rand::RngExt;
@@ -30,7 +30,8 @@ impl World {
         }
     }
 
-    /// Reports a stored state to the core, as a checkpoint if the driver would have made one.
+    /// Tells the Raft core that a copy of the state machine is stored. It is reported as a checkpoint if the production
+    /// driver would have made one, and otherwise as a snapshot.
     pub(super) fn report_stored(&mut self, node: usize, meta: SnapshotMeta) {
         let server = &mut self.servers[node];
         let Some(core) = &mut server.core else { return };
@@ -46,7 +47,7 @@ impl World {
             }
             return;
         }
-        // The disk keeps only the latest states.
+        // The disk keeps only the latest few snapshots.
         let oldest =
             server.disk.snapshots.first().map_or(meta.last.index, |snapshot| snapshot.meta.last.index);
         server.disk.checkpoint = Some(meta.last);
@@ -55,8 +56,9 @@ impl World {
         self.record_coverage("checkpoints stored");
     }
 
-    /// Turns the snapshot back into a checkpoint, and leaves some committed entries to be applied from the disk. The
-    /// returned `Prefix` describes what was not loaded: that checkpoint and those entries.
+    /// Simulates a restart that loads only the end of the log into memory. A snapshot that stands in for a checkpoint
+    /// is turned back into one, and some committed entries are left to be applied from the disk. The returned `Prefix`
+    /// describes that checkpoint and those entries.
     pub(super) fn load_partially(&mut self, node: usize, mut persisted: Persisted) -> (Prefix, Persisted) {
         let (server, mut prefix) = (&mut self.servers[node], Prefix::default());
         let applied = server.state_machine.last_applied;

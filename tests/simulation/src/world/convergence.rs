@@ -13,8 +13,8 @@ use crate::mutant::Mutant;
 use crate::random::{Random, stream};
 
 impl World {
-    /// Chooses what stays broken after fault injection ends: nothing; one dead voter, preferably the leader; or as many
-    /// servers as the quorum can spare, each dead or partitioned in one or both directions.
+    /// Chooses what stays broken after fault injection ends. Depending on the seed, that is nothing, one dead voter
+    /// (preferably the leader), or as many servers as the cluster can lose, each either dead or partitioned.
     pub(super) fn choose_ending(&mut self) {
         self.update_readmissions();
         if self.options.autopilot.is_some() {
@@ -24,26 +24,29 @@ impl World {
             1 | 3 => {
                 let leader = liveness::established_leader(&self.servers);
                 let order = leader.into_iter().chain(0..self.servers.len());
-                let victim = order.into_iter().find(|node| self.can_lose(&BTreeSet::from([*node])));
+                let victim =
+                    order.into_iter().find(|node| self.can_lose_permanently(&BTreeSet::from([*node])));
                 let Some(node) = victim else { return };
                 self.record_coverage("servers that stay dead after the faults");
                 self.crash(node);
-                self.broken.insert(node);
+                self.left_broken.insert(node);
             }
             2 => self.break_all_but_quorum(),
             _ => {}
         }
     }
 
+    /// Permanently crashes or partitions (in one or both directions) as many servers as possible while keeping a
+    /// quorum.
     fn break_all_but_quorum(&mut self) {
         let (order, mut random) = self.shuffled_servers();
         for node in order {
-            let extended = self.broken.iter().copied().chain([node]).collect();
-            if self.can_lose(&extended) {
-                self.broken = extended;
+            let extended = self.left_broken.iter().copied().chain([node]).collect();
+            if self.can_lose_permanently(&extended) {
+                self.left_broken = extended;
             }
         }
-        for node in self.broken.clone() {
+        for node in self.left_broken.clone() {
             let (receives, sends) = match random.random_range(0..4) {
                 0 => {
                     self.crash(node);
@@ -58,7 +61,7 @@ impl World {
                 self.network.permanent_cuts.extend((!sends).then_some((node, other)));
             }
         }
-        if !self.broken.is_empty() {
+        if !self.left_broken.is_empty() {
             self.record_coverage("endings with a bare quorum");
         }
     }
@@ -83,7 +86,7 @@ impl World {
             }
             self.servers[node].paused_until = Time::ZERO;
             self.servers[node].disk.slow_until = Time::ZERO;
-            if !self.servers[node].is_up() && !self.broken.contains(&node) {
+            if !self.servers[node].is_up() && !self.left_broken.contains(&node) {
                 self.start(node);
             }
         }
@@ -102,7 +105,7 @@ impl World {
         if !self.run_until(limit, |world| liveness::established_leader(&world.servers).is_some()) {
             return self.check("liveness", Err(format!("no leader within {limit:?} after the faults ended")));
         }
-        self.record_max_since("ms until a leader after healing, at most", began);
+        self.record_max_time_since("ms until a leader after healing, at most", began);
         if self.options.autopilot.is_some() && self.options.seed % 4 == 2 {
             let (order, _) = self.shuffled_servers();
             self.terminate_all_but_quorum(&order);
@@ -126,10 +129,10 @@ impl World {
         let mut last_verdict = Ok(());
         let converged = self.run_until(limit, |world| {
             let Some(leader) = liveness::established_leader(&world.servers) else { return false };
-            last_verdict = liveness::check_converged(&world.servers, leader, &world.broken);
+            last_verdict = liveness::check_converged(&world.servers, leader, &world.left_broken);
             last_verdict.is_ok() && world.workload.is_idle()
         });
-        self.record_max_since("ms until convergence after healing, at most", began);
+        self.record_max_time_since("ms until convergence after healing, at most", began);
         if converged {
             self.check_idle_restart(limit);
         } else {
@@ -154,19 +157,20 @@ impl World {
         }
     }
 
-    /// Checks that a follower that restarts in an idle cluster learns the commit index (known failure mode R15).
+    /// Checks that a follower that restarts in an idle cluster learns the commit index (known failure mode R15 in
+    /// `tests/simulation/catalogue.md`).
     fn check_idle_restart(&mut self, limit: Duration) {
         let leader = liveness::established_leader(&self.servers);
         let follower = (0..self.servers.len()).find(|node| {
-            Some(*node) != leader && !self.servers[*node].permanently_down && !self.broken.contains(node)
+            Some(*node) != leader && !self.servers[*node].permanently_down && !self.left_broken.contains(node)
         });
-        let Some(follower) = follower.filter(|_| !self.is_replacing_server()) else { return };
+        let Some(follower) = follower.filter(|_| !self.is_recovering_server()) else { return };
         self.crash(follower);
         self.start(follower);
         let mut last_verdict = Ok(());
         let converged = self.run_until(limit, |world| {
             let Some(leader) = liveness::established_leader(&world.servers) else { return false };
-            last_verdict = liveness::check_converged(&world.servers, leader, &world.broken);
+            last_verdict = liveness::check_converged(&world.servers, leader, &world.left_broken);
             last_verdict.is_ok()
         });
         if !converged {
@@ -196,7 +200,8 @@ impl World {
         }
     }
 
-    pub(super) fn record_max_since(&mut self, counter: &'static str, began: Time) {
+    /// Records the time since `began` in a coverage counter that keeps the maximum, in milliseconds.
+    pub(super) fn record_max_time_since(&mut self, counter: &'static str, began: Time) {
         self.record_max(counter, self.now.since(began));
     }
 

@@ -1,6 +1,10 @@
-//! Delivers requests, responses, request failures and client inputs to the Raft cores. A message carries a process
-//! generation, which each restart raises, so that it does not reach a later process. A `Mutant` is a deliberately
-//! planted bug.
+//! Delivers requests, responses, request failures and client inputs to the simulated servers' Raft state machines
+//! (`RaftCore`). `World::step` passes one input to a server, and `World::check` records the result of an invariant
+//! check.
+//!
+//! Each start and crash of a server increments its generation. A message carries the generation that it is meant for,
+//! so that it does not reach a restarted process. A `Mutant` is a deliberately planted bug that the checks should
+//! detect.
 
 use raft::core::{Input, ReplyToken, Request, Response, Sequence};
 
@@ -10,6 +14,8 @@ use crate::server::ReceivedRequest;
 use crate::state_machine::Snapshot;
 
 impl World {
+    /// Delivers a request to server `node`, after storing the snapshot that comes with it. If the server is down or its
+    /// disk fails, the sender gets a failure after the maximum network delay.
     pub(super) fn deliver_request(
         &mut self,
         node: usize,
@@ -18,14 +24,14 @@ impl World {
     ) {
         let sender = (received.from, received.generation, received.sequence);
         if !self.servers[node].is_up() || self.servers[node].disk.failed {
-            let after = self.options.delay.1;
+            let max_delay = self.options.delay.1;
             self.schedule(
-                after,
+                max_delay,
                 Event::RequestFailed { node: sender.0, generation: sender.1, sequence: sender.2 },
             );
             return;
         }
-        let stored = snapshot.as_ref().map(|snapshot| snapshot.meta.last);
+        let snapshot_last = snapshot.as_ref().map(|snapshot| snapshot.meta.last);
         if let Some(mut snapshot) = snapshot {
             if self.options.mutant == Some(Mutant::SnapshotStale)
                 && let Some(older) = self.servers[received.from].disk.snapshots.first()
@@ -33,11 +39,12 @@ impl World {
                 snapshot.state = older.state.clone();
             }
             if !self.store_received_snapshot(node, snapshot) {
-                let after = self.options.delay.1;
+                let max_delay = self.options.delay.1;
                 let (node, generation, sequence) = sender;
-                return self.schedule(after, Event::RequestFailed { node, generation, sequence });
+                return self.schedule(max_delay, Event::RequestFailed { node, generation, sequence });
             }
         }
+        // The core's response will carry this token, which matches it to the request.
         self.next_token += 1;
         let reply = ReplyToken(self.next_token);
         let from = self.servers[received.from].peer.clone();
@@ -47,9 +54,9 @@ impl World {
         }
         self.report_cluster_id(node, &received);
         self.servers[node].received.insert(reply, received);
-        // `regard` is the identity that the sender expects the receiver to have.
+        // The core's field `regard` is the identity that the sender expects the receiver to have.
         self.step(node, Input::Request { from, request, reply, regard: expected_peer });
-        if let Some(last) = stored {
+        if let Some(last) = snapshot_last {
             self.discard_if_rejected(node, last);
         }
     }
@@ -71,6 +78,7 @@ impl World {
         true
     }
 
+    /// Checks that a snapshot holds the state that other servers had at its index, and no data of another cluster.
     pub(super) fn check_snapshot(&mut self, node: usize, snapshot: &Snapshot) {
         let id = self.servers[node].peer.id.as_str();
         let verdict = self.checks.state_machine_safety.check_snapshot(id, snapshot);
@@ -79,6 +87,7 @@ impl World {
         self.check("clusters", same_cluster);
     }
 
+    /// Delivers the response from server `from` to the request that `node` sent with this sequence number.
     pub(super) fn deliver_response(
         &mut self,
         node: usize,
@@ -110,6 +119,7 @@ impl World {
         self.step(node, Input::Response { from, sequence, response });
     }
 
+    /// Tells a server that its request has failed, unless the response has already arrived.
     pub(super) fn fail_request(&mut self, node: usize, generation: u64, sequence: Sequence) {
         if !self.is_same_process(node, generation) {
             return;
@@ -122,10 +132,11 @@ impl World {
     }
 
     pub(super) fn deliver_client_input(&mut self, node: usize, generation: u64, input: Input) {
-        // Cancel a membership change if a server was lost while it waited in the socket: it could add that server.
-        let too_late =
+        // A delayed membership change is cancelled if any server is permanently down by now, because the change could
+        // add that server.
+        let cancelled =
             self.servers.iter().any(|server| server.permanently_down) && self.workload.cancel_change(&input);
-        if self.is_same_process(node, generation) && !too_late {
+        if self.is_same_process(node, generation) && !cancelled {
             self.step(node, input);
         }
     }

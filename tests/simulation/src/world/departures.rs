@@ -1,6 +1,8 @@
-//! Handles a server's request to leave and an operator's request to remove a member. Each is decided on an extra round
-//! (iteration) of autopilot's control loop. A removal may first need a probe: a no-op entry that shows which servers
-//! can persist. Servers only leave healthy clusters, so a leave needs none.
+//! Handles a server's request to leave the cluster, and an operator's request to remove a member. To decide a request,
+//! the leader runs an extra round (iteration) of autopilot's control loop.
+//!
+//! A removal may first need a probe: a no-op entry that shows which servers can write to disk. A leave needs no probe
+//! here, because simulated servers only leave healthy clusters.
 
 use autopilot::core::{Inputs, Performed};
 use autopilot::core::{Leave, Probe, Purpose, leave};
@@ -21,16 +23,17 @@ impl World {
         }
         let id = self.servers[node].id().clone();
         match leave(&inputs, &round.state, &id) {
-            // It is no longer a member.
+            // The server is no longer a member.
             Leave::Gone => return true,
-            // It is the last voter, or the quorum needs it, so it has to wait.
+            // The server is the last voter, or the quorum needs it, so it has to wait.
             Leave::Last | Leave::Needed { .. } => {}
-            // This non-voter must be promoted first.
+            // The non-voter `id` must be promoted first, to replace the server.
             Leave::Replace { id, address } => {
                 self.change_membership(leader, ConfigurationChange::AddVoter { id, address });
             }
-            // It may be removed, but a leader first transfers leadership. Until `LEAVING` has passed it counts as
-            // leaving, and the stored ledger (autopilot's replicated state) passes that to the next leader.
+            // The server may be removed, but as the leader it first transfers leadership. It is marked as leaving for
+            // the duration `Overrides::LEAVING`, and the next leader learns that from the ledger (autopilot's
+            // replicated state).
             Leave::Free if node == leader => {
                 if let Some(task) = self.fleet.tasks.get_mut(&leader) {
                     task.overrides.leaving.insert(id, inputs.now + Overrides::LEAVING);
@@ -50,13 +53,14 @@ impl World {
         let id = self.servers[node].id().clone();
         let purpose = Purpose::Removal(id.clone());
         if purpose.needs_probe(&round.state) && self.begin_probe(leader, purpose) {
-            self.fleet.tasks.entry(leader).and_modify(|task| task.request = Some(inputs));
+            self.fleet.tasks.entry(leader).and_modify(|task| task.request_inputs = Some(inputs));
         } else {
             self.decide_removal(leader, &id, &inputs, None);
         }
         true
     }
 
+    /// Removes a member on an operator's request, if autopilot considers that safe.
     pub(super) fn decide_removal(
         &mut self,
         leader: usize,
@@ -66,6 +70,7 @@ impl World {
     ) {
         let Some(task) = self.fleet.tasks.get(&leader) else { return };
         let check = || Purpose::Removal(id.clone()).check(&task.state, &task.overrides, probe, inputs.now);
+        // A mutant is a deliberately planted bug, which the checkers should detect.
         match Mutant::with_enabled(self.options.mutant, check) {
             Ok(()) => self.remove_on_request(leader, id, inputs),
             Err(_) => self.record_coverage("autopilot: requested removals that were refused"),
@@ -77,18 +82,19 @@ impl World {
         let accepted =
             self.servers[leader].core.as_ref().is_some_and(|core| core.configuration().server(id).is_none());
         let Some(task) = self.fleet.tasks.get_mut(&leader).filter(|_| accepted) else { return };
-        // Report the removal to autopilot, and have its state stored for later leaders.
+        // Record the removal in autopilot's state, and have that state stored for later leaders.
         let performed = Performed {
             at: inputs.now,
             term: inputs.term,
             by: &Actor::named("operator"),
             why: &Reason::Requested,
             index: None,
-            // The process generation, which each restart raises. The server may rejoin once it has restarted.
+            // Autopilot's `incarnation` is a number that each restart increments. The server may rejoin after a
+            // restart.
             incarnation: inputs.known.servers.get(id).and_then(|known| known.incarnation),
         };
-        task.run.reconcile_soon(inputs.now);
-        task.run.removed(id, inputs.view.configuration.is_voter(id), &performed);
+        task.loop_state.reconcile_soon(inputs.now);
+        task.loop_state.removed(id, inputs.view.configuration.is_voter(id), &performed);
         task.ledger_due = true;
     }
 }

@@ -1,7 +1,8 @@
-//! Performs a Raft core's effects, as the real driver does: disk writes, messages, applying entries, and snapshots.
+//! Performs the effects that a Raft core outputs, as the production driver does: writing to disk, sending messages,
+//! applying entries and taking snapshots.
 //!
 //! A `Mutant` is a deliberately planted bug that the checkers should detect. An incarnation is the random id of a
-//! server's disk, and a generation a number that each restart of its process raises.
+//! server's disk. A generation is a counter that each start and crash of the server increments.
 
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ impl World {
     pub(super) fn perform(&mut self, node: usize, before: CoreState, effect: Effect) {
         match effect {
             Effect::Persist(write) => self.persist(node, before, write),
-            // `regard` is the identity that the sender expects the receiver to have.
+            // The core's field `regard` is the identity that the sender expects the receiver to have.
             Effect::Send { to, sequence, request, regard: expected_peer } => {
                 self.send(node, &to, sequence, request, expected_peer);
             }
@@ -116,14 +117,14 @@ impl World {
         if let Some(term) = request.term()
             && !matches!(request, Request::PreVote { .. })
         {
-            self.record_announced_term(node, term);
+            self.record_sent_term(node, term);
         }
         self.check_outgoing_request(node, to, &request);
         let generation = self.servers[node].generation;
         let sent = SendTime { at: self.now, local: self.servers[node].clock.local(self.now) };
         self.checks.quorum_contact.record_request(node, generation, sequence, target, sent);
         let snapshot = self.snapshot_for(node, &request);
-        let target_works = self.servers[target].is_up() && !self.broken.contains(&target);
+        let target_works = self.servers[target].is_up() && !self.left_broken.contains(&target);
         if snapshot.is_some() && target_works {
             *self.snapshots_sent.entry(target).or_default() += 1;
         }
@@ -134,6 +135,7 @@ impl World {
             self.record_coverage("snapshots deleted before they were sent");
             return;
         }
+        // An undialable server accepts no incoming connections.
         if self.network.undialable == Some(target) {
             return;
         }
@@ -186,8 +188,9 @@ impl World {
         self.check("failed_disk", failed_disk::check_request(&self.servers[node], request));
     }
 
-    /// Handles a request to an address where its receiver no longer is. Another server there refuses it; otherwise it
-    /// times out (known failure mode M12).
+    /// Handles a request that is sent to a server's previous address (known failure mode M12 in
+    /// `tests/simulation/catalogue.md`). If another server now has that address, it refuses the request. Otherwise the
+    /// request times out.
     fn send_to_stale_address(&mut self, node: usize, to: &Peer, sequence: raft::core::Sequence) {
         let Some(intended) = self.servers.iter().position(|server| server.peer.id == to.id) else {
             return self.check(
@@ -207,9 +210,9 @@ impl World {
         self.schedule(after, Event::RequestFailed { node, generation, sequence });
     }
 
-    fn record_announced_term(&mut self, node: usize, term: raft::Term) {
+    fn record_sent_term(&mut self, node: usize, term: raft::Term) {
         let server = &mut self.servers[node];
-        server.announced_term = server.announced_term.max(term);
+        server.highest_sent_term = server.highest_sent_term.max(term);
     }
 
     pub(super) fn snapshot_for(&mut self, node: usize, request: &Request) -> Option<Snapshot> {
@@ -237,7 +240,7 @@ impl World {
             );
         };
         if let Some(term) = response.term() {
-            self.record_announced_term(node, term);
+            self.record_sent_term(node, term);
         }
         let server = &self.servers[node];
         let failed_disk_verdict = failed_disk::check_response(server, &response);
@@ -265,7 +268,7 @@ impl World {
             self.check("reads", verdict);
         }
         let response = self.forge(response);
-        // This process generation marks a request that a scenario injected.
+        // A generation of `u64::MAX` marks a request that a scripted scenario injected.
         if received.generation == u64::MAX {
             self.injected_responses.push((node, response));
         } else if self.hold_responses == Some((node, received.from)) {
@@ -279,6 +282,7 @@ impl World {
         }
     }
 
+    /// Turns a rejection into a success if the planted bug calls for that.
     fn forge(&mut self, response: Response) -> Response {
         match (self.options.mutant, response) {
             (Some(Mutant::GrantForged), Response::Vote { term, granted: false, incarnation }) => {
@@ -316,7 +320,7 @@ impl World {
             return;
         }
         server.applying = true;
-        let (generation, idle) = (server.generation, server.idle_until.since(self.now));
+        let (generation, idle) = (server.generation, server.apply_stalled_until.since(self.now));
         let latency = between(&mut self.disk_random, Duration::ZERO, self.options.apply_time);
         self.schedule(idle + latency, Event::ApplyDone { node, generation });
     }
@@ -368,10 +372,11 @@ impl World {
             let verdict = self.checks.clients.check_applied(value(entry), position);
             self.check("clients", verdict);
         }
-        self.record_state(node);
+        self.record_state_hash(node);
         self.respond_to_proposal(node, entry, response);
     }
 
+    /// How often to apply this entry: once, unless a planted bug skips or repeats it.
     fn times_applied(&mut self, entry: &Entry) -> u32 {
         let affected = entry.kind == EntryKind::Command && chance_per_mille(&mut self.disk_random, 20);
         match self.options.mutant {
@@ -448,7 +453,7 @@ impl World {
         let before = std::mem::replace(&mut server.state_machine, (*snapshot.state).clone());
         let (before, applied) = (before.last_restore, before.last_applied.index);
         server.to_apply.retain(|entry| entry.id.index > index);
-        server.states.clear();
+        server.recent_hashes.clear();
         let generation = server.generation;
         self.count_restore_recovery(before, &snapshot.state);
         self.check_rollback(node, (before, applied), index);
@@ -463,7 +468,7 @@ impl World {
         self.abandon_through(node, index);
         self.servers[node].restoring += 1;
         let mut latency = between(&mut self.disk_random, Duration::ZERO, self.options.apply_time);
-        if self.has_faults() && chance_per_mille(&mut self.disk_random, 100) {
+        if self.is_injecting_faults() && chance_per_mille(&mut self.disk_random, 100) {
             latency += self.options.request_timeout * 3;
             self.record_coverage("restores that are slower than a request's timeout");
         }

@@ -1,5 +1,5 @@
-//! The events of a simulation, and their order in the queue. A process generation is a number that each start and crash
-//! of a server raises, so that events for an earlier process can be dropped.
+//! The events of a simulation, and their order in the queue. A server's process generation is a counter that each start
+//! and crash increments, so that events for an earlier process can be dropped.
 
 use raft::core::{Input, Response, Sequence, WriteId};
 use raft::{ClusterId, EntryId, LogIndex, Time};
@@ -13,7 +13,7 @@ use crate::world::{ForeignMessage, Repair};
 /// A simulation event.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// A core's timer fires.
+    /// A timer of a server's Raft core fires.
     Wake {
         /// The server.
         node: usize,
@@ -70,7 +70,8 @@ pub enum Event {
         generation: u64,
         /// The last completed write.
         through: WriteId,
-        /// Whether to notify the core. Only a deliberately planted bug separates completion from notification.
+        /// Whether to notify the Raft core. It is false only under a deliberately planted bug, which notifies the core
+        /// before the write completes.
         notify: bool,
     },
     /// A delayed write completion reaches the core.
@@ -155,7 +156,7 @@ pub enum Event {
         /// Its size.
         size: Option<u64>,
     },
-    /// A leader's snapshot that the core rejected is deleted.
+    /// A follower deletes a snapshot that it received from the leader, but that its Raft core rejected.
     DeleteRejectedSnapshot {
         /// The server.
         node: usize,
@@ -182,7 +183,7 @@ pub enum Event {
         /// The request.
         input: Box<Input>,
     },
-    /// An event of autopilot, its application or the machines.
+    /// An event outside Raft: autopilot, gossip, machines or operators.
     Control(Box<ControlEvent>),
     /// A lease read reaches a server whose clock reading is stale.
     StaleClockRead {
@@ -209,7 +210,7 @@ pub enum Event {
         /// When they stop.
         until: Time,
     },
-    /// A message from the other cluster arrives.
+    /// A message arrives from a second cluster that shares the network.
     Foreign(Box<ForeignMessage>),
     /// An operator confuses servers of the two clusters.
     MixUpClusters,

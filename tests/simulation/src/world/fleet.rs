@@ -1,6 +1,8 @@
 //! The fleet (the machines that autopilot manages) and its faults: machines that join, leave, flap, reboot and are
-//! terminated, manual membership changes, and applications whose gossip is late, incomplete or wrong. Gossip carries
-//! each process's generation (`incarnation` in the library), a number that each restart raises.
+//! terminated, manual membership changes, and gossip that is late, incomplete or wrong.
+//!
+//! The *application* is the program that embeds autopilot on each server, and tells it from gossip which servers are
+//! alive. Gossip also carries each server's generation (`incarnation` in autopilot), which each restart increments.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,11 +33,14 @@ impl World {
     /// Schedules the first machine fault, operator request and upgrade.
     pub(super) fn start_fleet(&mut self) {
         let Some(settings) = self.options.autopilot.clone() else { return };
-        if !settings.fleet_every.is_zero() {
-            self.schedule(settings.fleet_every, Event::Control(Box::new(ControlEvent::FleetFault)));
+        if !settings.fleet_fault_interval.is_zero() {
+            self.schedule(settings.fleet_fault_interval, Event::Control(Box::new(ControlEvent::FleetFault)));
         }
-        if !settings.operator_every.is_zero() {
-            self.schedule(settings.operator_every, Event::Control(Box::new(ControlEvent::OperatorRequest)));
+        if !settings.operator_interval.is_zero() {
+            self.schedule(
+                settings.operator_interval,
+                Event::Control(Box::new(ControlEvent::OperatorRequest)),
+            );
         }
         self.schedule_upgrade();
     }
@@ -225,8 +230,8 @@ impl World {
             });
             return self.terminate(node);
         }
-        // Autopilot keeps a server that still replicates, so one that cannot safely stop requests its removal.
-        if self.now >= deadline && !self.has_faults() {
+        // Autopilot does not remove a server that still replicates, so one that cannot safely stop asks to be removed.
+        if self.now >= deadline && !self.is_injecting_faults() {
             self.request_removal(node);
         }
         self.schedule(LEAVE_POLL_INTERVAL, Event::Control(Box::new(ControlEvent::Depart { node, deadline })));
@@ -234,7 +239,7 @@ impl World {
 
     pub(super) fn crash_temporarily(&mut self, node: usize, duration: Duration) {
         // Scripted scenarios have no fault injection phase, but their own crashes must still happen.
-        let is_scripted = self.options.fault_every.is_zero();
+        let is_scripted = self.options.fault_interval.is_zero();
         if (!self.faults_enabled && !is_scripted) || !self.servers[node].is_up() {
             return;
         }
@@ -243,13 +248,13 @@ impl World {
         self.schedule(duration, Event::Restart { node, generation });
     }
 
-    /// Whether the cluster stays available without these servers and those already terminated or leaving. The rest must
-    /// be a quorum in every configuration that any server may still use, even if the lost servers had just been
-    /// promoted. No server that lost its data may be waiting for readmission.
+    /// Whether the cluster stays available without these servers and those already terminated or leaving. The others
+    /// must be a quorum in every configuration that any server may still use, even if the lost servers had just been
+    /// promoted. It is false while a server that lost its data is waiting to be accepted as a voter again.
     fn survives_without(&self, lost: &BTreeSet<usize>) -> bool {
         let lost: BTreeSet<usize> =
             lost.iter().chain(&self.fleet.terminated).chain(&self.fleet.leaving).copied().collect();
-        if self.is_replacing_server() || !self.has_quorum_without(&lost) {
+        if self.is_recovering_server() || !self.leader_has_quorum_without(&lost) {
             return false;
         }
         let lost: BTreeSet<&ServerId> = lost.iter().map(|node| self.servers[*node].id()).collect();
@@ -294,7 +299,7 @@ impl World {
         let drained = GuaranteeKind::Drained(id.clone());
         let is_drain = |request: &OverrideRequest| matches!(request, OverrideRequest::Drain { server, .. } if server == id);
         let operators = &self.fleet.operators;
-        settings.policy.is_replica(node)
+        settings.policy.is_read_replica(node)
             || settings.policy == Policy::Unsafe
             || operators.queued_overrides.iter().any(is_drain)
             || operators.guarantees.iter().any(|guarantee| guarantee.kind == drained && !guarantee.lifted)
@@ -315,7 +320,7 @@ impl World {
             let now = self.servers[leader].clock.local(self.now);
             let recent = self.options.config.heartbeat_interval * 3 + self.options.delay.1 * 2;
             let follower = core.follower(server.id());
-            // `heard`: whether the follower has responded in this term.
+            // `heard` says whether the follower has responded in this term, and `contact` when it last did.
             node == leader || follower.is_none_or(|f| f.heard && now.since(f.contact) <= recent)
         };
         let is_healthy = |node: usize| {
@@ -332,10 +337,10 @@ impl World {
 
     pub(super) fn inject_fleet_fault(&mut self) {
         let Some(settings) = self.options.autopilot.clone() else { return };
-        if !self.faults_enabled || settings.fleet_every.is_zero() {
+        if !self.faults_enabled || settings.fleet_fault_interval.is_zero() {
             return;
         }
-        let next = settings.fleet_every.mul_f64(self.fleet.random.random_range(0.2..2.0));
+        let next = settings.fleet_fault_interval.mul_f64(self.fleet.random.random_range(0.2..2.0));
         self.schedule(next, Event::Control(Box::new(ControlEvent::FleetFault)));
         let up: Vec<usize> = (0..self.servers.len()).filter(|node| self.servers[*node].is_up()).collect();
         if up.is_empty() {
@@ -364,7 +369,7 @@ impl World {
                 let duration = (settings.update_interval + duration / 2).min(Duration::from_secs(2));
                 self.fleet.pause_before_next_step = Some(duration);
             }
-            94..=95 => self.fleet.disabled_until = self.now + duration * 2,
+            94..=95 => self.fleet.reconciliation_disabled_until = self.now + duration * 2,
             _ => {
                 self.record_coverage("raft: changes refused");
                 let id = self.servers[node].id().clone();
@@ -400,8 +405,8 @@ impl World {
         }
     }
 
-    /// Restarts all servers in turn, at an interval that may be shorter or longer than the stabilization time (known
-    /// failure mode A03).
+    /// Restarts all servers in turn, at an interval that may be shorter or longer than the stabilization time.
+    /// Autopilot must not remove them as dead (known failure mode A03 in `tests/simulation/catalogue.md`).
     fn rolling_reboot(&mut self, stabilization: Duration) {
         self.record_coverage("machines: rolling reboots");
         let random = &mut self.fleet.random;
@@ -426,7 +431,8 @@ impl World {
         }
     }
 
-    /// Suspends the whole cluster, as on a laptop. A single-voter cluster does not notice.
+    /// Pauses all servers at once, as when a laptop that runs them goes to sleep. A single-voter cluster does not
+    /// notice.
     fn suspend_all(&mut self, duration: Duration) {
         self.record_coverage("machines: all suspended at once");
         let until = self.now + duration;
@@ -450,6 +456,7 @@ impl World {
         let change = match suffrage {
             Some(Suffrage::Voter) if !safe => return,
             Some(Suffrage::Voter) if roll < 65 => ConfigurationChange::DemoteVoter { id },
+            // A server that the operator removes is `excluded`: autopilot must not add it again.
             Some(Suffrage::Voter | Suffrage::Nonvoter)
                 if roll < 75 && safe && self.fleet.excluded.is_empty() =>
             {
@@ -569,8 +576,8 @@ impl World {
         }
     }
 
-    /// Checks that the membership converges to what the policy requires (invariant V4), and that the reported state
-    /// becomes accurate (A15).
+    /// Checks that the membership converges to what the policy requires (invariant V4 in `tests/simulation/README.md`),
+    /// and that the reported state becomes accurate (invariant A15).
     pub fn check_fleet_convergence(&mut self) {
         let Some(settings) = self.options.autopilot.clone() else { return };
         self.lift_some_overrides();
@@ -579,7 +586,7 @@ impl World {
         let changes = u32::try_from(self.servers.len() * 2 + 4).unwrap_or(u32::MAX);
         // A server that was approved to stop is not promoted until the approval expires.
         let approval_time =
-            if settings.operator_every.is_zero() { Duration::ZERO } else { Overrides::LEAVING };
+            if settings.operator_interval.is_zero() { Duration::ZERO } else { Overrides::LEAVING };
         // An upgrade may replace the whole cluster meanwhile.
         let upgrade_factor = if settings.policy.builtin().is_some() { 3 } else { 1 };
         let limit = (election * 2 + change_delay * changes) * upgrade_factor + approval_time;
@@ -624,7 +631,7 @@ impl World {
             let message = verdict.err().unwrap_or_default();
             return self.check("v4_final_membership", Err(format!("not within {limit:?}: {message}")));
         }
-        self.record_max_since("autopilot: ms until the final membership after healing, at most", began);
+        self.record_max_time_since("autopilot: ms until the final membership after healing, at most", began);
         let accurate = self.run_until(election + change_delay, |world| {
             let Some(leader) = liveness::established_leader(&world.servers) else { return false };
             let (Some(task), Some(core)) = (world.autopilot_task(leader), &world.servers[leader].core) else {

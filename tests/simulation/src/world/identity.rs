@@ -1,7 +1,8 @@
-//! Disks that are wiped or rolled back, and servers that change their address.
+//! Simulates changes to a server's identity: its disk is wiped or rolled back to an older copy, or its address changes.
 //!
-//! An incarnation is a random number that identifies a server's disk; the initial voters share a fixed bootstrap value.
-//! A server that lost its data is *readmitted* once the configuration accepts its new incarnation.
+//! An incarnation is a random number that identifies a server's disk, and the configuration records it for each voter.
+//! The initial voters share a fixed value instead, the bootstrap incarnation. A server that lost its data is
+//! *readmitted* once the configuration accepts its new incarnation.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -40,7 +41,8 @@ impl World {
         self.swap_disk(node, empty);
     }
 
-    /// Copies a server's disk. Returns `None` if the real stores are running on it.
+    /// Copies a server's disk. Returns `None` if the server is up and runs the production storage code on simulated
+    /// files, because the files could change during the copy.
     #[must_use]
     pub fn copy_disk(&mut self, node: usize) -> Option<Disk> {
         if self.servers[node].is_up() && self.servers[node].disk.files.is_some() {
@@ -64,7 +66,7 @@ impl World {
         server.lost_disks.push(LostDisk::of(&server.disk));
         server.disk_copy = None;
         server.lost_data = true;
-        server.announced_term = raft::Term(0);
+        server.highest_sent_term = raft::Term(0);
         server.highest_term = raft::Term(0);
         server.disk = disk;
     }
@@ -78,17 +80,19 @@ impl World {
         self.servers[node].peer.address = ServerAddress::from(address);
     }
 
-    /// Decides whether a crashing server returns at another address (known failure mode M12). The cluster must tolerate
-    /// its absence until the address is updated.
+    /// Decides whether a crashing server restarts at another address, which can make its peers mistake one server for
+    /// another (known failure mode M12 in `tests/simulation/catalogue.md`). The cluster must tolerate its absence until
+    /// the address is updated.
     pub(crate) fn should_move(&mut self, node: usize) -> bool {
         self.options.autopilot.is_none()
             && chance_per_mille(&mut self.operator_random, MOVE_PER_MILLE)
-            && self.can_lose(&BTreeSet::from([node]))
+            && self.can_lose_permanently(&BTreeSet::from([node]))
     }
 
     /// Gives a server that has just crashed a new address.
     pub(crate) fn move_server(&mut self, node: usize) {
         let server = &self.servers[node];
+        // The generation (the number of starts and crashes so far) gives a port that this server has not used yet.
         let address = self.address(&server.peer.id, server.generation);
         self.set_address(node, address.as_str());
         self.record_coverage("address changes");
@@ -107,7 +111,8 @@ impl World {
         let Some(core) = &self.servers[leader].core else { return };
         let Peer { id, address } = self.servers[node].peer.clone();
         let member = core.configuration().server(&id).filter(|member| member.address != address);
-        let stable = core.configuration_index() <= core.commit_index() && !core.configuration().is_joint();
+        let is_settled =
+            core.configuration_index() <= core.commit_index() && !core.configuration().is_joint();
         match member.map(|member| member.suffrage) {
             Some(Suffrage::Voter) => {
                 self.change_membership(leader, ConfigurationChange::AddVoter { id, address });
@@ -115,21 +120,22 @@ impl World {
             Some(Suffrage::Nonvoter) => {
                 self.change_membership(leader, ConfigurationChange::AddNonvoter { id, address });
             }
-            None if stable => self.servers[node].moved = false,
+            None if is_settled => self.servers[node].moved = false,
             None => {}
         }
     }
 
-    /// Whether this server's disk can safely be wiped now. The cluster must tolerate losing it together with all
-    /// servers that await readmission, and it must not be mistaken for an initial voter.
+    /// Whether this server's disk can safely be wiped now. The cluster must tolerate losing this server together with
+    /// all servers that await readmission, and the wiped server must not be mistaken for an initial voter.
     pub(crate) fn can_wipe(&self, node: usize) -> bool {
         let lost_data = (0..self.servers.len()).filter(|other| self.servers[*other].lost_data);
-        self.can_spare(&lost_data.chain([node]).collect()) && !self.could_pass_as_initial_voter(node)
+        self.can_lose_during_readmission(&lost_data.chain([node]).collect())
+            && !self.could_pass_as_initial_voter(node)
     }
 
-    /// Whether an initial voter that has at most the bootstrap entry could request this server's vote. A wiped server
-    /// would grant it, and count as an initial voter from then on, because initial voters have no incarnation of their
-    /// own.
+    /// Whether this server, once wiped, could be mistaken for an initial voter. That happens if an initial voter whose
+    /// log has at most the bootstrap entry requests its vote. The wiped server would grant the vote and count as an
+    /// initial voter from then on, because initial voters have no incarnation of their own.
     fn could_pass_as_initial_voter(&self, node: usize) -> bool {
         let ends_at =
             |server: &SimServer, at: EntryId| server.disk.log.last() == at || server.log.last() == at;
@@ -144,10 +150,10 @@ impl World {
     /// Whether this server's disk can safely be rolled back to `copy`. A rollback keeps the incarnation and may go
     /// undetected, so the data that it loses must not let any server win an election or commit.
     ///
-    /// In every configuration that may still be used, this server and those that lack its last entry or its term must
-    /// not form a quorum.
+    /// So in every configuration that may still be used, there must be no quorum made up of this server and the servers
+    /// that lack its last entry or the highest term that it has sent.
     pub(crate) fn can_roll_back(&self, node: usize, copy: &Disk) -> bool {
-        let (last, term) = (self.servers[node].disk.log.last(), self.servers[node].announced_term);
+        let (last, term) = (self.servers[node].disk.log.last(), self.servers[node].highest_sent_term);
         let is_caught_up = |disk: &Disk| {
             let in_snapshot = disk.newest_snapshot().is_some_and(|snapshot| snapshot.meta.last >= last);
             disk.hard_state.term >= term && (in_snapshot || disk.log.contains(last))
@@ -220,9 +226,10 @@ impl World {
         }
     }
 
-    /// Whether the configuration is committed, and the effective voters other than `nodes` form a quorum. An initial
-    /// voter that never stored anything, or started after the first election, does not vote until it is readmitted.
-    pub(crate) fn has_quorum_without(&self, nodes: &BTreeSet<usize>) -> bool {
+    /// Whether the leader's configuration is committed, and has a quorum of voters without `nodes`. A voter counts only
+    /// if its disk holds a term and the expected incarnation. This leaves out an initial voter that never stored
+    /// anything or that started after the first election, which cannot vote until it is readmitted.
+    pub(crate) fn leader_has_quorum_without(&self, nodes: &BTreeSet<usize>) -> bool {
         let Some(leader) = liveness::established_leader(&self.servers) else { return false };
         let Some(core) = &self.servers[leader].core else { return false };
         let members = core.configuration();

@@ -1,5 +1,6 @@
-//! A second cluster on the same network (known failure mode M16). Both use the same server ids, and operator mistakes
-//! (mix-ups) bring them into contact. Servers and messages of the other cluster are *foreign*.
+//! Simulates a second cluster on the same network, whose data must never mix with that of the first (known failure mode
+//! M16 in `tests/simulation/catalogue.md`). Both use the same server ids, and operator mistakes (mix-ups) bring them
+//! into contact. Servers and messages of the other cluster are *foreign*.
 //!
 //! Each cluster is a separate [`World`] with its own checkers. The first owns the second, runs whichever event is due
 //! first, and forwards messages between them. A server's identity is its disk, so moving a disk to a machine of the
@@ -36,7 +37,8 @@ pub enum ForeignMessage {
         to: Peer,
         /// The sender.
         from: Peer,
-        /// The sender's index in its own cluster, its process generation, and its sequence number.
+        /// The sender's index in its own cluster, its generation (which each restart increments), and its sequence
+        /// number.
         origin: (usize, u64, Sequence),
         /// The request.
         request: Request,
@@ -236,8 +238,8 @@ impl World {
                     return;
                 }
                 let accepted = core.accepts_peer(&from, Some(expected_peer));
-                // So may an initial voter that has only the bootstrap entry: it follows the first leader with a
-                // member's id.
+                // The same goes for an initial voter that has only the bootstrap entry: it follows the first leader
+                // that has a member's id.
                 if core.commit_index() == LogIndex::ZERO && core.last().index == LogIndex(1) {
                     return;
                 }
@@ -260,7 +262,7 @@ impl World {
                     expected_peer: Some(expected_peer),
                 };
                 self.servers[node].received.insert(reply, received);
-                // `regard` is the identity that the sender expects the receiver to have.
+                // The core's field `regard` is the identity that the sender expects the receiver to have.
                 self.step_foreign(
                     node,
                     Input::Request { from, request: request_copy, reply, regard: Some(expected_peer) },
@@ -282,8 +284,8 @@ impl World {
         }
     }
 
-    /// Steps a core with a foreign input. The checker of the Raft specification does not see the input, so it must
-    /// change nothing.
+    /// Passes a foreign input to a Raft core. The checker of the Raft specification does not see the input, so any
+    /// state change that it causes is reported as a violation.
     fn step_foreign(&mut self, node: usize, input: Input) {
         self.input_is_foreign = true;
         self.step(node, input);
@@ -321,7 +323,8 @@ impl World {
         match self.other_cluster_random.random_range(0..4) {
             0 | 1 => {
                 let shares_id = self.servers.len() > foreign;
-                if !shares_id || (self.can_lose(&BTreeSet::from([foreign])) && foreign != leader) {
+                if !shares_id || (self.can_lose_permanently(&BTreeSet::from([foreign])) && foreign != leader)
+                {
                     let as_voter = self.other_cluster_random.random_range(0..2) == 0;
                     self.add_foreign_server(leader, foreign, as_voter);
                 }
@@ -366,10 +369,11 @@ impl World {
     /// had been mixed up.
     fn swap_addresses_if_safe(&mut self, node: usize) {
         let affected = BTreeSet::from([node]);
-        let mut is_safe =
-            node < self.servers.len() && !self.servers[node].permanently_down && self.can_lose(&affected);
+        let mut is_safe = node < self.servers.len()
+            && !self.servers[node].permanently_down
+            && self.can_lose_permanently(&affected);
         self.in_other_cluster(|other| {
-            is_safe &= other.can_lose(&affected) && !other.servers[node].permanently_down
+            is_safe &= other.can_lose_permanently(&affected) && !other.servers[node].permanently_down
         });
         if is_safe {
             self.swap_addresses(node);

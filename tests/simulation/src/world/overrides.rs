@@ -1,9 +1,12 @@
-//! Simulates operators' overrides and safe-to-stop queries, and checks that autopilot honours them. An override is a
-//! cordon (no promotion), a drain (no vote), a pause or a maintenance window.
+//! Simulates operator overrides and queries whether a server is safe to stop, and checks that autopilot honours them.
+//! An override is a cordon (the server is not promoted), a drain (it gives up its vote), a pause of autopilot or a
+//! maintenance window. The simulator records each promise that autopilot makes as a `Guarantee`, which binds the leader
+//! until it expires or is lifted.
 //!
 //! Overrides pass from one leader's autopilot task to the next in the ledger, the autopilot state that survives a
 //! failover. Requests are decided on a round (iteration) of the control loop, which also yields autopilot's next step:
-//! a membership change or leadership transfer. A `Mutant` is a deliberately planted bug.
+//! a membership change or leadership transfer. A `Mutant` is a deliberately planted bug. In checker names, `a_` stands
+//! for autopilot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,11 +42,11 @@ impl World {
     /// Performs a random operator action, and schedules the next.
     pub(super) fn random_operator_request(&mut self) {
         let Some(settings) = self.options.autopilot.clone() else { return };
-        if !self.has_faults() || settings.operator_every.is_zero() {
+        if !self.is_injecting_faults() || settings.operator_interval.is_zero() {
             return;
         }
         let random = &mut self.fleet.operators.random;
-        let next = settings.operator_every.mul_f64(random.random_range(0.2..2.0));
+        let next = settings.operator_interval.mul_f64(random.random_range(0.2..2.0));
         let ms = Duration::from_millis;
         let node = random.random_range(0..self.servers.len());
         let server = self.servers[node].id().clone();
@@ -56,7 +59,7 @@ impl World {
         match roll {
             0..=17 => self.submit_override(OverrideRequest::Cordon { server, why }),
             18..=29 => self.submit_override(OverrideRequest::Uncordon { server }),
-            30..=45 if self.may_demote() => self.submit_override(OverrideRequest::Drain { server, why }),
+            30..=45 if self.can_drain_voter() => self.submit_override(OverrideRequest::Drain { server, why }),
             30..=45 => {}
             46..=57 => self.submit_override(OverrideRequest::Undrain { server }),
             58..=64 => self.submit_override(OverrideRequest::Pause { lasts: duration, why }),
@@ -79,7 +82,7 @@ impl World {
     }
 
     /// Whether the cluster can spare a voter. It cannot while a terminated server is still a voter.
-    fn may_demote(&self) -> bool {
+    fn can_drain_voter(&self) -> bool {
         self.fleet.terminated.iter().all(|node| !self.is_voter_id(self.servers[*node].id()))
     }
 
@@ -100,7 +103,7 @@ impl World {
     }
 
     /// Lifts about half of the active cordons and drains after fault injection ends. With the built-in policies it
-    /// lifts all, because their voter placement is checked.
+    /// lifts all of them, because the final placement of the voters is checked.
     pub(super) fn lift_some_overrides(&mut self) {
         let active = self.fleet.operators.guarantees.iter().filter(|guarantee| !guarantee.lifted);
         let lifts = active.filter_map(|guarantee| match guarantee.kind.clone() {
@@ -151,7 +154,7 @@ impl World {
         if !matches!(changed, Ok(true)) {
             return;
         }
-        task.run.reconcile_soon(local);
+        task.loop_state.reconcile_soon(local);
         self.record_override(node, request, &previous);
         self.record_coverage(match request {
             OverrideRequest::Cordon { .. } => "operators: cordons",
@@ -204,7 +207,7 @@ impl World {
         }
     }
 
-    /// Records a guarantee given by this server's task.
+    /// Records a guarantee given by this server's task. `validity` is its start and end, relative to now.
     pub(super) fn record_guarantee(
         &mut self,
         node: usize,
@@ -214,7 +217,7 @@ impl World {
         let local = self.servers[node].clock.local(self.now);
         let clock_jumps = self.counter(CLOCK_JUMPS);
         let Some(task) = self.fleet.tasks.get(&node) else { return };
-        let (task_id, term, given_at) = (task.id, task.run.term(), (self.now, local));
+        let (task_id, term, given_at) = (task.id, task.loop_state.term(), (self.now, local));
         let guarantee = Guarantee {
             kind,
             task_id,
@@ -231,12 +234,12 @@ impl World {
     /// The guarantees that bind this server's task at the given local time.
     pub(super) fn binding_guarantees(&self, node: usize, local: Time) -> Vec<Guarantee> {
         let Some(task) = self.fleet.tasks.get(&node) else { return Vec::new() };
-        let (task_id, term, clock_jumps) = (task.id, task.run.term(), self.counter(CLOCK_JUMPS));
+        let (task_id, term, clock_jumps) = (task.id, task.loop_state.term(), self.counter(CLOCK_JUMPS));
         let binds = |guarantee: &&Guarantee| guarantee.binds(task_id, term, (self.now, local), clock_jumps);
         self.fleet.operators.guarantees.iter().filter(binds).cloned().collect()
     }
 
-    /// Marks the ledgers whose commands have been acknowledged as replicated.
+    /// Marks a ledger as replicated once the Raft command that carries it has been acknowledged.
     pub(super) fn update_replicated_ledgers(&mut self) {
         let is_acknowledged = |value: &&u64| self.checks.clients.is_acknowledged(**value);
         let committed: Vec<u64> =
@@ -259,18 +262,18 @@ impl World {
         if !settings.stores_ledgers || !task.ledger_loaded || task.state.is_empty() {
             return;
         }
-        let config = task.run.config().cloned().unwrap_or_default();
+        let config = task.loop_state.config().cloned().unwrap_or_default();
         let stored = StoredLedger {
             ledger: Arc::new(Mutant::with_enabled(mutant, || {
-                Ledger::export(&task.state, &task.run.memory, &task.overrides, &config, local)
+                Ledger::export(&task.state, &task.loop_state.memory, &task.overrides, &config, local)
             })),
             at: self.now,
             task_id: task.id,
-            term: task.run.term(),
+            term: task.loop_state.term(),
             configuration: task.state.configuration_index,
             guarantees: self.fleet.operators.guarantees.len(),
             healthy_for: task.checks.healthy_for(local),
-            size: task.checks.stable_size,
+            stable_size: task.checks.stable_size,
         };
         self.record_coverage("ledgers: stored");
         if let Some(task) = self.fleet.tasks.get_mut(&node) {
@@ -298,23 +301,25 @@ impl World {
         let Some(task) = self.fleet.tasks.get_mut(&node) else { return };
         task.ledger_loaded = true;
         let Some((stored, age)) = ledger else { return };
-        let has_history = guarantees::has_history(&stored, inputs, age);
+        let can_trust_history = guarantees::can_trust_history(&stored, inputs, age);
         let counter = match Mutant::with_enabled(mutant, || stored.ledger.import(inputs, age)) {
             // The library calls the health history `memory`, and the overrides `hand`.
             Ok(Takeover { memory, hand: overrides, refused }) => {
                 (inputs.memory, inputs.hand) = (memory, overrides.clone());
                 task.overrides = overrides;
-                task.run.imported(inputs);
+                task.loop_state.imported(inputs);
                 refused.map_or("ledgers: imported", |_| "ledgers: imported without history")
             }
             Err(_) => "ledgers: refused",
         };
-        task.checks.inherit(&stored, has_history, inputs.now);
-        if !has_history {
+        task.checks.inherit(&stored, can_trust_history, inputs.now);
+        if !can_trust_history {
             self.fleet.operators.lift(|kind| {
                 matches!(
                     kind,
-                    GuaranteeKind::BudgetSpent | GuaranteeKind::CoolDown | GuaranteeKind::RateSpent
+                    GuaranteeKind::RemovalBudgetUsed
+                        | GuaranteeKind::RemovalCoolDown
+                        | GuaranteeKind::RateLimitUsed
                 )
             });
         }
@@ -341,25 +346,25 @@ impl World {
             safe_to_stop(&round.state, overrides, &server, inputs.now)
         });
         let configuration = &inputs.view.configuration;
-        // A probe is a no-op entry that shows which servers can persist.
+        // A probe is a no-op entry that shows which servers can write to disk.
         let needs_probe = response.safe && (configuration.is_voter(&server) || configuration.is_joint());
         if needs_probe && self.begin_probe(leader, Purpose::Stop(server.clone())) {
-            self.fleet.tasks.get_mut(&leader)?.request = Some(inputs);
+            self.fleet.tasks.get_mut(&leader)?.request_inputs = Some(inputs);
         } else {
             self.decide_safe_to_stop(leader, &server, &inputs, None);
         }
         Some(leader)
     }
 
-    /// Ends the stop approvals (holds) that the library considers over, and checks that those servers have restarted.
-    /// An approved server counts as down until it restarts, for at most `Overrides::LEAVING`.
-    pub(super) fn end_holds(&mut self, leader: usize) {
+    /// Ends the stop approvals that the library considers finished (it calls them holds), and checks that those servers
+    /// have restarted. An approved server counts as down until it restarts, for at most `Overrides::LEAVING`.
+    pub(super) fn end_stop_approvals(&mut self, leader: usize) {
         let Some(task) = self.fleet.tasks.get_mut(&leader) else { return };
         let ended = Mutant::with_enabled(self.options.mutant, || {
-            task.run.end_holds(&mut task.overrides, &task.state)
+            task.loop_state.end_holds(&mut task.overrides, &task.state)
         });
         if !ended.is_empty() {
-            task.run.reconcile_soon(task.state.at);
+            task.loop_state.reconcile_soon(task.state.at);
         }
         for id in ended {
             let generation =
@@ -413,7 +418,7 @@ impl World {
         // The library's `incarnation` is the process generation, a number that each restart raises.
         let incarnation = inputs.known.servers.get(server).and_then(|known| known.incarnation);
         self.fleet.operators.approved_generations.entry(server.clone()).or_insert(incarnation);
-        self.end_holds(leader);
+        self.end_stop_approvals(leader);
         self.record_guarantee(
             leader,
             GuaranteeKind::StopApproved(server.clone()),
@@ -487,7 +492,8 @@ impl World {
         let alive = |id: &ServerId| known.iter().any(|k| k.id == *id && k.node_status == NodeStatus::Alive);
         if let Some(core) = self.servers[node].core.as_ref().filter(|_| config.health.witnesses > 0) {
             let members = core.configuration().servers().iter().map(|server| server.id.clone());
-            // As in the driver, a leader that is reported alive gets counts only from the reachability check below.
+            // As in the production driver, witnesses are not asked about the leader here. Its counts come only from the
+            // reachability check below.
             let suspects: Vec<ServerId> = members.filter(|id| !alive(id) && *id != core.me().id).collect();
             reports.extend(suspects.into_iter().map(|id| (id.clone(), self.witness_reports(node, &id))));
         }
@@ -543,12 +549,13 @@ impl World {
         }
     }
 
-    /// The first non-member that the leader's application reports as alive. A removed server has a tombstone, and is
-    /// skipped until it restarts or an operator readmits it.
+    /// The first non-member that the leader's application reports as alive. A server that autopilot removed has a
+    /// tombstone, and is skipped until it restarts or an operator readmits it. One that an operator removed permanently
+    /// (`excluded`) is always skipped.
     pub(super) fn next_joiner(&mut self, node: usize) -> Option<usize> {
         let known = self.known_servers(node).ok()?;
         let configuration = self.servers[node].core.as_ref()?.configuration();
-        let tombstones = &self.fleet.tasks.get(&node)?.run.memory.tombstones;
+        let tombstones = &self.fleet.tasks.get(&node)?.loop_state.memory.tombstones;
         let mut refused = false;
         let joiner = (0..self.servers.len()).find(|candidate| {
             let id = self.servers[*candidate].id();
@@ -586,10 +593,10 @@ impl World {
     /// Clears the tombstone of a server that has been added.
     pub(super) fn clear_tombstone(&mut self, node: usize, joiner: &ServerId) {
         if let Some(task) = self.fleet.tasks.get_mut(&node) {
-            task.run.memory.readmitted(joiner);
+            task.loop_state.memory.readmitted(joiner);
         }
         let at = self.servers.iter().position(|server| server.id() == joiner);
-        if let Some(at) = at.filter(|_| self.has_faults()) {
+        if let Some(at) = at.filter(|_| self.is_injecting_faults()) {
             self.fleet.operators.to_readmit.remove(&at);
         }
     }
@@ -598,19 +605,24 @@ impl World {
     pub(super) fn record_step(&mut self, node: usize, step: &Step, generation: Option<u64>) {
         let Some(settings) = self.options.autopilot.clone() else { return };
         let window = |window| (Duration::ZERO, window);
-        self.record_guarantee(node, GuaranteeKind::RateSpent, window(settings.config.changes.window));
+        self.record_guarantee(node, GuaranteeKind::RateLimitUsed, window(settings.config.changes.window));
         let removed = match step {
             Step::Remove { id, class } => Some((id, class.is_voter())),
-            // A swap replaces the voter `out`, and removes it if it is dead (`class` is set).
+            // A swap replaces the voter `out`. If that voter is dead, it is removed, and `class` says in what way it is
+            // dead.
             Step::Swap { out, class: Some(_), .. } => Some((out, true)),
             _ => None,
         };
         if let Some((id, was_voter)) = removed {
-            self.record_guarantee(node, GuaranteeKind::BudgetSpent, window(settings.config.removal.window));
+            self.record_guarantee(
+                node,
+                GuaranteeKind::RemovalBudgetUsed,
+                window(settings.config.removal.window),
+            );
             if was_voter && !settings.config.removal.cool_down.is_zero() {
                 self.record_guarantee(
                     node,
-                    GuaranteeKind::CoolDown,
+                    GuaranteeKind::RemovalCoolDown,
                     window(settings.config.removal.cool_down),
                 );
             }

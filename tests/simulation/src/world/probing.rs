@@ -1,6 +1,8 @@
-//! Runs autopilot's probes. A probe is a no-op entry that shows which servers can persist; their match indexes are
-//! polled until they have. It runs periodically, or to confirm that a membership change, a leadership transfer,
-//! stopping a server or a requested removal is safe (its `Purpose`).
+//! Runs autopilot's probes. A probe finds out which servers can write to disk: the leader appends a no-op entry, and
+//! polls the followers' match indexes until they have stored it. Probes run periodically, and also to confirm that an
+//! action is safe: a membership change, a leadership transfer, stopping a server or a requested removal.
+//!
+//! A task is autopilot's control loop on one leader, and a `Mutant` is a deliberately planted bug.
 
 use autopilot::core::{Outcome, Probe, Probing, Purpose};
 use raft::Time;
@@ -12,13 +14,14 @@ use crate::mutant::Mutant;
 use crate::workload::ClientRequest;
 
 impl World {
-    /// Begins a probe, replacing a periodic one. Returns false if the configuration disables probes.
+    /// Begins a probe, in place of a periodic one that may be running. Returns false if the configuration disables
+    /// probes.
     pub(super) fn begin_probe(&mut self, node: usize, purpose: Purpose) -> bool {
         let local = self.servers[node].clock.local(self.now);
         let (Some(view), Some(task)) = (self.view(node), self.fleet.tasks.get_mut(&node)) else {
             return false;
         };
-        let config = task.run.config().cloned().unwrap_or_default();
+        let config = task.loop_state.config().cloned().unwrap_or_default();
         let begun =
             Mutant::with_enabled(self.options.mutant, || Probing::begin(local, &view, &config, purpose));
         let Some(mut probing) = begun else { return false };
@@ -30,6 +33,7 @@ impl World {
         task.probing = Some(probing);
         self.schedule_control(pause, poll);
         self.record_coverage("autopilot: probes");
+        // The no-op entry is a barrier. Simulated clients read the register `key` after one, which is irrelevant here.
         self.submit(node, ClientRequest::Barrier { key: 0, began: self.now }, |request| Input::Barrier {
             request,
         });
@@ -39,11 +43,12 @@ impl World {
     pub(super) fn begin_periodic_probe(&mut self, node: usize) {
         let local = self.servers[node].clock.local(self.now);
         let Some(task) = self.fleet.tasks.get_mut(&node) else { return };
-        if task.probing.is_none() && task.run.probe_due(local) {
+        if task.probing.is_none() && task.loop_state.probe_due(local) {
             self.begin_probe(node, Purpose::Periodic);
         }
     }
 
+    /// Polls the probe that started at `began`. Once it has finished, resumes the work that was waiting for it.
     pub(super) fn poll_probe(&mut self, node: usize, task_id: u64, began: Time) {
         if !self.has_task(node, task_id) {
             return;
@@ -65,15 +70,16 @@ impl World {
             return self.schedule_control(pause, ControlEvent::PollProbe { node, task_id, began });
         }
         let Probing { probe, purpose, timeout, .. } = probing;
-        task.run.probed(&probe);
+        task.loop_state.probed(&probe);
         if purpose == Purpose::Periodic {
             return;
         }
         let busy = local.since(began).min(timeout + pause);
-        // Without this, autopilot would mistake the wait for a process pause.
-        task.run.was_busy(busy);
+        // Record the wait, because autopilot would otherwise mistake it for a process pause.
+        task.loop_state.was_busy(busy);
         task.checks.observations.record_probe_wait(busy);
-        let Some(inputs) = task.request.take() else {
+        // Without a pending operator request, it is the control loop itself that is waiting.
+        let Some(inputs) = task.request_inputs.take() else {
             return self.continue_update(node, task_id, &Outcome::Probed(probe));
         };
         task.stage = Stage::Idle;

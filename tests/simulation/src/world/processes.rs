@@ -1,7 +1,7 @@
-//! Process starts and crashes, and the completion of disk writes.
+//! Starts and crashes the simulated servers, and completes their disk writes.
 //!
-//! Each start and crash raises the server's generation, so that events for an earlier process are dropped. A `Mutant`
-//! is a deliberately planted bug that the checkers should detect.
+//! Each start and crash increments the server's generation, so that events for an earlier process are dropped. A
+//! `Mutant` is a deliberately planted bug that the checkers should detect.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ impl World {
         let id = self.servers[node].peer.id.clone();
         match self.servers[node].disk.start(&mut self.disk_random, &id) {
             Ok(StartOutcome::Recovered) => {}
-            Ok(StartOutcome::Corrupt(_)) if self.options.repairs => return self.await_rejoin(node),
+            Ok(StartOutcome::Corrupt(_)) if self.options.self_repair => return self.await_rejoin(node),
             Ok(StartOutcome::Corrupt(error)) => return self.mark_lost(node, &error),
             Err(message) => return self.check("disk", Err(message)),
         }
@@ -122,6 +122,7 @@ impl World {
         self.record_coverage("crashes");
     }
 
+    /// Makes the writes up to `through` durable and, with `notify`, tells the Raft core.
     pub(super) fn disk_done(&mut self, node: usize, generation: u64, through: WriteId, notify: bool) {
         if !self.is_same_process(node, generation) || self.servers[node].disk.failed {
             return;
@@ -182,7 +183,7 @@ impl World {
     }
 
     /// Checks that the log and configuration of a server without pending writes match its disk. Periodically also
-    /// checks that the real stores would recover that state after a power failure.
+    /// checks that the production storage code would recover that state after a power failure.
     fn check_durable_state(&mut self, node: usize) {
         let server = &self.servers[node];
         let verdict = configuration_in_force::check_disk(server);

@@ -1,4 +1,6 @@
-//! Self-repair: how servers detect and repair damaged files, and state machines that have diverged from the majority's.
+//! Simulates self-repair: servers detect and repair damaged files, and state machines that have diverged from the
+//! majority's. Divergence is injected by setting a state machine's `divergence` to a non-zero value, which changes its
+//! digest.
 //!
 //! All other invariants still apply, so no acknowledged write may be lost. In addition, no correct server may be
 //! rebuilt while the correct servers are a majority.
@@ -18,16 +20,17 @@ use crate::disk::files::Files;
 use crate::mutant::Mutant;
 use crate::random::{chance_per_mille, hash_number};
 
-const INTERVAL: Duration = Duration::from_millis(150);
+/// How often the servers' digests are compared.
+const VERIFY_INTERVAL: Duration = Duration::from_millis(150);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 const REBUILD_ATTEMPTS: u32 = 50;
-/// How many recent states of a server can be compared.
-const STATES_KEPT: usize = 64;
+/// For how many of its latest applied entries a server keeps the state hash, for comparison.
+const HASHES_KEPT: usize = 64;
 
 /// A step of self-repair.
 #[derive(Clone, Copy, Debug)]
 pub enum Repair {
-    /// The leader compares the states, and a fault may follow.
+    /// The leader compares the servers' state digests. New damage may be injected afterwards.
     Verify,
     /// A server with damaged data looks for a leader to copy from.
     Rejoin {
@@ -38,7 +41,7 @@ pub enum Repair {
     Rebuild {
         /// The diverged server.
         node: usize,
-        /// A server of the majority.
+        /// A server in the majority, whose state is copied.
         source: usize,
         /// The attempts that remain.
         attempts: u32,
@@ -47,8 +50,8 @@ pub enum Repair {
 
 impl World {
     pub(super) fn start_repairs(&mut self) {
-        if self.options.repairs {
-            self.schedule(INTERVAL, Event::Repair(Repair::Verify));
+        if self.options.self_repair {
+            self.schedule(VERIFY_INTERVAL, Event::Repair(Repair::Verify));
         }
     }
 
@@ -56,15 +59,15 @@ impl World {
         self.schedule(RETRY_PAUSE, Event::Repair(Repair::Rejoin { node }));
     }
 
-    pub(super) fn record_state(&mut self, node: usize) {
+    pub(super) fn record_state_hash(&mut self, node: usize) {
         let server = &mut self.servers[node];
-        if self.options.repairs {
-            server.states.insert(
+        if self.options.self_repair {
+            server.recent_hashes.insert(
                 server.state_machine.last_applied,
                 (server.state_machine.hash, server.state_machine.divergence),
             );
-            if server.states.len() > STATES_KEPT {
-                server.states.pop_first();
+            if server.recent_hashes.len() > HASHES_KEPT {
+                server.recent_hashes.pop_first();
             }
         }
     }
@@ -73,7 +76,7 @@ impl World {
         match step {
             Repair::Verify => {
                 self.verify();
-                if self.has_faults() {
+                if self.is_injecting_faults() {
                     self.inject_damage();
                 }
                 self.start_repairs();
@@ -99,7 +102,7 @@ impl World {
         let diverged_count =
             self.servers.iter().filter(|server| server.state_machine.divergence != 0).count();
         match roll {
-            0 => self.corrupt_disk(node, INTERVAL),
+            0 => self.corrupt_disk(node, VERIFY_INTERVAL),
             1 | 2 => self.damage_running_log(node),
             // Servers with the same divergence can form a majority.
             3..=6 if diverged_count == 0 || roll == 3 => {
@@ -110,6 +113,7 @@ impl World {
         }
     }
 
+    /// Corrupts the log files of a running server, and checks that it can rewrite them from memory.
     fn damage_running_log(&mut self, node: usize) {
         let disk = &mut self.servers[node].disk;
         let (base, entries, commit) =
@@ -122,13 +126,14 @@ impl World {
         }
     }
 
+    /// Replaces the corrupt data of a stopped server with a snapshot from the leader, and restarts it.
     fn rejoin(&mut self, node: usize) {
         if self.servers[node].is_up()
             || !self.servers[node].disk.files.as_ref().is_some_and(Files::is_corrupted)
         {
             return;
         }
-        // This models the linearizable read that precedes the snapshot.
+        // A real server does a linearizable read before it fetches the snapshot, so the leader must be up to date.
         let is_current = |leader: &usize| {
             let server = &self.servers[*leader];
             server
@@ -157,21 +162,22 @@ impl World {
         self.start(node);
     }
 
-    /// Compares the states at the latest entry that the most members have applied. Some responses are lost.
+    /// Compares the servers' digests at the latest entry that the most servers have applied, and rebuilds the diverged
+    /// ones. Some of the digests are lost in transit.
     fn verify(&mut self) {
         let Some(leader) = liveness::established_leader(&self.servers) else { return };
         let Some(members) = self.servers[leader].core.as_ref().map(|core| core.configuration().clone())
         else {
             return;
         };
-        let holders = |id| self.servers.iter().filter(|server| server.states.contains_key(id)).count();
-        let Some(at) = self.servers[leader].states.keys().max_by_key(|id| holders(id)).copied() else {
+        let holders = |id| self.servers.iter().filter(|server| server.recent_hashes.contains_key(id)).count();
+        let Some(at) = self.servers[leader].recent_hashes.keys().max_by_key(|id| holders(id)).copied() else {
             return;
         };
         let states: BTreeMap<ServerId, (u64, u64)> = self
             .servers
             .iter()
-            .filter_map(|server| Some((server.id().clone(), *server.states.get(&at)?)))
+            .filter_map(|server| Some((server.id().clone(), *server.recent_hashes.get(&at)?)))
             .collect();
         let mut digests: BTreeMap<_, _> = states
             .iter()
@@ -208,8 +214,8 @@ impl World {
         }
     }
 
-    /// Replaces a server's state with a snapshot from `source`, as the driver does. Returns whether the snapshot was
-    /// usable.
+    /// Replaces a server's state with a snapshot from `source`, as the production driver does. Returns whether the
+    /// snapshot was usable.
     fn rebuild(&mut self, node: usize, source: usize) -> bool {
         let (server, snapshot) = (&self.servers[node], self.servers[source].state_machine.snapshot());
         let (Some(core), last) = (&server.core, snapshot.meta.last) else { return false };

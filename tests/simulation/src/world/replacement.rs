@@ -27,13 +27,15 @@ impl World {
         self.schedule(POLL_INTERVAL, Event::ReplaceServer { lost: node, replacement: None });
     }
 
-    /// Whether a server that is lost, or will be at its next start, may still be a member. No other server may be
-    /// removed meanwhile.
-    pub(crate) fn is_replacing_server(&self) -> bool {
-        self.is_repairing() || self.servers.iter().any(|server| server.lost_data)
+    /// Whether the cluster is still recovering a server: one has lost its data, or `has_unfinished_repair` holds. No
+    /// other server may be removed meanwhile.
+    pub(crate) fn is_recovering_server(&self) -> bool {
+        self.has_unfinished_repair() || self.servers.iter().any(|server| server.lost_data)
     }
 
-    fn is_repairing(&self) -> bool {
+    /// Whether a backup is being restored, a server's new address is not in the configuration yet, a lost server has
+    /// not been replaced yet, or a corrupt disk will be detected at the next start.
+    fn has_unfinished_repair(&self) -> bool {
         let is_corrupted = |disk: &Disk| disk.files.as_ref().is_some_and(Files::is_corrupted);
         self.is_restoring()
             || self.servers.iter().any(|server| server.moved && !server.permanently_down)
@@ -44,16 +46,18 @@ impl World {
     }
 
     /// Whether the cluster stays available if these servers never return: the others must be a quorum in every
-    /// configuration that any server may still use. It is false before the first commit, when only one server may be
-    /// bootstrapped, and while a change is in flight, which could need a lost server. Terminated and leaving servers do
-    /// not count.
-    pub(crate) fn can_lose(&self, nodes: &BTreeSet<usize>) -> bool {
-        !self.is_replacing_server() && self.can_spare(nodes)
+    /// configuration that any server may still use. Terminated servers count as lost too.
+    ///
+    /// It is false before the first commit, when only one server may have been bootstrapped, and while a membership
+    /// change is in flight, because the change could need a lost server. It is also false while a server is leaving or
+    /// being recovered.
+    pub(crate) fn can_lose_permanently(&self, nodes: &BTreeSet<usize>) -> bool {
+        !self.is_recovering_server() && self.can_lose_during_readmission(nodes)
     }
 
-    /// Like [`World::can_lose`], but allows servers that lost their data and are not voters again yet, provided that
-    /// they are in `nodes`.
-    pub(super) fn can_spare(&self, nodes: &BTreeSet<usize>) -> bool {
+    /// Like [`World::can_lose_permanently`], but also allows servers that lost their data and are not voters again yet.
+    /// The caller must include those in `nodes`.
+    pub(super) fn can_lose_during_readmission(&self, nodes: &BTreeSet<usize>) -> bool {
         let nodes = nodes | &self.fleet.terminated;
         let ids: BTreeSet<&ServerId> = nodes.iter().map(|node| &self.servers[*node].peer.id).collect();
         let has_quorum = |configuration: &Configuration| {
@@ -73,8 +77,8 @@ impl World {
         has_committed
             && !changing
             && self.fleet.leaving.is_empty()
-            && self.has_quorum_without(&nodes)
-            && !self.is_repairing()
+            && self.leader_has_quorum_without(&nodes)
+            && !self.has_unfinished_repair()
             && self.servers.iter().filter(|server| !server.permanently_down).all(|s| all_have_quorum(&s.disk))
     }
 
@@ -118,6 +122,7 @@ impl World {
     pub(super) fn new_server(&self, node: usize) -> SimServer {
         let mut server = SimServer::new(node);
         server.peer.address = self.address(&server.peer.id, 0);
+        // A planted bug (a mutant) that alters the disk needs the in-memory disk model instead of simulated files.
         let needs_model = self.options.mutant.is_some_and(crate::mutant::Mutant::alters_disk);
         if self.options.real_storage && !needs_model {
             server.disk.files = Some(Files::new(self.options.segment_bytes));

@@ -1,4 +1,4 @@
-//! The result of a run.
+//! The result of a simulation run.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ pub struct Failure {
     pub checker: &'static str,
     /// The description.
     pub message: String,
-    /// When it occurred, in true time.
+    /// When it occurred, in global simulated time.
     pub at: Time,
 }
 
@@ -29,10 +29,10 @@ pub struct Report {
     pub hash: u64,
     /// The coverage counters.
     pub coverage: BTreeMap<&'static str, u64>,
-    /// How often the run reached the situation (region) in which each known failure mode can occur, by its id in
-    /// `catalogue.md`.
+    /// For each known failure mode in `tests/simulation/catalogue.md`, by id, how often the run reached the situation
+    /// (coverage region) in which it can occur.
     pub regions: BTreeMap<&'static str, u64>,
-    /// The number of faults started, including skipped ones.
+    /// The number of faults injected, including those that `Options::skip` suppressed.
     pub faults: u64,
     /// The first failure, if any.
     pub failure: Option<Failure>,

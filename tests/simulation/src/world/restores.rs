@@ -1,6 +1,9 @@
-//! The operator takes backups and occasionally restores one into the running cluster. Servers that miss a restore have
-//! to recover without help. Each restore starts a new *history* of states, which counts as committed once an entry
-//! after it commits. Until then, a later leader may make a server abandon it.
+//! Simulates an operator who takes backups and occasionally restores one into the running cluster. Servers that miss a
+//! restore have to recover without the operator's help.
+//!
+//! Each restore starts a new sequence of states, a *history*, identified by the last entry of the restored snapshot. A
+//! restore counts as committed once an entry after it commits. Until then, a later leader may make a server abandon it.
+//! A server's generation counts its starts and crashes, so that events for an earlier process are dropped.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +25,7 @@ const BACKUPS_MAX: usize = 6;
 
 impl World {
     pub(super) fn start_backups(&mut self) {
-        let every = self.options.restore_every;
+        let every = self.options.restore_interval;
         if !every.is_zero() {
             self.schedule(every, Event::Backup);
         }
@@ -36,7 +39,7 @@ impl World {
                 self.on_backup_stored(node, generation, *snapshot);
             }
             Event::ReportBackupStored { node, generation, last, size } => {
-                self.on_backup_report_due(node, generation, last, size);
+                self.report_backup_if_pending(node, generation, last, size);
             }
             Event::DeleteUnusedBackup { node, generation, last } => {
                 self.delete_unused_backup(node, generation, last);
@@ -50,7 +53,7 @@ impl World {
 
     /// Takes a backup or restores one, and schedules the next.
     fn backup_or_restore(&mut self) {
-        let next = self.options.restore_every.mul_f64(self.operator_random.random_range(0.2..2.0));
+        let next = self.options.restore_interval.mul_f64(self.operator_random.random_range(0.2..2.0));
         self.schedule(next, Event::Backup);
         let up: Vec<usize> = (0..self.servers.len()).filter(|node| self.servers[*node].is_up()).collect();
         if up.is_empty() {
@@ -82,7 +85,7 @@ impl World {
     }
 
     /// Sometimes stalls a follower's state machine from before the restore until about when the snapshot arrives, and
-    /// sends reads to it. These reads then wait for the last write of a state that is being replaced.
+    /// sends reads to that follower. The reads then wait for an entry of the old history, which the restore replaces.
     fn maybe_stall_follower(&mut self, leader: usize) {
         let others: Vec<usize> =
             (0..self.servers.len()).filter(|node| *node != leader && self.servers[*node].is_up()).collect();
@@ -96,7 +99,7 @@ impl World {
         let node = others[self.operator_random.random_range(0..others.len())];
         let max = self.options.config.election_timeout + self.options.write_time.1 * 40;
         let duration = between(&mut self.operator_random, Duration::ZERO, max);
-        self.servers[node].idle_until = self.now + duration;
+        self.servers[node].apply_stalled_until = self.now + duration;
         self.propose(leader);
         for _ in 0..4 {
             let after = between(&mut self.operator_random, Duration::ZERO, duration);
@@ -228,12 +231,13 @@ impl World {
         self.step(node, Input::StorageFailed);
     }
 
-    fn on_backup_report_due(&mut self, node: usize, generation: u64, last: EntryId, size: Option<u64>) {
+    fn report_backup_if_pending(&mut self, node: usize, generation: u64, last: EntryId, size: Option<u64>) {
         if self.is_storing(node, generation, last) {
             self.report_backup_stored(node, last, size);
         }
     }
 
+    /// Tells the Raft core the size of the stored backup, or `None` if the restore is aborted.
     fn report_backup_stored(&mut self, node: usize, last: EntryId, size: Option<u64>) {
         let Some(restore) = &self.servers[node].pending_restore else { return };
         let request = restore.request;
@@ -256,7 +260,7 @@ impl World {
         }
     }
 
-    /// Deletes a leader's snapshot that the core rejected, at once or after a delay.
+    /// Deletes a snapshot received from the leader if the Raft core rejected it, at once or after a delay.
     pub(super) fn discard_if_rejected(&mut self, node: usize, last: EntryId) {
         if self.must_keep_snapshot(node, last) {
             return;
@@ -297,7 +301,7 @@ impl World {
     }
 
     /// Checks that a server only moves back to an earlier index if it abandons a restore that never committed
-    /// (invariant S11).
+    /// (invariant S11 in `tests/simulation/README.md`).
     pub(super) fn check_rollback(
         &mut self,
         node: usize,

@@ -1,4 +1,4 @@
-//! Helpers for scripted scenarios.
+//! Helpers for scripted scenarios: tests that drive the simulated cluster step by step instead of with random faults.
 
 use std::time::Duration;
 
@@ -67,7 +67,7 @@ impl World {
     /// The leader, waiting for one if there is none.
     ///
     /// # Panics
-    /// If no leader commits an entry in its term within the liveness bound, or an invariant is violated.
+    /// If no leader commits an entry in its term within `liveness::phase_timeout`, or an invariant is violated.
     #[track_caller]
     pub fn leader(&mut self) -> usize {
         let limit = liveness::phase_timeout(&self.options, &self.servers);
@@ -89,8 +89,8 @@ impl World {
     /// Runs the simulation until `condition` holds.
     ///
     /// # Panics
-    /// If an invariant is violated, or after four times the liveness bound. The factor allows for conditions that
-    /// involve delays of their own.
+    /// If an invariant is violated, or after four times `liveness::phase_timeout`. The factor allows for conditions
+    /// that involve delays of their own.
     #[track_caller]
     pub fn wait_for(&mut self, description: &str, condition: impl FnMut(&Self) -> bool) {
         let limit = liveness::phase_timeout(&self.options, &self.servers) * 4;
@@ -157,7 +157,7 @@ impl World {
         };
         let from = self.servers[from].peer.clone();
         self.servers[to].received.insert(reply, received);
-        // `regard` is the identity that the sender expects the receiver to have.
+        // The core's field `regard` is the identity that the sender expects the receiver to have.
         self.step(to, Input::Request { from, request, reply, regard: expected_peer });
     }
 

@@ -1,6 +1,6 @@
-//! Checks that a cluster that has converged stays stable (invariant V5). This detects livelocks, which look healthy at
-//! any instant: there is a leader and commands commit, but leaders keep changing or the same snapshot is sent
-//! repeatedly.
+//! Checks that a cluster that has converged stays stable (invariant V5 in `tests/simulation/README.md`). This detects
+//! livelocks, which look healthy at any instant: there is a leader and commands commit, but leaders keep changing or
+//! the same snapshot is sent repeatedly.
 
 use raft::Term;
 
@@ -37,13 +37,13 @@ impl World {
         self.check("liveness", verdict);
     }
 
-    /// The highest term among the members that are not broken. Removed servers are ignored, because they may campaign
-    /// forever.
+    /// The highest term among the members, except those that were left crashed or partitioned when the faults ended.
+    /// Removed servers are ignored, because they may campaign forever.
     ///
     /// While there is no established leader, for example during a transfer, the membership comes from the most
     /// up-to-date log.
     fn highest_member_term(&self) -> Term {
-        let working = self.servers.iter().enumerate().filter(|(node, _)| !self.broken.contains(node));
+        let working = self.servers.iter().enumerate().filter(|(node, _)| !self.left_broken.contains(node));
         let cores = working.filter_map(|(_, server)| server.core.as_ref());
         let leader =
             liveness::established_leader(&self.servers).and_then(|node| self.servers[node].core.as_ref());

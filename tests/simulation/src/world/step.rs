@@ -1,6 +1,6 @@
-//! Passes one input to a Raft core, and feeds that step to the checkers, the executable Raft specification and the
-//! coverage regions (the situations in which a known failure mode can occur). An input is foreign if it comes from
-//! another cluster.
+//! Passes one input to a Raft core (a *step*), and reports the result to the invariant checkers, the executable Raft
+//! specification and the fault coverage. Fault coverage counts *regions*: the situations in which the failure modes in
+//! `tests/simulation/catalogue.md` can occur. An input is foreign if it comes from another cluster.
 
 use raft::Time;
 use raft::core::{Effect, Input, Role};
@@ -19,7 +19,7 @@ impl World {
         self.step_at(node, local, input);
     }
 
-    /// Like [`World::step`], with a local time that may be stale.
+    /// Like [`World::step`], with a given reading of the server's own clock, which may be stale.
     pub(crate) fn step_at(&mut self, node: usize, local: Time, input: Input) {
         if self.failure.is_some() {
             return;
@@ -35,7 +35,8 @@ impl World {
         if let Input::Transfer { request, .. } = &input {
             self.checks.transfers.record_request(*request, node, local);
         }
-        // The leader confirms a follower's read, so only the usual staleness check applies to that.
+        // Quorum contact is checked only for reads at the leader. A read at a follower is confirmed by the leader, and
+        // is just checked for staleness.
         if let Input::Read { request } | Input::LeaseRead { request } = &input
             && core.role() == Role::Leader
         {

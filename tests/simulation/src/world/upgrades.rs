@@ -1,6 +1,8 @@
-//! Operators who roll out a new version as the upgrade policy directs. In a blue-green upgrade they add new servers,
-//! which take over the votes, and then remove the old ones. In a rolling upgrade they restart the servers one at a
-//! time.
+//! Simulates an operator who rolls out a new version as autopilot's upgrade policy directs. In a blue-green upgrade the
+//! operator adds servers on the new version, autopilot makes them the voters, and the operator then removes the old
+//! servers. In a rolling upgrade the operator restarts the servers one at a time.
+//!
+//! The fleet is the set of simulated machines, and an autopilot task is the control loop that runs on the leader.
 
 use std::time::Duration;
 
@@ -18,14 +20,16 @@ use crate::random::{between, chance_per_mille};
 const INITIAL_VERSION: u32 = 1;
 /// How often the operator checks the upgrade's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long gossip shows a server as left after it was forced out.
+/// How long gossip reports a server as `Left` after the operator has force-removed it, as `consul force-leave` does.
 const FORCE_LEAVE_DURATION: Duration = Duration::from_secs(60);
 /// While faults are being injected, an upgrade adds no servers beyond this total.
 const SERVERS_MAX: usize = 12;
 
 impl World {
+    /// The upgrade mode, or `None` if this simulation has no upgrade. Upgrades only happen along with machine faults.
     fn upgrade_mode(&self) -> Option<UpgradeMode> {
-        let settings = self.options.autopilot.as_ref().filter(|settings| !settings.fleet_every.is_zero())?;
+        let settings =
+            self.options.autopilot.as_ref().filter(|settings| !settings.fleet_fault_interval.is_zero())?;
         Some(settings.policy.builtin()?.upgrades()?.mode)
     }
 
@@ -43,8 +47,8 @@ impl World {
             return;
         }
         let previous = self.fleet.versions.get(&node).copied();
-        let keeps_version =
-            !self.fleet.upgrading.remove(&node) && !chance_per_mille(&mut self.fleet.upgrade_random, 50);
+        let keeps_version = !self.fleet.upgrade_on_restart.remove(&node)
+            && !chance_per_mille(&mut self.fleet.upgrade_random, 50);
         let version = previous.filter(|_| keeps_version).unwrap_or(self.fleet.latest_version);
         self.fleet.versions.insert(node, version);
     }
@@ -54,26 +58,28 @@ impl World {
         let Some(mode) = self.upgrade_mode() else { return };
         self.schedule_control(POLL_INTERVAL, ControlEvent::PollUpgrade);
         if self.fleet.latest_version == INITIAL_VERSION {
-            if self.has_faults() {
+            if self.is_injecting_faults() {
                 self.record_coverage("upgrades: begun");
                 self.fleet.latest_version += 1;
             }
             return;
         }
         let Some(leader) = liveness::established_leader(&self.servers) else { return };
+        // Wait until the control loop has completed an iteration (a round).
         let Some(task) = self.autopilot_task(leader).filter(|task| task.rounds > 0) else { return };
         let Some(info) = self.upgrade_info(task) else { return };
         self.trace(|| {
             format!("upgrade: {}", self.policy_view(task).map(|view| view.summary()).unwrap_or_default())
         });
-        // The operator forces out a terminated canary (the first server on the new version), which resumes the upgrade.
-        let lost = self
+        // The canary is the first server on the new version, and its failure halts the upgrade. If it was terminated,
+        // the operator force-removes it so that the upgrade resumes.
+        let canary = self
             .fleet
             .terminated
             .iter()
             .find(|node| info.failed_canary.as_ref() == Some(self.servers[**node].id()));
-        if let Some(lost) = lost.copied() {
-            return self.misreport_status(None, lost, Some(NodeStatus::Left), FORCE_LEAVE_DURATION);
+        if let Some(canary) = canary.copied() {
+            return self.misreport_status(None, canary, Some(NodeStatus::Left), FORCE_LEAVE_DURATION);
         }
         match mode {
             UpgradeMode::Rolling => self.restart_next(leader, &info),
@@ -84,6 +90,7 @@ impl World {
 
     fn upgrade_info(&self, task: &AutopilotTask) -> Option<UpgradeInfo> {
         let policies = &self.options.autopilot.as_ref()?.policy.builtin()?.policies;
+        // `options.mutant` is the deliberately planted bug, if any, that the checkers should detect.
         Mutant::with_enabled(self.options.mutant, || policies.upgrade(&task.state))
     }
 
@@ -99,6 +106,7 @@ impl World {
         })
     }
 
+    /// Restarts the next server of a rolling upgrade on the new version.
     fn restart_next(&mut self, leader: usize, info: &UpgradeInfo) {
         let Some(view) = self.autopilot_task(leader).and_then(|task| self.policy_view(task)) else { return };
         let may_restart = |node: &usize| view.check_restart(self.servers[*node].id());
@@ -117,8 +125,9 @@ impl World {
             return;
         }
         self.record_coverage("upgrades: rolling restarts");
-        self.fleet.upgrading.insert(node);
+        self.fleet.upgrade_on_restart.insert(node);
         self.crash(node);
+        // The generation counts the server's starts and crashes. The event is ignored if it has changed by then.
         let generation = self.servers[node].generation;
         let duration = between(&mut self.fleet.upgrade_random, Duration::from_millis(50), POLL_INTERVAL);
         self.schedule(duration, Event::Restart { node, generation });
@@ -128,15 +137,17 @@ impl World {
         self.fleet.versions.get(&node).is_some_and(|version| *version < self.fleet.latest_version)
     }
 
-    /// The servers that are neither terminated nor excluded.
+    /// The servers that have neither been terminated nor permanently removed from the cluster by an operator
+    /// (`excluded`).
     fn active_servers(&self) -> impl Iterator<Item = usize> {
         let fleet = &self.fleet;
         (0..self.servers.len())
             .filter(|node| !fleet.terminated.contains(node) && !fleet.excluded.contains(node))
     }
 
-    /// Whether no old server remains, or the policies are right to wait. If autopilot does not remove servers, the old
-    /// ones must at least be non-voters.
+    /// Whether the upgrade needs no further action: no old server remains, or a rolling upgrade has to wait because no
+    /// server can safely restart. If `cleanup_dead_servers` is off, old servers may remain, but after a blue-green
+    /// upgrade they must be non-voters.
     pub(super) fn is_upgraded(&self, view: &PolicyView<'_>) -> bool {
         let cleans_up =
             self.options.autopilot.as_ref().is_some_and(|settings| settings.config.cleanup_dead_servers);
@@ -151,8 +162,8 @@ impl World {
             || !self.active_servers().any(|node| self.is_old(node) && remains(node))
     }
 
-    /// Starts a server on the new version while the new servers are fewer than the old ones, including dead members, or
-    /// cover fewer locations.
+    /// Starts a server on the new version if the new servers cannot replace the old ones yet, because they are fewer
+    /// (counting dead members) or cover fewer failure domains.
     fn add_upgraded_server(&mut self, leader: usize) {
         let Some(settings) = &self.options.autopilot else { return };
         let Some(view) = self.autopilot_task(leader).and_then(|task| self.policy_view(task)) else { return };
@@ -161,20 +172,21 @@ impl World {
         let dead = (0..self.servers.len()).filter(|node| !active.contains(node) && is_member(*node));
         let (old, new): (Vec<usize>, Vec<usize>) =
             active.iter().copied().chain(dead).partition(|node| self.is_old(*node));
-        let replicas =
-            |nodes: &[usize]| nodes.iter().filter(|node| settings.policy.is_replica(**node)).count();
-        let (old_replicas, new_replicas) = (replicas(&old), replicas(&new));
+        let count_read_replicas =
+            |nodes: &[usize]| nodes.iter().filter(|node| settings.policy.is_read_replica(**node)).count();
+        let (old_replicas, new_replicas) = (count_read_replicas(&old), count_read_replicas(&new));
         let enough_servers =
             new.len() - new_replicas >= old.len() - old_replicas && new_replicas >= old_replicas;
         // A server that has just started is not a healthy member yet.
         let is_healthy = |node: &usize| {
             view.state.server(self.servers[*node].id()).is_some_and(|server| server.health.healthy)
         };
-        // The policy compares the two sets of voters only until the takeover.
+        // The policy compares the placement of the old and new voters only while an old server still votes.
         let has_old_voter = old.iter().any(|node| view.state.voters.contains(self.servers[*node].id()));
-        let can_replace_old = || view.can_take_over() && (!has_old_voter || view.has_successors());
+        let can_replace_old =
+            || view.has_enough_new_servers() && (!has_old_voter || view.new_voters_can_match_placement());
         let enough = enough_servers && (!active.iter().all(is_healthy) || can_replace_old());
-        let below_limit = !self.has_faults() || self.servers.len() < SERVERS_MAX;
+        let below_limit = !self.is_injecting_faults() || self.servers.len() < SERVERS_MAX;
         if !old.is_empty() && !enough && below_limit {
             self.spawn_server();
         }
@@ -183,8 +195,8 @@ impl World {
     fn remove_old_server(&mut self) {
         let old =
             self.active_servers().find(|node| self.is_old(*node)).filter(|_| self.fleet.leaving.is_empty());
-        // It only shuts down after its removal, so without faults the quorum cannot need it.
-        if let Some(old) = old.filter(|old| !self.has_faults() || self.can_terminate(*old)) {
+        // The server shuts down only after its removal, so once the faults have ended the quorum cannot depend on it.
+        if let Some(old) = old.filter(|old| !self.is_injecting_faults() || self.can_terminate(*old)) {
             self.record_coverage("upgrades: old servers removed");
             self.leave(old);
         }

@@ -32,15 +32,15 @@ impl RaftState {
         }
     }
 
-    /// Whether the core has appended a configuration since.
+    /// Whether the core has appended a configuration since this state was captured.
     #[must_use]
     pub fn has_accepted_change(&self, core: &RaftCore) -> bool {
         core.configuration_index() > self.configuration
     }
 
     /// Checks an accepted change. It must have been decided in this leader's term and on this configuration (invariant
-    /// A5), at most `interval` ago (A10). The configuration must be committed (A4) and not joint, and no leadership
-    /// transfer may be in progress (A13).
+    /// A5 in `tests/simulation/README.md`), at most `interval` ago (A10). The configuration must be committed (A4) and
+    /// not joint, and no leadership transfer may be in progress (A13).
     ///
     /// # Errors
     /// The first condition that does not hold.

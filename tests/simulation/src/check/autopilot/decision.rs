@@ -1,10 +1,10 @@
-//! Checks the step (a membership change or leadership transfer) that one round (iteration) of autopilot's control loop
-//! decides. Safety is checked against the checker's own observations, convergence and determinism by rerunning the
-//! round.
+//! Checks the step (a membership change or leadership transfer) that autopilot decides in one round (iteration) of its
+//! control loop. Safety is checked against the checker's own observations. Convergence and determinism are checked by
+//! rerunning the round.
 //!
 //! A round in `Mode::Watch` only observes, and one in `Mode::Prune` serves an operator's request to remove dead servers
-//! at once. A task is the control loop of one leader in one term. Each check is reported under its name in
-//! `tests/simulation/README.md`, which starts with the id of its invariant.
+//! at once. A task is the control loop of one leader in one term. The invariant ids (A1 to A16) and the checker names
+//! (such as `a1_quorum`) are defined in `tests/simulation/README.md`.
 
 use std::time::Duration;
 
@@ -65,13 +65,14 @@ pub fn record_change(checks: &mut TaskChecks, step: &Step, configuration: &Confi
     }
 }
 
-/// Whether the step replaces an unhealthy or lost voter, drops an already replaced one, or replaces an unhealthy
-/// leader. The stable size is the largest number of voters that were all stable at once.
+/// Whether the step is a repair: it replaces an unhealthy or lost voter, drops an already replaced one, or replaces an
+/// unhealthy leader.
 #[must_use]
 pub fn is_repair(state: &State, step: &Step) -> bool {
     let healthy = |id: &&ServerId| state.server(id).is_some_and(|server| server.health.healthy);
     let unhealthy: Vec<&ServerId> = state.voters.iter().filter(|id| !healthy(id)).collect();
     let voters = state.voters.len();
+    // The stable size is the voter count at the last time that every voter had been healthy for long enough.
     let size = state.stable_size.unwrap_or(voters);
     match step {
         Step::Promote { .. } => !unhealthy.is_empty() || voters < size,
@@ -106,8 +107,8 @@ impl Decision<'_> {
         &self.inputs.view.configuration
     }
 
-    /// The server that the step removes from the configuration. A swap promotes `id` and demotes `out` atomically, or
-    /// removes `out` if it is dead, in which case `class` is set.
+    /// The server that the step removes from the configuration. A swap atomically promotes `id` and demotes `out`. If
+    /// `out` is dead, it is removed instead, and `class` says in what way it is dead.
     fn removed_id(&self) -> Option<&ServerId> {
         match self.step() {
             Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. } => Some(id),
@@ -169,8 +170,8 @@ impl Decision<'_> {
         Ok(())
     }
 
-    /// Only the policy or an operator's drain request demotes a healthy voter, and nothing demotes the leader (A2).
-    /// Leadership is transferred only to a healthy voter.
+    /// A healthy voter is demoted only by the promotion policy or because an operator drains it (asks it to give up its
+    /// vote), and the leader is never demoted (A2). Leadership is transferred only to a healthy voter.
     fn check_healthy_voters_stay(&self) -> Verdict {
         let subject = self.removed_id().unwrap_or_else(|| self.id());
         let healthy = self.checks.observations.is_healthy(subject);
@@ -197,7 +198,8 @@ impl Decision<'_> {
         }
     }
 
-    /// Whether the voter is demoted as hung, and is in fact running but behind or silent.
+    /// Whether autopilot gives "hung" as the reason for the demotion, and the voter really is running but lagging or
+    /// unresponsive.
     fn is_hung(&self, id: &ServerId) -> bool {
         let view = &self.inputs.view;
         let behind = view.stats.get(id).is_some_and(|stats| stats.last_index < view.last.index);
@@ -208,8 +210,9 @@ impl Decision<'_> {
             && (behind || !self.checks.observations.is_healthy(id))
     }
 
-    /// Whether the transfer's reason is true: an unhealthy leader's disk is behind or most of the servers that were
-    /// asked (`witnesses`) cannot reach it, or the leader is marked as much slower than most voters (an outlier).
+    /// Whether the reason given for a leadership transfer is true. An unhealthy leader must have a lagging disk, or be
+    /// unreachable for most of the servers that were asked (`witnesses`). An outlier must be marked as much slower than
+    /// most voters.
     fn leader_is_degraded(&self) -> bool {
         let view = &self.inputs.view;
         let behind = view.stats.get(&view.id).is_some_and(|stats| stats.last_index < view.last.index);
@@ -224,7 +227,7 @@ impl Decision<'_> {
 
     /// Whether autopilot removed this server earlier (and so has a tombstone for it), and promoting it with other such
     /// servers raises the failure tolerance.
-    fn is_returned_and_needed(&self, id: &ServerId) -> bool {
+    fn has_rejoined_and_is_needed(&self, id: &ServerId) -> bool {
         let tombstones = &self.inputs.memory.tombstones;
         let removed =
             |id: &ServerId| tombstones.get(id).is_some_and(|tombstone| tombstone.by == Actor::AUTOPILOT);
@@ -246,7 +249,9 @@ impl Decision<'_> {
         }
         let healthy_for = self.checks.healthy_duration(id, self.inputs.now);
         let required = self.config.server_stabilization_time;
-        if healthy_for.is_some_and(|healthy_for| healthy_for >= required) || self.is_returned_and_needed(id) {
+        if healthy_for.is_some_and(|healthy_for| healthy_for >= required)
+            || self.has_rejoined_and_is_needed(id)
+        {
             return Ok(());
         }
         Err(format!("{id} is promoted after being healthy for {healthy_for:?}, but {required:?} is required"))
@@ -268,8 +273,8 @@ impl Decision<'_> {
         }
     }
 
-    /// A removed server was neither healthy nor in contact with the leader during the grace period, unless it left (A3;
-    /// catalogue A03, A08).
+    /// A removed server was neither healthy nor in contact with the leader during the grace period, unless it left
+    /// gracefully (A3; known failure modes A03, A08 in `tests/simulation/catalogue.md`).
     fn check_grace_period(&self) -> Verdict {
         let exempt = self.inputs.mode == Mode::Prune || self.has_left();
         let (Some(id), false) = (self.removed_id(), exempt) else { return Ok(()) };

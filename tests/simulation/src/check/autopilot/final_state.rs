@@ -1,5 +1,5 @@
-//! Checks that once the faults end, the membership converges to what the promotion policy requires (invariant V4), and
-//! that the state that autopilot reports is then exact (A15).
+//! Checks that once the faults end, the membership converges to what the promotion policy requires (invariant V4 in
+//! `tests/simulation/README.md`), and that the state that autopilot reports is then exact (A15).
 //!
 //! Operator overrides also apply: a cordoned server must not be promoted, and a drained one must give up its vote.
 
@@ -14,8 +14,8 @@ use crate::control_plane::policy::UnsafePromoter;
 use crate::control_plane::{AutopilotSettings, AutopilotTask, Fleet, Policy};
 use crate::server::SimServer;
 
-/// Checks that the members match what the policy and the overrides require of the remaining machines. Dead voters may
-/// stay if removing them would leave fewer voters than the task has observed as stable.
+/// Checks that the members are those that the policy and the overrides require, given the machines that still exist.
+/// Dead voters may stay if removing them would leave fewer voters than the cluster had when it was last stable.
 ///
 /// # Errors
 /// A server is missing, or should not be a member.
@@ -46,12 +46,13 @@ pub fn check_membership(
     let is_blocked =
         |id: &ServerId| overrides.cordoned.contains_key(id) || overrides.drained.contains_key(id);
     for (node, server) in servers.iter().enumerate() {
+        // Excluded servers are those that an operator has permanently removed.
         if fleet.terminated.contains(&node) || fleet.excluded.contains(&node) {
             continue;
         }
         let suffrage = configuration.server(server.id()).map(|member| member.suffrage);
         let should_vote = !settings.policy.may_limit_voters()
-            && !settings.policy.is_replica(node)
+            && !settings.policy.is_read_replica(node)
             && !is_blocked(server.id());
         match suffrage {
             None => return Err(format!("{} is running, but is not a member", server.id())),
@@ -82,7 +83,7 @@ fn is_last_in_zone(
     let Some(builtin) = settings.policy.builtin() else { return false };
     let zone = |id: &ServerId| {
         let node = servers.iter().position(|server| server.id() == id)?;
-        (!builtin.is_replica(node)).then_some(node % builtin.zones)
+        (!builtin.is_read_replica(node)).then_some(node % builtin.zones)
     };
     let same_zone = configuration.servers().iter().filter(|server| zone(&server.id) == zone(&dead.id));
     let keeps_zones = builtin.policies.zones.is_some() && builtin.policies.target.is_none();
@@ -106,7 +107,7 @@ fn check_drained(task: &AutopilotTask, configuration: &Configuration, leader: &S
 }
 
 /// Checks that dead voters stay only if removing them would go below the minimum voter count (the floor). Depending on
-/// the settings, that is `min_quorum` or `size`: the largest number of voters that were all stable at once.
+/// the settings, that is `min_quorum` or `size`, the voter count at the last time that every voter was stable.
 fn check_dead_removed(
     config: &Config,
     configuration: &Configuration,
@@ -117,6 +118,7 @@ fn check_dead_removed(
         return Ok(());
     }
     let voters = configuration.voters_count();
+    // Without a known size, use the voter count rounded down to an odd number.
     let size = size.unwrap_or_else(|| voters.saturating_sub(1) | 1);
     let floor = match config.removal.only_when_replaced {
         true => size,

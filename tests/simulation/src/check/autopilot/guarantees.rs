@@ -3,7 +3,8 @@
 //! maintenance window. Removal budgets and rate limits are not reset, a removed server does not rejoin by itself, and a
 //! server approved to stop can stop safely.
 //!
-//! The guarantees pass to the next leader in the ledger, the autopilot state that survives a failover.
+//! The guarantees pass to the next leader in the ledger, the autopilot state that survives a failover. Violations are
+//! reported under the checker names in `tests/simulation/README.md`, where `a_` stands for autopilot.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,16 +17,16 @@ use super::Observations;
 use crate::check::{NamedVerdict, Verdict};
 use crate::control_plane::operators::{Guarantee, GuaranteeKind, StoredLedger};
 
-/// Whether a ledger's health history and limits can be trusted: it is recent, from an earlier term, and not ahead of
-/// the current configuration.
+/// Whether a ledger's health history and limits can be trusted: the ledger is recent, from an earlier term, and not
+/// ahead of the current configuration.
 #[must_use]
-pub fn has_history(stored: &StoredLedger, inputs: &Inputs, age: Duration) -> bool {
+pub fn can_trust_history(stored: &StoredLedger, inputs: &Inputs, age: Duration) -> bool {
     let recent = age <= Ledger::AGE_MAX;
     recent && stored.term < inputs.term && stored.configuration <= inputs.view.configuration_index
 }
 
-/// Checks a step against the guarantees that bind the current leader. A repair (a step that replaces an unhealthy voter
-/// or leader) is exempt from limits, but not from overrides.
+/// Checks a step against the guarantees that the current leader must honour (`binding`). A repair (a step that replaces
+/// an unhealthy voter or leader) is exempt from budgets and rate limits, but not from overrides.
 ///
 /// # Errors
 /// The first violated guarantee.
@@ -58,26 +59,27 @@ pub fn check_step(
     let config = inputs.config.as_ref().unwrap_or(&default);
     let count = |kind: &GuaranteeKind| binding.iter().filter(|guarantee| guarantee.kind == *kind).count();
     let (removal, changes) = (&config.removal, &config.changes);
-    // A swap replaces the voter `out` with `id`. Its `class` is set if `out` is dead, and therefore removed.
+    // A swap replaces the voter `out` with `id`. If `out` is dead, it is removed, and `class` says in what way it is
+    // dead.
     let (removes, removes_voter) = match step {
         Step::Remove { class, .. } => (true, class.is_voter()),
         Step::Swap { class, .. } => (class.is_some(), class.is_some()),
         _ => (false, false),
     };
-    let spent = count(&GuaranteeKind::BudgetSpent);
+    let spent = count(&GuaranteeKind::RemovalBudgetUsed);
     if removes && removal.budget > 0 && spent >= removal.budget {
         return Err((
             "a_removal_budget",
             format!("{step}, after {spent} removals within {:?}", removal.window),
         ));
     }
-    if removes_voter && count(&GuaranteeKind::CoolDown) > 0 {
+    if removes_voter && count(&GuaranteeKind::RemovalCoolDown) > 0 {
         return Err((
             "a_removal_budget",
             format!("{step}, less than {:?} after removing another dead voter", removal.cool_down),
         ));
     }
-    let steps = count(&GuaranteeKind::RateSpent);
+    let steps = count(&GuaranteeKind::RateLimitUsed);
     if changes.max > 0 && steps >= changes.max {
         return Err(("a_rate_limit", format!("{step}, after {steps} steps within {:?}", changes.window)));
     }
@@ -97,7 +99,7 @@ fn remaining_below_quorum(
         .apply(before)
         .ok()
         .filter(|_| step.demoted_or_removed().is_some_and(|id| before.is_voter(id)))?;
-    let approved = |id: &ServerId| binding.iter().any(|p| p.kind == GuaranteeKind::StopApproved(id.clone()));
+    let approved = |id: &ServerId| binding.iter().any(|g| g.kind == GuaranteeKind::StopApproved(id.clone()));
     let remaining =
         after.voters().filter(|voter| observations.is_healthy(&voter.id) && !approved(&voter.id)).count();
     (remaining < after.quorum()).then_some(remaining)
@@ -136,7 +138,7 @@ pub fn check_admission(binding: &[Guarantee], id: &ServerId, generation: Option<
     };
     let tombstone = binding
         .iter()
-        .find(|p| matches!(&p.kind, GuaranteeKind::Tombstoned(other, at) if other == id && applies(*at)));
+        .find(|g| matches!(&g.kind, GuaranteeKind::Tombstoned(other, at) if other == id && applies(*at)));
     match tombstone {
         Some(guarantee) => {
             Err(format!("{id} is admitted in generation {generation:?}, despite {guarantee:?}"))

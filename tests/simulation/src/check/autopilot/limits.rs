@@ -1,11 +1,13 @@
-//! The limits on the step (membership change or leadership transfer) that autopilot may decide in a round, which is one
-//! iteration of its control loop.
+//! Checks the safety limits on autopilot's decisions. In each round (one iteration of its control loop), autopilot
+//! decides on at most one step: a membership change or a leadership transfer.
 //!
 //! * A flapping server is promoted only if its vote is needed.
-//! * Dead voters are removed only down to the floor, which is the stable size: the number of voters that were last all
-//!   stable at once.
+//! * Removing dead voters does not take the voter count below a floor. The floor is the stable size: the voter count at
+//!   the last time that every voter was stable (healthy for the stabilization time).
 //! * Removals and demotions are suspended for a while if the leader itself may be faulty.
-//! * Witnesses (other servers that the leader queries) must confirm that a server is dead.
+//! * A server is removed as dead only if witnesses (other servers that the leader queries) confirm the failure.
+//!
+//! Violations are reported under the checker names in `tests/simulation/README.md`, where `a_` stands for autopilot.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,14 +24,16 @@ use crate::check::{NamedVerdict, Verdict, named};
 /// An exponentially decaying count of how often a member became unhealthy.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Flaps {
+    /// The count as of `at`, the time of the last failure.
     count: f64,
     at: Time,
     flapping: bool,
+    /// Whether the member was healthy in the previous round.
     healthy: bool,
 }
 
-/// Suspends removals and demotions if the previous round was too long ago, or if too few voters are in contact. Call it
-/// after recording the round's observations.
+/// Suspends removals and demotions if the previous round was too long ago, or if too few voters are in contact with the
+/// leader. Call this after recording the round's observations.
 pub fn update_suspension(checks: &mut TaskChecks, inputs: &Inputs, previous_round_at: Option<Time>) {
     let default = Config::default();
     let config = inputs.config.as_ref().unwrap_or(&default);
@@ -56,8 +60,9 @@ pub fn record_state(checks: &mut TaskChecks, inputs: &Inputs, state: &State) {
     let mut flaps = std::mem::take(&mut checks.flaps);
     for server in state.servers.values() {
         let previous = flaps.remove(&server.id).unwrap_or_default();
-        let deposed = matches!(server.health.reasons.first(), Some(HealthReason::NoLeader));
-        let became_unhealthy = previous.healthy && !server.health.healthy && !deposed;
+        // A server that is unhealthy only because there is no leader has not flapped.
+        let leaderless = matches!(server.health.reasons.first(), Some(HealthReason::NoLeader));
+        let became_unhealthy = previous.healthy && !server.health.healthy && !leaderless;
         let updated = update_flaps(previous, config, inputs.now, became_unhealthy, server.health.healthy);
         checks.flaps.insert(server.id.clone(), updated);
     }
@@ -77,11 +82,13 @@ fn update_flaps(before: Flaps, config: &Config, now: Time, became_unhealthy: boo
     let remaining = decayed(before, config.health.flap_half_life, now);
     let (count, at) = if became_unhealthy { (remaining + 1.0, now) } else { (before.count, before.at) };
     let current = if became_unhealthy { count } else { remaining };
+    // The library rounds the count to the nearest integer. The checker leaves a margin of 0.05, here and below.
     let reached = limit > 0.0 && current >= limit - 0.45;
     let flapping = reached || (before.flapping && current > limit / 2.0);
     Flaps { count, at, flapping, healthy }
 }
 
+/// The count at `now`. It halves with each full half-life, and decreases linearly in between.
 fn decayed(flaps: Flaps, half_life: Duration, now: Time) -> f64 {
     let half_lives = now.since(flaps.at).as_secs_f64() / half_life.as_secs_f64();
     flaps.count * 0.5_f64.powf(half_lives.floor()) * (1.0 - half_lives.fract() / 2.0)
@@ -101,8 +108,8 @@ pub fn check_round(checks: &TaskChecks, inputs: &Inputs, round: &Round) -> Named
     named("a_witnesses", check_witnesses(checks, inputs, config, step))
 }
 
-/// Whether a voter is unhealthy or missing, the voter count is even, or one failure domain has two more voters than
-/// another.
+/// Whether the cluster needs another voter: a voter is unhealthy or missing, the voter count is even, or one failure
+/// domain has two more voters than another.
 fn needs_voter(state: &State) -> bool {
     let voters = state.voters.len();
     let healthy = state.servers.values().filter(|server| server.is_healthy_voter()).count();
@@ -134,24 +141,27 @@ fn check_flapping(
     Ok(())
 }
 
-/// The server that the step removes, unless an operator requested the removal of dead servers (`Mode::Prune`) or the
-/// server has left. A swap replaces the voter `out`, and removes it if it is dead (`class` is set).
-fn auto_removed<'a>(inputs: &Inputs, step: &'a Step) -> Option<&'a ServerId> {
+/// The server that the step removes on autopilot's own initiative. Returns `None` if an operator requested the removal
+/// of dead servers (`Mode::Prune`), or if the server left gracefully.
+fn automatically_removed<'a>(inputs: &Inputs, step: &'a Step) -> Option<&'a ServerId> {
+    // A swap replaces the voter `out`. If that voter is dead, it is removed, and `class` says in what way it is dead.
     let (Step::Remove { id, .. } | Step::Swap { out: id, class: Some(_), .. }) = step else { return None };
     let known = inputs.known.servers.get(id);
     let left = known.is_some_and(|known| known.node_status == NodeStatus::Left);
     (inputs.mode != Mode::Prune && !left).then_some(id)
 }
 
-/// A dead voter is removed only if the remaining voters are at least the stable size.
+/// Checks that at least the stable size remains after a dead voter is removed, if the settings ask for that floor.
 fn check_floor(checks: &TaskChecks, inputs: &Inputs, config: &Config, state: &State, step: &Step) -> Verdict {
     let has_floor =
         config.removal.only_when_replaced || (config.removal.floor_from_size && config.min_quorum == 0);
-    let Some(id) = auto_removed(inputs, step).filter(|_| has_floor && matches!(step, Step::Remove { .. }))
+    let Some(id) =
+        automatically_removed(inputs, step).filter(|_| has_floor && matches!(step, Step::Remove { .. }))
     else {
         return Ok(());
     };
     let remaining = state.voters.len().saturating_sub(1);
+    // Until a stable size is known, the floor is the voter count rounded down to an odd number.
     let size = checks.stable_size.unwrap_or(remaining | 1);
     if inputs.view.configuration.is_voter(id) && remaining < size {
         return Err(format!("{step} leaves {remaining} voters, below the floor of {size}"));
@@ -170,11 +180,11 @@ fn check_suspension(checks: &TaskChecks, inputs: &Inputs, config: &Config, step:
     Ok(())
 }
 
-/// The required number of witnesses, and more than disagree, report the server dead. If two are required, a single
-/// lying or partitioned witness is not enough.
+/// Checks that at least the required number of witnesses report the server as dead, and that they outnumber those that
+/// report it as alive. If two are required, a single lying or partitioned witness is not enough.
 fn check_witnesses(checks: &TaskChecks, inputs: &Inputs, config: &Config, step: &Step) -> Verdict {
     let required = config.health.witnesses;
-    let Some(id) = auto_removed(inputs, step).filter(|_| required > 0) else { return Ok(()) };
+    let Some(id) = automatically_removed(inputs, step).filter(|_| required > 0) else { return Ok(()) };
     let reports = checks.witness_reports.get(id).map_or(&[][..], Vec::as_slice);
     let by_witness: BTreeMap<&ServerId, bool> =
         reports.iter().map(|report| (&report.witness, report.dead)).collect();

@@ -1,5 +1,6 @@
-//! What one leader's autopilot task observed in each round (one iteration of its control loop): each member's health by
-//! the documented rules, how long it has lasted, and the member's last contact with the leader.
+//! Tracks the health of each member, independently of autopilot, from the inputs of each round (one iteration of the
+//! control loop). Health follows the rules in `docs/design/autopilot.md`. The observations belong to one task: the
+//! control loop of one leader in one term.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,7 +21,7 @@ pub struct Member {
     pub bad_samples: [bool; 2],
     /// When the newer of those two measurements was taken.
     pub sampled_at: Time,
-    /// Whether there is only one measurement so far, so that the older half of `bad_samples` is a copy.
+    /// Whether there is only one measurement so far, in which case both elements of `bad_samples` describe it.
     single_sample: bool,
     /// Since when it has been healthy in every round.
     pub healthy_since: Option<Time>,
@@ -39,7 +40,8 @@ pub struct Observations {
     pub members: BTreeMap<ServerId, Member>,
     /// Since when the leader has had quorum contact in every round.
     pub quorum_since: Option<Time>,
-    /// How long the task has waited since the last round for probes: no-op entries that show which servers can persist.
+    /// The time since the last round that the task has spent waiting for probes: no-op entries that show which servers
+    /// can write to disk.
     probe_wait: Duration,
 }
 
@@ -56,7 +58,7 @@ impl Observations {
             (std::mem::take(&mut self.members), std::mem::take(&mut self.probe_wait));
         for server in inputs.view.configuration.all_servers() {
             let mut member = observe_member(inputs, previous.get(&server.id), &server.id);
-            // It may have been unhealthy throughout the probe.
+            // A member that has just become unhealthy may have been so throughout the probe.
             if member.unhealthy_since == Some(inputs.now) && !gap {
                 member.unhealthy_since = Some(saturating_sub(inputs.now, probe_wait));
             }
@@ -134,7 +136,7 @@ fn observe_member(inputs: &Inputs, previous: Option<&Member>, id: &ServerId) -> 
     }
 }
 
-/// Whether the settings are those of hashicorp/raft-autopilot, under which no threshold adapts.
+/// Whether the settings are those of hashicorp/raft-autopilot, under which thresholds do not adapt to latency.
 fn uses_hashicorp_settings(inputs: &Inputs) -> bool {
     inputs.config.as_ref().is_some_and(|config| config.stall_timeout().is_none())
 }
@@ -153,7 +155,8 @@ fn measurement(inputs: &Inputs, id: &ServerId) -> Option<ServerStats> {
     Some(ServerStats { last_contact: fetched.unwrap_or(raft_stats).last_contact, ..raft_stats })
 }
 
-/// The thresholds for last contact and trailing entries. The defaults grow by the server's measured latency.
+/// The health thresholds for the last contact and for trailing log entries. A threshold that is at its default value is
+/// raised by the server's measured round trip, or by its entries in flight.
 #[must_use]
 pub fn health_thresholds(inputs: &Inputs, id: &ServerId) -> (Duration, u64) {
     let default = Config::default();
@@ -185,7 +188,7 @@ fn push_sample(inputs: &Inputs, previous: Option<&Member>, is_bad: bool) -> ([bo
     match previous {
         None => ([is_bad, is_bad], inputs.now),
         Some(previous) if inputs.now.since(previous.sampled_at) < inputs.stats_age_max / 6 => {
-            // A good measurement that replaces the first one also replaces its copy.
+            // If the only measurement so far is replaced by a good one, both elements become good.
             ([previous.bad_samples[0] && (is_bad || !previous.single_sample), is_bad], previous.sampled_at)
         }
         Some(previous) => ([previous.bad_samples[1], is_bad], inputs.now),
@@ -202,8 +205,8 @@ fn is_bad_sample(inputs: &Inputs, id: &ServerId, sample: Option<(ServerStats, Ti
     !in_contact || !caught_up || stats.last_term != last.term
 }
 
-/// Whether a member is healthy under the most lenient reading: the application reports it alive, its measurement is
-/// fresh, and the latest one is good (or is a single bad one, if the settings tolerate that).
+/// Whether a member is healthy under the most lenient interpretation of the rules: the application reports it as alive,
+/// and its latest measurement is recent and good. A single bad measurement is accepted if the settings tolerate that.
 fn is_healthy(
     inputs: &Inputs,
     id: &ServerId,

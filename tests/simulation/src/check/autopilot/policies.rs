@@ -44,13 +44,13 @@ fn subsets<'a>(servers: &[&'a ServerState], size: usize) -> Vec<Vec<&'a ServerSt
 }
 
 impl<'a> PolicyView<'a> {
-    fn is_replica(&self, server: &ServerState) -> bool {
+    fn is_read_replica(&self, server: &ServerState) -> bool {
         self.policies.read_replicas && server.meta.contains_key(ReadReplicas::META_KEY)
     }
 
     /// The servers that are not read replicas.
-    fn non_replicas(self) -> impl Iterator<Item = &'a ServerState> {
-        self.state.servers.values().filter(move |server| !self.is_replica(server))
+    fn non_read_replicas(self) -> impl Iterator<Item = &'a ServerState> {
+        self.state.servers.values().filter(move |server| !self.is_read_replica(server))
     }
 
     /// Whether its health and the overrides allow the server to keep a vote.
@@ -66,19 +66,20 @@ impl<'a> PolicyView<'a> {
     /// The voters that can keep their vote, except `without`.
     fn voters(self, without: Option<&'a ServerId>) -> impl Iterator<Item = &'a ServerState> {
         let counts = move |server: &&ServerState| server.is_voter() && Some(&server.id) != without;
-        self.non_replicas().filter(counts).filter(move |server| self.can_keep_vote(server))
+        self.non_read_replicas().filter(counts).filter(move |server| self.can_keep_vote(server))
     }
 
-    /// The servers that could vote once all are stable.
+    /// The servers that vote, or could be promoted once they have been healthy for the stabilization time.
     fn eligible(self) -> impl Iterator<Item = &'a ServerState> {
         let is_free = move |id| !self.overrides.is_blocked(id, self.state.at);
-        self.non_replicas().filter(move |server| {
+        self.non_read_replicas().filter(move |server| {
             self.can_keep_vote(server)
                 && (server.is_voter() || (server.health.healthy && is_free(&server.id)))
         })
     }
 
-    /// The server's failure domains, largest first. A server without the tag is alone in its domain.
+    /// The server's failure domains under the spread policy, largest first. A server without the metadata tag for a
+    /// level is alone in its domain.
     fn domains(&self, server: &ServerState) -> Vec<String> {
         let tag_value = |key: &str| server.meta.get(key).cloned().unwrap_or_else(|| server.id.to_string());
         let levels = self.policies.spread.iter().flat_map(|spread| &spread.levels);
@@ -95,9 +96,10 @@ impl<'a> PolicyView<'a> {
         Some(server.meta.get(key).cloned().unwrap_or_else(|| server.id.to_string()))
     }
 
-    /// The target number of voters; `None` if every eligible server should vote.
+    /// The target number of voters, rounded up to an odd number; `None` if every eligible server should vote.
     fn size(&self) -> Option<usize> {
-        let zones: BTreeSet<String> = self.non_replicas().filter_map(|server| self.zone(server)).collect();
+        let zones: BTreeSet<String> =
+            self.non_read_replicas().filter_map(|server| self.zone(server)).collect();
         let target = match (self.policies.target, zones.len()) {
             (Some(target), _) => target,
             (None, 0) => self.policies.spread.as_ref().map(|_| 5)?,
@@ -126,7 +128,7 @@ impl<'a> PolicyView<'a> {
         mixed_versions && self.policies.upgrade.as_ref().is_some_and(|upgrade| upgrade.mode == mode)
     }
 
-    /// The number of voters in each domain, and in each zone.
+    /// The number of voters in each failure domain of the spread policy, and in each zone.
     fn placement(&self, voters: &[&ServerState]) -> (BTreeMap<String, usize>, BTreeMap<String, usize>) {
         let (mut domains, mut zones) = (BTreeMap::new(), BTreeMap::new());
         for voter in voters {
@@ -177,7 +179,7 @@ impl<'a> PolicyView<'a> {
 
     fn check_promotion(&self, id: &ServerId, out: Option<&ServerId>) -> Verdict {
         let Some(promoted) = self.state.server(id) else { return Ok(()) };
-        if self.is_replica(promoted) {
+        if self.is_read_replica(promoted) {
             return Err("it is a read replica".to_owned());
         }
         let voters: Vec<&ServerState> = self.voters(out).collect();
@@ -196,7 +198,7 @@ impl<'a> PolicyView<'a> {
         let Some(demoted) = self.state.server(id).filter(|demoted| self.can_keep_vote(demoted)) else {
             return Ok(());
         };
-        if self.is_replica(demoted) {
+        if self.is_read_replica(demoted) {
             return Ok(());
         }
         let voters = self.voters(None).count();
@@ -225,8 +227,8 @@ impl<'a> PolicyView<'a> {
         old > size || (voters.len() == size + 1 && shares_domain)
     }
 
-    /// Checks that the new-version voters match the old ones in number and in zones, and that one of them (the canary)
-    /// has been healthy for the configured time.
+    /// Checks that the new-version voters are as many as the old ones and cover as many zones, and that one of them
+    /// (the canary) has been healthy for the configured time.
     fn check_replaced(&self) -> Verdict {
         let (new, old): (Vec<_>, Vec<_>) = self.voters(None).partition(|voter| self.is_new(voter));
         let zones = |voters: &[&ServerState]| self.placement(voters).1.len();
@@ -267,7 +269,7 @@ impl<'a> PolicyView<'a> {
         Ok(())
     }
 
-    /// Whether a rolling upgrade is right to wait, because no server can be spared.
+    /// Whether a rolling upgrade has to wait, because no server can safely restart.
     #[must_use]
     pub fn upgrade_must_wait(&self) -> bool {
         let Some(upgrade) = &self.policies.upgrade else { return false };
@@ -275,6 +277,7 @@ impl<'a> PolicyView<'a> {
         upgrade.mode == UpgradeMode::Rolling && (unhealthy || self.tolerance(None) <= upgrade.tolerance)
     }
 
+    /// Checks that the leader preference policy replaces a leader only after its minimum tenure (`settle`).
     fn check_transfer(&self, reason: &Reason) -> Verdict {
         let Reason::Policy { text, .. } = reason else { return Ok(()) };
         let Some(leader) = self.policies.leader.as_ref().filter(|_| text.starts_with("leader:")) else {
@@ -292,9 +295,10 @@ impl<'a> PolicyView<'a> {
         self.size().map_or(stay, |size| stay.min(size)).saturating_sub(1) / 2
     }
 
-    /// Whether the new-version servers match the old ones in number, and in domains of each kind.
+    /// Whether there are enough new-version servers to replace the old ones, and together they cover as many failure
+    /// domains at each level.
     #[must_use]
-    pub fn can_take_over(&self) -> bool {
+    pub fn has_enough_new_servers(&self) -> bool {
         let (new, old): (Vec<_>, Vec<_>) = self.eligible().partition(|server| self.is_new(server));
         let has_old_voters = old.iter().any(|server| server.is_voter());
         let voters = if has_old_voters { self.voters(None).count() } else { 0 };
@@ -304,12 +308,13 @@ impl<'a> PolicyView<'a> {
         new.len() >= needed && self.covers_as_many_domains(&new, &old)
     }
 
-    /// Whether every set of old voters has a set of new ones in as many domains of each kind.
+    /// Whether, for every possible set of old voters, some set of new voters covers as many failure domains at each
+    /// level.
     ///
-    /// [`Self::can_take_over`] does not imply this: where zones and regions overlap, four servers can cover three of
-    /// each although no three of them do.
+    /// [`Self::has_enough_new_servers`] does not imply this. Where zones and regions overlap, four servers can cover
+    /// three zones and three regions although no three of them do.
     #[must_use]
-    pub fn has_successors(&self) -> bool {
+    pub fn new_voters_can_match_placement(&self) -> bool {
         let Some(size) = self.size() else { return true };
         let (new, old): (Vec<_>, Vec<_>) = self.eligible().partition(|server| self.is_new(server));
         let successors = subsets(&new, size);
@@ -318,7 +323,7 @@ impl<'a> PolicyView<'a> {
             .all(|old| successors.iter().any(|new| self.covers_as_many_domains(new, old)))
     }
 
-    /// Whether `servers` lie in as many domains of each kind as `others`.
+    /// Whether `servers` cover as many failure domains as `others` at each level (zone, region, rack).
     fn covers_as_many_domains(&self, servers: &[&ServerState], others: &[&ServerState]) -> bool {
         let coverage = |servers: &[&ServerState]| {
             let (domains, zones) = self.placement(servers);
@@ -339,15 +344,18 @@ impl<'a> PolicyView<'a> {
             return Ok(());
         }
         let fail = |message: String| Err(format!("{message}: {}", self.summary()));
-        let replica = self.state.servers.values().find(|server| server.is_voter() && self.is_replica(server));
+        let replica =
+            self.state.servers.values().find(|server| server.is_voter() && self.is_read_replica(server));
         if let Some(replica) = replica.filter(|_| self.state.voters.len() > self.min_quorum.max(2)) {
             return fail(format!("{} is a read replica, but votes", replica.id));
         }
         if self.is_upgrading(UpgradeMode::BlueGreen) {
+            // If every eligible server votes, the servers are being upgraded in place, so the old ones keep their
+            // votes.
             let in_place = eligible.iter().all(|server| server.is_voter());
             let old =
                 self.state.voters.iter().find(|id| self.state.server(id).is_some_and(|s| !self.is_new(s)));
-            return match old.filter(|_| !in_place && self.can_take_over()) {
+            return match old.filter(|_| !in_place && self.has_enough_new_servers()) {
                 Some(old) => fail(format!("{old} runs an old version, but votes")),
                 None => Ok(()),
             };

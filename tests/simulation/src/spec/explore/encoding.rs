@@ -21,7 +21,7 @@ struct Permutation {
     new: Vec<Node>,
     /// The old number, by new number.
     old: Vec<Node>,
-    /// The renumbered set, by old set.
+    /// A lookup table from each bit set of servers to the renumbered bit set.
     sets: Vec<u8>,
 }
 
@@ -53,6 +53,7 @@ fn all_permutations(len: usize) -> Vec<Vec<Node>> {
     (0..len).flat_map(insert_at).collect()
 }
 
+/// The flag for a server that has voted. It shares a byte with the role, which takes the two lowest bits.
 const VOTED: u8 = 4;
 
 /// The properties of a server that do not depend on numbering. Sorting by them leaves few permutations to try.

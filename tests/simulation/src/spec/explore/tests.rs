@@ -37,6 +37,7 @@ fn voter_must_compare_logs() {
     assert_eq!(violation.invariant, "leader completeness");
 }
 
+/// Figure 8 of the Raft paper: an entry of an older term is committed by counting replicas, and then overwritten.
 #[test]
 #[ignore = "slow"]
 fn figure_8_is_found() {
@@ -45,7 +46,8 @@ fn figure_8_is_found() {
 }
 
 /// Two leaders each remove a different server of four, and each commits with half of the cluster (known failure mode
-/// M01). The first leader is already elected here; `sim explore` finds the same violation from the initial state.
+/// M01 in `tests/simulation/catalogue.md`). The first leader is already elected here; `sim explore` finds the same
+/// violation from the initial state.
 #[test]
 #[ignore = "slow"]
 fn change_before_own_term_commit_splits_four_servers() {

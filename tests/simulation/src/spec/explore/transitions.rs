@@ -89,7 +89,8 @@ fn update_term(state: &State, node: Node, term: Term) -> Option<Action> {
     (state.servers[node].term < term).then_some(Action::UpdateTerm { node, term })
 }
 
-/// A vote request arrives, and so does the vote: its timing makes no difference until the candidate becomes leader.
+/// Delivers a vote request and the vote in one transition. The vote's timing makes no difference until the candidate
+/// becomes leader.
 fn vote(state: &State, node: Node, candidate: Node, attempt: &mut impl FnMut(Actions)) {
     let term = state.servers[candidate].term;
     if state.servers[candidate].role == Role::Candidate && state.servers[node].term <= term {
@@ -98,7 +99,7 @@ fn vote(state: &State, node: Node, candidate: Node, attempt: &mut impl FnMut(Act
     }
 }
 
-/// An append request of any term arrives, however late, and so does the response.
+/// Delivers an append request of any term, however old, and its response in one transition.
 fn append(state: &State, node: Node, attempt: &mut impl FnMut(Actions)) {
     for (term, sent) in &state.messages.appends {
         if sent.leader == node || *term < state.servers[node].term {

@@ -50,12 +50,14 @@ pub(super) enum SpecInput {
 pub(super) struct AppendRequest {
     pub(super) leader: usize,
     pub(super) term: Term,
+    /// The term and index of the entry before the first one.
     pub(super) after: (Term, usize),
     pub(super) entries: Vec<Entry>,
     pub(super) commit: usize,
 }
 
 impl AppendRequest {
+    /// The index of the request's last entry.
     pub(super) const fn through(&self) -> usize {
         self.after.1 + self.entries.len()
     }
