@@ -84,7 +84,9 @@ impl<'a> Describer<'a> {
                 (VersionClass::New, VersionClass::Old) => {
                     return Some("waiting for the upgrade to promote the new version");
                 }
-                (VersionClass::Old, _) if versions.compare(server, first_voter).is_some_and(Ordering::is_lt) => {
+                (VersionClass::Old, _)
+                    if versions.compare(server, first_voter).is_some_and(Ordering::is_lt) =>
+                {
                     return Some("superseded by voters on a newer version");
                 }
                 (VersionClass::Old, VersionClass::New) => {

@@ -246,12 +246,14 @@ impl<'a> Warnings<'a> {
         let may_vote_now = |server: &&ServerState| {
             server.is_healthy_voter() || (server.is_stable(state.at) && !View::from(state).is_blocked(server))
         };
-        let eligible = self.summary.servers.iter().copied().filter(may_vote_now).take(VOTERS_USEFUL_MAX).count();
+        let eligible =
+            self.summary.servers.iter().copied().filter(may_vote_now).take(VOTERS_USEFUL_MAX).count();
         let mut possible = odd_at_most(eligible);
         let cause = if possible > voters {
             self.limit(policies, possible)
         } else if voters < VOTERS_MIN {
-            let replicas = state.servers.values().filter(may_vote_now).filter(|server| is_replica(policies, server));
+            let replicas =
+                state.servers.values().filter(may_vote_now).filter(|server| is_replica(policies, server));
             possible = odd_at_most((eligible + replicas.count()).min(VOTERS_MIN));
             (possible > voters).then(|| String::from("read replicas never vote; add ordinary servers"))
         } else {

@@ -468,7 +468,8 @@ async fn panic_while_storing_snapshot_is_recoverable() {
     with_timeout("a proposal", raft.propose("y")).await.expect("the server should keep accepting commands");
 
     store.panics.store(true, Ordering::Relaxed);
-    let refused = with_timeout("the restore", raft.restore(user_snapshot.clone(), io::repeat(b'x').take(5))).await;
+    let refused =
+        with_timeout("the restore", raft.restore(user_snapshot.clone(), io::repeat(b'x').take(5))).await;
     assert!(matches!(refused, Err(RestoreError::Storage(_))), "{refused:?}");
     let refused = with_timeout("the snapshot", raft.snapshot()).await;
     assert!(matches!(refused, Err(SnapshotError::Storage(_))), "{refused:?}");

@@ -37,7 +37,12 @@ impl Pipes {
         let address = address.parse().unwrap();
         let (sender, incoming) = mpsc::channel(16);
         queues.lock().unwrap().insert(address, sender);
-        Self { queues: Arc::clone(queues), address, incoming: Mutex::new(incoming), dial_count: Arc::default() }
+        Self {
+            queues: Arc::clone(queues),
+            address,
+            incoming: Mutex::new(incoming),
+            dial_count: Arc::default(),
+        }
     }
 }
 

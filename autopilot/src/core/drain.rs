@@ -67,7 +67,13 @@ fn best_successor(
     suitable: impl Fn(&ServerState) -> bool,
 ) -> Option<ServerId> {
     let is_unblocked = |server: &ServerState| !inputs.overrides().is_blocked(&server.id, inputs.now);
-    let is_eligible =
-        |server: &&ServerState| safety.check_transfer(server).is_ok() && is_unblocked(server) && suitable(server);
-    state.servers.values().filter(is_eligible).min_by(|a, b| candidate_order(a, b)).map(|server| server.id.clone())
+    let is_eligible = |server: &&ServerState| {
+        safety.check_transfer(server).is_ok() && is_unblocked(server) && suitable(server)
+    };
+    state
+        .servers
+        .values()
+        .filter(is_eligible)
+        .min_by(|a, b| candidate_order(a, b))
+        .map(|server| server.id.clone())
 }

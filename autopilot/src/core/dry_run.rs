@@ -185,7 +185,8 @@ fn advance_clock(simulated: &mut Inputs, wake: Time) {
     let config = simulated.config.clone().unwrap_or_default();
     let elapsed = wake.since(simulated.now);
     simulated.now = wake;
-    let limit = |id: &ServerId| config.contact_limit(measurements::latency_stats_of(&simulated.known, id).latency);
+    let limit =
+        |id: &ServerId| config.contact_limit(measurements::latency_stats_of(&simulated.known, id).latency);
     for (id, stats) in simulated.view.stats.iter_mut().chain(simulated.fetched.iter_mut().flatten()) {
         if let Some(contact) = stats.last_contact.as_mut().filter(|contact| **contact > limit(id)) {
             *contact = contact.saturating_add(elapsed);

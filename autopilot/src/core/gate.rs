@@ -97,8 +97,9 @@ fn quorum_without(
         _ => appears_alive(voter) && probe.is_none_or(|probe| probe.has_persisted(&voter.id)),
     };
     // Voters that were approved to stop do not count, unless the server to remove is dead anyway.
-    let remains =
-        |voter: &ServerState| !appears_alive(server) || overrides.stop_hold_remaining(&voter.id, now).is_none();
+    let remains = |voter: &ServerState| {
+        !appears_alive(server) || overrides.stop_hold_remaining(&voter.id, now).is_none()
+    };
     let others = state.voters.iter().filter(|other| *other != id).filter_map(|other| state.server(other));
     let (healthy, quorum) =
         (others.filter(|it| is_working(it) && remains(it)).count(), (state.voters.len() - 1) / 2 + 1);

@@ -40,7 +40,8 @@ pub fn leave(inputs: &Inputs, state: &State, server: &ServerId) -> Leave {
     let config = inputs.config.clone().unwrap_or_default();
     let safety = Safety::new(inputs, &config, state);
     let others = || state.servers.values().filter(|other| other.id != *server);
-    let is_eligible = |other: &&ServerState| may_vote(inputs, other) && safety.check_early_promotion(other).is_ok();
+    let is_eligible =
+        |other: &&ServerState| may_vote(inputs, other) && safety.check_early_promotion(other).is_ok();
     let standby = others().filter(is_eligible).min_by(|a, b| candidate_order(a, b));
     let replace =
         standby.map(|standby| Leave::Replace { id: standby.id.clone(), address: standby.address.clone() });

@@ -79,8 +79,11 @@ impl Measurements {
         }
         let outlier_duration = |id: &ServerId| self.outlier_since.get(id).map(|since| now.since(*since));
         self.predecessor.take_if(|(id, at)| {
-            let is_fast = now.since(*at) >= PREDECESSOR_OBSERVATION_TIME && outlier_duration(&view.id).is_none();
-            is_fast || outlier_duration(id) >= Some(PREDECESSOR_OBSERVATION_TIME) || now.since(*at) > TRANSFER_BACKOFF
+            let is_fast =
+                now.since(*at) >= PREDECESSOR_OBSERVATION_TIME && outlier_duration(&view.id).is_none();
+            is_fast
+                || outlier_duration(id) >= Some(PREDECESSOR_OBSERVATION_TIME)
+                || now.since(*at) > TRANSFER_BACKOFF
         });
         if let (Some(_), Some(leader_stats)) = (&self.predecessor, stats_by_server.get_mut(&view.id)) {
             leader_stats.outlier_for = None;
@@ -163,7 +166,8 @@ fn outliers(view: &ClusterView, stats_by_server: &BTreeMap<ServerId, LatencyStat
         return Vec::new();
     }
     let voters = view.configuration.voters();
-    let mut times: Vec<Duration> = voters.filter_map(|voter| stats_by_server.get(&voter.id)?.commit_time).collect();
+    let mut times: Vec<Duration> =
+        voters.filter_map(|voter| stats_by_server.get(&voter.id)?.commit_time).collect();
     times.sort_unstable();
     let typical = times.get(view.configuration.quorum().saturating_sub(1));
     let limit = typical.map_or(Duration::MAX, |typical| {

@@ -181,7 +181,9 @@ impl Probe {
         }
         let after =
             state.voters.iter().filter(|id| Some(*id) != outgoing).chain(incoming.filter(|_| !transfer));
-        self.quorum_of(after, |id| outgoing.is_none() || overrides.stop_hold_remaining(id, self.began).is_none())
+        self.quorum_of(after, |id| {
+            outgoing.is_none() || overrides.stop_hold_remaining(id, self.began).is_none()
+        })
     }
 
     /// Like [`safe_to_stop`], but counts only voters that have persisted the entry. Also refuses if the stop would make

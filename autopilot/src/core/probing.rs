@@ -68,7 +68,10 @@ impl Probing {
         // If the change assumes that a server is gone but it was in contact a moment ago, wait until it either
         // replicates or stops responding.
         let undecided = self.purpose.presumed_absent(state).is_some_and(|id| {
-            probe.wrote_noop() && !probe.has_lost_leadership() && probe.contact(id).is_some() && !probe.replicates(id)
+            probe.wrote_noop()
+                && !probe.has_lost_leadership()
+                && probe.contact(id).is_some()
+                && !probe.replicates(id)
         });
         (!undecided && (is_decided || probe.is_complete(state))) || waited >= self.timeout
     }

@@ -188,7 +188,11 @@ fn check_not_joining(inputs: &Inputs, server: &ServerState) -> Result<(), Reason
 }
 
 /// Checks that enough witnesses confirm the failure, if witnesses are required.
-fn require_witness_confirmation(inputs: &Inputs, config: &Config, server: &ServerState) -> Result<(), Reason> {
+fn require_witness_confirmation(
+    inputs: &Inputs,
+    config: &Config,
+    server: &ServerState,
+) -> Result<(), Reason> {
     let required = config.health.witnesses;
     let Witnesses { dead, alive } = inputs.witnesses.get(&server.id).copied().unwrap_or_default();
     if required == 0 || (dead >= required && dead > alive) {

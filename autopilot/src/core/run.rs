@@ -369,7 +369,8 @@ impl Run {
         self.reset_timers_after_gap(requested_at);
         let Gathered { view, capabilities, fetched, witnesses, hand: overrides, reconciliation_enabled } =
             gathered;
-        self.swaps_allowed = capabilities.atomic && self.config.as_ref().is_some_and(|config| config.removal.swap);
+        self.swaps_allowed =
+            capabilities.atomic && self.config.as_ref().is_some_and(|config| config.removal.swap);
         self.may_write =
             view.is_leader && view.term == self.term && reconciliation_enabled && self.config.is_some();
         let mut known = self.known.clone();

@@ -125,7 +125,8 @@ impl Task {
     /// Builds the ledger from the current state.
     pub(super) fn export_ledger(&self) -> Ledger {
         let state = self.shared.state.borrow().clone();
-        let ledger = Ledger::export(&state, self.loop_state.history(), &self.overrides, &self.config, self.now());
+        let ledger =
+            Ledger::export(&state, self.loop_state.history(), &self.overrides, &self.config, self.now());
         Ledger { term: self.shared.term(), ..ledger }.with_audit(self.event_log.audit_log())
     }
 
@@ -143,7 +144,8 @@ impl Task {
         self.overrides_dirty = false;
         self.loop_state.stored(started_at);
         // The promoter's memory is the state that the promotion policy keeps between calls.
-        if !is_stored && (!self.overrides.is_empty() || self.loop_state.history().encoded_memory().is_some()) {
+        if !is_stored && (!self.overrides.is_empty() || self.loop_state.history().encoded_memory().is_some())
+        {
             let text = "operator overrides and the promoter's memory will not survive a change of leader; implement \
                         `store_ledger` and `load_ledger`";
             self.external.faults.set("ledger", "ledger-not-stored", text.to_owned());

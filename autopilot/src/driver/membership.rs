@@ -111,12 +111,14 @@ impl Task {
             confirmed.map_err(|reason| address_taken((other.clone(), reason)))?;
         }
         let Some(member) = observation.state.server(id) else { return Ok(()) };
-        self.check_safety(&observation.state, Purpose::Move(id.clone())).await.map_err(|reason| match reason {
-            Reason::NotLeader => ClusterError::NotLeader { leader: None }.into(),
-            reason => {
-                AddServerError::StillAtAddress { id: id.clone(), address: member.address.clone(), reason }
-            }
-        })
+        self.check_safety(&observation.state, Purpose::Move(id.clone())).await.map_err(
+            |reason| match reason {
+                Reason::NotLeader => ClusterError::NotLeader { leader: None }.into(),
+                reason => {
+                    AddServerError::StillAtAddress { id: id.clone(), address: member.address.clone(), reason }
+                }
+            },
+        )
     }
 
     /// Builds the error for a failed add. Stores the tombstones of any servers already removed for it, so that
@@ -232,7 +234,10 @@ impl Task {
         }
     }
 
-    async fn choose_transfer_target(&mut self, to: Option<ServerId>) -> Result<(ServerId, Precondition), ClusterError> {
+    async fn choose_transfer_target(
+        &mut self,
+        to: Option<ServerId>,
+    ) -> Result<(ServerId, Precondition), ClusterError> {
         let observation = self.observe_as_leader().await?;
         let refused = |reason: Reason| ClusterError::Refused { reason: reason.to_string() };
         if !observation.record.inputs.capabilities.transfer {
@@ -246,7 +251,10 @@ impl Task {
             if !observation.state.voters.contains(&id) {
                 break id;
             }
-            match self.check_safety(&observation.state, Purpose::Step(Step::Transfer { id: id.clone() })).await {
+            match self
+                .check_safety(&observation.state, Purpose::Step(Step::Transfer { id: id.clone() }))
+                .await
+            {
                 Ok(()) => break id,
                 // The target did not persist a test write, so try the next best.
                 Err(Reason::Unproven { servers }) if to.is_none() && servers == [id.clone()] => {

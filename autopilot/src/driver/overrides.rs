@@ -218,7 +218,8 @@ impl Task {
         let mut response = safe_to_stop(&state, &self.overrides, server, self.now());
         let Some(member) = state.server(server) else { return Ok(response) };
         // In a joint configuration, a non-voter may still be one of the outgoing voters.
-        let joint = self.recent_rounds.newest().is_some_and(|record| record.inputs.view.configuration.is_joint());
+        let joint =
+            self.recent_rounds.newest().is_some_and(|record| record.inputs.view.configuration.is_joint());
         if response.safe
             && (member.is_voter() || joint)
             && let Some(probe) = self.run_probe(Purpose::Stop(server.clone())).await

@@ -226,13 +226,18 @@ impl ExternalCalls {
 
     async fn known_servers(&self) -> Result<Vec<KnownServer>, String> {
         let application = self.application.clone();
-        let result =
-            self.slots.known_servers.call(self.intervals.query, async move { application.known_servers().await });
+        let result = self
+            .slots
+            .known_servers
+            .call(self.intervals.query, async move { application.known_servers().await });
         self.faults.record("known_servers", flatten_error(result.await))
     }
 
     /// Fetches the application's server statistics. A failure yields an empty map.
-    pub(super) async fn fetch_server_stats(&self, known: &KnownServers) -> Option<BTreeMap<ServerId, ServerStats>> {
+    pub(super) async fn fetch_server_stats(
+        &self,
+        known: &KnownServers,
+    ) -> Option<BTreeMap<ServerId, ServerStats>> {
         let is_present = |server: &&KnownServer| server.node_status != NodeStatus::Left;
         let servers: Vec<KnownServer> = known.servers.values().filter(is_present).cloned().collect();
         let application = self.application.clone();

@@ -30,14 +30,17 @@ impl Task {
         let requested_at = self.now();
         if let Ok(mut view) = self.external.view().await {
             probing.probe.observe(requested_at, &view);
-            let fetches_stats = self.recent_rounds.newest().is_some_and(|record| record.inputs.fetched.is_some());
+            let fetches_stats =
+                self.recent_rounds.newest().is_some_and(|record| record.inputs.fetched.is_some());
             let mut unmeasured =
                 state.servers.keys().filter(|id| **id != view.id && !view.stats.contains_key(*id));
             if fetches_stats
                 && unmeasured.next().is_some()
                 && !probing.is_over(&state, &self.overrides, requested_at)
             {
-                for (id, stats) in self.external.fetch_server_stats(self.loop_state.known()).await.unwrap_or_default() {
+                for (id, stats) in
+                    self.external.fetch_server_stats(self.loop_state.known()).await.unwrap_or_default()
+                {
                     view.stats.entry(id).or_insert(stats);
                 }
                 probing.probe.observe(requested_at, &view);

@@ -88,7 +88,10 @@ mod tests {
         for _ in 0..RecentRounds::ROUNDS_MAX * 2 {
             records.push(situation.inputs.clone(), None, None);
         }
-        assert_eq!((records.ring.len(), records.size), (RecentRounds::ROUNDS_MAX, RecentRounds::ROUNDS_MAX + 4_096));
+        assert_eq!(
+            (records.ring.len(), records.size),
+            (RecentRounds::ROUNDS_MAX, RecentRounds::ROUNDS_MAX + 4_096)
+        );
     }
 
     #[test]
@@ -102,7 +105,8 @@ mod tests {
         }
         assert_eq!(records.ring.len(), RecentRounds::SIZE_MAX / (Overrides::OVERRIDES_MAX + 1));
         records.push(Situation::new("n1").inputs, None, None);
-        (0..RecentRounds::ROUNDS_MAX).for_each(|_| drop(records.push(Situation::new("n1").inputs, None, None)));
+        (0..RecentRounds::ROUNDS_MAX)
+            .for_each(|_| drop(records.push(Situation::new("n1").inputs, None, None)));
         assert_eq!(records.size, RecentRounds::ROUNDS_MAX, "evicted rounds no longer count");
     }
 }

@@ -22,7 +22,8 @@ impl Task {
             self.catch_up(deadline.saturating_duration_since(Instant::now())).await?;
             let inputs = self.gather_inputs(Mode::Watch).await?;
             let (mut inputs, round) = self.compute_round(inputs).await;
-            let complete = self.loop_state.is_first_round_complete(&inputs.view, &round.state, self.caught_up);
+            let complete =
+                self.loop_state.is_first_round_complete(&inputs.view, &round.state, self.caught_up);
             if complete || Instant::now() >= deadline {
                 self.publish(inputs, round);
                 self.notify_application().await;

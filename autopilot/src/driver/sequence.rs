@@ -48,7 +48,9 @@ impl Task {
         while let Some(operation) = self.next_operation(&mut sequence, &outcome) {
             outcome = Outcome::Done;
             match operation {
-                Operation::Round(_) if operator_approved => outcome = outcome_of(self.run_approved_round().await),
+                Operation::Round(_) if operator_approved => {
+                    outcome = outcome_of(self.run_approved_round().await)
+                }
                 Operation::Round(mode) => outcome = outcome_of(self.run_round(mode).await),
                 Operation::Notify => self.notify_application().await,
                 Operation::Probe(_) if self.skip_safety_check => {}
@@ -64,7 +66,8 @@ impl Task {
                     }
                 }
                 Operation::Perform(planned) => {
-                    outcome = outcome_of(self.submit_step(planned, actor).await.map(|new_index| index = new_index));
+                    outcome =
+                        outcome_of(self.submit_step(planned, actor).await.map(|new_index| index = new_index));
                 }
                 Operation::StoreLedger => self.try_store_ledger().await,
                 Operation::FinishJointChange => self.finish_joint_change().await,
@@ -80,7 +83,11 @@ impl Task {
         sequence.next(&mut self.loop_state, latest, outcome)
     }
 
-    async fn submit_step(&mut self, planned: PlannedStep, actor: &Actor) -> Result<Option<LogIndex>, ClusterError> {
+    async fn submit_step(
+        &mut self,
+        planned: PlannedStep,
+        actor: &Actor,
+    ) -> Result<Option<LogIndex>, ClusterError> {
         let PlannedStep { step, reason } = planned;
         let inputs = self.recent_rounds.newest().map(|record| record.inputs.hash_of_all());
         let precondition = Precondition { index: self.shared.plan.borrow().configuration_index, inputs };

@@ -20,7 +20,10 @@ const NEW_LEADER_POLL: Duration = Duration::from_millis(20);
 impl Task {
     /// Submits a change, waits for the outcome and emits its event. Returns `None` for a leadership transfer,
     /// which creates no configuration entry.
-    pub(super) async fn submit_change(&mut self, request: ChangeRequest) -> Result<Option<LogIndex>, ClusterError> {
+    pub(super) async fn submit_change(
+        &mut self,
+        request: ChangeRequest,
+    ) -> Result<Option<LogIndex>, ClusterError> {
         self.audit_transfer(&request).await;
         self.in_flight = Some(InFlight { request, reply: None });
         self.execute_in_flight_change().await

@@ -48,7 +48,8 @@ impl Promoter for Restricted {
         let must_not_vote = |id: &ServerId| input.state.server(id).is_some_and(|it| !(self.may_vote)(it));
         let mut changes = self.inner.changes(input);
         // Also drop promotions that an operator override forbids: autopilot would defer the demotions to wait for them.
-        let is_unpromotable = |id: &ServerId| must_not_vote(id) || input.overrides().is_blocked(id, input.now);
+        let is_unpromotable =
+            |id: &ServerId| must_not_vote(id) || input.overrides().is_blocked(id, input.now);
         changes.promotions.retain(|promotion| !is_unpromotable(&promotion.server));
         changes.leader.take_if(|transfer| must_not_vote(&transfer.server));
         for demotion in changes.demotions.iter_mut().filter(|demotion| must_not_vote(&demotion.server)) {

@@ -158,8 +158,10 @@ impl Conformance {
         let mut situation = with_tags(Situation::new("n0"), 0);
         for number in 1..CHURN_SERVERS {
             let id = format!("n{number}");
-            situation =
-                with_tags(if number % 2 == 0 { situation.voter(&id) } else { situation.nonvoter(&id) }, number);
+            situation = with_tags(
+                if number % 2 == 0 { situation.voter(&id) } else { situation.nonvoter(&id) },
+                number,
+            );
         }
         let mut rounds = 0;
         while rounds < CHURN_ROUNDS {

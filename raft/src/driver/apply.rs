@@ -289,13 +289,17 @@ async fn serve(
     loop {
         saturation.idle();
         let idle_since = Instant::now();
-        while back_to_back_entries >= SPIN_AFTER_ENTRIES && work.is_empty() && idle_since.elapsed() < SPIN_TIMEOUT {
+        while back_to_back_entries >= SPIN_AFTER_ENTRIES
+            && work.is_empty()
+            && idle_since.elapsed() < SPIN_TIMEOUT
+        {
             std::thread::yield_now();
         }
         let Some(work) = work.recv().await else { break };
         let single = matches!(&work, Work::Entries(entries) if entries.len() == 1);
         let is_back_to_back = single && idle_since.elapsed() < SPIN_TIMEOUT && !jobs.run_as_test_tasks();
-        back_to_back_entries = if is_back_to_back { SPIN_AFTER_ENTRIES.min(back_to_back_entries + 1) } else { 0 };
+        back_to_back_entries =
+            if is_back_to_back { SPIN_AFTER_ENTRIES.min(back_to_back_entries + 1) } else { 0 };
         saturation.busy();
         jobs.inject_delay(Operation::Apply).await;
         let result = run(&worker, work);

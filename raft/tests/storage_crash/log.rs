@@ -148,7 +148,8 @@ fn d11_write_to_full_disk_is_atomic_and_retryable() {
     for segment_bytes in [200, 1500, 1 << 20] {
         for crashed_call in 0..=calls.len() {
             for sixteenths in [0, 7, 16] {
-                let context = || format!("{segment_bytes} B segments, call {crashed_call}, {sixteenths}/16 kept");
+                let context =
+                    || format!("{segment_bytes} B segments, call {crashed_call}, {sixteenths}/16 kept");
                 let fs = disk();
                 let mut log = open_log(&fs, segment_bytes);
                 log.recover().unwrap();

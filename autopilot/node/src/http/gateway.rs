@@ -92,7 +92,11 @@ impl NodeGateway {
                 response => return response,
             }
         }
-        if serves_locally { endpoint.handle(Arc::clone(call)).await } else { leader.at_leader(call, endpoint).await }
+        if serves_locally {
+            endpoint.handle(Arc::clone(call)).await
+        } else {
+            leader.at_leader(call, endpoint).await
+        }
     }
 }
 

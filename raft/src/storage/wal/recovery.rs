@@ -307,7 +307,10 @@ impl Replay {
     }
 
     /// Checks that the segment's start record matches the state left by the previous segments.
-    fn check_start_record(&mut self, records: &mut impl Iterator<Item = (u64, Record)>) -> Result<(), StorageError> {
+    fn check_start_record(
+        &mut self,
+        records: &mut impl Iterator<Item = (u64, Record)>,
+    ) -> Result<(), StorageError> {
         let (Some((at, Record::Start(start))), Some((_, Record::HardState(hard_state)))) =
             (records.next(), records.next())
         else {

@@ -293,7 +293,8 @@ impl<'a> RequestReader<'a> {
         let is_between_messages = self.frames.is_empty();
         let deadline = if !is_between_messages {
             let message_started_at = *self.message_started_at.get_or_insert_with(Instant::now);
-            message_started_at + options.transfer_timeout(options.io_timeout, self.frames.len()).min(TIMEOUT_MAX)
+            message_started_at
+                + options.transfer_timeout(options.io_timeout, self.frames.len()).min(TIMEOUT_MAX)
         } else if self.connection.slot.has_request.load(Ordering::Relaxed) {
             deadline(options.idle_timeout)
         } else {

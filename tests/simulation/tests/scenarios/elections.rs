@@ -109,7 +109,11 @@ fn e03_d16_voter_votes_once_per_term_across_crashes() {
         if point != CrashPoint::Responded {
             world.stall_disk(voter, seconds(10));
         }
-        world.inject_request(first_candidate, voter, Request::Vote { term, last: NEWEST_LAST, transfer: true });
+        world.inject_request(
+            first_candidate,
+            voter,
+            Request::Vote { term, last: NEWEST_LAST, transfer: true },
+        );
         let written = world.servers[voter].disk.queue.back().map(|write| write.id);
         match point {
             CrashPoint::Written => {}
@@ -122,12 +126,17 @@ fn e03_d16_voter_votes_once_per_term_across_crashes() {
                 world.wait_for("the vote is granted", |world| has_voted(world, voter, term, first_candidate));
             }
         }
-        assert_eq!(has_voted(&world, voter, term, first_candidate), point == CrashPoint::Responded, "{point:?}");
+        assert_eq!(
+            has_voted(&world, voter, term, first_candidate),
+            point == CrashPoint::Responded,
+            "{point:?}"
+        );
         world.crash(voter);
         let persisted = world.servers[voter].disk.hard_state.clone();
         world.start(voter);
         let granted = grants_vote(&mut world, voter, second_candidate, term);
-        let voted = persisted.term == term && persisted.voted_for.as_ref() == Some(world.servers[first_candidate].id());
+        let voted = persisted.term == term
+            && persisted.voted_for.as_ref() == Some(world.servers[first_candidate].id());
         assert_eq!(granted, !voted, "{point:?}: {persisted:?}");
         assert!(voted || point == CrashPoint::Written, "{point:?}: a durable vote must survive");
         assert_eq!(has_voted(&world, voter, term, second_candidate), granted);
@@ -145,7 +154,10 @@ fn e03_vote_is_sent_only_once_durable() {
     let first_candidate = other_than(&world, &[leader, voter]);
     let term = world.core(leader).term().next();
     world.inject_request(first_candidate, voter, Request::Vote { term, last: NEWEST_LAST, transfer: true });
-    assert!(!has_voted(&world, voter, term, first_candidate), "the vote must not be sent before it is durable");
+    assert!(
+        !has_voted(&world, voter, term, first_candidate),
+        "the vote must not be sent before it is durable"
+    );
     world.run_for(seconds(1) / 100);
     assert!(has_voted(&world, voter, term, first_candidate), "the vote must be sent once it is durable");
     world.assert_converges();

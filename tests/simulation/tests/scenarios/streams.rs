@@ -309,8 +309,9 @@ fn r16_acknowledged_writes_survive_repeated_failovers() {
         let leader = world.leader();
         commit(&mut world, leader, 3);
         let receiver = (leader + 1 + round % 4) % 5;
-        world.request_filter =
-            Some(Box::new(move |_, to, request| to == receiver || !matches!(request, Request::Append { .. })));
+        world.request_filter = Some(Box::new(move |_, to, request| {
+            to == receiver || !matches!(request, Request::Append { .. })
+        }));
         world.propose(leader);
         world.run_for(seconds(1) / 100);
         world.crash(leader);
