@@ -49,7 +49,7 @@ impl Task {
             outcome = Outcome::Done;
             match operation {
                 Operation::Round(_) if operator_approved => {
-                    outcome = outcome_of(self.run_approved_round().await)
+                    outcome = outcome_of(self.run_approved_round().await);
                 }
                 Operation::Round(mode) => outcome = outcome_of(self.run_round(mode).await),
                 Operation::Notify => self.notify_application().await,

@@ -31,7 +31,7 @@ pub(crate) async fn run(membership: Arc<Membership>) {
         let work = async {
             match &current {
                 Some(autopilot) if membership.application.is_builtin_kv_store() => {
-                    lead(&membership, autopilot).await
+                    lead(&membership, autopilot).await;
                 }
                 Some(autopilot) => {
                     tokio::join!(status_poller::run(&membership), lead(&membership, autopilot));

@@ -43,7 +43,7 @@ fn reload_is_atomic_and_never_weakens_security() {
     let [cert, key, ca] = ["n1.pem", "n1-key.pem", "ca.pem"].map(|name| credentials.path(name));
     let tls = format!("[tls]\ncert = {cert:?}\nkey = {key:?}\nca = {ca:?}\n");
     let set = |parts: &[&str]| {
-        write(credentials.path("agent.toml"), parts.concat()).expect("failed to write the file")
+        write(credentials.path("agent.toml"), parts.concat()).expect("failed to write the file");
     };
     set(&["\u{feff}", &tokens, GOSSIP, &tls]);
     let cluster = Cluster::start_with(1, |_, agent| {

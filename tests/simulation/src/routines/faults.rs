@@ -102,7 +102,7 @@ impl Operator {
         match self.pick_working().filter(|_| chance_per_mille(&mut self.random, 700)) {
             Some(other) if self.query_safe_to_stop(other) => self.restart_approved(other),
             _ if fault == Fault::HungDisk && ends_at.since(self.world.now) > RECOVERY_TIME => {
-                self.wait_for_recovery()
+                self.wait_for_recovery();
             }
             _ => {}
         }

@@ -373,7 +373,7 @@ impl World {
             && !self.servers[node].permanently_down
             && self.can_lose_permanently(&affected);
         self.in_other_cluster(|other| {
-            is_safe &= other.can_lose_permanently(&affected) && !other.servers[node].permanently_down
+            is_safe &= other.can_lose_permanently(&affected) && !other.servers[node].permanently_down;
         });
         if is_safe {
             self.swap_addresses(node);
