@@ -8,7 +8,7 @@ use std::time::Duration;
 use autopilot::health::server_order;
 use autopilot::{Changes, NodeStatus, PromoterInput, ServerState};
 
-use crate::desired_voters::{DesiredVoters, is_replica, never_votes};
+use crate::desired_voters::{DesiredVoters, is_read_replica, never_votes};
 use crate::rolling::{RollingStep, rolling_step};
 use crate::selection::{Candidate, Size, VersionClass};
 use crate::view::View;
@@ -163,7 +163,7 @@ impl Reasons<'_> {
     }
 
     fn demotion(&self, server: &ServerState) -> String {
-        if is_replica(self.policies, server) {
+        if is_read_replica(self.policies, server) {
             return String::from("read replicas never vote");
         }
         if never_votes(self.policies, server) {

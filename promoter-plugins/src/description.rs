@@ -8,7 +8,7 @@ use autopilot::health::NodeType;
 use autopilot::promoter::Description;
 use autopilot::{ServerId, ServerState, State};
 
-use crate::desired_voters::is_replica;
+use crate::desired_voters::is_read_replica;
 use crate::selection::VersionClass;
 use crate::upgrade::Versions;
 use crate::view::is_barred_by_policy;
@@ -49,7 +49,7 @@ impl<'a> Describer<'a> {
     /// Updates the server's description in place, since it rarely changes.
     pub(crate) fn describe(&self, server: &ServerState, description: &mut Description) {
         let zone = self.policies.zones.as_ref().and_then(|zones| zones.zone(server));
-        let is_read_replica = is_replica(self.policies, server);
+        let is_read_replica = is_read_replica(self.policies, server);
         description.node_type =
             if is_read_replica { NodeType::READ_REPLICA } else { self.node_type(server, zone) };
         let nonvoter_reason = match is_read_replica {

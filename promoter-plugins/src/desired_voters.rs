@@ -73,11 +73,11 @@ impl<'a> DesiredVoters<'a> {
 
 /// Whether these policies, or a policy that wraps them, keep this server from ever voting.
 pub(crate) fn never_votes(policies: &Policies, server: &ServerState) -> bool {
-    is_barred_by_policy(server) || is_replica(policies, server)
+    is_barred_by_policy(server) || is_read_replica(policies, server)
 }
 
 /// Whether the server is a read replica, and the policy that keeps read replicas from voting is enabled.
-pub(crate) fn is_replica(policies: &Policies, server: &ServerState) -> bool {
+pub(crate) fn is_read_replica(policies: &Policies, server: &ServerState) -> bool {
     policies.read_replicas && ReadReplicas::is_read_replica(server)
 }
 

@@ -9,7 +9,7 @@ use autopilot::promoter::{DeadServers, Description, SettingsError, updated_setti
 use autopilot::{Changes, NodeStatus, Promoter, PromoterInput, ServerId, ServerState, State};
 
 use crate::description::Describer;
-use crate::desired_voters::{is_replica, never_votes};
+use crate::desired_voters::{is_read_replica, never_votes};
 use crate::warnings::Summary;
 use crate::zones::{self, Count, ZoneState, tag};
 use crate::{Policies, changes, progress, warnings};
@@ -34,7 +34,7 @@ impl Promoter for Policies {
 
     fn may_vote(&self, server: &ServerState) -> bool {
         // Only read replicas are barred from voting.
-        !is_replica(self, server)
+        !is_read_replica(self, server)
     }
 
     fn node_type(&self, server: &ServerState, state: &State) -> NodeType {

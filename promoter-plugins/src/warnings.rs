@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use autopilot::{ServerState, State};
 
-use crate::desired_voters::{SPREAD_VOTERS, is_replica, never_votes};
+use crate::desired_voters::{SPREAD_VOTERS, is_read_replica, never_votes};
 use crate::leader::Selector;
 use crate::progress::info;
 use crate::selection::{VOTERS_MIN, VersionClass};
@@ -252,8 +252,11 @@ impl<'a> Warnings<'a> {
         let cause = if possible > voters {
             self.limit(policies, possible)
         } else if voters < VOTERS_MIN {
-            let replicas =
-                state.servers.values().filter(may_vote_now).filter(|server| is_replica(policies, server));
+            let replicas = state
+                .servers
+                .values()
+                .filter(may_vote_now)
+                .filter(|server| is_read_replica(policies, server));
             possible = odd_at_most((eligible + replicas.count()).min(VOTERS_MIN));
             (possible > voters).then(|| String::from("read replicas never vote; add ordinary servers"))
         } else {

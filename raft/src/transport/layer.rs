@@ -265,7 +265,7 @@ impl Dialer {
 
 impl fmt::Debug for Dialer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut out = f.debug_struct("Reach");
+        let mut out = f.debug_struct("Dialer");
         out.field("layer", &self.layer).field("provider", &self.provider.is_some()).finish()
     }
 }

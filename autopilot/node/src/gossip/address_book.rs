@@ -29,7 +29,7 @@ impl Retry {
     }
 
     /// Returns whether an attempt is due, and if so schedules the next.
-    pub(super) fn is_due(&mut self, now: Instant) -> bool {
+    pub(super) fn take_attempt(&mut self, now: Instant) -> bool {
         let due = self.next <= now;
         if due {
             self.next = now + self.delay;
@@ -193,10 +193,10 @@ impl AddressBook {
         }
         let unresponsive = self.entries.values_mut().filter(|entry| !entry.alive);
         let unresponsive =
-            unresponsive.filter_map(|entry| entry.retry.is_due(now).then_some(entry.peer.gossip));
+            unresponsive.filter_map(|entry| entry.retry.take_attempt(now).then_some(entry.peer.gossip));
         let guessed_addresses = self.guessed_addresses.values_mut();
         let guessed_addresses =
-            guessed_addresses.filter_map(|(address, retry)| retry.is_due(now).then_some(*address));
+            guessed_addresses.filter_map(|(address, retry)| retry.take_attempt(now).then_some(*address));
         (unresponsive.chain(guessed_addresses).collect(), before != self.entries.len())
     }
 }

@@ -52,7 +52,7 @@ impl Announcer {
                     if own.generation() > member.generation() { Duration::ZERO } else { OLDER_SERVER_DELAY };
                 PeerState { generation: member.generation(), retry: Some(Retry::at(now + delay)) }
             });
-            if due.len() < BATCH_MAX && state.retry.as_mut().is_some_and(|retry| retry.is_due(now)) {
+            if due.len() < BATCH_MAX && state.retry.as_mut().is_some_and(|retry| retry.take_attempt(now)) {
                 due.push(member.clone());
             }
             self.0.insert(member.address, state);

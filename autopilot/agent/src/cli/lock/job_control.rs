@@ -32,7 +32,7 @@ impl JobControl {
 
     /// Consumes the pending signals, and after Ctrl-Z resumes the command that runs under the lock. Returns whether
     /// that command is suspended because it used the terminal from the background.
-    pub(super) fn wants_terminal(&mut self, processes: &Descendants) -> bool {
+    pub(super) fn handle_terminal_stop(&mut self, processes: &Descendants) -> bool {
         let [suspend, read, write] = self.take_pending();
         if suspend {
             processes.signal(Signal::CONT);

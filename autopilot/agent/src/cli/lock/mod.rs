@@ -85,7 +85,7 @@ fn execute(
         if interrupt.wait(if status.is_some() { Duration::ZERO } else { POLL_INTERVAL }) {
             break "lock received a signal".to_owned();
         }
-        if job_control.wants_terminal(&processes) {
+        if job_control.handle_terminal_stop(&processes) {
             break "it needs the terminal, and lock runs in the background".to_owned();
         }
         match status.map(|status| status.code()) {
