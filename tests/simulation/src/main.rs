@@ -334,7 +334,7 @@ fn mutants(arguments: &Arguments) -> Result<bool, String> {
     }
     let table = arguments.text("--table").is_some();
     let only = arguments.only();
-    let seeds = arguments.number("--seeds", 1000)?;
+    let seeds = arguments.number("--seeds", 2000)?;
     let start = arguments.number("--start", 0)?;
     let events = arguments.number("--events", DEFAULT_EVENTS)?;
     silence_panics();
