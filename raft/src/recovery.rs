@@ -316,8 +316,9 @@ pub(crate) fn forced_configuration(
     configuration.clone().with_raw_cluster_id(recovered_cluster_id(old_cluster_id, last, configuration))
 }
 
-/// Whether a recovery to this configuration wrote the snapshot. Compaction may have written one with the same
-/// members on only one survivor; mistaking it for a recovery would split that survivor from the others.
+/// Whether a recovery to this configuration wrote the snapshot. Compaction may have written one with the same members
+/// on only one survivor; mistaking it for a recovery would split that survivor from the others. A cluster id that was
+/// neither created at bootstrap nor assigned later comes from a recovery.
 fn is_recovery_to(snapshot: &SnapshotMeta, configuration: &Configuration) -> bool {
     snapshot.configuration.cluster().is_some_and(|id| !id.is_bootstrapped() && !id.is_assigned())
         && snapshot.configuration_index == snapshot.last.index

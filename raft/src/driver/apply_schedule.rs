@@ -1,6 +1,10 @@
 //! Schedules the state machine's next work item: restoring a snapshot, replaying entries from the disk, taking a
-//! snapshot, or applying committed entries. `dispatched_index` is the last entry passed to the state machine, and
-//! `pending` holds the local proposals that wait to be applied.
+//! snapshot, or applying committed entries.
+//!
+//! These are methods of the `Actor`, the task that drives the Raft core. Its `apply` is the handle of the state
+//! machine's thread, and `dispatched_index` is the last entry passed to it. `restore` is the snapshot to restore next,
+//! and `replay` the entries that must still be applied from the disk. `pending` and `reads` hold the local proposals
+//! and reads that wait for the state machine.
 
 use std::time::Duration;
 
@@ -25,14 +29,15 @@ impl Actor {
     /// start can check its checkpoint (its stored applied index) against the log.
     pub(super) fn apply_limit(&self) -> LogIndex {
         match self.persistence {
+            // A repair of the state machine or the log files has paused applying.
             _ if self.repair.is_paused() => self.dispatched_index,
             Persistence::Checkpointed => self.core.commit_index().min(self.core.durable_index()),
             Persistence::Memory | Persistence::DurableWithoutCheckpoint => self.core.commit_index(),
         }
     }
 
-    /// Whether work is waiting for the state machine to finish its entries. Otherwise its progress can be
-    /// checked at the next wake-up.
+    /// Whether work is waiting for the state machine to finish its entries. Otherwise its progress can be checked at
+    /// the next wake-up. A deterministic test, which runs background jobs as tasks, always waits.
     pub(super) fn waits_for_state_machine(&self) -> bool {
         let has_more_work =
             self.apply_limit() > self.dispatched_index || self.restore.is_some() || self.replay.is_some();

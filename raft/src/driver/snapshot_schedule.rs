@@ -5,7 +5,7 @@
 //!
 //! A state machine on disk takes snapshots only on demand, as long as another voter has a copy of the state. It stores
 //! a *checkpoint*, its durable applied index, instead. Log growth is measured from `core.origin()`, the later of
-//! snapshot and checkpoint.
+//! snapshot and checkpoint. The `Actor` is the task that drives the Raft core.
 
 use raft_types::LogIndex;
 
@@ -83,6 +83,7 @@ impl Actor {
             && self.core.configuration().voters().any(|voter| voter.id != self.core.me().id)
     }
 
+    /// Returns the compaction that should start now, if any.
     pub(super) fn compaction_due(&self) -> Option<CompactionKind> {
         let (core, snapshot_tasks, uses_checkpoints) =
             (&self.core, &self.snapshot_tasks, self.uses_checkpoints());
@@ -90,14 +91,17 @@ impl Actor {
         // A leader's snapshot may be about to replace the one that would be rewritten.
         let is_new = applied > snapshot
             || (snapshot_tasks.is_latest_unusable && applied == snapshot && !snapshot_tasks.is_receiving());
+        // A repair wants to rewrite the log files, but first needs a snapshot of the entries that are only on disk.
         let is_rewrite_waiting = self.repair.is_rewrite_waiting() && core.has_evicted();
         if is_new && (snapshot_tasks.is_snapshot_requested() || is_rewrite_waiting) {
             return Some(CompactionKind::Snapshot);
         }
+        // A caller has asked to replace all snapshots with a checkpoint.
         if snapshot_tasks.checkpoint_reply.is_some() {
             return Some(CompactionKind::Checkpoint);
         }
         let must_replace_checkpoint = core.checkpoint().is_some() && !uses_checkpoints;
+        // The core wants a snapshot if a follower needs one, and the log in memory continues from none.
         let is_needed =
             is_new && (snapshot_tasks.is_latest_unusable || must_replace_checkpoint || core.wants_snapshot());
         let is_threshold_reached =
@@ -116,7 +120,8 @@ impl Actor {
         is_evictable.then_some(CompactionKind::Eviction)
     }
 
-    /// Whether a threshold is reached.
+    /// Whether the log has grown by enough bytes or entries. Enough entries count only from `not_before`, the end of
+    /// the pause after the previous snapshot.
     fn has_reached_threshold(&self, uses_checkpoints: bool) -> bool {
         let (core, bytes_max) = (&self.core, self.config.snapshot_threshold_bytes as u64);
         let growth = LogGrowth {

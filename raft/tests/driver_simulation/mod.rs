@@ -84,7 +84,7 @@ async fn run_scenario(seed: u64, options: Options) -> Outcome {
     checker.finish()
 }
 
-/// Checks that only deliberately hung tasks are still alive.
+/// Checks that the only tasks still alive are the disk writes and applies that fault injection made to hang.
 async fn check_no_leaked_tasks(outcome: &mut Outcome) {
     // Longer than the in-memory network's response timeout.
     tokio::time::sleep(Duration::from_secs(10)).await;

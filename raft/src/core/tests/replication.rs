@@ -62,6 +62,7 @@ fn restarted_follower_learns_commit_index_from_idle_leader() {
 #[test]
 fn staleness_grows_without_leader_contact() {
     let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
+    // `fresh_as_of` is the latest time at which a server's state is known to have been up to date.
     let age = |cluster: &Cluster, id| cluster.core(id).fresh_as_of().map(|at| cluster.now.since(at));
     assert_eq!(age(&cluster, "c"), None);
     cluster.advance(300);

@@ -38,7 +38,8 @@ impl TestServer {
         self.core.step(Time::ZERO, input, &mut self.effects);
     }
 
-    /// Delivers a request, completes the resulting write, and returns the response.
+    /// Delivers a request, completes the resulting write, and returns the response. `match_index` is how much of the
+    /// log the sender believes this server has acknowledged.
     fn handle(&mut self, from: &str, request: Request, match_index: u64) -> Option<Response> {
         let expected_peer = ExpectedPeer::new(Incarnation::BOOTSTRAP, LogIndex(match_index), 0);
         let from = Peer::new(from, format!("{from}:1"));

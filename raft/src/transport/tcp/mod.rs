@@ -10,6 +10,7 @@
 #![allow(clippy::disallowed_methods, reason = "this is a driver: it reads the clock to bound waits")]
 
 mod lane;
+// Avoids rescheduling a task when the read and write halves of its connection wake each other.
 mod repoll;
 mod server;
 mod snapshot;
@@ -167,6 +168,7 @@ struct Context {
     options: TcpOptions,
     dialer: Dialer,
     senders: SenderFilter,
+    /// This server's identity, as sent in message headers.
     local: Local,
     inbox: Inbox,
     stop: CancellationToken,
@@ -192,6 +194,7 @@ impl Context {
 /// The send queues and connection state for one peer.
 #[derive(Debug)]
 struct PeerConnections {
+    /// The peer's address, and a count of control timeouts (`resets`), each of which reconnects the entries lane too.
     target: Arc<watch::Sender<Target>>,
     entries: mpsc::Sender<Job>,
     control: mpsc::Sender<Job>,
