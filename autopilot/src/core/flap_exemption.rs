@@ -10,6 +10,7 @@ use super::policy::Policy;
 use crate::model::{Config, History, ServerState, State};
 
 /// Lets flapping standbys become stable after the usual stabilization time if no other standby can be promoted instead.
+/// `policy` calls the promoter, which selects the voters.
 pub(super) fn exempt_needed_standbys(
     inputs: &Inputs,
     config: &Config,
@@ -44,7 +45,7 @@ pub(super) fn exempt_needed_standbys(
     }
 }
 
-/// Returns the healthy non-voters that neither the promoter nor an override rules out.
+/// Returns the healthy non-voters that neither the promoter nor an operator override rules out.
 fn standbys(state: &State) -> impl Iterator<Item = &ServerState> {
     state
         .servers
@@ -53,7 +54,8 @@ fn standbys(state: &State) -> impl Iterator<Item = &ServerState> {
 }
 
 /// Returns whether a voter is unhealthy or missing, or their number is even: one more voter then raises the failure
-/// tolerance, and if it fails again the cluster is no worse off than before.
+/// tolerance, and if it fails again the cluster is no worse off than before. A voter is missing if there are fewer than
+/// `stable_size`, the number of voters that autopilot maintains.
 fn needs_another_voter(state: &State) -> bool {
     let voters = state.voters.len();
     state.healthy_voters_count() < voters.max(state.stable_size.unwrap_or(0)) || voters.is_multiple_of(2)

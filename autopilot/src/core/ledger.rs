@@ -67,8 +67,10 @@ impl Ledger {
         // `refused` lists the refusals that were already reported. Keep only its entry with an empty id, which is where
         // the promotion policy's own state (its memory) is stored.
         history.refused.retain(|refusal| refusal.server.as_str().is_empty());
+        // `drained` lists the finished drains that were already reported. The importing leader rebuilds it.
         history.drained = CopyOnWrite::default();
         let mut overrides = overrides.clone();
+        // `leaving` holds the servers that were approved to stop, and until when each counts as down.
         overrides.leaving.retain(|_, until| now < *until);
         shift_history(&mut history, now, ORIGIN);
         shift_overrides(&mut overrides, now, ORIGIN);
@@ -163,8 +165,8 @@ impl Ledger {
     /// is credited.
     ///
     /// If the ledger is too old, is not from an earlier term, or fewer than half of its voters are members, only
-    /// its health history is dropped. Overrides, tombstones, the usual number of voters, rate limit usage and the
-    /// promotion policy's own state are still imported.
+    /// its health history is dropped. Overrides, tombstones, the number of voters that autopilot maintains
+    /// (`stable_size`), rate limit usage and the promotion policy's own state are still imported.
     ///
     /// # Errors
     /// Fails if the ledger is corrupt, or belongs to another cluster (none of its voters is a member). See
@@ -209,7 +211,8 @@ impl Ledger {
     fn history(&self, now: Time) -> History {
         let mut history = self.stored.history.clone();
         for server in history.servers.values_mut() {
-            // This leader must measure for itself how long a server has been dead.
+            // `credit` is the healthy time observed by earlier leaders. This leader must measure for itself how long a
+            // server has been dead.
             server.credit = match server.healthy {
                 true => server.credit.saturating_add(ORIGIN.since(server.since)),
                 false => Duration::ZERO,

@@ -22,7 +22,9 @@ const POLL_MAX: Duration = Duration::from_millis(160);
 pub struct Probing {
     /// The observations so far.
     pub probe: Probe,
-    /// Why it runs.
+    /// The question that it answers: which servers of an idle cluster can still persist (`Periodic`), or whether it is
+    /// safe to take a planned `Step`, to remove a member on request (`Removal`), to change its address (`Move`) or to
+    /// `Stop` it.
     pub purpose: Purpose,
     /// How long it waits at most.
     pub timeout: Duration,

@@ -14,7 +14,9 @@ use crate::model::{Config, HealthReason, ServerHistory, ServerStats};
 /// One measurement of how much of the leader's log a server has persisted.
 pub(super) struct Progress {
     pub(super) durable: LogIndex,
+    /// How many of the leader's entries it has not persisted.
     behind: u64,
+    /// Whether it is receiving a snapshot, so that its log is not expected to advance.
     installing: bool,
 }
 
@@ -27,7 +29,8 @@ impl Progress {
         stats: &ServerStats,
     ) -> Self {
         let view = &inputs.view;
-        // The leader's sample holds the end of its log, which may not be on its disk yet.
+        // For the leader itself, `stats` holds the end of its log, which may not be on its disk yet. The view has its
+        // durable index.
         let leader_stats = (view.is_leader && view.id == *id).then(|| view.stats.get(id)).flatten();
         let durable = leader_stats.unwrap_or(stats).last_index;
         let responds = stats.last_contact.is_some_and(|contact| contact <= contact_limit);

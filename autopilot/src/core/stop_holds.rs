@@ -11,13 +11,14 @@ use raft_types::{ServerId, Time};
 use super::inputs::KnownServers;
 use crate::model::{HealthReason, Overrides, State};
 
-/// What this leader has observed of each server in [`Overrides::leaving`].
+/// What this leader has observed of each server under a stop hold. [`Overrides::leaving`] lists those servers, with the
+/// time at which each hold expires.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StopHolds(BTreeMap<ServerId, Hold>);
 
 #[derive(Clone, Copy, Debug)]
 struct Hold {
-    /// Identifies the hold: another approval starts a new one.
+    /// When the hold expires. This also identifies it, because another approval starts a new one.
     until: Time,
     /// The server's incarnation when the hold was first observed.
     incarnation: Option<u64>,
@@ -47,6 +48,7 @@ impl StopHolds {
             // Lost contact may be a network fault, so it only counts if the application reports no incarnations.
             let restarted =
                 if incarnation.is_some() { incarnation > hold.incarnation } else { hold.was_down };
+            // A suspect server still counts as healthy, but failed its latest health check.
             if restarted && health.healthy && !health.is_suspect() {
                 ended.push(id.clone());
             }

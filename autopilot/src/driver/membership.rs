@@ -1,5 +1,9 @@
 //! Handles requests that change membership or leadership. Each is decided on a fresh observation of the cluster, not
 //! on the last published state.
+//!
+//! `Task` is the autopilot task that runs on the leader, and its `loop_state` is what the control loop carries from one
+//! iteration to the next. `by` is the caller, for the audit log. The `Purpose` of a safety check is the change to be
+//! checked; `Purpose::Move` is a change of address.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +22,7 @@ use crate::model::{
 
 impl Task {
     /// Runs a round (an iteration of the control loop) to get a fresh observation for a request. Fails unless this
-    /// server is the leader.
+    /// server is the leader. `Mode::Watch` only observes, and changes nothing.
     pub(super) async fn observe_as_leader(&mut self) -> Result<Observation, ClusterError> {
         self.run_round_and_notify(Mode::Watch).await?;
         let Some(record) = self.recent_rounds.newest().cloned() else {
@@ -265,6 +269,7 @@ impl Task {
                 Err(reason) => return Err(refused(reason)),
             }
         };
+        // Store any unsaved operator overrides in the ledger, the state that the next leader inherits.
         if self.overrides_dirty {
             self.try_store_ledger().await;
         }
@@ -322,6 +327,7 @@ impl Task {
 
 /// The observation that a request is decided on.
 pub(super) struct Observation {
+    /// The inputs of the round, and the step that it chose.
     pub(super) record: Arc<Record>,
     pub(super) state: Arc<State>,
 }

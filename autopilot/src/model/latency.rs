@@ -23,7 +23,7 @@ const OUTLIER_FOR: &str = "autopilot.latency.outlier-for";
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Latency {
-    /// How long it needs to persist an entry. If the engine reports no round trip, this includes one.
+    /// How long it needs to persist an entry. If the Raft implementation reports no round trip, this includes one.
     pub sync_time: Option<Duration>,
     /// The round trip from the leader; zero for the leader itself.
     pub round_trip: Option<Duration>,

@@ -28,6 +28,8 @@ impl Tombstone {
     #[must_use]
     pub fn is_for_unresponsive(&self) -> bool {
         let is_unresponsive = match &self.why {
+            // `Stale`: the application did not know the server. `Replaces`: another server took its place in one atomic
+            // change.
             Reason::Failed { status } => *status != NodeStatus::Left,
             Reason::Stale | Reason::Replaces { .. } => true,
             _ => false,

@@ -41,7 +41,9 @@ pub struct OpenRaftCluster<R: RaftApi> {
     address: ToAddress<R::Id, R::Node>,
     node: Option<ToNode<R::Id, R::Node>>,
     noop: Option<Box<dyn Fn() -> R::Request + Send + Sync>>,
+    /// Infers the time of last contact from replication progress on 0.9, which does not report it.
     progress: Mutex<Progress>,
+    /// Detects that this leader is stuck: it cannot commit, because it is partitioned or its disk hangs.
     watchdog: Mutex<Watchdog>,
     /// The current members, and the index at which they were first seen.
     members: Mutex<Option<(Configuration, LogIndex)>>,

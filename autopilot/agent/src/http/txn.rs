@@ -115,6 +115,7 @@ impl<'de> Deserialize<'de> for Operations {
 
 /// Returns the keys that a request accesses, for authorization.
 pub(super) fn accessed_keys(call: &Call) -> Result<Vec<Access>, ApiError> {
+    // The first argument of `Access::new` is whether the operation writes.
     let accessed_keys = parse(&call.body)?.into_iter().map(|op| match op {
         TxnOp::Kv(
             Operation::Set { key, .. }

@@ -1,4 +1,5 @@
-//! Encodes a value only if it decodes to the same value. The two values are compared by their digests (hashes).
+//! Encodes a value as `MessagePack` only if it decodes to the same value. The two values are compared by their digests
+//! (hashes).
 
 use std::any::type_name;
 use std::io;
@@ -11,7 +12,8 @@ use super::defaults::Defaults;
 use super::digest::{self, SequenceOrder};
 use super::unchecked::{self, encode_error};
 
-/// Encodes a response. No other version stores it, so fields with default values need not be marked.
+/// Encodes the response to a command. No other release of the application stores it, so unlike in `Encoder::verify`,
+/// fields with default values need not be marked.
 pub(crate) fn encode_checked<T: Serialize + DeserializeOwned>(value: &T) -> io::Result<Vec<u8>> {
     let UnverifiedEncoding { bytes, digest } = UnverifiedEncoding::new(value)?;
     let decoded = decode_encoded::<T>(&bytes)?;
@@ -54,7 +56,7 @@ impl<T: Serialize + DeserializeOwned> Encoder<T> {
         self.verify(UnverifiedEncoding::new(value)?, || round_trip_error(value))
     }
 
-    /// Decodes the value, and marks the fields that have their default value, so that a version without them may skip
+    /// Decodes the value, and marks the fields that have their default value, so that a release without them may skip
     /// them. `explain` builds the error if it decodes to another value.
     pub(crate) fn verify(
         &self,

@@ -1,4 +1,5 @@
-//! Flags the fields that have their default value, so that a version without such a field can ignore it.
+//! Flags the fields that have their default value, so that a release of the application without such a field can ignore
+//! it.
 //!
 //! Serde does not expose defaults. The default of a field is what it decodes to when it is left out.
 //!

@@ -207,6 +207,7 @@ impl Reader {
         Ok(AutopilotSettings { health, removal, changes, ..plain })
     }
 
+    /// Reads a policy. `unpacked` extracts newer settings, which are stored inside an older field for compatibility.
     pub(super) fn policy(&mut self) -> Result<Policy, DecodeError> {
         self.json("policy", POLICY_BYTES_MAX).map(Policy::unpacked)
     }

@@ -1,8 +1,8 @@
 //! Member identities and the gossip wire format, for the SWIM library [foca].
 //!
 //! A member's metadata is part of its identity. Recipients and probe targets are encoded in a short form (address,
-//! generation and version), so a full identity appears only for the sender and for each update. Every length is
-//! checked before copying; a datagram is at most [`DATAGRAM_BYTES_MAX`].
+//! generation and identity version), so a full identity appears only for the sender and for each update. Every length
+//! is checked before copying; a datagram is at most [`DATAGRAM_BYTES_MAX`].
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -50,8 +50,9 @@ pub struct Identity {
     pub address: SocketAddr,
     /// The generation: increases at each start of the process and is constant while the process runs.
     pub life: u64,
-    /// Increases within a generation on each change, and when the member learns that it was declared down. For one
-    /// address, the higher generation wins, then the higher version.
+    /// The version of this record, unrelated to the software version in the profile. It increases within a generation
+    /// on each change, and when the member learns that it was declared down. For one address, the higher generation
+    /// wins, then the higher version.
     pub version: u32,
     /// Whether the member left.
     pub left: bool,
@@ -126,7 +127,7 @@ pub(super) enum DatagramError {
     /// The datagram is truncated.
     #[error("the datagram ends in the middle of a field")]
     Short,
-    /// A value is unknown to this version.
+    /// A value is unknown to this release.
     #[error("unknown {what} {value}")]
     Unknown {
         /// The field name.

@@ -29,7 +29,7 @@ pub(crate) struct Departure {
 /// Why a server did not leave. It remains a member, and a retry is safe.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub(crate) enum LeaveError {
-    /// The cluster needs this server. Nothing was changed, except that another may have been promoted.
+    /// The cluster needs this server. Nothing was changed, except that another server may have been promoted.
     #[error("the cluster needs it: {reasons}")]
     Needed {
         /// The reasons as one line.
@@ -43,13 +43,14 @@ pub(crate) enum LeaveError {
         /// The cause.
         why: String,
     },
-    /// The same, because there is no leader.
+    /// It is unknown whether the cluster needs this server, because there is no leader to ask.
     #[error("the cluster has no leader{why}")]
     NoLeader {
         /// The cause after a colon, or empty.
         why: String,
     },
-    /// The server was stopped first. Its peers were notified that it left, and remove it once that is safe.
+    /// The server was stopped before it could leave. Its peers were notified that it left, and remove it once that is
+    /// safe.
     #[error("it was stopped first")]
     Stopped,
 }

@@ -30,6 +30,7 @@ pub(crate) async fn watch(membership: Arc<Membership>) {
         // generation that was removed, and any other generation is admitted again.
         let removal =
             removal.filter(|removal| removal.incarnation.is_none() || own_generation == removal.incarnation);
+        // Whether an operator or the server itself asked for the removal.
         let was_requested =
             removal.as_ref().is_some_and(|removal| is_requested(&removal.reason.code, &removal.by));
         let text = removal.map(|removal| {

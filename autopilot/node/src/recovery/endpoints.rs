@@ -42,16 +42,21 @@ enum Action {
     /// Start a new cluster with these members. Its serde name means "to found".
     #[serde(rename = "Found")]
     Bootstrap(Configuration),
+    /// Copy the state of the source, and join its cluster.
     Join {
         source: ServerId,
         address: ServerAddress,
+        /// Whether this server is in the new cluster's first configuration. That cluster has no leader yet, so the
+        /// source sends its stored snapshot instead of its current state.
         #[serde(rename = "is_founder")]
         is_initial_member: bool,
     },
 }
 
 pub(crate) struct Recoverer {
+    /// This server's id, settings, Raft handle and clients for its peers.
     membership: Arc<Membership>,
+    /// Replaces this server's state if it has diverged from the other replicas.
     rebuilder: Arc<Rebuilder>,
     events: Events,
     /// Held while this server coordinates a recovery.
@@ -92,6 +97,8 @@ fn refused(reason: &str) -> ApiError {
 }
 
 impl Recoverer {
+    /// Plans a recovery from each server's `Report` on its log and leader. The parameter `lost` names the servers that
+    /// the operator declares lost.
     async fn plan(&self, call: &Call) -> Result<Plan, ApiError> {
         let declared_lost: Vec<&str> = call.params.all("lost").collect();
         plan::decide(&self.membership.id, &report::collect(&self.membership).await, &declared_lost)

@@ -43,7 +43,11 @@ pub(crate) struct Health {
     /// A server is unhealthy once this many of its last `samples` health checks have failed.
     bad_samples: u32,
     samples: u32,
+    /// To recover, an unhealthy server must be within this percentage of `last_contact_threshold` and
+    /// `max_trailing_logs`.
     recovery_percent: u32,
+    /// A server that becomes unhealthy this many times counts as flapping, which delays its promotion. The count decays
+    /// with `flap_half_life`.
     flap_limit: u32,
     flap_half_life: GoDuration,
     /// How long removals and demotions are suspended when the leader itself may be faulty.
@@ -58,8 +62,10 @@ pub(crate) struct Health {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
 pub(crate) struct Removal {
-    /// Whether the floor (the minimum voter count that cleanup preserves) follows from the cluster's size.
+    /// Whether, with `min_quorum` 0, removals must leave the stable size: the most voters that the cluster has had
+    /// while all of them were stable.
     floor_from_size: bool,
+    /// Whether a dead voter is removed only if the remaining voters reach that size, even if `min_quorum` allows fewer.
     only_when_replaced: bool,
     /// Whether a dead voter is swapped for a non-voter in one configuration change.
     swap: bool,

@@ -136,7 +136,8 @@ impl Call {
         matches!(self.method, Method::GET | Method::HEAD)
     }
 
-    /// Returns how long the request may block.
+    /// Returns how long the request may block. As in Consul, a blocking query waits up to `wait` for a change after
+    /// `index`.
     ///
     /// # Errors
     /// `index` or `wait` is malformed.

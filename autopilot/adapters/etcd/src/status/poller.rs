@@ -23,6 +23,7 @@ const ALIVE_TIMEOUT_MULTIPLIER: u32 = 6;
 const PROBE_WINDOW: Duration = Duration::from_secs(4);
 /// The minimum time between two attempts to replace an etcd auth token that may be stale.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(5);
+/// The watcher in this message is the process that runs autopilot beside the etcd cluster.
 const OTHER_CLUSTER: &str =
     "a different cluster responds at this URL (restart the watcher if etcd was restored or rebuilt)";
 
@@ -32,7 +33,9 @@ type Responses = BTreeMap<String, Result<Status, CallError>>;
 /// The member list, and the status of the member (`source`) that returned it.
 struct MemberList {
     source: Status,
+    /// The client of the leader, or why there is no confirmed leader.
     leader: Result<MemberClient, String>,
+    /// A description of the split, if the members have formed separate clusters.
     split_brain: Option<String>,
     members: Vec<MemberInfo>,
 }
