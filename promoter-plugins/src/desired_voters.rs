@@ -81,6 +81,8 @@ pub(crate) fn is_read_replica(policies: &Policies, server: &ServerState) -> bool
     policies.read_replicas && ReadReplicas::is_read_replica(server)
 }
 
+/// Collects the servers that could vote. The `VersionClass` of each is `New` for the target version of an upgrade, and
+/// `Old` for any other known version. Without an upgrade, all are `Old`.
 fn collect_candidates<'a>(
     policies: &'a Policies,
     view: &View<'a>,
@@ -103,7 +105,7 @@ fn collect_candidates<'a>(
     let mut rules: Vec<Rule> = zone.iter().map(|_| Rule::Even).collect();
     rules.extend(levels.iter().map(|_| Rule::NoMajority));
 
-    // Whether there are more voters than autopilot normally maintains (the stable size).
+    // Whether there are more voters than `stable_size`, the number of voters that autopilot maintains.
     let surplus = view.state.stable_size.is_some_and(|size| view.state.voters.len() > size);
     let mut candidates = Candidates { eligible: Vec::new(), failed: Vec::new(), rules, size, surplus };
     let current_voter = versions.and_then(|versions| current_version_voter(view, versions));

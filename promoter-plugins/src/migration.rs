@@ -64,6 +64,10 @@ pub(crate) fn migrate<'a>(
 }
 
 /// Returns the voters and their number for the time before the new servers take over.
+///
+/// The canary is `Off` if none is needed, and has `Passed` once it has been healthy for the soak period. It is
+/// `Suspect` while it is unhealthy without evidence of a failure, as just after an election. A `Failed` one halts the
+/// upgrade.
 fn interim_voters(
     candidates: &Candidates<'_>,
     canary: Canary<'_>,

@@ -209,6 +209,8 @@ impl<'a> Versions<'a> {
         self.classify(self.text(server))
     }
 
+    /// `New` is the target version and `Old` any other. `Unknown` is a missing version or, unless a target is
+    /// configured, one that cannot be parsed.
     fn classify(&self, text: &str) -> VersionClass {
         if self.target == Some(text) {
             return VersionClass::New;
