@@ -67,6 +67,7 @@ impl World {
     /// The round-trip times from each voter to the other members. Voters that the leader cannot reach are omitted.
     pub(super) fn links(&self, leader: usize) -> Links {
         let Some(core) = &self.servers[leader].core else { return Links::new() };
+        // `cuts` are the directed links that drop all messages.
         let (id, cuts) = (|node: usize| self.servers[node].id(), &self.network.cuts);
         let members: Vec<usize> =
             (0..self.servers.len()).filter(|node| core.configuration().server(id(*node)).is_some()).collect();

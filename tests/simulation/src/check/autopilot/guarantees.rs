@@ -25,8 +25,9 @@ pub fn can_trust_history(stored: &StoredLedger, inputs: &Inputs, age: Duration) 
     recent && stored.term < inputs.term && stored.configuration <= inputs.view.configuration_index
 }
 
-/// Checks a step against the guarantees that the current leader must honour (`binding`). A repair (a step that replaces
-/// an unhealthy voter or leader) is exempt from budgets and rate limits, but not from overrides.
+/// Checks a step against the guarantees that the current leader must honour (`binding`). `inputs` is what autopilot
+/// based the step on. A repair (a step that replaces an unhealthy voter or leader) is exempt from budgets and rate
+/// limits, but not from overrides.
 ///
 /// # Errors
 /// The first violated guarantee.
@@ -127,7 +128,7 @@ fn violates(kind: &GuaranteeKind, inputs: &Inputs, step: &Step) -> bool {
 }
 
 /// Checks the admission of a server that no operator has readmitted. The record of its removal (a tombstone) applies
-/// until the server restarts, which raises its generation.
+/// until the server restarts, which raises its generation (a counter of process starts).
 ///
 /// # Errors
 /// A tombstone applies to it.
