@@ -1,7 +1,8 @@
 //! The traits through which autopilot calls the Raft implementation (the engine) and the embedding application.
 //!
-//! Autopilot polls both in every round, or iteration, of its control loop. It has the application store the ledger, the
-//! autopilot state that must survive a failover.
+//! Autopilot polls both in every round, or iteration, of its control loop, and takes at most one step: a membership
+//! change or leadership transfer. It has the application store the ledger, the autopilot state that must survive a
+//! failover. The promoter is the policy that selects the voters.
 //!
 //! Every call has a timeout and runs isolated from the autopilot task. An implementation that hangs or panics
 //! is reported and delays autopilot, but never stops it. A call may be cancelled at any await point.
@@ -100,8 +101,8 @@ pub trait Cluster: Send + Sync + 'static {
         Ok(Vec::new())
     }
 
-    /// Returns the members' sync times and round trips. Called in each round, right after [`Cluster::view`]. Default:
-    /// none, and autopilot uses the time that each member needs to persist a no-op.
+    /// Returns the members' disk sync times and round-trip times. Called in each round, right after [`Cluster::view`].
+    /// Default: none, and autopilot uses the time that each member needs to persist a no-op.
     async fn latencies(&self) -> BTreeMap<ServerId, Latency> {
         BTreeMap::new()
     }
@@ -237,8 +238,8 @@ pub trait ApplicationIntegration: Send + Sync + 'static {
         None
     }
 
-    /// Returns the round trips that each voter, including this one, has recently measured to the other members. Only
-    /// these show whether another leader would be better connected. Called in each round, so measure in the
+    /// Returns the round-trip times that each voter, including this one, has recently measured to the other members.
+    /// Only these show whether another leader would be better connected. Called in each round, so measure in the
     /// background. Default: none.
     async fn links(&self) -> Links {
         Links::new()

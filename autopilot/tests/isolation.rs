@@ -171,7 +171,7 @@ impl Cluster for Gated<FakeCluster> {
     }
 }
 
-/// The promoter method in which a fault is injected.
+/// The promoter method in which a fault is injected. `Domain` stands for `failure_domain`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Method {
     Name,

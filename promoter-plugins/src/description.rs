@@ -23,7 +23,7 @@ pub(crate) struct Describer<'a> {
     zones: BTreeMap<&'a str, (&'a ServerId, String)>,
     /// The text for other non-voters, if the voter target is met.
     target_met: Option<String>,
-    /// The versions, during a blue/green upgrade.
+    /// Classifies each server's version as old or new, during a blue/green upgrade.
     versions: Option<Versions<'a>>,
 }
 

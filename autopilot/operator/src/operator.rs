@@ -56,7 +56,8 @@ impl Operator {
         }))
     }
 
-    /// Records events, history, metrics and rounds until [`Operator::stop`] is called.
+    /// Records events, history (samples for the web UI's charts), metrics and rounds until [`Operator::stop`] is
+    /// called. It follows [`Host::runs`], which yields the running autopilot whenever this server leads.
     pub async fn run(self: Arc<Self>) {
         let Context { host, events, history, metrics, journal, stopping, .. } = &*self.0;
         let sample = async {

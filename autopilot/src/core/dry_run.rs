@@ -1,5 +1,6 @@
-//! Dry run: simulates rounds (iterations of the control loop) to find the steps that autopilot would take. The
-//! simulated clock skips any waits between the steps.
+//! Dry run: simulates rounds (iterations of the control loop) to find the steps (membership changes and leadership
+//! transfers) that autopilot would take with a given promoter (voter selection policy). The simulated clock skips any
+//! waits between the steps, along with the timers that detect a server whose replication has stalled (`progress`).
 
 use std::fmt;
 use std::time::Duration;
@@ -180,7 +181,8 @@ impl DryRunPlan {
     }
 }
 
-/// Advances the simulated clock. Unresponsive servers stay unresponsive, and the others keep responding.
+/// Advances the simulated clock. Unresponsive servers stay unresponsive, and the others keep responding. This applies
+/// both to Raft's statistics (`view.stats`) and to the application's (`fetched`).
 fn advance_clock(simulated: &mut Inputs, wake: Time) {
     let config = simulated.config.clone().unwrap_or_default();
     let elapsed = wake.since(simulated.now);

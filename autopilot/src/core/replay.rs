@@ -20,7 +20,7 @@ pub struct Record {
     pub step: Option<PlannedStep>,
 }
 
-/// A recorded round, with the settings of its promoter.
+/// A recorded round, with the settings of its promoter (promotion policy).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RecordedRound {
@@ -125,7 +125,8 @@ impl PreviousRound {
     /// Returns whether the next record continues from this one: with no restart or import in between.
     fn continues_in(&self, next: &History) -> bool {
         let health_summary = |history: &History| (history.first_state_at, history.stable_size);
-        // Ignore the stall timer, which a test write may start between two rounds.
+        // Ignore the timer that detects stalled replication (`progress_at`), which a no-op write may start between two
+        // rounds.
         let servers = |history: &History| {
             let mut servers = history.servers.clone();
             servers.values_mut().for_each(|history| history.progress_at = None);

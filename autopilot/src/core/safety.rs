@@ -1,4 +1,5 @@
-//! Safety checks, which override the promotion policy and every other rule.
+//! Safety checks, which override the promotion policy and every other rule. A step is one membership change or
+//! leadership transfer.
 //!
 //! Invariants for every step:
 //! * the healthy voters form a quorum of both the old and the new configuration, so the step can commit and the
@@ -179,7 +180,8 @@ impl<'a> Safety<'a> {
     }
 }
 
-/// Returns whether this is a healthy voter that is neither suspect nor approved to stop.
+/// Returns whether this is a healthy voter that is neither suspect nor approved to stop. An approval is recorded as a
+/// stop hold.
 fn is_reliable(overrides: &Overrides, server: &ServerState, now: Time) -> bool {
     server.is_healthy_voter()
         && !server.health.is_suspect()

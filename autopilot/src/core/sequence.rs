@@ -5,6 +5,10 @@
 //! survives a failover).
 //!
 //! The tokio driver and the simulator only carry the operations out, so both run the same logic.
+//!
+//! A step is a membership change or leadership transfer, and a reconciliation is a round that may choose one. `Run` is
+//! the state that autopilot carries between rounds, from its start on a leader until it stops. `Conditions` holds the
+//! known alarms (which prevent writes), the slow disks and the age of any joint configuration.
 
 use super::conditions::Conditions;
 use super::gate::Purpose;

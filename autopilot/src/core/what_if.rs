@@ -1,5 +1,7 @@
 //! Asks the promoter (the policy that selects the voters) about a hypothetical state, so that autopilot makes no change
 //! of its own that the promoter would undo.
+//!
+//! `Policy` wraps the calls to the promoter, and `summarise` recomputes the cluster-wide fields of an edited state.
 
 use std::collections::BTreeSet;
 
@@ -17,6 +19,7 @@ pub(super) fn accepts_leader(input: &PromoterInput<'_>, policy: &mut Policy<'_>,
         set_role(&mut state, &leader, RaftState::Voter);
     }
     set_role(&mut state, target, RaftState::Leader);
+    // Makes it look as if `target` had led for a long time.
     state.first_state_at = Time::ZERO;
     let changes = proposed_changes(input, policy, state);
     changes.leader.is_none() && changes.demotions.iter().all(|demotion| demotion.server != *target)

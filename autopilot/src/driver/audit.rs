@@ -53,6 +53,7 @@ impl Autopilot {
     }
 }
 
+// `Task` is the background task that runs the control loop, and `Autopilot` is a handle to it.
 impl Task {
     /// Adds an audit entry that has no corresponding event, and stores the ledger.
     pub(super) async fn add_audit_entry(
@@ -74,6 +75,7 @@ impl Task {
             text,
             ..AuditEntry::default()
         });
+        // The flag says whether automatic changes are enabled.
         if self.shared.reconciliation.load(Ordering::Relaxed) {
             self.try_store_ledger().await;
         }

@@ -3,6 +3,10 @@
 //!
 //! A typical update runs a round, which computes the cluster state and chooses a step. It then confirms the step with a
 //! probe (a test write), submits it to Raft, and stores the ledger (the autopilot state that survives a failover).
+//!
+//! `Task` runs the control loop. Its `loop_state` is carried between rounds, `conditions` holds the known alarms and
+//! slow disks, and `external` makes the calls to Raft and the application. A reconciliation is a round that may choose
+//! a step, and an `Actor` is whoever requested a change.
 
 use raft_types::LogIndex;
 

@@ -1,10 +1,14 @@
 //! The HTTP endpoints of the key-value store and its sessions. The node serves all others.
 
+// Consul's blocking queries: reads that wait until their result changes.
 mod blocking;
+// The JSON form of a key-value entry.
 pub(crate) mod entry;
+// The leader's task that expires sessions and lock delays when their `timers` are due.
 mod expiry;
 mod kv;
 mod kv_list;
+// The state that the handlers share.
 mod service;
 mod session;
 mod session_body;

@@ -1,4 +1,7 @@
 //! Applies the commands of Consul-style sessions and locks ([`SessionCommand`]) to the state.
+//!
+//! A lock delay keeps a key from being acquired for a while after its holder's session ends. `Lock::index` counts a
+//! key's acquisitions; every other `index` is a log index.
 
 use bytes::Bytes;
 use raft::EntryId;
@@ -67,7 +70,8 @@ impl State {
         if applied { Outcome::Applied } else { Outcome::Refused }.encode()
     }
 
-    /// Acquires or releases a key, and writes its value and flags.
+    /// Acquires or releases a key, and writes its value and flags. `size` is the encoded size of the command, which
+    /// decides whether the value is copied so that it does not keep a much larger buffer alive.
     pub(super) fn lock(
         &mut self,
         index: u64,

@@ -41,11 +41,14 @@ impl Fixture {
         Outcome::decode(&self.apply(command)) == Outcome::Applied
     }
 
+    /// Creates a session with a lock delay of `delay` seconds. With `delete_keys`, its end deletes the keys that it
+    /// holds.
     fn create(&mut self, id: &str, delete_keys: bool, delay: u64) -> bool {
         let session = Session { delete_keys, lock_delay: Duration::from_secs(delay), ..Session::default() };
         self.succeeds(&SessionCommand::Create { id: id.to_owned(), session })
     }
 
+    /// Acquires the key if `is_acquire`, and otherwise releases it. Returns whether that succeeded.
     fn lock(&mut self, is_acquire: bool, session: &str, key: &str) -> bool {
         self.succeeds(&SessionCommand::LockRequest(lock_request(is_acquire, session, key)))
     }

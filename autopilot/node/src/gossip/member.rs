@@ -28,7 +28,7 @@ pub struct MemberView {
     pub liveness: Liveness,
     /// When this server first observed the current status.
     pub since: Instant,
-    /// The advertised profile.
+    /// The attributes that the member advertises, such as its id, name, zone and addresses.
     pub profile: Profile,
 }
 

@@ -5,15 +5,21 @@
 //! raises its generation number, and the latest generation of an id wins. [foca] only tracks up and down, so a member's
 //! identity records whether it failed or left gracefully, along with its advertised attributes (its [`Profile`]).
 
+// The last known addresses of peers, and when to retry those that do not respond.
 mod address_book;
+// Introduces this server to members that it knows only indirectly.
 mod announce;
+// Carries each member's cluster id.
 mod cluster;
 mod driver;
 mod encryption;
+// Marks a member so that every server prunes it from its member list.
 mod forgotten;
 mod identity;
+// Carries each member's cluster name, and the highest data format version that it supports.
 pub(crate) mod labels;
 mod member;
+// Persists peer addresses across restarts.
 pub(crate) mod peer_file;
 mod swim;
 
@@ -175,6 +181,7 @@ impl GossipSocket {
         Self { keyring, ..self }
     }
 
+    /// Sets the servers from which a test has cut this one off.
     pub(crate) fn with_partition(self, partition: Arc<Partition>) -> Self {
         Self { partition, ..self }
     }

@@ -115,6 +115,7 @@ impl Slot {
 
 /// Returns whether a request comes from a server or an operator.
 pub(super) fn is_privileged(request: &Request<impl Sized>) -> bool {
+    // Servers set these headers: the number of times that a request was forwarded, and the sender's cluster id.
     let is_server = [HOPS, CLUSTER].iter().any(|name| request.headers().contains_key(*name));
     is_server || OPERATOR_PATHS.iter().any(|path| request.uri().path().starts_with(path))
 }

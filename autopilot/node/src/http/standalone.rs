@@ -58,6 +58,7 @@ impl ApiServer {
         match (&security.certificates, config.tls) {
             (None, None) => {}
             (Some(running), Some(tls)) if tls.verify_clients || !running.current().config.verify_clients => {
+                // `false` says that this process has no Raft peers.
                 if let Some(loaded) = running.prepare(tls, false)? {
                     running.replace(loaded);
                 }

@@ -4,10 +4,15 @@
 //! state, which is autopilot's part of the replicated state. A [`Controlled`] one works on bytes and stores the control
 //! state itself.
 
+// The proposer's build id and the leader's time, which each command of a typed state machine carries.
 pub(crate) mod command_meta;
+// Wraps the application's state machine, adding client sessions and the control state.
 pub(crate) mod envelope;
+// Packs several commands into one log entry.
 pub(crate) mod packed;
+// The status of the state machine, which the rest of the server can read without locking the state.
 pub(crate) mod progress;
+// Adapts a `Replicated` state to Raft's byte-level state machine.
 pub(crate) mod typed;
 
 mod replicated;

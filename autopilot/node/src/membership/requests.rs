@@ -1,4 +1,7 @@
 //! The membership requests that a server sends to the leader on its own behalf.
+//!
+//! `Membership` is the state that the server's components share, and its `leader` is an HTTP client for the current
+//! leader.
 
 use std::time::Duration;
 
@@ -37,7 +40,7 @@ pub(super) async fn leave_now(membership: &Membership, urgent: bool) -> Result<(
 }
 
 async fn request_leave(membership: &Membership, options: &str) -> Result<(), LeaveError> {
-    // A leader of the first release ignores `leave` and removes the server at once.
+    // A leader that runs the project's first release ignores `leave` and removes the server at once.
     let query = format!("{}&leave&{options}", self_query(membership));
     let reply = membership.leader.call(Method::DELETE, PEER, &query).await.map_err(|error| match error {
         ApiError::NoLeader => LeaveError::NoLeader {
@@ -48,6 +51,7 @@ async fn request_leave(membership: &Membership, options: &str) -> Result<(), Lea
     let text = String::from_utf8_lossy(&reply.body).into_owned();
     match reply.status {
         StatusCode::OK => Ok(()),
+        // The cluster still needs this server.
         StatusCode::CONFLICT => Err(LeaveError::Needed { reasons: reasons(&text), response: text }),
         _ => Err(LeaveError::Unknown { why: text }),
     }

@@ -42,10 +42,12 @@ pub(super) enum Origin {
 }
 
 pub(super) struct Appender {
+    /// The state that this server's components share, such as its settings and Raft handle.
     membership: Arc<Membership>,
     disk: Arc<DiskGuard>,
     check: CommandCheck,
-    /// Commands for the members that run another build.
+    /// Commands that the members with another build must first try to decode. An `Outbox` collects commands into
+    /// batches.
     to_check: Outbox,
     /// Commands that may share a log entry: those proposed here, and forwarded ones.
     local_to_pack: Outbox,

@@ -27,9 +27,10 @@ const RECEIVED_ENTRIES_MAX: usize = 1024;
 pub(super) const BODY_BYTES_MAX: usize = 4 * BATCH_BYTES;
 /// Batches in flight to another server.
 pub(super) const REQUESTS_MAX: usize = 2;
-/// How often a batch yields to the runtime while further entries keep arriving.
+/// How many times a batch may yield to the runtime while further entries keep arriving.
 const YIELDS_MAX: usize = 4;
 
+// The status byte of each entry in a response.
 const APPLIED: u8 = 0;
 const RETRY: u8 = 1;
 const INVALID: u8 = 2;

@@ -23,7 +23,8 @@ use crate::membership::Membership;
 use crate::peer_client::cluster_of;
 
 const BYTES_PER_SECOND: f64 = (4 << 20) as f64;
-/// Runs until the server stops.
+/// Runs until the server stops. `membership` is the state that the server's components share, and `identity` an
+/// in-memory copy of the identity files.
 pub(crate) async fn run(
     membership: Arc<Membership>,
     scrubber: Scrubber,

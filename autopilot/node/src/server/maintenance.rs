@@ -1,4 +1,7 @@
 //! The background tasks and HTTP endpoints that repair a running server and take its backups.
+//!
+//! A repair may rewrite damaged files (`scrub`), copy a snapshot from another server (`transfer`), or recover the
+//! cluster from the loss of its quorum (`recovery`).
 
 use std::sync::Arc;
 

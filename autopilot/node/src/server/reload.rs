@@ -28,7 +28,7 @@ pub(crate) fn log_refusal(error: &dyn Display) {
 pub(crate) struct Reloader {
     /// The configuration that the server started with.
     pub(super) config: Arc<AgentConfig>,
-    /// The sources that a reload reads again.
+    /// The sources of the settings, such as arguments and files, which a reload reads again.
     pub(super) layers: Vec<Layer>,
     pub(super) cluster_name: Option<String>,
     pub(crate) shutdown_wait: Mutex<Option<Duration>>,

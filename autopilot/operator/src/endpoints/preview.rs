@@ -17,6 +17,7 @@ use crate::http::{ApiError, Call, Reply};
 use crate::settings::{ByRules as ConfiguredPromoter, PromoterKind, Rules};
 
 pub(crate) async fn preview(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
+    // `false` rules out a stale read.
     let current = context.host.configuration(false).await?.map(to_api_configuration).unwrap_or_default();
     let proposed = current.updated(&request.body).map_err(invalid_configuration)?;
     let changes = current.changes_to(&proposed);

@@ -50,8 +50,9 @@ pub struct HealthPolicy {
 }
 
 impl HealthPolicy {
-    /// Returns the rules of hashicorp/raft-autopilot: one sample decides health, with no flap damping, suspension
-    /// or protection for joining members. Exactly these values also turn off stall detection and test writes.
+    /// Returns the rules of hashicorp/raft-autopilot: one sample decides health, with no flap damping, suspension or
+    /// protection for joining members. Exactly these values also turn off the detection of stalled replication, and the
+    /// no-op writes that test the members' disks.
     #[must_use]
     pub const fn reference() -> Self {
         Self {

@@ -1,4 +1,8 @@
 //! Steps shared by the scenarios, the scripted demos of `autopilot dev`.
+//!
+//! A `Scenario` holds the local `cluster` of child processes, and the `keys` whose writes it has acknowledged. It runs
+//! in phases, each with a timeout; a step that returns a string describes its result for the user. A `Label` is the
+//! zone or version with which a server starts.
 
 use std::time::{Duration, Instant};
 

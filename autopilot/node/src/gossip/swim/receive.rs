@@ -3,6 +3,11 @@
 //!
 //! Of two identities at one address, the one with the higher generation wins; each start of a server raises that
 //! number. Within a generation, the higher version wins; each change of the identity raises it.
+//!
+//! `Gossip` is the gossip state of one server. Its `outbox` collects the output, such as datagrams to send. `joining`
+//! holds the pending joins, each with its target address and a channel for a refusal. `foreign_peers` are the servers
+//! known to belong to other clusters, and the `announcer` introduces this server to members that it knows only
+//! indirectly.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;

@@ -85,7 +85,8 @@ pub(super) fn run(args: &RestartArgs) -> Result<Outcome, CommandError> {
     Ok(Outcome::line(format!("Done: {finished} of {total} servers")).with_note(release_warning))
 }
 
-/// Describes the last known state after a failure, and how to resume.
+/// Describes the last known state after a failure, and how to resume. `address` is the server that the client has
+/// failed over to, if any.
 fn report(
     state: &AutopilotState,
     done: &[String],
