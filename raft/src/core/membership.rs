@@ -3,6 +3,9 @@
 //!
 //! A configuration records each voter's *incarnation*, a random number that identifies its disk. A change is refused
 //! unless a quorum of the new voters has responded with the recorded incarnations.
+//!
+//! The methods of `RaftCore` do no I/O: they queue effects for the driver in `self.out`. `self.writes` tracks the
+//! pending disk writes, and can hold an effect back until entries are durable.
 
 use raft_types::{Configuration, ConfigurationChange, LogIndex, ServerId};
 

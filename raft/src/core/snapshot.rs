@@ -3,6 +3,9 @@
 //! A follower that has *diverged*, by restoring a user snapshot that was never committed, rolls back to the leader's
 //! snapshot even if that is older. Responses carry the follower's *incarnation*, a random number that identifies its
 //! disk. `log.base()` is the last compacted entry.
+//!
+//! `Progress` is the leader's record of one follower, and a `Sequence` number matches a response to its request. A user
+//! snapshot is a backup that an operator restores. `self.out` queues effects for the driver, which does the I/O.
 
 use raft_types::{EntryId, ServerId};
 
@@ -82,6 +85,7 @@ impl RaftCore {
         }
         self.advance_commit();
         self.replicate(from);
+        // A leadership transfer may be waiting for this follower to catch up.
         self.continue_transfer(from);
     }
 

@@ -14,6 +14,7 @@ use crate::telemetry;
 /// Terms from this one on cause a warning. The transport rejects terms from 2^63 on.
 const TERM_WARNING_THRESHOLD: u64 = 1 << 62;
 
+// `Actor` is the task that drives the Raft core of one server.
 impl Actor {
     /// Logs why a server to be promoted is behind, and publishes the reason in the metrics before the caller
     /// is refused.

@@ -1,4 +1,4 @@
-//! Publishes metrics so that a subscriber that holds a borrow cannot block the actor.
+//! Publishes metrics so that a subscriber that holds a borrow cannot block the actor, the task that drives Raft.
 //!
 //! Borrowing the value of a `watch` channel blocks writes to it. So helper threads, not the actor, write to
 //! the channels that applications hold. Each call of [`Raft::metrics`](crate::Raft::metrics) gets its own
