@@ -5,7 +5,8 @@ use load::Error;
 
 use crate::http::Connection;
 
-/// etcd's default read checks a quorum, so it also serves as its consistent one.
+/// The consistency mode of a read, as in Consul. etcd's default read checks a quorum, so it is also used for
+/// `Consistent`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Read {
     Default,

@@ -1,5 +1,8 @@
 //! Tests the operator API of the watcher (`watch etcd --listen`, which runs autopilot beside an etcd cluster),
 //! including operator overrides such as a pause of automatic changes or a cordon, which blocks a member's promotion.
+//!
+//! A watcher makes changes only with `--act`, and only while it holds a lock in etcd. In member lists, learners are in
+//! parentheses.
 
 use std::process::Command;
 

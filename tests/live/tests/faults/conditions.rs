@@ -76,6 +76,7 @@ fn drain_leader(cluster: &Cluster) {
     wait_for("the drain to be lifted", || agent.request("DELETE", &route, b"")?.ok());
 }
 
+/// Runs the `rolling-restart` command. Its hook names each server and waits, while this test restarts that server.
 fn restart_all(cluster: &mut Cluster) {
     let mut run = RollingRestart::start(&cluster.agents[cluster.leader()].http, RESTART_HOOK, &[]);
     while let Some(name) = run.next_server() {

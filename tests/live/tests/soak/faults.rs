@@ -17,7 +17,7 @@ use crate::load::Load;
 
 /// The interval between resource samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-/// A scheduling stall of this length can cause an election.
+/// A scheduling stall (a time in which the test machine does not run a thread) of this length can cause an election.
 const STALL_THRESHOLD: Duration = Duration::from_millis(150);
 
 /// A leader and term that all servers agree on.

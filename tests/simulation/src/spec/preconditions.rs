@@ -1,4 +1,7 @@
 //! The longer preconditions of the actions in the executable Raft specification.
+//!
+//! A `Node` is a server's number, and `Members` is a configuration. `Rules` lists the safety rules that a test can
+//! disable, to show that the search then finds a violation. `state.messages` records what has been sent.
 
 use raft::Term;
 
@@ -26,6 +29,7 @@ pub(super) fn may_vote(state: &State, server: &Server, candidate: Node, rules: R
     };
     require(server.voted_for.is_none_or(|voted_for| voted_for == candidate), "a server votes once per term")?;
     require(server.role != Role::Leader, "a leader has voted for itself")?;
+    // `min_candidate_log` is the oldest last entry, as term and index, that a candidate may have to get this vote.
     let is_up_to_date = *candidate_last >= server.min_candidate_log();
     require(is_up_to_date || !rules.newer_log_wins, "the candidate's log is older than the voter's")
 }
@@ -68,6 +72,8 @@ pub(super) fn may_change(server: &Server, members: Members, rules: Rules) -> Res
     require(changed_voters <= 1 || !rules.one_server_at_a_time, "more than one voter changes at once")
 }
 
+/// Checks that a follower may accept the entries after index `after`, up to `through`, from the leader of `term`, and
+/// set its commit index to `commit`.
 pub(super) fn may_append(
     state: &State,
     server: &Server,

@@ -3,6 +3,9 @@
 //!
 //! The *application* is the program that embeds autopilot on each server, and tells it from gossip which servers are
 //! alive. Gossip also carries each server's generation (`incarnation` in autopilot), which each restart increments.
+//!
+//! A *step* is one membership change or leadership transfer by autopilot. `options.delay` is the minimum and maximum
+//! message delay, and `Policy::Unsafe` is a promotion policy that deliberately proposes unsafe changes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

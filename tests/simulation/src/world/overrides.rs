@@ -7,6 +7,9 @@
 //! failover. Requests are decided on a round (iteration) of the control loop, which also yields autopilot's next step:
 //! a membership change or leadership transfer. A `Mutant` is a deliberately planted bug. In checker names, `a_` stands
 //! for autopilot.
+//!
+//! `self.fleet` holds the simulated machines, their operators and each server's autopilot task. `local` is the time on
+//! one server's clock, and `self.now` the true time. `self.check` reports the verdict of the named checker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -426,6 +429,7 @@ impl World {
         );
         self.store_ledger(leader);
         self.record_coverage("operators: stops approved");
+        // Runs in which an operator follows routine procedures, such as upgrades, have no random stops.
         if self.options.routines.is_none() {
             self.stop_and_check_quorum(node, &approved);
         }

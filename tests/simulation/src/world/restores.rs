@@ -4,6 +4,10 @@
 //! Each restore starts a new sequence of states, a *history*, identified by the last entry of the restored snapshot. A
 //! restore counts as committed once an entry after it commits. Until then, a later leader may make a server abandon it.
 //! A server's generation counts its starts and crashes, so that events for an earlier process are dropped.
+//!
+//! `operator_random` and `disk_random` are random number generators. `options.delay` and `options.write_time` are the
+//! minimum and maximum times of a message and of a disk write. `spec_checker` compares the run with the executable Raft
+//! specification.
 
 use std::sync::Arc;
 use std::time::Duration;

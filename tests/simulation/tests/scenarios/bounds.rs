@@ -15,6 +15,7 @@ fn r20_uncommitted_bytes_are_bounded_across_terms() {
     let mut world = World::new(options);
     let leader = world.leader();
     let other = other_than(&world, &[leader]);
+    // Drop all appends, so that nothing commits, and the other servers' vote requests, so that only `leader` can win.
     world.request_filter = Some(Box::new(move |from, _, request| match request {
         Request::Append { .. } => false,
         request => from == leader || !is_vote(request),
