@@ -181,6 +181,7 @@ fn storage_seeds(seeds: &mut Corpus) {
     {
         seeds.insert(("snapshot_part", name.to_owned()), format!("{progress}\n").into_bytes());
     }
+    // The identity file of a data directory, before and after it is bound to a server id.
     for bound in [false, true] {
         let fs = MemoryFileSystem::new();
         let mut directory = DataDirectory::open_on(std::sync::Arc::new(fs.clone()), "data").unwrap();

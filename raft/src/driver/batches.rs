@@ -2,6 +2,10 @@
 //!
 //! A batch is split into chunks. The core appends a chunk whole or not at all, and the next chunk is proposed
 //! only after the previous one was applied. So the applied commands are a prefix, whatever fails.
+//!
+//! `Raft` is the caller's handle, and `Actor` the server's event loop. The actor's `backlog` holds the chunks that wait
+//! for capacity in the log. A `ProposalBatch` is a different kind of batch: the commands, from any callers, that the
+//! actor passes to the Raft core in one step.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,12 +112,14 @@ impl Raft {
                 None => self.propose_chunk(chunk).await,
             };
             if let Some(error) = chunk_results.iter().find_map(|result| result.as_ref().err()) {
+                // If the failed command may still be applied, the later ones are reported as skipped.
                 failure = Some(if error.may_be_applied() { ProposeError::Skipped } else { error.clone() });
             }
             chunk_results.extend(too_large);
             if results.is_empty() { results = chunk_results } else { results.append(&mut chunk_results) }
         }
         if results.iter().any(Result::is_err) {
+            // Let the published metrics catch up before the caller sees the error.
             self.inner.views.metrics.wait_until_visible().await;
         }
         results

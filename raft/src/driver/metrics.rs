@@ -125,8 +125,9 @@ pub enum Leadership {
 /// A stream of [`Leadership`]. A slow reader may miss intermediate states, but never the latest.
 #[derive(Clone)]
 pub struct LeadershipWatch {
-    /// The actor writes to this channel, so borrow it only to copy the value.
+    /// The server's event loop writes to this channel, so borrow it only to copy the value.
     receiver: watch::Receiver<Option<Leadership>>,
+    /// Whether `next` has not been called yet.
     first: bool,
 }
 

@@ -16,14 +16,20 @@
 mod actor;
 mod apply;
 mod apply_schedule;
+// `Raft::propose_all`, which proposes many commands in order.
 mod batches;
 mod builder;
+// Computes digests: hashes of the state machine, which reveal diverged replicas.
 mod digest_worker;
+// The handle's methods for digests.
 mod digests;
 mod disk;
+// Runs blocking work on threads or, in tests, as tasks.
 mod executor;
+// Detects and rejects servers of other clusters.
 mod foreign_peers;
 mod handle;
+// Estimates the age of the oldest entry in the log.
 mod log_age;
 mod members;
 mod metrics;
@@ -31,11 +37,16 @@ mod observe;
 mod proposals;
 mod queues;
 mod reads;
+// Recovers a running server from quorum loss.
 mod recover;
+// Rewrites damaged files, and replaces a diverged state.
 mod repair;
 mod requests;
+// Restores an external snapshot, such as a backup, into the whole cluster.
 mod restores;
+// Reads the stores at start.
 mod resume;
+// Lets handles reuse the latest lease read without asking the actor.
 mod shared_lease;
 mod snapshot_schedule;
 mod snapshots;

@@ -2,6 +2,8 @@
 //!
 //! The log stays intact throughout, so the server keeps voting and acknowledging entries. A diverged server is
 //! *quarantined* (it serves no clients) until a *rebuild* has replaced its state with another server's snapshot.
+//!
+//! `Raft` is the caller's handle. It sends each repair as an `Action` to the `Actor`, the server's event loop.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -19,8 +21,8 @@ use crate::core::{Input, SnapshotMeta};
 use crate::error::{ProposeError, RepairError, SnapshotError};
 use crate::storage::{Recovered, SnapshotStore, StorageError};
 
-/// A server that applies no entries and takes no snapshots while it waits for an intact state. Dropping this resumes
-/// both.
+/// A rebuild in progress: the server applies no entries and takes no snapshots while it waits for an intact state.
+/// Dropping this value resumes both.
 #[derive(Debug)]
 pub struct Rebuild {
     raft: Raft,
@@ -31,7 +33,7 @@ impl Rebuild {
     /// Replaces the state with another server's snapshot at `last`, which was taken after [`Raft::begin_rebuild`]
     /// returned. It first waits until that entry is committed here, so use a timeout. It does not end a quarantine.
     ///
-    /// `state` must fail instead of ending early.
+    /// If the snapshot's data is incomplete, reading `state` must return an error instead of an early end of file.
     ///
     /// # Errors
     /// See [`RepairError`]. A snapshot is refused unless it is newer than this server's own.
@@ -103,6 +105,8 @@ impl Raft {
     }
 }
 
+// The actor's `repair` field holds the repairs in progress, and `snapshot_tasks` the snapshots being taken, stored or
+// sent. `dispatched_index` is the last entry passed to the state machine.
 impl Actor {
     pub(super) fn on_repair(&mut self, RepairCommand { action, reply }: RepairCommand) {
         let result = match action {
@@ -160,6 +164,7 @@ impl Actor {
 
     /// Submits a requested rewrite once no write is waiting and the whole log is in memory.
     pub(super) fn begin_rewrite(&mut self) {
+        // An evicted entry has been dropped from memory, and is only on disk.
         let is_submitted = self.writes.is_empty() && self.effects.is_empty() && !self.core.has_evicted();
         let Some(reply) = self.repair.rewrite.take_if(|_| is_submitted) else { return };
         let (core, first) = (&self.core, self.core.first_index());
@@ -182,6 +187,8 @@ impl Actor {
         index >= self.dispatched_index && index > self.snapshot_index()
     }
 
+    /// Checks that the snapshot that ends at `last` may replace the state now. It may not while the server stores a
+    /// backup (`pending_restore`), or rolls back one that was never committed (`is_abandoning_restore`).
     fn check_replacement(&self, last: EntryId) -> Result<(), RepairError> {
         if self.snapshot_tasks.is_storing()
             || self.pending_restore.is_some()
@@ -220,9 +227,11 @@ impl Actor {
                 self.step(Input::SnapshotTaken { meta: meta.clone() });
                 // A restart must not fall back to an older snapshot, which may hold the diverged state.
                 self.core.compact_to_snapshot();
+                // `pending` holds the proposals that are in the log but not applied yet.
                 self.pending.fail_through(meta.last.index, &ProposeError::OutcomeUnknown);
                 self.snapshot_tasks.fail_superseded_requests();
                 self.repair.restoring = Some((meta.last, reply));
+                // The state machine restores this snapshot next, and `reply` is sent once it has.
                 self.restore = Some(meta);
             }
             Ok(_) => drop(reply.send(Err(STALE_SNAPSHOT))),

@@ -11,7 +11,7 @@ use crate::core::Role;
 
 /// The wire protocol versions: the one in use, and the lowest and highest supported.
 const PROTOCOL: (u8, u8, u8) = (3, 0, 3);
-/// The versions of the snapshot format that this crate reads; it writes the newest.
+/// The oldest and newest snapshot format versions, as hashicorp/raft reports them. Only the newest is read and written.
 const SNAPSHOT_VERSIONS: (u8, u8) = (0, 1);
 
 /// A server's statistics, at most 20 ms old.

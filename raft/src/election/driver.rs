@@ -1,4 +1,4 @@
-//! Runs an [`ElectionCore`] with the system's clock and the user's network.
+//! Leader election without a replicated log: runs an [`ElectionCore`] with the system's clock and the user's network.
 #![allow(clippy::disallowed_methods, reason = "the driver is where clock and tasks belong")]
 
 use std::error::Error;

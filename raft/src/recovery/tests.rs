@@ -3,6 +3,9 @@
 //!
 //! The prefix `m16` is the id, in `tests/simulation/catalogue.md`, of the rule that clusters that were recovered
 //! separately must not merge.
+//!
+//! A recovery writes a snapshot at the next index, and raises the term by `RECOVERY_TERMS`: by more elections than any
+//! lost server can have held.
 
 use std::io::{Read, Write as IoWrite};
 use std::sync::Arc;

@@ -10,17 +10,22 @@ use rand::RngExt;
 
 use super::*;
 
+// Leadership transfer when the leader's state machine stalls.
 mod apply_stall;
+// Clocks that go backwards.
 mod clock_rewind;
 mod cluster_id;
 mod compaction;
 mod election;
+// The random numbers that identify a server's disk, and servers whose disk was wiped.
 mod incarnation;
 mod leases;
 mod membership;
 mod promotion;
 mod replication;
+// Restoring the cluster from an external snapshot, such as a backup.
 mod restore;
+// A server that restored such a snapshot, which was never committed.
 mod rollback;
 mod startup;
 mod storage_failure;

@@ -141,6 +141,7 @@ impl FileSnapshots {
         if partials.is_empty() {
             return Ok(());
         }
+        // `stored` lists the complete snapshots, newest first.
         let newest = self.stored()?.first().map(|stored| stored.meta.meta.last);
         for name in &partials {
             let path = self.directory.join(name);
@@ -164,6 +165,7 @@ impl FileSnapshots {
         Ok(())
     }
 
+    /// Returns a free directory name for a complete snapshot. `self.milliseconds` is the store's clock.
     fn unused_name(&self, last: EntryId) -> String {
         let mut milliseconds = (self.milliseconds)();
         loop {
