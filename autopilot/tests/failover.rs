@@ -3,6 +3,9 @@
 //!
 //! A leader that seems to be partitioned suspends removals and demotions, because it may itself be faulty. A new leader
 //! must neither trigger nor inherit such a suspension.
+//!
+//! On the fake cluster, `in_contact` makes a server respond to the leader, `silent` sets the time since its last
+//! response, and `performed` lists the membership changes made so far.
 
 use std::time::Duration;
 
@@ -46,7 +49,7 @@ fn respond_after(cluster: &FakeCluster, after: Duration, servers: &'static [&'st
     });
 }
 
-/// With the ledger of an earlier leader and without one.
+/// Runs once with the ledger of an earlier leader, and once without.
 #[tokio::test(start_paused = true)]
 async fn new_leader_does_not_consider_itself_partitioned() {
     for ledger in [true, false] {

@@ -5,20 +5,27 @@
 //! decisions with hashicorp/raft-autopilot.
 #![allow(clippy::disallowed_methods, reason = "tests spawn tasks, sleep and read the runtime's clock")]
 
+// Composing promoters, the policies that select the voters.
 mod compose;
 mod docs;
 mod driver;
+// Starting and querying autopilot as an application does.
 mod embedding;
 mod examples;
 mod explain;
 mod failover;
+// A failed voter is replaced without waiting for the reconcile interval.
 mod fast_repair;
 mod gate;
 mod health;
+// Servers that are distant, hung, flapping or slow.
 mod impaired;
+// A Raft implementation, application or promoter that blocks, panics or returns invalid data.
 mod isolation;
 mod ledger;
+// Operators' manual exceptions to autopilot's decisions.
 mod overrides;
+// Replacing the promoter at run time.
 mod policy_change;
 mod probes;
 mod raft_adapter;
@@ -27,7 +34,9 @@ mod random_calls;
 mod reference;
 mod rejoin;
 mod removal;
+// Rate limits never delay the replacement of a failed voter.
 mod repairs;
 mod round;
+// An exhaustive check that no change loses the quorum.
 mod safety;
 mod support;

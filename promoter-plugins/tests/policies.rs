@@ -1,5 +1,8 @@
-//! Tests what the promotion policies propose and report, and how they respect operator overrides such as cordons and
-//! drains.
+//! Tests what the promotion policies propose and report, and how they respect operator overrides such as cordons (a
+//! server may not gain a vote or leadership) and drains (it must give them up).
+//!
+//! `Policies` combines the policies. `Zones` selects one voter per zone, `target` is the number of voters, and
+//! `Upgrade` moves the votes to a new version.
 //!
 //! Each test describes a cluster with the `Situation` fixture. It then runs one round (iteration) of autopilot's
 //! control loop, or calls the policy directly through `Situation::ask`.
@@ -103,6 +106,8 @@ fn zones_are_reported_as_data_and_text() {
     assert_eq!([report["a"].failure_tolerance, report["c"].failure_tolerance], [1, 0]);
     assert_eq!(state.details["zone.c"], "1 of 2 servers vote, failure tolerance 0");
     assert_eq!(state.servers[&ServerId::from("n4")].details["zone"], "a");
+    // The optimistic tolerance assumes time to replace each failed voter, so the two healthy standbys add to it.
+    // `domain_tolerance` is the number of zones that can fail.
     assert_eq!(state.optimistic_failure_tolerance, 1 + 2);
     assert_eq!(state.domain_tolerance.unwrap().worst, 1);
 }
@@ -190,6 +195,7 @@ fn upgrade_reports_servers_by_version() {
     let info = policies.upgrade(&state).unwrap();
     assert_eq!(info.status, UpgradeStatus::AwaitNewVoters);
     assert_eq!(info.target.read_replicas, ["n6".into()]);
+    // `needs` says what the upgrade is waiting for.
     assert_eq!(info.needs.as_deref(), Some("1 more healthy server on version 1.4.0"));
 
     let joined = ["n4", "n5", "n6"].into_iter();
@@ -229,12 +235,14 @@ fn rolling_upgrade_keeps_configured_tolerance() {
         next_and_needs(&upgrade, three.clone().failed("n2")),
         (None, "n2 must be healthy first".to_owned())
     );
+    // The failure tolerance that must remain while a voter restarts.
     upgrade.tolerance = 1;
     let needs = "the failure tolerance is 1, and must be above 1 for n3 to restart";
     assert_eq!(next_and_needs(&upgrade, three), (None, needs.to_owned()));
     assert_eq!(next_and_needs(&upgrade, with_standby).0.as_deref(), Some("n4"));
 }
 
+/// By default, a leader that the policy would rather avoid is replaced only after it has led for ten minutes.
 #[test]
 fn leader_preference_waits_between_transfers() {
     let mut leader = LeaderPreference::default();
@@ -411,6 +419,7 @@ fn old_voter_covers_for_unhealthy_leader_during_upgrade() {
     let zones = [("n1", "a"), ("n2", "b"), ("n4", "a"), ("n5", "b"), ("n6", "c")];
     let upgrading =
         zones.into_iter().fold(upgrading, |it, (id, zone)| it.meta(id, "zone", zone)).with(|inputs| {
+            // The number of voters that autopilot maintains.
             inputs.memory.stable_size = Some(3);
             for (id, server) in &mut inputs.known.servers {
                 server.version = if id.as_str() < "n4" { "1.3.0" } else { "1.4.0" }.into();

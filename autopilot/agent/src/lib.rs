@@ -35,7 +35,9 @@ pub mod kv;
 mod agent;
 mod cli;
 mod deprecated;
+// `autopilot dev`: a local demo cluster.
 mod dev;
+// Parses the command line and runs the subcommand.
 mod dispatch;
 
 #[cfg(test)]

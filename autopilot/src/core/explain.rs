@@ -1,4 +1,5 @@
-//! Explains a server's health, role and pending changes in sentences, from the latest state and plan.
+//! Explains a server's health, role and pending changes in sentences, from the latest state and plan. A plan holds a
+//! decision for each change that autopilot considered, and at most one step: the change to make next.
 
 use std::fmt;
 use std::sync::Arc;
@@ -102,7 +103,7 @@ fn health(state: &State, server: &ServerState) -> Vec<Fact> {
                 (HealthReason::NotAlive { status: NodeStatus::Failed }, Some(time_since_contact)) => {
                     format!("Failed: no response for {}.", short(time_since_contact))
                 }
-                // "Stale" is the term for a member that the application does not know.
+                // `known` is false for a member that the application does not list. Such a member is called "stale".
                 (HealthReason::NotAlive { .. }, _) if !server.known => {
                     format!("Unhealthy for {since}: {}.", Reason::Stale)
                 }
@@ -131,6 +132,7 @@ fn joining(state: &State, server: &ServerState) -> Option<Fact> {
 
 fn vote(state: &State, server: &ServerState) -> Fact {
     let fact = |reason, text, earliest| Fact { topic: Topic::Vote, reason, text, earliest };
+    // `blocked_by` says why a non-voter is not promoted; it is `None` for a voter.
     match &server.blocked_by {
         None if server.is_leader() => fact(Reason::IsLeader, String::from("Leader and voter."), None),
         None => fact(Reason::AlreadyVoter, String::from("Voter."), None),
@@ -184,11 +186,14 @@ fn other_change(state: &State, plan: &Plan, decision: &Decision) -> Option<Fact>
 
 /// Describes the plan's step if it is a swap that carries out this decision.
 fn replacement(state: &State, plan: &Plan, decision: &Decision) -> Option<String> {
+    // `id` is the standby (the non-voter to promote), and `out` the voter that it replaces.
     let Step::Swap { id, out, .. } = &plan.step.as_ref()?.step else { return None };
     if ![(Action::Swap, id), (Action::Demote, out)].contains(&(decision.action, &decision.server)) {
         return None;
     }
     let old = state.server(out)?;
+    // An outlier is much slower than most voters, or cannot reach a member that they reach. A drained server is one
+    // that an operator has told to give up its vote.
     let condition = match old.node_status {
         _ if old.health.healthy && old.is_outlier() => "slow",
         _ if old.health.healthy => "drained",
@@ -207,6 +212,7 @@ fn sentence(phrase: &str) -> String {
     first.chain(chars).chain(['.']).collect()
 }
 
+/// Returns when the reason expires by itself, if it does. `Reason::left` is its remaining time.
 fn earliest(plan: &Plan, reason: &Reason) -> Option<Time> {
     reason.left().map(|left| plan.at + left)
 }

@@ -21,9 +21,13 @@ const HUNG_AFTER: Duration = Duration::from_secs(10);
 
 /// The rules, for one iteration of the control loop.
 pub(super) struct ImpairedRules<'a, 'p> {
+    /// Everything that this iteration has observed, and the capabilities of the Raft implementation.
     pub(super) inputs: &'a Inputs,
+    /// What the promoter sees: the cluster state, the configuration and the operator overrides.
     pub(super) input: &'a PromoterInput<'a>,
+    /// Checks whether a step is safe.
     pub(super) safety: &'a Safety<'a>,
+    /// Calls the promoter. The functions of `what_if` ask it about a hypothetical cluster.
     pub(super) policy: &'a mut Policy<'p>,
 }
 
@@ -35,7 +39,8 @@ impl ImpairedRules<'_, '_> {
         if config.uses_hashicorp_health_rules() {
             return Vec::new();
         }
-        // Voters that are drained, in maintenance or approved to stop are exempt.
+        // Voters that an operator has drained (told to give up their vote), put in maintenance or approved to stop are
+        // exempt.
         let is_not_exempt = |voter: &&ServerState| {
             let has_override = overrides.drained.contains_key(&voter.id)
                 || overrides.maintenance_reason(Some(&voter.id), now).is_some();
@@ -163,6 +168,7 @@ fn is_persistent_outlier(server: &ServerState) -> bool {
 }
 
 /// Returns whether `server` is no outlier and at least twice as fast as `other`, so that the move will not be reversed.
+/// A server's `commit_time` is how long a write would take if it led.
 fn is_faster(server: &ServerState, other: &ServerState) -> bool {
     let times = server.latency_stats().commit_time.zip(other.latency_stats().commit_time);
     !server.is_outlier() && times.is_some_and(|(time, other)| time.saturating_mul(2) < other)

@@ -82,6 +82,7 @@ fn may_vote(inputs: &Inputs, server: &ServerState) -> bool {
         matches!(reason, Reason::NeverVotes { .. } | Reason::NotWanted { .. } | Reason::PromoterFault { .. })
             || matches!(reason, Reason::IsStaging)
     });
+    // An operator override, such as a cordon (a ban on promotion), may bar it too.
     !server.is_voter() && !is_barred && !inputs.overrides().is_blocked(&server.id, inputs.now)
 }
 
@@ -89,6 +90,7 @@ fn may_vote(inputs: &Inputs, server: &ServerState) -> bool {
 fn may_unblock_soon(inputs: &Inputs, server: &ServerState) -> bool {
     // A server has a stop hold if it was approved to stop.
     let is_leaving = inputs.overrides().stop_hold_remaining(&server.id, inputs.now).is_some();
+    // A suspect server has failed its latest health check, but is not unhealthy yet.
     let is_failing = !server.health.healthy || server.health.is_suspect();
     let may_count = if server.is_voter() { is_failing } else { may_vote(inputs, server) };
     is_available(server) && (is_leaving || may_count)
@@ -182,6 +184,7 @@ mod tests {
     #[test]
     fn second_leave_waits_for_first() {
         let both = Situation::new("n1").voter("n2").with(|inputs| {
+            // n2 has been approved to stop, which lasts for `LEAVING`.
             let until = inputs.now + Overrides::LEAVING;
             inputs.overrides_mut().leaving.insert("n2".into(), until);
         });

@@ -31,14 +31,17 @@ impl Candidate {
 
 /// The candidate steps, in order of priority.
 pub(super) struct Candidates {
-    /// Leadership transfer off a faulty leader, voter replacements, drains and the proposals of the promoter (the
-    /// policy that selects the voters).
+    /// Leadership transfer off a faulty leader, voter replacements, drains (an operator has told a server to give up
+    /// its vote) and the proposals of the promoter (the policy that selects the voters).
     pub(super) changes: Vec<Candidate>,
-    /// Dead members.
+    /// The removals of dead members.
     pub(super) removals: Vec<Candidate>,
 }
 
 /// Chooses the first permitted candidate, considering removals last.
+///
+/// `suspended` is set while the leader may itself be faulty, and defers removals and demotions. `policy` calls the
+/// promoter; its `fault` reports that the promoter panicked or is unresponsive.
 pub(super) fn plan(
     inputs: &Inputs,
     config: &Config,
@@ -111,6 +114,7 @@ fn blocking_reason(inputs: &Inputs) -> Option<Reason> {
     if inputs.config.is_none() {
         return Some(Reason::NoConfig);
     }
+    // A leader is ready once it has committed an entry of its own term.
     if !view.ready {
         return Some(Reason::LeaderNotReady);
     }
@@ -129,7 +133,7 @@ fn consider(
 ) {
     let Candidate { server, action, result } = candidate;
     let (verdict, reason) = match result {
-        // The blocking condition is temporary.
+        // The reason has a remaining time (`left`), so the blocking condition is temporary.
         Err(reason) if reason.left().is_some() => (Verdict::Deferred, reason),
         Err(reason) => (Verdict::Refused, reason),
         Ok((step, reason)) => {

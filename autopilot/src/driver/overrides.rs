@@ -1,5 +1,8 @@
 //! Handles operator overrides (cordon, drain, pause and maintenance windows) and related queries. Overrides are stored
 //! in the ledger, the autopilot state that survives a failover.
+//!
+//! `Autopilot` is the caller's handle. It sends commands to the `Task`, which runs the control loop; a round is one
+//! iteration of that loop.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,9 +118,9 @@ impl Autopilot {
     /// Returns whether this server may be stopped now. The remaining voters must persist a test write, so the
     /// call can take as long as [`Config::stall_timeout`](crate::Config::stall_timeout).
     ///
-    /// A positive result places a hold, which is stored before the call returns: the server counts as down
-    /// until it has restarted and is healthy, or for [`Overrides::LEAVING`]. Two concurrent callers cannot break the
-    /// quorum.
+    /// A positive result places a hold, which is stored before the call returns: the server counts as down until it has
+    /// restarted and is healthy, or at most for the duration [`Overrides::LEAVING`]. Two concurrent callers cannot
+    /// break the quorum.
     ///
     /// # Errors
     /// See [`RequestError`]. Fails on a follower. Dropping the future does not undo anything.
@@ -202,6 +205,7 @@ impl Task {
         by: &Actor,
     ) -> Result<StopResponse, RequestError> {
         self.ensure_ready().await?;
+        // Refresh the state. In `Mode::Watch`, a round makes no change to the cluster.
         self.run_round_and_notify(Mode::Watch).await?;
         self.expire_overrides();
         let response = self.check_stop(&server).await?;
@@ -229,6 +233,7 @@ impl Task {
             }
             response = probe.safe_to_stop(&shared.state.borrow(), &self.overrides, server, self.now());
         }
+        // No server may stop while an alarm says that the cluster cannot take writes.
         if let Some(alarm) = self.conditions.alarm() {
             response.reasons.push(alarm);
             (response.safe, response.failure_tolerance) = (false, 0);

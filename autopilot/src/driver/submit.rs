@@ -1,5 +1,9 @@
 //! Submits changes to the Raft engine and tracks them until their outcome is known. Each results in an event:
 //! completed, failed or outcome unknown.
+//!
+//! `Task` runs autopilot's control loop for one term. Its `external` field calls the engine (the Raft implementation)
+//! and the application, `loop_state` is what the decision logic keeps between iterations, and `unresolved_changes` are
+//! the changes whose outcome is unknown. A `Change::Step` comes from a plan; the other changes were requested directly.
 
 use std::time::Duration;
 
@@ -66,6 +70,7 @@ impl Task {
         tracing::info!(change = %request.change, reason = %request.reason, by = %request.by, "submitting a change");
         let started_at = self.now();
         let outcome = self.external.perform(request.change.clone(), request.precondition.index).await;
+        // So that the wait is not mistaken for a pause of the process.
         self.record_busy_time(started_at, self.external.intervals.change);
         if let Some(InFlight { request, reply }) = self.in_flight.take() {
             self.finish_change(request, reply, &outcome).await;
@@ -129,11 +134,13 @@ impl Task {
             Change::Transfer(_) => EventKind::Transferred,
         };
         if change.demoted_or_removed().is_some() {
+            // Drop the operator overrides of servers whose tombstones this removal has evicted.
             self.drop_orphaned_overrides(&tombstones);
         }
         let event = self.new_event(kind, change.server().clone(), reason);
         self.emit(Event {
             actor: by,
+            // The configuration index and the hash of the inputs on which the change was decided.
             decided_on: Some(precondition.index),
             index,
             inputs: precondition.inputs,
@@ -144,7 +151,8 @@ impl Task {
         else {
             return;
         };
-        // The dead server is one that the application knows, and reported as failed or left.
+        // `class` is the kind of dead server. A failed one is known to the application, which reported it as failed or
+        // left.
         if class.is_failed() {
             // Only after the removal: if the application forgot a current member, it would look dead again.
             self.external.notify_removed(server).await;

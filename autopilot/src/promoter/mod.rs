@@ -1,5 +1,7 @@
 //! Promotion policies. A [`Promoter`] proposes changes, and autopilot decides which are safe.
 //! Autopilot calls it in every round (one iteration of the control loop).
+//! A step is the one change that a round makes. Operator overrides are manual exceptions, such as a drain, which tells
+//! a server to give up its vote.
 //!
 //! | to | use |
 //! |---|---|
@@ -146,11 +148,11 @@ pub fn details(value: &impl Serialize) -> BTreeMap<String, String> {
 pub struct PromoterInput<'a> {
     /// The time of the round.
     pub now: Time,
-    /// The current configuration.
+    /// The current autopilot configuration.
     pub config: &'a Config,
     /// The cluster, with health, roles and node types filled in.
     pub state: &'a State,
-    /// The operator overrides; see [`PromoterInput::overrides`].
+    /// The operator overrides (changes made by hand); see [`PromoterInput::overrides`].
     pub hand: &'a Overrides,
 }
 
@@ -188,6 +190,7 @@ impl<'a> PromoterInput<'a> {
             }
         }
         let others = self.state.voters.iter().rev().filter(|id| !chosen.contains(id));
+        // `stable_size` is the number of voters that autopilot maintains. Voters beyond it count as replacements.
         let surplus = self.state.voters.len().saturating_sub(self.state.stable_size.unwrap_or(usize::MAX));
         let mut replacements = changes.promotions.len() + surplus;
         for server in others.filter_map(|id| self.state.server(id)) {

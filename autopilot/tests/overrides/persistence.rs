@@ -4,6 +4,8 @@
 //! Most tests set a cordon, the override that bars a server from gaining a vote or leadership, then stop that run of
 //! autopilot and start another in the next term. A fake's `Behaviour` makes its calls hang, panic, or respond normally
 //! (`Answer`).
+//! On the fake cluster, `silent` sets the time since a server's last response, and `performed` lists the membership
+//! changes made so far.
 
 use std::time::Duration;
 
@@ -338,6 +340,7 @@ async fn evicted_server_keeps_tombstone_when_add_fails() {
     let application = fake_application(&["n1", "n2", "n3", "n4"]);
     let builder = autopilot_for(cluster.clone(), application.clone()).reconciliation(false);
     let autopilot = builder.start(TERM).await;
+    // n4 has this address, so it is evicted first. Adding the server then fails, because its id is empty.
     let error = autopilot.add_server("", "n4.test:8300").await.unwrap_err();
     assert!(matches!(error, AddServerError::PartlyDone { .. }), "{error}");
     autopilot.stop().await;

@@ -20,6 +20,7 @@ fn reference_cluster() -> Situation {
     Situation::plain("n1").voter("n2").voter("n3")
 }
 
+/// Asserts that this action on the server was refused, and returns the code of the reason.
 #[track_caller]
 fn refused(round: &Round, server: &str, action: Action) -> &'static str {
     let decision = decision(round, server, action);

@@ -56,13 +56,15 @@ impl ApplicationIntegration for Application {
         let text = String::from_utf8_lossy(&entry.value()).into_owned();
         let (stored_at, ledger) = text.split_once('\n').unwrap_or_default();
         // Fail here on a corrupt ledger. Otherwise autopilot would pause until an operator resumes it, and a watcher
-        // offers no way to resume.
+        // has no command for resuming.
         Ledger::decode(ledger.as_bytes())
             .map_err(|error| format!("{error}; delete the key {LEDGER_KEY} to go on without it"))?;
         let age = stored_at
             .parse()
             .ok()
             .and_then(|stored_at| (unix_time() + CLOCK_SKEW_MAX).checked_sub(Duration::from_secs(stored_at)));
+        // `age` is an upper bound on the ledger's age, and `age_min` a lower bound. An unknown age is reported as above
+        // `AGE_MAX`, so that autopilot does not import the health history.
         Ok(Some(StoredLedger {
             ledger: ledger.into(),
             age: age.unwrap_or(Ledger::AGE_MAX * 2),

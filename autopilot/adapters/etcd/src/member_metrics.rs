@@ -59,6 +59,7 @@ pub struct Database {
 }
 
 impl Database {
+    /// Returns a warning for the operator if the database of the member `name` is near its quota.
     pub(crate) fn note(&self, name: &str) -> Option<Note> {
         let quota = self.quota.filter(|quota| self.size >= quota / 100 * QUOTA_WARNING_PERCENT)?;
         let remedy = if self.in_use < self.size / 2 {

@@ -74,6 +74,7 @@ pub(crate) fn http_client(
     timeout: Duration,
     access: &AccessArgs,
 ) -> Result<Client, RequestError> {
+    // Consul's namespaces and admin partitions are not supported.
     for name in ["NAMESPACE", "PARTITION"] {
         if let Some(value) = env_var(name).filter(|value| value != "default") {
             return Err(RequestError::Scope { name, value });

@@ -1,4 +1,5 @@
-//! How servers form their first cluster.
+//! How servers form their first cluster. The last two arguments of `start` and `config` are the server's
+//! `bootstrap_expect` and the agents to join.
 
 use axum::http::StatusCode;
 
@@ -32,7 +33,7 @@ async fn five_servers_expecting_three_form_one_cluster() {
     }
 }
 
-/// Gossip alone stops retrying a join address once it knows any other server.
+/// By itself, gossip stops retrying a join address once it knows any other server, so the agent must keep trying.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn servers_with_different_join_addresses_form_one_cluster() {
     let dir = tempfile::tempdir().expect("a temporary directory");

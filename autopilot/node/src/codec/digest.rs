@@ -9,10 +9,10 @@ use serde::ser::{self, Serialize, Serializer};
 /// Whether the order of a sequence affects the hash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum SequenceOrder {
-    /// It never does, because any sequence may be a set.
+    /// The order never matters, because any sequence may be a set.
     #[default]
     Ignored,
-    /// It does, unless the type name of the collection shows that it is a hash set or a heap.
+    /// The order matters, unless the type name of the collection shows that it is a hash set or a heap.
     Significant,
 }
 

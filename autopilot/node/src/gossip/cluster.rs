@@ -3,6 +3,8 @@
 //! The id is stored under a reserved metadata key in the member's profile (its advertised attributes), so that older
 //! versions can decode and forward it, and is stripped before the profile is exposed. A server without an id has an
 //! empty disk or data from an older version; any cluster accepts it. A server without the key runs an older version.
+//!
+//! An `Identity` is the size-limited record that gossip spreads about a member, and contains its profile.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -43,6 +43,7 @@ impl NodeGateway {
         let router = http::router(endpoints, &Arc::new(self)).merge(autopilot_operator::web_ui());
         let Some((mut app_routes, runtime)) = app_routes else { return router.fallback(http::not_found) };
         router.fallback(async move |request: Request| {
+            // `admit` authenticates the caller and checks the permission.
             match Call::of_head(&request)
                 .and_then(|mut call| admit(&security, &mut call, Permission::Resources(path_access)))
             {

@@ -26,7 +26,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// The most members that a poll covers, voters first. Its cost grows with the square of their number.
 const MEMBERS_MAX: usize = 12;
 
-/// One server's round-trip times; `None` for a member that did not respond.
+/// One row of the matrix `Links`: one server's round-trip times to the others; `None` for a member that did not
+/// respond.
 type Row = BTreeMap<ServerId, Option<Duration>>;
 
 /// Runs the polls in the background, so that an unresponsive member does not delay autopilot's control loop.

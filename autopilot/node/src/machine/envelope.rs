@@ -28,6 +28,7 @@ use super::progress::Progress;
 use crate::control::encoding::{DecodeError, Reader, put_bytes};
 use crate::control::{CONTROL_MARKER, ControlCommand, ControlState, ControlStore, StagedBackup, StateError};
 
+/// The first bytes of a snapshot.
 const MAGIC: &[u8; 8] = b"APNSNAP1";
 /// More than the largest control state.
 const CONTROL_BYTES_MAX: usize = 4 << 20;
@@ -182,6 +183,8 @@ impl ControlStore for EnvelopeStore {
         self.control.read().format.unwrap_or(0)
     }
 
+    /// Prepares a backup for a restore: checks that the application can load it, and copies everything after the
+    /// control state to `out`. The result holds the backup's control state, and a function that encodes a new prefix.
     fn stage_backup(&self, snapshot: &mut dyn Read, out: &mut dyn Write) -> Result<StagedBackup, StateError> {
         let control = read_prefix(snapshot)?;
         let mut tee = Tee { from: snapshot, to: out, failure: None };

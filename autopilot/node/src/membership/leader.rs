@@ -23,6 +23,9 @@ use super::{Membership, earlier_version, format, missing_voters, status_poller};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the server stops; active only on the leader.
+///
+/// The supervisor publishes the running autopilot, or `None` while this server does not lead. Unless the application is
+/// the built-in key-value store, `status_poller` asks each member for its status, such as which executable it runs.
 pub(crate) async fn run(membership: Arc<Membership>) {
     let mut changes = membership.supervisor.changes();
     loop {
@@ -53,7 +56,9 @@ pub(crate) async fn run(membership: Arc<Membership>) {
 
 async fn lead(membership: &Membership, autopilot: &Autopilot) {
     let mut member_list = membership.members.watch();
+    // Adds the servers that gossip has found.
     let mut admission = Admission::default();
+    // Warns when so many servers vote that writes slow down.
     let mut too_many_voters = ManyVoters::default();
     let mut lost_voters = missing_voters::Tracker::default();
     let autopilot = &autopilot.acting_as(Actor::named(ACTOR));
@@ -125,6 +130,7 @@ async fn seed_configuration(membership: &Membership) {
     if membership.control.state().autopilot.is_some() {
         return;
     }
+    // A member that runs an earlier version could not decode the policy.
     let policy = match earlier_version::policy_incompatibility(membership)
         .filter(|_| !membership.policy.is_default())
     {
@@ -136,6 +142,7 @@ async fn seed_configuration(membership: &Membership) {
         }
         None => membership.policy.clone(),
     };
+    // A compare-and-set on the modify index, so that an existing configuration is kept.
     if let Err(error) = membership.control.configure(membership.config.autopilot.clone(), policy, 0).await {
         tracing::debug!(%error, "the autopilot configuration is not stored yet");
     }

@@ -1,6 +1,7 @@
 //! Watches the expiry of certificates and the security settings of the other servers.
 
 pub(crate) mod certificates;
+// Compares the servers' security settings.
 pub(crate) mod posture;
 
 use std::collections::BTreeMap;

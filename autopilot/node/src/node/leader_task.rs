@@ -17,6 +17,7 @@ pub(crate) type LeaderTask<S> =
     Arc<dyn Fn(Node<S>) -> BoxFuture<'static, Result<(), ApiError>> + Send + Sync>;
 type Running = AbortOnDropHandle<Result<(), ApiError>>;
 
+/// Starts the task whenever this server becomes the leader, and aborts it whenever the leadership changes.
 pub(crate) async fn supervise<S: Send + Sync + 'static>(node: Node<S>, task: LeaderTask<S>) {
     let (mut leadership, mut running) = (node.leadership(), None::<Running>);
     let mut current = leadership.next().await;

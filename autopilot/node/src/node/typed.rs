@@ -49,7 +49,8 @@ impl<S: Replicated> Node<S> {
             .encode(command)
             .map_err(|error| ApiError::BadRequest(format!("the command was not proposed: {error}")))?;
         let required = S::required_format(command);
-        // The cluster's format never decreases, so only a refusal needs the latest state.
+        // The format is the version of the application's commands that the cluster uses. It never decreases, so this
+        // server has to catch up with the log only before it refuses a command.
         if required > self.format() {
             self.catch_up().await?;
             let in_force = self.format();

@@ -255,7 +255,7 @@ impl LeaderClient {
         {}
     }
 
-    /// Resolves a moment after another server has taken over from this one, which may be frozen or partitioned.
+    /// Resolves a moment after another server has taken over as leader from `peer`, which may be frozen or partitioned.
     async fn superseded(&self, peer: &Peer) {
         let mut metrics = self.raft.metrics();
         let term = metrics.borrow().term;
@@ -283,7 +283,8 @@ impl LeaderClient {
         others.get(turn % others.len().max(1)).map_or(Leader::Unknown, |peer| Leader::Remote(peer.clone()))
     }
 
-    /// Forwards a call to another server, whose response must start in time.
+    /// Forwards a call to another server, whose response must start in time. The `VIA` header names the server that
+    /// received the request from the client.
     pub(crate) async fn forward(
         &self,
         peer: &Peer,
@@ -377,7 +378,7 @@ struct RetryBudget {
     started: Instant,
     /// How long the request may wait at a leader.
     wait: Duration,
-    /// The time of the first failure.
+    /// When the search for a leader began: at the first failure, or at the start of a request that does not block.
     since: Option<Instant>,
 }
 

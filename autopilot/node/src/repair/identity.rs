@@ -20,7 +20,7 @@ const RAFT_IDENTITY: &str = "identity";
 pub(crate) struct IdentityCopy {
     /// The content of each file, by name.
     files: BTreeMap<String, String>,
-    /// Keeps a damaged server from rejoining another cluster.
+    /// The id of this server's cluster. It keeps a damaged server from joining a different cluster.
     pub(crate) cluster: Option<ClusterId>,
 }
 

@@ -1,5 +1,5 @@
-//! The server's own tokio runtimes. Raft has one, so that client load cannot delay heartbeats. The node has another, so
-//! that the application cannot block the health probes, the operator API or gossip.
+//! The server's own tokio runtimes. Raft has one, so that client load cannot delay heartbeats. The rest of the server
+//! (`node`) has another, so that the application cannot block the health probes, the operator API or gossip.
 
 use std::io;
 

@@ -43,6 +43,7 @@ pub(crate) fn run(args: &LockArgs) -> Result<Outcome, CommandError> {
             "--ttl must not be 0, or a crash would leave the lock held forever".to_owned(),
         ));
     }
+    // An HTTP client that fails over between the cluster's servers.
     let cluster = Failover::new(http_client(args.http_addr.as_deref(), REQUEST_TIMEOUT, &args.access)?);
     let signals = JobControl::catch().and_then(|job_control| Ok((job_control, Interrupt::listen()?)));
     let (job_control, interrupt) =
@@ -56,6 +57,8 @@ pub(crate) fn run(args: &LockArgs) -> Result<Outcome, CommandError> {
     Ok(Outcome::default().with_code(outcome.map_err(CommandError::Aborted)?))
 }
 
+/// Runs the command through the supervisor, and returns its exit code. Stops it if the lock is lost or a signal
+/// arrives. `lock_index` is how often the key has been acquired, as in Consul.
 fn execute(
     args: &LockArgs,
     holder: &LockClient<'_>,

@@ -1,14 +1,22 @@
 //! `operator`: autopilot and Raft membership.
 
+// The list of `operator autopilot` subcommands, and `state` and `health`.
 mod autopilot;
+// `get-config` and `set-config`, for autopilot's configuration.
 mod configuration;
 mod events;
+// Manual exceptions to autopilot's decisions, such as `drain` and `pause`.
 pub(super) mod overrides;
+// `explain`, `plan` and `apply`: previews and applies autopilot's changes.
 mod plan;
 mod raft;
+// Recovers from quorum loss.
 mod recover;
+// Checks whether autopilot would have acted differently with another configuration.
 mod replay;
+// `rolling-restart`.
 mod restart;
+// Compares hashes of the servers' state machines.
 mod verify;
 
 use clap::Subcommand;

@@ -1,4 +1,5 @@
-//! Tests of the operator overrides (cordon, drain, pause and maintenance) against a fake server.
+//! Tests of the operator overrides (cordon, drain, pause and maintenance) against a fake server. A cordoned server may
+//! not gain a vote or leadership, and a drained one must give them up.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -1,4 +1,4 @@
-//! Builds a tree from sorted keys, creating each node once in its final position.
+//! Builds the balanced tree of the key-value store from sorted keys, creating each node once in its final position.
 
 use std::sync::Arc;
 
@@ -25,6 +25,7 @@ impl SortedBuilder {
             full = Some(Arc::new(node));
             height += 1;
         }
+        // `update_summary` fills in `count` and `max_index` later: the subtree's size and its highest modify index.
         let node = Node { key: key.into(), entry, left: full, right: None, count: 0, max_index: 0 };
         self.stack.push((node, height));
         true

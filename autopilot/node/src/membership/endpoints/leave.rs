@@ -30,6 +30,7 @@ pub(super) async fn remove_when_safe(
     call: &Call,
     id: ServerId,
 ) -> Result<Reply, ApiError> {
+    // A handle that attributes its changes to the sender of the request.
     let autopilot = membership.acting_for(call)?;
     let deadline = Instant::now() + call.params.wait()?.unwrap_or_default();
     wait_for_new_servers(membership, &autopilot, &id, deadline).await;
@@ -38,7 +39,8 @@ pub(super) async fn remove_when_safe(
         // `soon` says whether the obstacle may clear shortly, so that waiting is worthwhile.
         let (reason, soon) = match autopilot.leave(id.clone()).await {
             Ok(LeaveResponse::Left) => {
-                // If this fails, autopilot's own record of the removal excludes the server until it expires.
+                // Keep the server from being added again before it restarts. If this fails, autopilot's own record of
+                // the removal keeps it out until that record expires.
                 let _ = membership.exclude_server(&id).await;
                 tracing::info!(%id, "removed a leaving server");
                 return Ok(Reply::empty());
@@ -80,8 +82,9 @@ pub(super) async fn remove_when_safe(
     }
 }
 
-/// Removes the dead voters that only `min_quorum` keeps, if three voters remain. The next stop would otherwise cost the
-/// quorum, which that setting exists to protect. They rejoin when they return.
+/// Removes the dead voters that are kept only because of `min_quorum` (the minimum number of voters), provided that
+/// three healthy voters remain. The next stop would otherwise cost the quorum, which that setting exists to protect.
+/// The removed servers rejoin when they return.
 async fn remove_dead_voters_despite_min_quorum(autopilot: &Autopilot) {
     let (state, plan) = (autopilot.state(), autopilot.last_plan());
     let kept = plan.decisions.iter().filter(|decision| {
@@ -148,8 +151,9 @@ async fn wait_for_quorum_contact(membership: &Membership, id: &ServerId) {
     let _ = tokio::time::timeout(CONTACT_TIMEOUT, membership.raft.metrics().wait_for(has_quorum)).await;
 }
 
-/// Builds the `safe-to-stop` response, with why each other server cannot take over and when that may change. Undoubted
-/// voters (healthy, and not suspect) need no explanation.
+/// Builds a refusal in the format of the `safe-to-stop` endpoint, which says why each other server cannot take over and
+/// when that may change. Undoubted voters (those that are healthy and passed their latest health check) need no
+/// explanation.
 fn refusal_response(call: &Call, autopilot: &Autopilot, id: &ServerId, reason: &Reason) -> Reply {
     let state = autopilot.state();
     let others = state.servers.values().filter(|other| other.id != *id && !other.is_undoubted_voter());
