@@ -183,6 +183,8 @@ impl AutopilotSettings {
     }
 }
 
+/// Draws a policy. `simple` selects the one to use if it is not the built-in ones: `Stable` lets every stable server
+/// vote, `ReadReplicas` exempts read replicas, and `Unsafe` proposes changes that autopilot must refuse.
 fn random_policy(seed: u64, simple: usize) -> Policy {
     let builtin = BuiltinPolicies::from_seed(seed);
     // Upgrades are slow, so only `--policies` runs them.
@@ -270,7 +272,7 @@ pub struct AutopilotTask {
     pub id: u64,
     /// The server's process generation.
     pub generation: u64,
-    /// The library's state between rounds.
+    /// What the autopilot library keeps between rounds.
     pub loop_state: Run,
     /// The latest state; empty until the first round has finished.
     pub state: State,
@@ -392,9 +394,9 @@ pub struct Fleet {
     pub rejected_server: Option<(ServerId, Time)>,
     /// Reconciliation is disabled until this time.
     pub reconciliation_disabled_until: Time,
-    /// Whether an operator changes the membership between the next decision and its step.
+    /// Whether an operator changes the membership after autopilot next chooses a step, and before it takes that step.
     pub race_with_next_step: bool,
-    /// How long the leader is paused between the next decision and its step.
+    /// How long the leader is paused after autopilot next chooses a step, and before it takes that step.
     pub pause_before_next_step: Option<Duration>,
     pub(crate) last_task_id: u64,
 }

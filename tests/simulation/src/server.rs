@@ -144,7 +144,8 @@ pub struct SimServer {
     pub unconfirmed_writes: VecDeque<(WriteId, Time)>,
     /// The state machine.
     pub state_machine: StateMachine,
-    /// The state machine's hash after each recently applied entry, with its injected corruption (`divergence`).
+    /// The state machine's hash after each recently applied entry, paired with the value that a fault injected to
+    /// corrupt the state (zero if none).
     pub recent_hashes: BTreeMap<EntryId, (u64, u64)>,
     /// Committed entries that are not applied yet.
     pub to_apply: VecDeque<Entry>,

@@ -4,7 +4,7 @@
 /// Whether this build contains the planted defects.
 pub const PLANTED: bool = false;
 
-/// Enables a defect, or none for zero, and returns the previous one.
+/// Enables the defect with this number, or none for zero, and returns the number that was enabled before.
 #[must_use]
 pub const fn switch(defect: usize) -> usize {
     let _ = defect;

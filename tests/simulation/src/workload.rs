@@ -1,5 +1,9 @@
 //! Simulated clients: commands with unique values, reads, membership changes and leadership transfers. A `Mutant` is a
 //! deliberately planted bug that the checkers should detect.
+//!
+//! The replicated state is a few registers, which clients read, write and compare-and-set. `World` is the whole
+//! simulation, and `node` a server's number in it. `World::check` records the verdict of one of the invariant checkers
+//! in `checks`, and `record_coverage` counts a situation that the run has reached.
 
 mod batch_changes;
 mod lease;
@@ -60,6 +64,7 @@ pub enum ClientRequest {
 #[derive(Debug)]
 pub struct Workload {
     random: Random,
+    /// A separate random stream, mainly for the choice of registers and reads.
     register_random: Random,
     /// The last value read from each register, used as the expected value in compare-and-set.
     last_read: BTreeMap<Key, Option<Value>>,
@@ -490,7 +495,7 @@ impl World {
         self.servers[node].pending_reads = later;
         for pending in due {
             let PendingRead { key, began, lease: (since, until), .. } = pending;
-            // Read the clock last: the server may have been paused since the lease was confirmed (L07).
+            // Read the clock last: the server may have been paused and deposed since the lease was confirmed (L07).
             let ignored = self.options.mutant == Some(Mutant::LeaseEndIgnored);
             if ignored || (since..until).contains(&self.servers[node].clock.local(self.now)) {
                 self.check_read(node, &pending);
@@ -593,6 +598,7 @@ impl World {
     }
 }
 
+/// The name of the coverage counter for this outcome.
 const fn outcome_counter(outcome: &Outcome) -> &'static str {
     match outcome {
         Outcome::Proposed { .. } => "proposals in a log",

@@ -31,7 +31,8 @@ impl Certificates {
         Self { dir, issuer: Issuer::new(params, key) }
     }
 
-    /// Issues a certificate for `id`, and returns the flags that use it.
+    /// Issues a certificate for `id`, and returns the flags that use it. `--raft-tls-ids` requires each certificate to
+    /// name its server's id.
     fn flags(&self, id: &str) -> Vec<String> {
         let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::new(vec![NAME.to_owned(), id.to_owned()]).expect("names");
@@ -103,6 +104,7 @@ fn another_servers_certificate_fails_startup() {
 fn unusable_tls_files_fail_startup() {
     let certificates = Certificates::new();
     let mut flags = certificates.flags("n1");
+    // Pass the key file as the certificate.
     flags[1] = flags[3].clone();
     let mut agent = Agent::new(certificates.dir.path(), "n1");
     agent.flags = flags;

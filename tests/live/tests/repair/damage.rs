@@ -2,6 +2,9 @@
 //!
 //! The tests run the agent's key-value store and two example applications: `counter`, whose state is in memory, and
 //! `notes`, whose state is in a database on disk.
+//!
+//! Damage is reported by an event with the reason `data-damaged`. Its kind is `repaired` if the server rewrote the
+//! file, and `rebuilt` if it rejoined the cluster to get its data back.
 
 use std::path::PathBuf;
 

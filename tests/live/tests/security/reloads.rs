@@ -1,4 +1,6 @@
 //! Reloads and restarts fail closed, and revocation applies to open connections.
+//!
+//! `Credentials` is a directory with a CA, server certificates and tokens, including the operator's token `ops`.
 
 use std::fs::{copy, read_to_string, write};
 
@@ -20,6 +22,7 @@ pub(super) fn reload(credentials: &Credentials, agent: &Agent) -> Result<(), Str
     Err(String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
+/// Returns the HTTP status of a read of a missing key: 404 if access is allowed, and 403 if not.
 fn status(agent: &Agent, access: &Access) -> u16 {
     request_with(access, "GET", &agent.url("/v1/kv/missing?stale"), b"").expect("a response").status
 }
@@ -53,6 +56,8 @@ fn reload_is_atomic_and_never_weakens_security() {
     let agent = &cluster.agents[0];
     let app = credentials.cli(&["token", "new", "app", "--read", ""]);
     let open = "[[token]]\nname = \"anonymous\"\nwrite = [\"\"]\noperate = true\n";
+    // Each configuration, with the reason why it is refused. `plain = "send"` sends gossip unencrypted despite the
+    // keys.
     let cases: [(&[&str], &str); 7] = [
         (&[], "token authentication is off"),
         (&[GOSSIP, &tls], "token authentication is off"),

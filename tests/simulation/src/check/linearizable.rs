@@ -43,7 +43,7 @@ impl Linearizable {
         self.push(EntryId::default(), node, key, action, now, End::Unknown);
     }
 
-    /// Records that the write of this value was appended to a log that starts with this restore.
+    /// Records that the write of this value was appended to the log of a server whose latest restore is `restored`.
     pub fn record_append(&mut self, value: Value, restored: EntryId) {
         if let Some(at) = self.by_value.get(&value) {
             self.history[*at].0 = restored;

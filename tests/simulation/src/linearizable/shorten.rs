@@ -4,7 +4,7 @@ use super::history::{Action, End, Operation, Output};
 use super::{Verdict, check};
 
 /// A shorter history with the same violation, or the given one if it has none. The result covers only the violating
-/// key, ends at the first invalid output, and omits unnecessary operations.
+/// key, ends at the first invalid output, and omits unnecessary operations. `steps` limits each check's search.
 ///
 /// This is sound because each reduction keeps a linearizable history linearizable: truncating it (operations in
 /// progress get an unknown outcome), removing an operation that changes nothing, and removing a write whose value no

@@ -3,6 +3,11 @@
 //! A *restore* loads a backup into the running cluster, as a snapshot above the leader's log. A server *abandons* it if
 //! a later leader continues without it. Logs are never compacted, so a snapshot is modelled as a prefix of the
 //! committed log or of a log that ends in a restore.
+//!
+//! `State` is the state of the whole cluster. Its `messages` record everything that was ever sent, and `committed`
+//! every entry that any server has committed; `commit_conflict` is set if two different entries were committed at one
+//! index. A server's `restoring` is the index of the restore that it is storing, and `abandoned_restore` the term and
+//! index of one that it has abandoned (zero if none). `KnownLogs` are all logs of which a snapshot can be a prefix.
 
 use raft::Term;
 
@@ -109,8 +114,8 @@ pub enum Action {
         /// The server's resulting commit index.
         commit: usize,
     },
-    /// An initial member adopts another one's copy of the first entry, which may carry a different cluster id, and
-    /// discards the entries after its own.
+    /// An initial member replaces its first entry with another initial member's copy, which may carry a different
+    /// cluster id, and discards the rest of its log.
     AdoptBootstrapEntry {
         /// The server.
         node: Node,
@@ -411,6 +416,7 @@ impl Action {
             }
             Self::Timeout { node } => {
                 server.role = Role::Candidate;
+                // The end of its log at the start of the campaign, which its vote requests carry.
                 server.campaign_last = last(&server.log);
                 server.vote(Term(server.term.0 + 1), Some(node));
             }

@@ -11,6 +11,8 @@
 //!
 //! **Servers and nodes.** A server gets a new incarnation (the random number that identifies its disk) when it loses
 //! its data. Each incarnation is a separate [`Node`] of the specification.
+//!
+//! A *core* is the production `RaftCore` of one simulated server. A *restore* loads a backup into the running cluster.
 
 mod input;
 
@@ -391,8 +393,8 @@ impl StepMapper<'_, '_> {
                 if accepted { self.act(Action::Bootstrap { node, members: *members }) } else { Ok(()) }
             }
             SpecInput::Vote { voter, term } => {
-                // A wiped server reports the bootstrap incarnation, so any node of that server may have sent the vote.
-                // Which node the vote counts for is checked when the candidate becomes leader.
+                // A wiped server reports the incarnation that all initial members share, so any node of that server may
+                // have sent the vote. Which node the vote counts for is checked when the candidate becomes leader.
                 let RefinementChecker { state, incarnations, .. } = &*self.checker;
                 let server = incarnations.owner(*voter);
                 let mut votes = state.messages.votes.range((*term, 0, 0)..=(*term, NODES_MAX, NODES_MAX));

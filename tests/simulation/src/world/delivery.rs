@@ -52,6 +52,7 @@ impl World {
         if request == Request::ReadIndex {
             self.checks.quorum_contact.record_read_index_request(reply, self.now);
         }
+        // If the receiver rejects the request because of the cluster id, the sender may need to learn that id.
         self.report_cluster_id(node, &received);
         self.servers[node].received.insert(reply, received);
         // The core's field `regard` is the identity that the sender expects the receiver to have.

@@ -3,6 +3,10 @@
 //!
 //! A `Mutant` is a deliberately planted bug that the checkers should detect. An incarnation is the random id of a
 //! server's disk. A generation is a counter that each start and crash of the server increments.
+//!
+//! `World` is the whole simulation, and `node` a server's number in it. `World::check` records the verdict of one of
+//! the invariant checkers in `checks`, and `record_coverage` counts a situation that the run has reached. `held` are
+//! the messages that a scenario holds back.
 
 use std::time::Duration;
 
@@ -100,6 +104,8 @@ impl World {
         }
     }
 
+    /// Sends a request over the simulated network. `left_broken` are the servers that stay down or partitioned after
+    /// fault injection ends.
     fn send(
         &mut self,
         node: usize,
@@ -345,6 +351,7 @@ impl World {
             self.step(node, Input::Applied { index: last.id.index });
         }
         self.maybe_snapshot(node);
+        // Applied entries may be dropped from memory, and then remain only on disk.
         self.maybe_evict(node);
         self.schedule_apply(node);
     }
@@ -441,6 +448,8 @@ impl World {
         }
     }
 
+    /// Replaces the state machine with a stored snapshot. Its `last_restore` is the entry at which a backup was last
+    /// restored; the index may move back only if that restore never committed.
     pub(super) fn restore(&mut self, node: usize, meta: &SnapshotMeta) {
         self.record_coverage("snapshots installed");
         let server = &mut self.servers[node];

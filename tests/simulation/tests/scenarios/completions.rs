@@ -3,6 +3,8 @@
 //!
 //! A leader is ready once it has committed an entry in its term. Test prefixes such as `r10_` are the ids of known
 //! failure modes in `tests/simulation/catalogue.md`.
+//! R04 is a write that completes after its entries were truncated, R10 completions out of order, and D08 a crash during
+//! a truncation.
 
 use bytes::Bytes;
 use raft::core::{
@@ -151,6 +153,7 @@ fn r04_r10_d08_follower_acknowledges_only_durable_entries() {
         assert!(harness.acknowledged >= 1, "the last request must be acknowledged");
         total_acknowledged += harness.acknowledged;
     }
+    // There are 5^5 = 3125 orders.
     assert!(
         total_acknowledged > 3125,
         "expected more than one acknowledgement in some orders: {total_acknowledged}"

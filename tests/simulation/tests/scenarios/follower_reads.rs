@@ -2,6 +2,12 @@
 //!
 //! A leader is ready once it has committed an entry in its term. Test prefixes such as `l13_` are the ids of known
 //! failure modes in `tests/simulation/catalogue.md`.
+//!
+//! L13 is a stale read on a follower. L08 is a read that a new leader serves before it is ready, L09 a read that is
+//! confirmed by the response to an earlier request, and M11 a non-voter that counts towards a quorum.
+//!
+//! `hold_responses` holds back the responses on one link (from, to) until `deliver_held_messages`, and `request_filter`
+//! drops the requests for which it returns false.
 
 use std::time::Duration;
 

@@ -29,6 +29,7 @@ fn restart_after(steps: u64, voters: usize, crash_leader: bool) -> bool {
     let leader = world.leader();
     let subject = if crash_leader { leader } else { other_than(&world, &[leader]) };
     commit(&mut world, leader, 6);
+    // Tells the mutation tests that a failure from here on comes from the scenario itself, not from its setup.
     mark_end_of_setup();
     for _ in 0..6 {
         world.propose(leader);
