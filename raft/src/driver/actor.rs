@@ -9,6 +9,12 @@
 //! The actor also holds the *backlog*, batched proposals that wait for capacity in the log, and guards against *foreign
 //! peers*, servers of other clusters: it rejects their requests, and probes a server for its cluster id before adding
 //! it.
+//!
+//! `Actor` is defined in `state`. Its `jobs` are the background threads or tasks, which send back a `Report` when they
+//! finish some work. `apply` is the handle of the state machine's thread, and `dispatched_index` is the last entry
+//! passed to it. `waiters` are the callers that wait for the core, `pending` the proposals that are in the log but not
+//! applied yet, and `deferred` those held back during a leadership transfer. To *publish* is to update the metrics and
+//! status that callers can watch.
 
 use std::future::poll_fn;
 use std::pin::pin;

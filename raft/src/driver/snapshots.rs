@@ -2,6 +2,10 @@
 //!
 //! Two cheaper forms of compaction start here too: a *checkpoint* stores only the applied index of a state machine on
 //! disk, and *eviction* drops applied entries from memory while the disk keeps them.
+//!
+//! The actor's `snapshots` is the snapshot store, `snapshot_tasks` tracks the snapshots in progress, and `jobs` runs
+//! background work, which sends back a `Report`. `expected_peer` is the identity that the sender of a request expects
+//! the receiver to have.
 
 use std::io::{self, Read};
 use std::sync::Arc;

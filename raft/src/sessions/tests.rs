@@ -1,5 +1,9 @@
 //! Tests of client sessions, which deduplicate requests. The session header travels in an entry's `extensions` (opaque
 //! metadata), and `answer_bytes_max` limits the size of a cached response.
+//!
+//! A session's id is the log index at which it was opened, and its nonce tells apart sessions with the same id. A
+//! request is `Superseded` if its session has since sent a later one, `Expired` if its session is unknown, and
+//! `NotCached` if it is a duplicate whose response was too large to keep.
 
 use proptest::prelude::*;
 use raft_types::EntryId;

@@ -7,8 +7,10 @@
 
 mod directory;
 mod fs;
+// Recovers a log without loading its older entries into memory.
 mod lazy;
 mod memory;
+// Rereads the files of a running server, to find corruption early.
 mod scrub;
 mod snapshot_file;
 mod validation;

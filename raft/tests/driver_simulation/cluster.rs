@@ -1,5 +1,6 @@
 //! The servers of one simulation (one seed), and fault injection. With `options.threads`, they use real threads and the
-//! real clock instead of tasks and simulated time.
+//! real clock instead of tasks and simulated time. The `Checker` records the order of the applied commands and collects
+//! violations of the invariants.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -31,6 +32,7 @@ struct Host {
     leadership_check: Option<JoinHandle<()>>,
     /// Whether an injected fault persists until the next restart.
     needs_restart: bool,
+    /// How often a server has been started on this machine.
     starts: u64,
 }
 

@@ -9,7 +9,7 @@ use crate::core::Refusal;
 use crate::driver::reads::LeaseRead;
 use crate::error::{BootstrapError, ChangeError, ProposeError, ReadError, RestoreError, TransferError};
 
-/// A client of one request to the core.
+/// The reply channel of a caller that waits for one request to the Raft core.
 pub(in crate::driver) enum Waiter {
     /// In the order of their entries.
     Proposals(Vec<Client>),
@@ -20,7 +20,9 @@ pub(in crate::driver) enum Waiter {
     LeaseRead(oneshot::Sender<Result<LeaseRead, ReadError>>),
     Change(oneshot::Sender<Result<LogIndex, ChangeError>>),
     Transfer(oneshot::Sender<Result<(), TransferError>>),
+    /// The first phase of restoring a snapshot that a user supplied: waits for the core's permission to store it.
     BeginRestore(Box<ExternalSnapshot>),
+    /// The second phase: the snapshot is stored, and the caller waits until it is the cluster's state.
     Restore(RestoreReply),
 }
 

@@ -3,6 +3,10 @@
 //! A connection may have several requests in flight, so that a follower can write them to disk in one batch.
 //! Responses are sent in request order. Memory use is bounded: message size, pending requests, connections
 //! and concurrent large messages are all limited, and stalled connections are closed.
+//!
+//! `Context` is the transport's shared state. Its `local` is this server's identity, and `senders` is a filter that
+//! decides whose requests are accepted. A request's `expected_peer` is the identity that the sender expects this server
+//! to have; other Raft implementations omit it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -516,6 +520,8 @@ async fn write_responses(
     }
 }
 
+/// Builds the frame for the core's result. An error means that the sender belongs to another cluster, and holds this
+/// server's cluster id.
 fn response_frame(context: &Context, result: RpcResult) -> ResponseFrame {
     match result {
         Ok(response) => context.local.response(&response),
