@@ -3,6 +3,10 @@
 //!
 //! A promoter's memory is the data that it keeps between rounds (control loop iterations). It is stored in the ledger,
 //! the autopilot state that survives a failover. The tests run on a `Situation`, a simulated cluster.
+//!
+//! Details are the key-value pairs that a promoter adds to the reported state. `reliable_voters` are the healthy voters
+//! that may keep their vote, and `candidates` are the non-voters that can be promoted now. An operator's cordon bars a
+//! server from promotion, and a drain also takes its vote away.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -160,7 +164,8 @@ fn candidates_exclude_overrides_and_restrictions() {
 
 #[test]
 fn failed_voter_is_demoted_only_for_a_replacement() {
-    // `stable_size` is the usual number of voters in the cluster.
+    // `stable_size` is the number of voters that autopilot maintains: the most that were healthy together for long
+    // enough. `atomic` is whether Raft can swap two voters in one change.
     let cluster = three_voters().with(|inputs| inputs.memory.stable_size = Some(3)).failed("n3");
     assert!(cluster.ask(&lowest_ids(3), |input| lowest_ids(3).changes(input).is_empty()));
     for atomic in [true, false] {

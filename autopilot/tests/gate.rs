@@ -1,5 +1,8 @@
 //! Tests the gate, the last safety check of every membership change, against real Raft servers. The tests send requests
 //! and false failure reports, then check the configuration and that writes still commit.
+//!
+//! The application is the program that embeds autopilot and tells it which servers are alive. `force()` returns a
+//! handle whose requests skip the gate.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -67,6 +70,7 @@ async fn removal_that_loses_quorum_requires_force() {
     // Neither the application nor a health check has noticed yet.
     servers[2].shutdown().await;
     for needed in ["n1", "n2"] {
+        // After the removal, too few healthy voters would remain for a quorum.
         let reason = Reason::QuorumAfter { healthy: 1, quorum: 2 };
         assert_eq!(
             autopilot.remove_server(needed).await,
@@ -96,6 +100,7 @@ async fn dead_and_surplus_voters_are_removed_on_request() {
 async fn cleanup_removes_only_servers_that_stopped_replicating() {
     let servers = cluster(5).await;
     let (application, autopilot) = start_with_all_alive(&servers).await;
+    // The application no longer lists n4, so autopilot considers it dead.
     application.forget("n4");
     application.status("n5", NodeStatus::Failed);
     servers[4].shutdown().await;

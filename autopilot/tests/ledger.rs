@@ -5,6 +5,9 @@
 //! Each test runs rounds (control loop iterations) on inputs that `Situation` builds, with `StablePromoter`, the
 //! default voter selection policy. The standby n4 is a promotable non-voter, and a cordon is an override that bars a
 //! server from gaining a vote.
+//!
+//! An import can succeed in part: `refused` then says why the ledger's health history was rejected. A ledger is foreign
+//! if too few of its voters are members of the importing cluster.
 
 use std::time::Duration;
 
@@ -92,6 +95,7 @@ fn foreign_stale_or_corrupt_ledger_is_refused_with_reason() {
     assert_eq!(foreign, LedgerError::Foreign { members: 0, voters: 3 });
     // These ledgers belong to this cluster. Their health history is rejected, but overrides and tombstones are kept.
     let too_old = Ledger::AGE_MAX + Duration::from_secs(1);
+    // The ledger must be from an earlier term (`not-earlier`), and not from a later configuration (`ahead`).
     let same_term = next.clone().with(|inputs| inputs.term = Term(3));
     let behind = next.clone().with(|inputs| inputs.view.configuration_index = LogIndex(899));
     for (inputs, age, code) in [

@@ -43,8 +43,10 @@ impl<P: Promoter> ReadReplicas<P> {
         Self { inner }
     }
 
+    /// Returns the best voter to take over from a leader that is a read replica. `is_blocked` means that an operator
+    /// has barred a server from leading, or was allowed to stop it.
     fn successor<'a>(input: &PromoterInput<'a>) -> Option<&'a ServerState> {
-        // A transfer to a server that must not lead would be refused in every round.
+        // A transfer to a server that must not lead would be refused in every iteration of the control loop.
         let is_eligible = |server: &&ServerState| {
             // An undoubted voter is healthy and passed its latest health check.
             let is_follower = server.is_undoubted_voter() && !server.is_leader();

@@ -1,4 +1,8 @@
 //! Warnings about policy settings that do not fit the cluster. They never cause a membership change.
+//!
+//! The policies are `target` (the number of voters), `zones` (one voter per zone), `spread` (voters spread over failure
+//! domains, whose `levels` are metadata keys such as region and rack), `upgrade` (voters move to a new version),
+//! `leader` (which servers should lead) and `read_replicas` (servers that never vote).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +43,8 @@ impl Policies {
     }
 }
 
-/// A summary that warnings and state details share, so that thousands of servers are scanned only once.
+/// A summary of the cluster. The warnings and the policies' status report share it, so that thousands of servers are
+/// scanned only once.
 #[derive(Debug)]
 pub(crate) struct Summary<'a> {
     /// The servers that are eligible to vote.
@@ -231,6 +236,7 @@ impl<'a> Warnings<'a> {
         }
     }
 
+    /// Warns about servers that are tagged as read replicas while that policy is off.
     fn replicas(&mut self, policies: &Policies) {
         let ignored =
             self.eligible(|server| !policies.read_replicas && ReadReplicas::is_read_replica(server));
@@ -240,7 +246,9 @@ impl<'a> Warnings<'a> {
         }
     }
 
-    /// Warns if a policy keeps the failure tolerance below what the healthy servers could give.
+    /// Warns if a policy keeps the failure tolerance below what the healthy servers could give. A server counts if it
+    /// is a healthy voter, or has been healthy for the stabilization time and no operator override blocks its
+    /// promotion.
     fn tolerance(&mut self, policies: &Policies) {
         let (state, voters) = (self.state, self.state.voters.len());
         let may_vote_now = |server: &&ServerState| {
@@ -300,7 +308,8 @@ impl<'a> Warnings<'a> {
         Some(format!("the number of voters is fixed until all servers run one version ({needs})"))
     }
 
-    /// Explains why a server leads although the preference ranks another one higher.
+    /// Explains why a server leads although another one is preferred to it, that is, has a lower rank number. An
+    /// operator can drain a voter to take its vote away, or cordon a server to bar it from promotion and leadership.
     fn leader_ignored(&mut self, preference: &LeaderPreference) {
         let state = self.state;
         let Some(leader) = state.leader.as_ref().and_then(|id| state.server(id)) else { return };

@@ -6,9 +6,9 @@
 //! configured to remove the voter anyway, the stable size is unchanged. It drops when an operator, the promotion policy
 //! or a graceful leave reduces the number of voters.
 //!
-//! All steps share a rate limit. Removals, whatever their cause, also have a budget (a maximum number per time window)
-//! and a cool-down (a minimum time between removals of voters). Repairs, which replace an unhealthy or lost voter or an
-//! unhealthy leader, are exempt from all three.
+//! All steps (membership changes and leadership transfers) share a rate limit. Removals, whatever their cause, also
+//! have a budget (a maximum number per time window) and a cool-down (a minimum time between removals of voters).
+//! Repairs, which replace an unhealthy or lost voter or an unhealthy leader, are exempt from all three.
 
 use std::time::Duration;
 
@@ -84,7 +84,8 @@ fn is_surplus(state: &State, server: &ServerState) -> bool {
     server.is_voter() && !server.health.healthy && size.is_multiple_of(2) && state.stable_size == Some(size)
 }
 
-/// Returns whether the step is part of replacing an unhealthy or lost voter, or an unhealthy leader.
+/// Returns whether the step is part of replacing an unhealthy or lost voter, or an unhealthy leader. A swap replaces
+/// the voter `out` in one atomic change.
 pub(super) fn is_repair(state: &State, step: &Step) -> bool {
     let unhealthy = |id| state.server(id).is_some_and(|server| !server.health.healthy);
     match step {

@@ -1,5 +1,11 @@
 //! Decides which dead members can be removed, and why the others stay. If so configured, other servers (witnesses) must
 //! confirm a failure first.
+//!
+//! `inputs` is everything that one iteration of the control loop has gathered. `input` is what the promoter (the policy
+//! that selects voters) sees: the computed state and the configuration. `policy` calls the promoter, whose
+//! `keep_failed` can veto removals, and `safety` checks that a change keeps the quorum. A `DeadClass` says whether a
+//! dead server is stale or failed, and whether it votes. A test write is a no-op entry that shows which servers still
+//! replicate.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -175,7 +181,8 @@ fn may_remove(
     inputs.overrides().maintenance_reason(Some(&server.id), inputs.now).map_or(Ok(()), Err)
 }
 
-/// Checks that no test write has shown the server to replicate.
+/// Checks that no test write has shown the server to replicate. `cool_downs` lists the steps that failed recently,
+/// which includes removals that a test write has stopped.
 fn check_not_replicating(inputs: &Inputs, server: &ServerState) -> Result<(), Reason> {
     match inputs.cool_downs.iter().any(|cool_down| cool_down.server_found_alive() == Some(&server.id)) {
         true => Err(Reason::StillAnswers { last_contact: time_since_contact(inputs, server) }),
@@ -230,7 +237,7 @@ fn check_grace_period(
     }
 }
 
-/// Returns the time since the server last responded to the leader, the shorter of the engine's value and the
+/// Returns the time since the server last responded to the leader, the shorter of the Raft engine's value and the
 /// measured one; `Duration::MAX` if it never did.
 pub(super) fn time_since_contact(inputs: &Inputs, server: &ServerState) -> Duration {
     let engine = inputs.view.stats.get(&server.id).and_then(|stats| stats.last_contact);

@@ -3,7 +3,8 @@
 //!
 //! Only a swap, which makes the replacement in one atomic change, is expedited, because it keeps the number of voters
 //! and can be undone. This module only decides when to run an extra update (an iteration of the control loop); that
-//! update applies every rule as usual.
+//! update applies every rule as usual. Every update checks health, but only one that reconciles may change the
+//! membership.
 
 use std::time::Duration;
 
@@ -71,14 +72,16 @@ impl Repair {
         // An approval to stop places a hold on the server.
         let approved =
             |it: &&ServerState| it.is_voter() && overrides.stop_hold_remaining(&it.id, state.at).is_some();
+        // A suspect voter is still healthy, but failed its latest check. `stable_since` is when its health last
+        // changed.
         state.servers.values().filter(approved).any(|voter| match voter.health.healthy {
             true => voter.health.is_suspect(),
             false => state.at.since(voter.health.stable_since) < limit,
         })
     }
 
-    /// Returns whether to reconcile early: a swap is waiting only for the next reconciliation, and every unhealthy
-    /// voter is down and was not approved to stop.
+    /// Returns whether to reconcile early: a swap is waiting only for the next reconciliation (`NextRound`), removals
+    /// and demotions are not suspended, and every unhealthy voter is down and was not approved to stop.
     fn is_due(&self, Latest { state, plan, overrides, history }: Latest<'_>) -> bool {
         let mut decisions = plan.decisions.iter();
         let swap_pending = decisions.any(|it| it.action == Action::Swap && it.reason == Reason::NextRound);

@@ -1,4 +1,9 @@
 //! Handles a server's request to leave the cluster gracefully.
+//!
+//! `Autopilot` is the caller's handle, and `Task` is the background task that serves it. The function `leave` decides
+//! the next step: the server is no longer a member (`Gone`), is the last voter (`Last`), is needed for the quorum
+//! (`Needed`, where `soon` means that this may change within seconds), must be replaced first (`Replace`), or can be
+//! removed (`Free`). Overrides are the operator's instructions to autopilot, and include the holds on stopping servers.
 
 use raft_types::ServerId;
 

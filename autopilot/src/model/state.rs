@@ -1,4 +1,8 @@
 //! The cluster state that one round (iteration) of the control loop computes.
+//!
+//! The application is the program that embeds autopilot. An operator override is an instruction that restricts a
+//! server: a cordon bars it from promotion, a drain also takes its vote away, and during a maintenance window autopilot
+//! leaves it unchanged.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -147,7 +151,8 @@ pub struct ServerState {
     pub suffrage: Suffrage,
     /// Its Raft role.
     pub raft_state: RaftState,
-    /// Until when it counts as joining, and is protected from removal, if it makes no further progress.
+    /// Until when it counts as joining (new, and still catching up) if it makes no further progress. A joining server
+    /// is protected from removal.
     #[serde(default)]
     pub joining_until: Option<Time>,
     /// The role that the promoter assigns to it.

@@ -3,7 +3,11 @@
 //!
 //! Each test runs rounds (control loop iterations) on inputs that `Situation` builds. A server's kind is its suffrage
 //! and its condition, such as failed, stale (a member that the application does not know), silent (alive according to
-//! the application, but not responding to the leader) or suspect (healthy, but it missed the latest check).
+//! the application, but not responding to the leader) or suspect (healthy, but it missed the latest check). The other
+//! conditions are healthy, lagging (alive, but far behind), left (gracefully) and unknown (the application lists it,
+//! but cannot tell whether it is alive).
+//!
+//! `Cluster::check` asserts that a step is safe, and returns the resulting configuration.
 
 use std::collections::BTreeSet;
 
@@ -94,8 +98,8 @@ fn check_cluster(cluster: &Cluster<'_>, number: usize, taken: &mut BTreeSet<Acti
     check_no_step_during_change(cluster, start);
 }
 
-/// Checks that kept servers are not removed, and that ineligible servers are not promoted. The promoter lets a server
-/// vote if bit 7 of the hash of its id is set, and keeps it if bit 11 is.
+/// Checks that the promoter's vetoes hold: servers that it keeps are not removed, and those that it bars from voting
+/// are not promoted. It lets a server vote if bit 7 of the hash of its id is set, and keeps it if bit 11 is.
 fn run_with_vetoes(
     cluster: &Cluster<'_>,
     start: &mut Situation,
@@ -168,7 +172,8 @@ fn pairs(candidates: &[usize]) -> impl Iterator<Item = Vec<(ChangeKind, usize)>>
     proposals().flat_map(move |first| proposals().map(move |second| vec![first, second]))
 }
 
-/// Checks the clusters of up to seven servers whose leader is in this condition.
+/// Checks the clusters of up to seven servers whose leader is in this condition. Of the clusters with `n` servers, one
+/// in `sample.of(n)` is checked. `leader_last` gives the leader the highest id instead of the lowest.
 fn check_all_clusters(leader: Condition) {
     use Action::{Demote, Promote, Remove, Transfer};
     let sample = Sample::chosen();

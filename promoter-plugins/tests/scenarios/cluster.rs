@@ -25,7 +25,9 @@ pub(crate) struct SimCluster {
     /// Autopilot's state between rounds. Its `memory` is the history of health and removals.
     pub(crate) run: Run,
     pub(crate) now: Time,
+    /// Raft's state as the leader sees it.
     pub(crate) view: ClusterView,
+    /// The servers that the application reports to autopilot, with their liveness and metadata.
     pub(crate) known: BTreeMap<ServerId, KnownServer>,
     /// Every server that was ever known, including removed ones.
     pub(crate) all_servers: BTreeMap<ServerId, KnownServer>,
@@ -174,6 +176,7 @@ impl SimCluster {
         }
     }
 
+    /// Starts or restarts a server with the `key=value` tags of `line`. If it is not a member, it joins as a non-voter.
     pub(crate) fn start_server(&mut self, id: &ServerId, line: &str) {
         let address = format!("{id}.test:8300");
         let before = self.all_servers.get(id).cloned();

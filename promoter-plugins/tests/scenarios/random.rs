@@ -8,7 +8,9 @@ use promoter_plugins::{Policies, Spread, Upgrade, Zones};
 
 use super::cluster::SimCluster;
 
+/// The number of random histories, each with its own seed.
 const HISTORIES: usize = 8;
+/// The failures and restarts in each history.
 const EVENTS: usize = 20;
 /// Long enough for the rate limits on removals to expire.
 const RECOVERY_ROUNDS: usize = 600;
@@ -36,7 +38,9 @@ impl Rng {
 }
 
 impl SimCluster {
-    /// Randomly fails and restores servers. At event `upgrade_at`, the last three restart with `new_version`.
+    /// Randomly fails and restores servers. At event `upgrade_at`, the last three restart with `new_version`, which is
+    /// a tag such as `version=1.4.0`, or empty for no change. A voter fails only if the quorum survives that
+    /// (`tolerance`). `self.messages` collects autopilot's explanations, for the output of a failed test.
     fn inject_failures(&mut self, rng: &mut Rng, upgrade_at: usize, new_version: &str) {
         for event in 0..EVENTS {
             self.messages.clear();

@@ -129,7 +129,8 @@ impl KvStore {
         self.published.read().control.kept_out.get(id).copied()
     }
 
-    /// Returns whether a server is excluded, because an operator removed this generation of it or a later one.
+    /// Returns whether a server is barred from rejoining the cluster, because an operator removed this generation of it
+    /// or a later one.
     #[must_use]
     pub fn is_kept_out(&self, id: &str, generation: u64) -> bool {
         self.published.read().control.kept_out.get(id).is_some_and(|removed| generation <= *removed)
@@ -221,7 +222,9 @@ impl KvMachine {
         }
     }
 
-    /// Applies one command. `budget` is the number of response bytes that remain for this batch.
+    /// Applies one command. `budget` is the number of response bytes that remain for this batch. The entry's
+    /// `extensions` are metadata that Raft stores beside the command, and `policy` is the voter selection policy that a
+    /// change of autopilot's configuration may carry.
     fn apply_one(&mut self, entry: &raft::core::Entry, budget: &mut usize) -> Result<Bytes, DecodeError> {
         let (data, state) = (&entry.data, &mut self.state);
         if SessionCommand::matches(data) {

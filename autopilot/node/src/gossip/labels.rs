@@ -2,7 +2,8 @@
 //! application's commands and apply logic that the member supports.
 //!
 //! Like the cluster id, they are stored under reserved metadata keys, so that older versions can decode and forward
-//! them.
+//! them. A member's `Identity` is the size-limited record that gossip spreads about it. Its `Profile` is the part that
+//! describes the server, and includes the metadata.
 
 use super::identity::{IDENTITY_BYTES_MAX, Identity, Profile};
 

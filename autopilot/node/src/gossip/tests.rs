@@ -1,6 +1,9 @@
 //! Gossip over real UDP sockets.
 //!
-//! Several tests check a member's generation, the number that each start of its process raises.
+//! Several tests check a member's generation, the number that each start of its process raises. It is derived from the
+//! clock and from a file that holds the previous one. `Members` is one server's gossip handle. A member's `Profile`
+//! describes it (`expect` is the expected size of a new cluster), and its identity is the record that gossip spreads,
+//! which includes the profile.
 
 use super::*;
 

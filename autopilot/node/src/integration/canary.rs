@@ -22,7 +22,8 @@ pub(crate) async fn run(control: Control, running_autopilot: watch::Receiver<Opt
     }
 }
 
-/// Sets `Policy.Upgrade.HaltedVersion` if a canary has failed.
+/// Sets `Policy.Upgrade.HaltedVersion` if a canary has failed. `control` reads and changes autopilot's replicated
+/// configuration.
 async fn record_failure(control: &Control, autopilot: &Autopilot) {
     // Read the modify index before the voter selection rules, so that the compare-and-set covers them too.
     let Some(stored) = control.state().autopilot else { return };

@@ -4,6 +4,10 @@
 //! supports it, and from then on no server without that support can join. For a [`Replicated`](crate::Replicated) state
 //! machine, the leader puts the format into force with a log entry. A member that reports no build id (the checksum of
 //! its executable) is too old to read that entry.
+//!
+//! `has_serde_state` tells whether the state machine is a `Replicated` one. In `Membership`, `members` is the gossip
+//! member list, `statuses` holds the members' last status reports, `progress` is the status of the local state machine,
+//! and `control` reads and changes autopilot's part of the replicated state.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Polls each member for its [`Status`], such as which executable it runs, once per second while this server leads.
+//!
+//! `membership.members` is the gossip member list, and `membership.statuses` holds the results of the polls. A build id
+//! is the checksum of an executable.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -85,5 +88,6 @@ pub(super) fn clear(membership: &Membership) {
     statuses.members.lock().clear();
     // The new servers for which this leader has compacted its log.
     statuses.compacted_for.lock().clear();
+    // The warning that some members do not support this server's version (format) of the application's commands yet.
     *statuses.pending_format_warning.lock() = None;
 }

@@ -1,5 +1,9 @@
 //! A node as a whole process: the flags of `autopilot agent`, signals and logging.
+//!
+//! A `Setup` is the complete configuration, merged from layers: sources such as the file and the flags, of which later
+//! ones override earlier ones. The builder's `spec` holds everything that the program has set on it.
 
+// Accepts flags in Go's syntax, with a single dash.
 mod go_flags;
 mod logging;
 

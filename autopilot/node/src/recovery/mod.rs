@@ -5,6 +5,7 @@
 //! snapshot. No step stores its progress. A repeated request finds in the reports what remains to be done.
 
 pub(crate) mod endpoints;
+// Keeps a manual recovery with a `peers.json` file from dropping log entries that another server still holds.
 pub(crate) mod peers_file;
 
 mod plan;

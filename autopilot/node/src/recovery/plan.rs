@@ -20,6 +20,7 @@ pub(super) struct Plan {
     pub(super) forced: Option<Configuration>,
     /// The survivors that copy the source's state.
     pub(super) joining: Vec<Report>,
+    /// The plan as it is shown to the operator.
     pub(super) summary: RecoveryPlan,
 }
 
@@ -45,7 +46,9 @@ impl Report {
     }
 }
 
+/// What the servers have reported.
 struct ClusterView<'a> {
+    /// Each known server's response: a report, `Running` (it is up, but sent no report), or none.
     responses: &'a BTreeMap<ServerId, Response>,
     /// The reports of the servers that hold data of this cluster, or of this cluster before or after a recovery, which
     /// changes the cluster id.

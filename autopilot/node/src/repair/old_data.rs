@@ -25,7 +25,7 @@ fn suffix(kind: &str) -> String {
     format!("{kind}-{}-{:03}", archive::timestamp(now - now % 1000), now % 1000)
 }
 
-/// Deletes all but the latest evidence of each name, so that a failing disk does not fill up. Blocks.
+/// Deletes all but the `RETAINED` newest copies of each name, so that a failing disk does not fill up. Blocks.
 pub(super) fn prune(data_dir: &Path) {
     let split = |path: PathBuf| {
         let (kind, time) = path.extension()?.to_str()?.split_once('-')?;

@@ -53,7 +53,9 @@ struct Record {
 }
 
 pub(crate) struct Rebuilder {
+    /// The state and handles that this server's tasks share, such as Raft and the HTTP clients for other servers.
     membership: Arc<Membership>,
+    /// Reports repairs to the operator.
     events: Events,
     record: Mutex<Record>,
     /// Why the rebuild is not making progress.
@@ -77,7 +79,7 @@ impl Rebuilder {
         }
     }
 
-    /// Continues the quarantine of the previous run. Call it before the server serves.
+    /// Continues a quarantine that began before this server restarted. Call it before the server serves requests.
     pub(crate) async fn resume(&self) {
         if self.verdict().is_some() {
             self.membership.raft.set_quarantined(true).await;
@@ -110,7 +112,7 @@ impl Rebuilder {
         self.wake.notify_one();
     }
 
-    /// Ends a quarantine, because a recovery has made this server's state the cluster's.
+    /// Ends a quarantine, because a recovery from quorum loss has made this server's state the cluster's.
     pub(crate) async fn clear_quarantine(&self) {
         let _changing = self.changing.lock().await;
         if self.verdict().is_some() {

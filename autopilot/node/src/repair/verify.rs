@@ -33,7 +33,7 @@ const VERDICT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) struct Verifier {
     membership: Arc<Membership>,
-    /// The members' quarantine status.
+    /// The members' quarantine status, and this server's `rebuilder`, which acts on a verdict about its own state.
     conditions: Arc<Conditions>,
     /// Held during a requested verification, because a member keeps only its latest digest.
     requested: tokio::sync::Mutex<()>,
@@ -209,6 +209,7 @@ impl Verifier {
         self.conditions.refresh.notify_one();
     }
 
+    /// Builds the report for the operator. A digest's `program` is the build id of the server that computed it.
     fn describe(&self, index: LogIndex, digests: &Digests, verdict: &Verdict) -> Verification {
         let mut verification = Verification::default();
         let (mut groups, mut missing, mut diverged) =

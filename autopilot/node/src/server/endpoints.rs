@@ -100,7 +100,8 @@ async fn describe(server: Arc<Server>, call: Arc<Call>) -> Result<Reply, ApiErro
     Ok(Reply::json(&call, &body))
 }
 
-/// Returns statistics in groups, under the names that hashicorp/raft uses.
+/// Returns statistics in groups, under the names that hashicorp/raft uses. A checkpoint is the stored applied index of
+/// a state machine on disk, and the security `posture` says whether TLS, tokens and gossip encryption are in use.
 fn stats(server: &Server) -> BTreeMap<&'static str, BTreeMap<&'static str, String>> {
     let membership = &server.membership;
     let metrics = membership.raft.current_metrics();

@@ -1,4 +1,8 @@
 //! Opens the storage and the ports, then starts Raft, gossip and autopilot.
+//!
+//! The configuration (`Setup`) has two parts: the basic settings in `config`, and further ones, such as security and
+//! backups, in `extra`. Its layers are the sources that a reload reads again. Raft, the node's own tasks and the
+//! application each run on a separate tokio runtime (`Runtimes`).
 
 use std::io;
 use std::net::SocketAddr;
@@ -92,7 +96,9 @@ struct Replica {
     addresses: Addresses,
     members: Members,
     address_provider: GossipAddresses,
+    /// The HTTP client for requests to other servers.
     peers: PeerClient,
+    /// What the background maintenance tasks (backups, checks and repairs) take over from the startup.
     startup_parts: StartupParts,
 }
 
@@ -124,6 +130,8 @@ pub(crate) async fn start<T: Send + 'static>(
     Ok((assemble(spec, replica, metrics, runtimes), http, state))
 }
 
+/// Starts autopilot and builds the server. `maintenance` runs backups, checks and repairs, and its `conditions` are the
+/// members' backup and divergence status. `operator` serves the operator API, and reads the node through `host`.
 fn assemble(spec: ServerSpec, replica: Replica, metrics: Metrics, runtimes: Runtimes) -> Server {
     let ServerSpec { application, setup, promoter, logger, progress, .. } = spec;
     let Replica {
@@ -187,6 +195,8 @@ fn assemble(spec: ServerSpec, replica: Replica, metrics: Metrics, runtimes: Runt
     }
 }
 
+/// Opens the data directory and the ports, and starts Raft and gossip. `IdentityCopy` is a spare copy of the files that
+/// name the directory's server and application, and the `scrubber` checks the files on disk for corruption.
 async fn start_replica<T>(
     ServerSpec { application, setup: Setup { config, extra, .. }, partition, repair_at_start, .. }: &ServerSpec,
     metrics: &Metrics,
@@ -332,6 +342,8 @@ async fn start_gossip(
     Ok(started?)
 }
 
+/// Returns the supervisor, which runs autopilot while this server leads, and the check of whether the other voters can
+/// connect to the leader. `query` is the timeout of autopilot's calls, and `links` polls the members' round-trip times.
 fn start_autopilot(
     config: &AgentConfig,
     control: &Control,

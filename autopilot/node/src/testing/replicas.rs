@@ -1,5 +1,8 @@
 //! Compares the states of [`Replicated`] state machines, and replays their commands to find an `apply` that is not
 //! deterministic.
+//!
+//! In a test cluster, each node keeps a `Recording`: its commands with their responses, and the encoded state `before`
+//! and `after` them. `after` is set only once the recording is full; until then it is the current state.
 
 use std::time::{Duration, SystemTime};
 

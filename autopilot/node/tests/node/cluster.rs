@@ -1,4 +1,5 @@
-//! Proposals, health and the identity of an application.
+//! Proposals, health and the identity of an application. `counter` builds a node whose state machine is a counter. The
+//! node uses client sessions to deduplicate retried commands.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

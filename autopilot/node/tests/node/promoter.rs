@@ -19,6 +19,7 @@ impl Promoter for FixedSize {
         "sized"
     }
 
+    /// Selects the first `self.voters` of the healthy voters, followed by the promotable non-voters.
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
         input.changes_to(input.reliable_voters().chain(input.candidates()).take(self.voters), "sized")
     }
@@ -59,7 +60,8 @@ async fn settings_memory_and_audit_survive_a_crash() {
 
     assert_eq!(put("configuration", json!({ "voters": 3 })).await.0, 200);
     wait_until("three voters remain", async || voters() == 3).await;
-    // A cordon returns only once autopilot's state, with the promoter's memory, is replicated.
+    // A cordon, which bars a server from promotion, returns only once autopilot's state is replicated. That state
+    // includes the promoter's memory.
     cluster.node(leader).autopilot().expect("the leader").cordon("spare", "").await.expect("stored");
 
     cluster.crash(leader).await;

@@ -86,8 +86,9 @@ impl Config {
     /// The shortest [`Config::stall_timeout`]. It allows for two consecutive syncs of 1.5 s.
     pub const STALL_TIMEOUT_MIN: Duration = Duration::from_millis(3_500);
 
-    /// Returns how long a server may be behind without persisting anything, which is also how long a test
-    /// write waits: [`Config::STALL_TIMEOUT_MIN`], or `last_contact_threshold` if that is longer, up to a minute.
+    /// Returns how long a server may be behind without persisting anything, which is also how long a test write (a
+    /// no-op entry that shows which servers replicate) waits: [`Config::STALL_TIMEOUT_MIN`], or
+    /// `last_contact_threshold` if that is longer, up to a minute.
     ///
     /// Returns `None` under [`HealthPolicy::reference`], which has neither stall detection nor test writes.
     #[must_use]
@@ -96,7 +97,8 @@ impl Config {
         (!self.uses_hashicorp_health_rules()).then_some(timeout)
     }
 
-    /// Returns whether health follows hashicorp/raft-autopilot exactly.
+    /// Returns whether health follows hashicorp/raft-autopilot exactly, apart from `witnesses`, the number of other
+    /// servers that must confirm a failure.
     pub(crate) fn uses_hashicorp_health_rules(&self) -> bool {
         self.health == HealthPolicy { witnesses: self.health.witnesses, ..HealthPolicy::reference() }
     }

@@ -1,5 +1,8 @@
 //! The HTTP endpoints for members and the Raft configuration. Each route names the server that handles it (its `Place`)
 //! and the permission that it requires.
+//!
+//! `LeaderUnlessStale` is the leader, or the local server if the client accepts a stale read. `View` needs any valid
+//! token, `Operate` a token that may change the cluster, and `Server` the identity of another server.
 
 pub(crate) mod agent;
 mod leave;
