@@ -25,7 +25,7 @@ pub fn between(random: &mut Random, low: Duration, high: Duration) -> Duration {
     Duration::from_nanos(random.random_range(nanos(low)..=nanos(high).max(nanos(low))))
 }
 
-/// Draws a clock drift of at most `max` in either direction. Half of the draws are at the limit.
+/// Draws a clock drift, in parts per million, of at most `max` in either direction. Half of the draws are at the limit.
 pub fn drift(random: &mut Random, max: i64) -> i64 {
     if chance_per_mille(random, 500) {
         return [-max, max][random.random_range(0..2)];

@@ -14,7 +14,7 @@ use crate::world::Report;
 /// A feature of a run that can be disabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
-    /// The other cluster.
+    /// A second cluster that shares the network.
     OtherCluster,
     /// All faults.
     Faults,
@@ -42,7 +42,7 @@ pub enum Part {
     Drift,
     /// Leases.
     Leases,
-    /// Servers that may join.
+    /// Spare servers, which start outside the cluster and may join it.
     Spares,
 }
 
@@ -140,7 +140,7 @@ impl Reduction {
         Ok(Self { without, skip: skip.transpose()? })
     }
 
-    /// The equivalent arguments for `replay`.
+    /// The equivalent command line arguments for the simulator's `replay` subcommand.
     #[must_use]
     pub fn arguments(&self) -> String {
         let names: Vec<&str> = self.without.iter().map(|part| part.name()).collect();
@@ -293,6 +293,7 @@ mod tests {
 
     #[test]
     fn shrunk_run_fails_the_same_checker() {
+        // A deliberately planted bug: a rejected append arrives as successful.
         let mutant = Mutant::AckForged;
         let planted = |seed| Options { mutant: Some(mutant), ..Options::for_mutant(mutant, seed, 2500) };
         let (options, first) = (0..20)

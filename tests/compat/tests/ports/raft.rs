@@ -1,5 +1,5 @@
 //! Custom implementations of the Raft library's storage, transport and state machine traits, written against the
-//! released names.
+//! names in the library's published release. They show that code which uses those names still compiles and works.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};

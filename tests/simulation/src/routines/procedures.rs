@@ -1,5 +1,9 @@
 //! The operator's planned procedures: replacing, upgrading, adding and removing servers. A server's placement is a
 //! number that determines its zone and role. A replacement server gets the placement of the old one.
+//!
+//! `self.version` is the minor version of the software that the operator deploys. `machines` returns the servers that
+//! have not been terminated, and `eligible` the running ones that may vote. `world.fleet` is the part of the simulation
+//! outside Raft, and `RECOVERY_TIME` is how long the cluster may take to recover.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -122,7 +126,8 @@ impl Operator {
         deployed
     }
 
-    /// Restarts a server of a healthy cluster on the current version, as soon as that is safe.
+    /// Restarts a server of a healthy cluster on the current version, as soon as autopilot approves the stop. If a
+    /// minority of the servers is slow, autopilot may legitimately never approve it.
     fn restart(&mut self, node: usize) {
         let approved = self.wait_until(RECOVERY_TIME, |this| {
             if this.world.leads(node) {
@@ -137,6 +142,7 @@ impl Operator {
         }
     }
 
+    /// Restarts a server on the current version, after autopilot has approved its stop.
     pub(super) fn restart_approved(&mut self, node: usize) {
         self.stop_approved(node);
         let downtime = between(&mut self.random, Duration::from_secs(1), Duration::from_secs(20));
@@ -170,6 +176,7 @@ impl Operator {
         self.terminate(node);
     }
 
+    /// Shuts a server down permanently, and drops any plan to readmit it to the cluster.
     pub(super) fn terminate(&mut self, node: usize) {
         self.world.fleet.operators.to_readmit.remove(&node);
         self.world.terminate(node);

@@ -3,6 +3,10 @@
 //!
 //! A removal may first need a probe: a no-op entry that shows which servers can write to disk. A leave needs no probe
 //! here, because simulated servers only leave healthy clusters.
+//!
+//! Servers are identified by their index (`node`). `self.fleet` is the part of the simulation outside Raft, and its
+//! `tasks` are the running autopilot instances, by server. `idle_leader` returns the leader if its instance can accept
+//! a request.
 
 use autopilot::core::{Inputs, Performed};
 use autopilot::core::{Leave, Probe, Purpose, leave};
@@ -53,6 +57,7 @@ impl World {
         let id = self.servers[node].id().clone();
         let purpose = Purpose::Removal(id.clone());
         if purpose.needs_probe(&round.state) && self.begin_probe(leader, purpose) {
+            // The request is decided on these inputs once the probe has finished.
             self.fleet.tasks.entry(leader).and_modify(|task| task.request_inputs = Some(inputs));
         } else {
             self.decide_removal(leader, &id, &inputs, None);

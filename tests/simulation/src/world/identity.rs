@@ -3,6 +3,9 @@
 //! An incarnation is a random number that identifies a server's disk, and the configuration records it for each voter.
 //! The initial voters share a fixed value instead, the bootstrap incarnation. A server that lost its data is
 //! *readmitted* once the configuration accepts its new incarnation.
+//!
+//! `self.spec_checker` compares the run with an executable specification of Raft. A server's `lost_disks` describe the
+//! disks that it had before each wipe or rollback, and a disk's `queue` holds the writes that are not durable yet.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

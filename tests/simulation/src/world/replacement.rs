@@ -1,4 +1,8 @@
 //! Server replacement: the operator removes a server that refuses to start on a corrupt disk, and adds a new one.
+//!
+//! A *lost* server is permanently down. A server with `lost_data` instead had its disk wiped or rolled back, and comes
+//! back: it awaits *readmission* as a voter. `self.fleet` is the part of the simulation outside Raft, and tracks the
+//! machines that were terminated or are leaving.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -3,6 +3,9 @@
 //!
 //! Test prefixes such as `d15_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
 //! `mark_end_of_setup` lets mutation tests tell a failure of the scenario from one of its setup.
+//!
+//! A leader adopts a backup when it has stored it and installs it as its own snapshot, before replicating it. A
+//! `request_filter` delivers only the requests for which it returns true.
 
 use raft::LogIndex;
 use raft::core::Request;

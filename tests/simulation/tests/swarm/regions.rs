@@ -2,7 +2,9 @@
 //! mode) of `tests/simulation/catalogue.md` can occur. Some seed must enter each region, and the catalogue must
 //! describe it. `UPDATE_DOCS=1` rewrites the descriptions.
 //!
-//! `FIXED` and `FIXED_WITH_AUTOPILOT` hold the coverage totals of the runs with a fixed set of seeds.
+//! `FIXED` and `FIXED_WITH_AUTOPILOT` hold the coverage totals of the runs with a fixed set of seeds, and `swarm_with`
+//! runs a further range of seeds. `REGIONS` lists the regions of Raft alone, `AUTOPILOT` those that need autopilot, and
+//! `OUT_OF_REACH` the items that no random run can reach.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +59,9 @@ fn fixed_seeds_reach_rare_autopilot_events() {
     let totals = &*FIXED_WITH_AUTOPILOT;
     // The counters "autopilot refuses: CODE" count refused changes by their reason code. `floor` is the minimum voter
     // count, and `not-corroborated` means that too few other servers (witnesses) confirmed a failure. A ledger is the
-    // autopilot state that survives a failover.
+    // autopilot state that survives a failover. A cordon bars a server from promotion, and a drain also takes its
+    // vote away. `no-successor` means that no other voter can take over leadership. "Stops" are an operator's requests
+    // to stop a server, which autopilot approves only if the quorum survives.
     let regions = AUTOPILOT.iter().map(|(_, _, counter)| *counter);
     let others = [
         "autopilot: promotions",

@@ -2,6 +2,7 @@
 
 use super::*;
 
+/// Limits the search to this many servers, membership changes, terms and log entries. Joint configurations are allowed.
 fn bounds(servers: usize, changes: u8, terms: u64, log: usize) -> Bounds {
     let rules = Rules::default();
     Bounds { servers, changes, terms, log, joint: true, rules, states: 20_000_000, threads: 2 }
