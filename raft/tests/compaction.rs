@@ -275,6 +275,7 @@ async fn checkpoint_replaces_older_snapshots() {
     assert_eq!((cluster.snapshots("a"), cluster.running["a"].current_metrics().snapshot_index.0), (0, 0));
 }
 
+/// After a checkpoint the database is the only copy of the state, so its loss must be reported as damage.
 #[tokio::test]
 async fn missing_database_after_checkpoint_is_damage() {
     let mut cluster = DiskCluster::durable(&["a", "b", "c"]).await;
@@ -287,6 +288,7 @@ async fn missing_database_after_checkpoint_is_damage() {
     assert!(matches!(&error, StartError::Storage(damage) if damage.is_damage()), "{error}");
 }
 
+/// A sole voter has no peer to recover from, so it takes a snapshot and refuses to replace it with a checkpoint.
 #[tokio::test]
 async fn last_voter_keeps_snapshot() {
     let mut cluster = DiskCluster::durable(&["a", "b"]).await;
@@ -342,6 +344,7 @@ async fn crash_during_checkpoint_loses_nothing() {
     let (before, mut steps) = (cluster.disks["c"].0.image(), 0);
     // The server is alone, so that only the checkpoint uses the disk.
     cluster.network = MemoryNetwork::new();
+    // The crashes lose all unsynced data, keep only the directory entries, or keep everything.
     for mut crash in [LOSE_UNSYNCED, KEEP_DIR_ENTRIES, KEEP_UNSYNCED] {
         for operations in 0.. {
             let fs = before.image();

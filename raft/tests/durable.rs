@@ -156,7 +156,8 @@ async fn forced_recovery_applies_nothing_twice() {
     raft.shutdown().await;
 }
 
-/// Applies, takes a snapshot, applies, restores that snapshot and applies again. Aborts at the given step.
+/// Applies, takes a snapshot, applies, restores that snapshot and applies again. Aborts the process at the hook call
+/// with the number `crash_step`.
 async fn run_until_crash(dir: &Path, crash_step: usize) -> Result<(), server::Error> {
     let steps = Mutex::new(0..);
     let crash = move |step| {
@@ -242,7 +243,8 @@ async fn crash_at_any_step_applies_commands_exactly_once() {
     }
 }
 
-/// The state machine implements none of the methods for checkpoints.
+/// A restore that failed is repeated at the next start, and only at that one, although `restore_on_start` is off. This
+/// state machine has no checkpoints.
 #[tokio::test]
 async fn failed_restore_repeats_once_without_restore_on_start() {
     let cluster = Cluster::bootstrapped(&["a"], Config { trailing_logs: 0, ..Config::default() }).await;

@@ -1,5 +1,8 @@
 //! Finding damaged files by scrubbing (verifying every checksum) and repairing them, with a crash after every disk
 //! operation. Each case runs on an image, an independent copy of the simulated disk.
+//!
+//! The crashes lose all unsynced data (`LOSE_UNSYNCED`), keep only the directory entries (`KEEP_DIR_ENTRIES`), or keep
+//! everything (`KEEP_UNSYNCED`). `stop_after(n)` makes every disk operation after the next `n` fail.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};

@@ -36,6 +36,7 @@ pub(super) struct CatchUp {
     round_start: Time,
     /// The last round was short enough; only another pending change can delay the promotion.
     done: bool,
+    /// The server's match index at the last check.
     matched: LogIndex,
     last_progress: Time,
     /// The number of snapshots sent to the server, and whether one is in flight.
@@ -125,6 +126,7 @@ impl RaftCore {
         if progress.matched > catch_up.matched || snapshot_progressing {
             (catch_up.matched, catch_up.last_progress) = (progress.matched, now);
         }
+        // `adjusted_contact` is the time of the last contact, corrected for network latency.
         let is_responsive =
             progress.incarnation.is_some() && now.since(progress.adjusted_contact(timeout)) <= timeout;
         catch_up.done |= is_responsive && !catch_up.checked;

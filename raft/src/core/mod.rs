@@ -33,30 +33,38 @@
 //! | `Snapshot`, `CondInstallSnapshot` | `ApplyStream::compact`, `ApplyStream::install_if_newer` |
 //! | `Persister` | `MemoryLog::copy` |
 
+// Tracks how far the state machine lags, and gives up leadership if it stalls.
 mod applied;
 mod catch_up;
+// Cluster ids, which keep the servers of different clusters apart.
 mod cluster;
 mod compaction;
 mod election;
+// The block storage behind `log`.
 pub(crate) mod entries;
 mod follower;
 mod follower_read;
 mod incarnation;
+// The inputs and effects of a step.
 mod io;
+// Estimates of round-trip and disk sync times.
 mod latency;
 mod leader;
 mod lease;
 mod log;
 mod membership;
 mod message;
+// The leader's replication state for one follower.
 mod progress;
 mod quorum;
 mod read;
 mod restore;
 mod role;
 mod snapshot;
+// Read-only accessors.
 mod status;
 mod transfer;
+// Holds back effects until the writes that they depend on are durable.
 mod writes;
 
 use raft_types::{EntryId, LogIndex, ServerAddress, ServerId, Term, Time};
@@ -166,14 +174,16 @@ pub struct RaftCore {
     writes: Writes,
     saved_match_indexes: SavedMatchIndexes,
     follower_reads: FollowerReads,
-    /// The last leader that this server followed, if it advertised joint consensus.
+    /// The last leader that this server followed, if it advertised support for joint consensus.
     joint_leader: Option<ServerId>,
     /// Measures how far the state machine lags behind the leader, in time.
     freshness: Freshness,
+    /// The sequence number of the next outgoing request, which its response carries too.
     next_sequence: u64,
     storage_failed: bool,
     /// Why this server stepped down, until the driver has taken it.
     step_down_reason: Option<&'static str>,
+    /// The effects of the current step.
     out: Vec<Effect>,
 }
 
@@ -370,6 +380,7 @@ impl RaftCore {
         match input {
             Input::Tick => {
                 self.assign_cluster_id();
+                // A voter that lost its disk is demoted, and later promoted again under its new incarnation.
                 self.readmit_restarted_voters();
             }
             // `regard` is the identity that the sender expects this server to have.
@@ -430,6 +441,7 @@ impl RaftCore {
             Request::Append { term, prev, entries, commit } => {
                 self.on_append(RequestHeader { from, term, expected_peer, reply }, prev, entries, commit);
                 if expected_peer.is_none() {
+                    // The sender is a hashicorp/raft leader, which ignores incarnations, so return to the initial one.
                     self.adopt_bootstrap_incarnation(term, commit);
                 }
             }
@@ -459,6 +471,7 @@ impl RaftCore {
             && let Some(term) = response.term()
             && term > self.hard_state.term
         {
+            // If the responder is the target of a leadership transfer, the higher term shows that it succeeded.
             self.record_takeover(from, term);
             self.become_follower(term, None);
             return;
@@ -473,6 +486,7 @@ impl RaftCore {
             }
             Response::Append { success, last_log, features, .. } => {
                 self.record_features(from, features);
+                // A follower has diverged if it restored a user snapshot that the cluster never committed.
                 self.record_follower_divergence(from, sequence, success, features);
                 self.on_append_response(from, sequence, success, last_log);
             }

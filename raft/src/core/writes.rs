@@ -35,6 +35,7 @@ pub(super) struct Writes {
     held: BTreeMap<WriteId, Vec<Effect>>,
     /// The commit index that the newest write carries.
     commit: LogIndex,
+    /// An estimate of how long a write takes.
     pub(super) latency: Latency,
 }
 

@@ -44,7 +44,8 @@ impl Disk {
         reports: mpsc::Sender<Report>,
         jobs: &Jobs,
     ) -> Result<Self, StorageError> {
-        // Write inline if the store never blocks, except in tests, which may inject a write delay.
+        // Write inline if the store never blocks, except in tests, which may inject a write delay. `jobs` runs
+        // background work: on threads, or as tokio tasks in tests.
         let is_inline = store.never_waits() && !jobs.run_as_test_tasks();
         let store = Arc::new(Mutex::new(store));
         if is_inline {
@@ -110,6 +111,7 @@ async fn write(store: &SharedLog, batch: &[Write], queue: &mpsc::Receiver<Job>, 
         info!("disk space is available again");
     }
     telemetry::record_elapsed(telemetry::DISPATCH_LOG, since);
+    // Tests can delay both a write (`Write`, above) and the report that it is done (`Written`).
     jobs.inject_delay(Operation::Written).await;
     write_report(through, result)
 }

@@ -32,7 +32,7 @@ impl Raft {
     /// [`recover_cluster`](crate::recovery::recover_cluster) does on a stopped one. The other members must then call
     /// [`Raft::join_recovered`].
     ///
-    /// It is refused if the server has a leader, or its log no longer ends at `expected`.
+    /// It is refused if the server has a leader, or its log no longer ends at the entry `expected`.
     ///
     /// # Errors
     /// See [`RepairError`]. Dropping the future does not undo the call.
@@ -54,9 +54,10 @@ impl Raft {
     /// Discards this server's log and state, and continues from a snapshot of the cluster that another survivor has
     /// [recovered](Raft::recover). `state` must fail instead of ending early.
     ///
-    /// An initial voter votes at once. Pass `is_initial_voter` only right after that recovery, when this server cannot
-    /// have taken part in the new cluster yet. Any other server starts a new incarnation (the random number that
-    /// identifies its disk), which only a leader can promote.
+    /// An initial voter (one that votes in the recovered configuration) votes at once. Pass `is_initial_voter` only
+    /// right after that recovery, when this server cannot have taken part in the new cluster yet. Any other server
+    /// starts a new incarnation (the random number that identifies its disk), and cannot vote until a leader promotes
+    /// it.
     ///
     /// # Errors
     /// As [`Raft::recover`].
@@ -120,11 +121,13 @@ impl Actor {
     async fn run_recovery(&mut self, source: Source) -> Result<(), StorageError> {
         let incarnation = match source {
             Source::Snapshot { is_initial_voter: false, .. } => {
-                // Any value but the two reserved ones: zero (`BOOTSTRAP`) and the maximum (`PENDING`).
+                // Any value but the two reserved ones: zero (`BOOTSTRAP`, that of an initial voter) and the maximum
+                // (`PENDING`).
                 Incarnation(rand::rng().random_range(1..Incarnation::PENDING.0))
             }
             _ => Incarnation::BOOTSTRAP,
         };
+        // `persistence` describes what the state machine keeps across a restart.
         let (log, previous, work) =
             (Arc::clone(&self.disk.store), self.core.hard_state().clone(), self.recovery_work(source)?);
         let (snapshots, persistence) = (Arc::clone(&self.snapshots), self.persistence);
@@ -149,6 +152,8 @@ impl Actor {
         self.core
             .restart(self.jobs.clock().now(), persisted, &mut self.effects)
             .map_err(|error| failed(std::io::Error::other(error)))?;
+        // `dispatched_index` is the last entry passed to the state machine. `membership` is whether this server is a
+        // member.
         (self.dispatched_index, self.membership) = (last.index, Membership::Unknown);
         // The state is replaced, so end any quarantine for diverged state, resume applying, and reset the state hash.
         (self.repair.is_quarantined, self.repair.pause) = (false, None);
@@ -187,7 +192,8 @@ impl Actor {
         })
     }
 
-    /// Fails all requests that wait for the old core.
+    /// Fails all requests that wait for the old core: RPCs from peers (`replies`), client requests (`waiters`),
+    /// proposals (`pending`) and reads.
     fn fail_requests(&mut self) {
         self.replies.clear();
         for waiter in std::mem::take(&mut self.waiters).into_values() {

@@ -1,9 +1,10 @@
 //! Lets `Raft` handles reuse the latest lease read, so that most reads need no round trip through the actor, the task
-//! that owns the Raft core.
+//! that owns the Raft core. A lease read is a read index that stays valid for as long as the leader's lease.
 //!
-//! A shared read is what the core would grant at that moment: its index is the commit index and is applied,
-//! and the lease covers it. The actor withdraws it after the step that changes any of this, before it performs
-//! that step's effects. So no client or peer learns of a later commit or a transfer while it is shared.
+//! A shared read is what the core would grant at that moment: its index is the commit index and is applied, and the
+//! lease covers it. After a step of the core that changes any of this, the actor withdraws the read before it performs
+//! that step's effects, such as sending messages. So no client or peer learns of a later commit or a leadership
+//! transfer while the read is shared.
 
 use std::sync::{Arc, PoisonError, RwLock};
 

@@ -407,6 +407,7 @@ impl Transport for MemoryTransport {
         });
     }
 
+    // There are no connections to close when the members change.
     fn retain(&self, _members: &[ServerId]) {}
 
     fn shutdown(&self) {

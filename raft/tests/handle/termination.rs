@@ -219,6 +219,7 @@ async fn propose_until_unknown(cluster: &Cluster) -> Vec<(String, Result<Applied
             let (raft, data) = (leader.raft.clone(), data.clone());
             async move { raft.propose(data).await }
         });
+        // A server is `ready` once it leads and has committed an entry in its term.
         let others = cluster.servers.iter().filter(|server| server.id != leader.id);
         wait_until("a new leader", || others.clone().any(|server| server.raft.metrics().borrow().ready))
             .await;

@@ -2,6 +2,9 @@
 //!
 //! An acknowledged record that is corrupt must be reported, never truncated as a torn write (D07 in
 //! `tests/simulation/catalogue.md`).
+//!
+//! `open_log` takes the segment size in bytes, and `append` takes a term, the indexes and the size of each entry.
+//! `write_script` is a fixed sequence of `write` calls. `fs.kill` simulates the death of the process.
 
 use std::collections::BTreeMap;
 use std::path::Path;

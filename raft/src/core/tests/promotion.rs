@@ -1,6 +1,10 @@
 //! Promotion to voter. `Input::AddVoter` waits for the server to catch up. An *unchecked* promotion, through
 //! `Input::Change`, waits only for a first response, which carries the server's incarnation (a random number that
 //! identifies its disk).
+//!
+//! `Cluster::new` takes the voters, and further running servers that are not members yet. `advance` takes milliseconds,
+//! and `voter(id)` builds the change that makes a server a voter. `Refusal::ConfigurationMoved` means that the
+//! configuration changed while the request was pending.
 
 use super::*;
 
@@ -147,7 +151,7 @@ fn slow_server_is_not_promoted_after_ten_rounds() {
     let request = add_voter(&mut cluster, "b");
     let mut rounds = 0;
     while !cluster.outcomes.contains_key(&request) {
-        // It persists entries only as fast as they arrive, so its backlog of a second never shrinks.
+        // Each iteration completes only the earlier writes of `b`, so it stays one second behind the leader.
         let writes = std::mem::take(&mut cluster.writes);
         cluster.propose("a");
         cluster.advance(100);

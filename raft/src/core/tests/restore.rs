@@ -1,5 +1,8 @@
 //! Restoring the cluster from an external (user) snapshot. `BeginRestore` assigns it a log index that is greater than
-//! the field `above`. A server has *diverged* if it restored a snapshot that the rest of the cluster never committed.
+//! the field `above`. `RestoreStored` then reports the size of the stored snapshot, or `None` if storing it failed or
+//! it was deleted. A server has *diverged* if it restored a snapshot that the rest of the cluster never committed.
+//!
+//! `Cluster::new` takes the voters, and further running servers that are not members yet. `advance` takes milliseconds.
 
 use super::*;
 

@@ -1,7 +1,8 @@
-//! A lane sends one class of requests to one peer, over one connection at a time, and matches the responses.
+//! A lane sends one class of requests (see `LaneKind`) to one peer, over one connection at a time, and matches the
+//! responses.
 //!
-//! Invariant: every queued job produces exactly one report. Until that report is in the inbox, the job is in
-//! `jobs`, `waiting` or `pipeline.sent`, wherever the task is cancelled.
+//! Invariant: every queued job (request) produces exactly one report: its response or its failure. Until that report is
+//! in the Raft server's inbox, the job is in `jobs`, `waiting` or `pipeline.sent`, wherever the task is cancelled.
 
 use std::collections::VecDeque;
 use std::io;
@@ -63,6 +64,7 @@ struct InFlight {
     sequence: Sequence,
     /// The RPC type, which determines how the response is decoded.
     call: Call,
+    /// For a pre-vote request, the term that it asked for.
     pre_vote: Option<Term>,
     /// The bytes written in its batch, which may have to arrive before the peer responds.
     bytes: usize,
@@ -365,6 +367,7 @@ struct ResponseReader<'a> {
     /// The address that this connection goes to.
     dialled: &'a ServerAddress,
     pipeline: &'a Pipeline,
+    /// The timeout for a response.
     limit: Duration,
     responded: &'a mut bool,
 }

@@ -1,7 +1,9 @@
 //! Request and response frames, and splitting a byte stream into them.
 //!
 //! As in hashicorp/raft, a request is a byte for its RPC type (`Call`) followed by a `MessagePack` map. A response is
-//! two `MessagePack` values: an error string, and a map or nil (0xc0). Extensions are the fields that this crate adds.
+//! two `MessagePack` values: an error string, and a map or nil (0xc0). A header's extensions are the fields that this
+//! crate adds to the protocol. The `extensions` of a log entry are unrelated: they are hashicorp/raft's opaque
+//! metadata.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -62,6 +64,7 @@ impl RequestFrame {
     pub fn encode(&self, format: TimeFormat, out: &mut BytesMut) {
         match self {
             Self::AppendEntries(request) => {
+                // The head is the part of the map before the log entries, and the tail is the part after them.
                 request.put_head(out, request.entries.as_ref().map(Vec::len));
                 for log in request.entries.iter().flatten() {
                     let view = LogView {

@@ -25,6 +25,7 @@ pub struct Header {
 }
 
 impl Header {
+    /// Reads the value of the map key `name`. Returns false if that key is not a header field.
     pub(super) fn read_field(&mut self, name: &[u8], from: &mut Reader) -> Result<bool, MsgpackError> {
         match name {
             b"ProtocolVersion" => self.protocol_version = from.signed()?,
