@@ -3,6 +3,9 @@
 //! `Situation` builds the inputs of a round, including the history from earlier rounds (`memory`), and
 //! `StablePromoter`, the default voter selection policy, proposes its changes. `Situation::plain` and
 //! `Config::reference()` select the rules of hashicorp/raft-autopilot.
+//!
+//! A step is a membership change or leadership transfer, and it is due once it need not wait any longer. The
+//! application is the program that tells autopilot which servers are alive.
 
 use std::time::Duration;
 
@@ -180,7 +183,8 @@ async fn replay_with_same_config_matches() {
     autopilot.stop().await;
 }
 
-/// No rounds run while a change is in flight, but that gap is not a process pause.
+/// No rounds run while a change is in flight. That gap must not be mistaken for a pause of the leader's process, which
+/// would suspend removals.
 #[tokio::test(start_paused = true)]
 async fn replay_does_not_treat_slow_change_as_pause() {
     let (cluster, application) = five_voters_two_departed();
@@ -204,7 +208,7 @@ async fn replay_does_not_treat_slow_change_as_pause() {
 fn stricter_replay_does_not_treat_slow_change_as_pause() {
     let others = ["n2", "n3", "n4", "n5"];
     let mut situation = others.into_iter().fold(Situation::new("n1"), Situation::voter).failed("n5");
-    // Let cleanup shrink the cluster below its usual size.
+    // By default, the removal of dead servers preserves the number of voters that the cluster had. Turn that off.
     situation = situation.config(|config| config.removal.floor_from_size = false);
     let mut records = Vec::new();
     // `Watch` only checks health; `Reconcile` also plans a change.

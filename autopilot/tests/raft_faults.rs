@@ -1,4 +1,5 @@
-//! Runs the fault conformance suite on `raft`, in memory and with time paused.
+//! Runs autopilot's conformance suite for Raft implementations under faults on the `raft` crate, in memory and with
+//! time paused. An adapter is a server's implementation of `Cluster`, the trait through which autopilot controls Raft.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

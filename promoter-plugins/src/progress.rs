@@ -1,6 +1,9 @@
 //! Reports the progress of an upgrade: its phase, the servers of each version, and what it needs in order to continue.
 //!
 //! An upgrade halts if its canary fails. The canary is the server of the new version that is tried first.
+//!
+//! In `UpgradeInfo`, `target` holds the servers of the target version and `other` the rest. `needs` describes what the
+//! upgrade is waiting for, and `next` is the server that a rolling upgrade may restart now.
 
 use std::collections::BTreeMap;
 
@@ -51,10 +54,12 @@ pub(crate) fn info(policies: &Policies, state: &State, versions: &Versions<'_>) 
     };
     match versions.upgrade.mode {
         UpgradeMode::Disabled => info.status = UpgradeStatus::Disabled,
+        // Every server whose version is known runs the target version.
         _ if !versions.differ() => {}
         UpgradeMode::Rolling => rolling(policies, state, versions, &mut info),
         UpgradeMode::BlueGreen => blue_green(policies, state, versions, &mut info),
     }
+    // An upgrade stays halted even after all servers of the failed version are gone.
     if let Some(version) = versions.halted_without_servers().filter(|_| info.other.voters.is_empty()) {
         (info.status, info.needs) = (UpgradeStatus::Halted, Some(halted_message(version)));
     }
@@ -82,6 +87,7 @@ fn blue_green(policies: &Policies, state: &State, versions: &Versions<'_>, info:
     let UpgradeInfo { target, other, .. } = &*info;
     let promoting = desired.chosen().any(|candidate| !candidate.server.is_voter());
     let leads = |id| state.leader.as_ref() == Some(id);
+    // `migration.ready` is `Ok` once the new servers can take over, and otherwise says what is missing.
     let (status, needs) = match &migration.ready {
         Err(needs) if matches!(migration.canary, Canary::Failed(_)) => {
             (UpgradeStatus::Halted, Some(needs.clone()))

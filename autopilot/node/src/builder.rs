@@ -62,7 +62,8 @@ pub struct Builder<S> {
     invalid: Option<ConfigError>,
 }
 
-/// Adds request deduplication and autopilot's replicated state to an application's state machine.
+/// Wraps an application's state machine in an `Envelope`, which adds request deduplication and autopilot's replicated
+/// state. `CONTROL_MARKER`, in the metadata (`extensions`) of a log entry, marks a command for that state.
 fn wrap_in_envelope(machine: impl StateMachine, context: OpenContext<'_>) -> Machine {
     let OpenContext { application, progress, check_snapshot, .. } = context;
     let (envelope, store) = Envelope::new(Box::new(machine), check_snapshot, progress, application.format);
@@ -139,7 +140,7 @@ impl<R: ControlStore + Clone> Node<Controlled<R>> {
 
 impl<R> Builder<Raw<R>> {
     /// Sets a check that runs before a command enters the log: on the proposing server, on the leader, and on every
-    /// running member with another executable.
+    /// running member whose executable differs from the leader's.
     pub fn check_command(mut self, check: impl Fn(&[u8]) -> io::Result<()> + Send + Sync + 'static) -> Self {
         self.spec.application.checks_commands = true;
         Self { check_command: Arc::new(check), ..self }
@@ -222,7 +223,7 @@ impl<S: Send + Sync + 'static> Builder<S> {
         self.configure(|config| config.join.extend(addresses.into_iter().map(|address| address.to_string())))
     }
 
-    /// Bootstraps a new cluster once this many servers with the same number see each other.
+    /// Bootstraps a new cluster once this many servers, all configured with this same number, see each other.
     pub fn bootstrap_expect(self, servers: u32) -> Self {
         self.configure(|config| config.bootstrap_expect = servers)
     }

@@ -11,7 +11,7 @@ pub fn unix_ms() -> u64 {
     u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Formats a time on autopilot's clock as RFC 3339.
+/// Formats a time on autopilot's monotonic clock as an RFC 3339 date. `now` is the current time on that clock.
 pub fn date(at: Time, now: Time, whole_seconds: bool) -> String {
     let ago = SignedDuration::try_from(now.since(at)).unwrap_or(SignedDuration::MAX);
     let date = Timestamp::now().checked_sub(ago).unwrap_or(Timestamp::MIN);

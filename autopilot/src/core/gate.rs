@@ -19,7 +19,7 @@ pub enum Purpose {
     Periodic,
     /// Whether this server is safe to stop.
     Stop(ServerId),
-    /// Whether this step may be taken.
+    /// Whether this step (a membership change or leadership transfer that autopilot planned) may be taken.
     Step(Step),
     /// Whether this member may be removed on request.
     Removal(ServerId),

@@ -15,7 +15,11 @@ use crate::model::{Action, Config, DeadClass, Reason, ServerState, State, Step};
 /// Returns the next swap, if swaps are supported: the first promotable server replaces the first outgoing
 /// voter.
 ///
-/// Outgoing voters are, in order: drained ones, unhealthy ones that the policy proposes to demote, and dead ones.
+/// Outgoing voters are, in order: those that an operator drained (asked to give up their vote), unhealthy ones that the
+/// policy proposes to demote, and dead ones.
+///
+/// `changes` are the promotions and demotions that the policy proposed, each with its step or the reason for refusing
+/// it. `removals` are the candidates of dead server cleanup.
 pub(super) fn swap(
     inputs: &Inputs,
     config: &Config,

@@ -11,7 +11,7 @@ use crate::model::{Actor, ClusterView, InputsHash, Reason, Step};
 pub(super) struct Precondition {
     /// The configuration index.
     pub(super) index: LogIndex,
-    /// The hash of the inputs on which the change was decided.
+    /// The hash of the control loop's inputs at the time that the change was decided.
     pub(super) inputs: Option<InputsHash>,
 }
 

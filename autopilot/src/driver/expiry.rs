@@ -1,5 +1,8 @@
-//! Ends operator overrides and safe-to-stop holds that no longer apply. A hold makes a server that was approved to stop
-//! count as down until it has restarted.
+//! Ends operator overrides and safe-to-stop holds that no longer apply. An override is a pause, a maintenance window, a
+//! cordon (the server is not promoted or made leader) or a drain (it also gives up those roles). A hold makes a server
+//! that was approved to stop count as down until it has restarted.
+//!
+//! `Task` is the task that runs autopilot's control loop. Its `loop_state` is what one iteration passes to the next.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +18,7 @@ impl Task {
         let pause = self.overrides.paused.clone();
         self.overrides.expire(now);
         if let (Some(pause), None) = (pause, &self.overrides.paused) {
+            // `left` is the remaining time, and `order` says who requested the pause and why.
             let left = pause.until.since(now);
             let Override { by, why, .. } = pause.order;
             let reason = Reason::Paused { by, why, left };

@@ -20,7 +20,10 @@ impl RecentRounds {
     /// Bounds memory use with very large clusters or thousands of overrides.
     const SIZE_MAX: usize = 32_768;
 
-    /// Records a round. Returns the `History` of an evicted round for reuse, unless it is still shared.
+    /// Records a round: its inputs, the step (change) that it chose, and the settings of the voter selection policy.
+    ///
+    /// Returns the `History` (the state carried between rounds) of an evicted round, so that its allocations can be
+    /// reused, unless it is still shared.
     pub(super) fn push(
         &mut self,
         inputs: Inputs,
@@ -48,7 +51,8 @@ impl RecentRounds {
         self.ring.back().map(|round| &round.record)
     }
 
-    /// The size of a round, excluding data shared with the adjacent round.
+    /// The size of a round, excluding data shared with the adjacent round. The overrides are the cordoned and drained
+    /// servers, the maintenance windows, and the servers that are approved to stop (`leaving`).
     fn size_of(inputs: &Inputs, adjacent: Option<&RecordedRound>) -> usize {
         fn unshared<T>(value: &CopyOnWrite<T>, other: Option<&CopyOnWrite<T>>, len: usize) -> usize {
             if other.is_some_and(|other| value.is_shared_with(other)) { 0 } else { len }

@@ -8,9 +8,11 @@ use crate::model::ClusterError;
 
 /// A probe with its write and its timer.
 pub(super) struct RunningProbe {
+    /// The probe's purpose, timeout and observations so far.
     pub(super) probing: Probing,
     /// The write of the no-op, until it has returned.
     pub(super) write: Option<AbortOnDropHandle<Result<(), ClusterError>>>,
+    /// When to check the servers' replication progress again.
     pub(super) next_poll: Instant,
 }
 
@@ -24,6 +26,7 @@ impl RunningProbe {
         let Ok(written) = tokio::time::timeout_at(running.next_poll, write).await else { return };
         running.write = None;
         match written {
+            // Without a no-op, the servers only have to persist the existing log.
             Ok(Err(ClusterError::Unsupported { .. })) => running.probing.probe.without_noop(),
             // The probe can still succeed, because any other new entry proves the same.
             Ok(Err(error)) => tracing::debug!(%error, "failed to write the no-op of a probe"),

@@ -1,4 +1,4 @@
-//! Results of requests, and events.
+//! Results of requests, and events. A step is a membership change or leadership transfer that autopilot planned.
 
 use std::fmt;
 

@@ -1,6 +1,6 @@
 //! Health checks, and the state that a round (one iteration of the control loop) computes. `Situation` builds its
 //! inputs, including the health history from earlier rounds (`memory`). `reference_cluster` has three voters, and uses
-//! the rules of hashicorp/raft-autopilot.
+//! the rules of hashicorp/raft-autopilot. `run` runs a round, and `step` returns the change that it chose, if any.
 //!
 //! A test name that starts with an id such as `s1_` guards against that defect of hashicorp/raft-autopilot (listed in
 //! `../reference/README.md`), and goes on to state the correct behaviour.
@@ -26,6 +26,7 @@ fn healthy_cluster_has_correct_counts_and_no_step() {
     let state = &round.state;
     assert!(state.healthy);
     assert_eq!(state.severity, Severity::Healthy);
+    // The optimistic tolerance assumes that there is time to promote the non-voter between two failures.
     assert_eq!((state.quorum, state.failure_tolerance, state.optimistic_failure_tolerance), (2, 1, 2));
     assert_eq!(state.voters, [id("n1"), id("n2"), id("n3")]);
     assert_eq!(state.servers[&id("n1")].raft_state, RaftState::Leader);

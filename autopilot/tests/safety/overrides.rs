@@ -2,8 +2,14 @@
 //! with and without atomic voter swaps.
 //!
 //! Each test runs rounds (control loop iterations) on inputs that `Situation` builds, with a promoter (voter selection
-//! policy). A server's kind is its suffrage and its condition, such as failed or stale (a member that the application
-//! does not know).
+//! policy). A server's kind is its suffrage and one of these conditions:
+//!
+//! * `Healthy`, or `Suspect`: still healthy, but it missed the latest check.
+//! * `Silent`: alive according to the application, but not responding to the leader.
+//! * `Lagging`: alive, but far behind.
+//! * `Failed`, or `Left`: the application reports that it has failed, or left gracefully.
+//! * `Stale`: a member that the application does not know.
+//! * `Unknown`: the application does not know whether it is alive.
 
 use std::collections::BTreeSet;
 
@@ -86,8 +92,8 @@ fn run_with_overrides(
             );
         }
         if let (Step::Remove { class, .. }, 0) = (step, case.min_quorum) {
-            // Autopilot has not yet observed the usual size of the cluster, so only an even number of voters may
-            // shrink.
+            // Without `min_quorum`, the floor is the number of voters that the cluster has had. These inputs have no
+            // such history, so autopilot uses the current number, minus one if it is even (a replacement in progress).
             let floor = (before.voters_count() - 1) | 1;
             assert!(!class.is_voter() || after.voters_count() >= floor, "below the floor: {}", context());
         }

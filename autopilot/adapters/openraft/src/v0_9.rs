@@ -1,4 +1,4 @@
-//! Implements [`RaftApi`] for openraft 0.9.
+//! Implements [`RaftApi`], this adapter's interface to all supported versions of openraft, for openraft 0.9.
 
 use async_trait::async_trait;
 use autopilot::membership::EntryId;
@@ -14,6 +14,7 @@ impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>> RaftApi for Raft<C> {
     type Node = C::Node;
     type Request = C::D;
 
+    // This version cannot append an entry without a payload; see `commit_noop`.
     const BLANK_ENTRIES: bool = false;
 
     fn capabilities() -> Capabilities {

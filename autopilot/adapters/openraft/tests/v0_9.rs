@@ -1,6 +1,8 @@
 //! A test cluster of openraft 0.9, and the tests specific to that version.
 //!
-//! In the test traits, `cut_off` partitions a server from all others, and `newcomer` is the server to be added.
+//! In the test traits, `cut_off` partitions a server from all others, and `newcomer` is the server to be added. An
+//! adapter is a server's implementation of `Cluster`, the trait through which autopilot controls Raft. A `Supervisor`
+//! runs autopilot while its server leads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -270,6 +272,8 @@ async fn autopilot_replaces_dead_voter_and_stops_with_server() {
     assert!(tokio::time::timeout(Duration::from_secs(60), instances.wait_for(|_| false)).await.is_ok());
 }
 
+/// Autopilot checks which servers can persist by writing a no-op. On 0.9 that is an empty membership change, unless a
+/// concurrent write serves the purpose or the application supplies its own no-op.
 #[tokio::test(start_paused = true)]
 async fn application_write_or_noop_avoids_membership_entry() {
     let servers = Servers::start_three_voters().await;

@@ -10,7 +10,8 @@ use super::fixtures::{
 };
 use crate::Agent;
 
-/// Starts five voters. The stabilization time is an hour, so no server is promoted by waiting it out.
+/// Starts five voters. The stabilization time (how long a new server must be healthy before its promotion) is an hour,
+/// so a promotion during a test shows that the server did not have to wait for it.
 async fn start_five(dir: &Path) -> Vec<Agent> {
     let mut agents: Vec<Agent> = Vec::new();
     for name in ["a", "b", "c", "d", "e"] {
@@ -23,6 +24,7 @@ async fn start_five(dir: &Path) -> Vec<Agent> {
     agents
 }
 
+/// A voter that was removed as dead is promoted at once when it returns, so the cluster survives two more failures.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn returning_voter_restores_quorum_of_five() {
     let dir = tempfile::tempdir().expect("a temporary directory");

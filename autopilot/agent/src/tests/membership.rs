@@ -1,4 +1,6 @@
 //! Servers that join, and servers that autopilot or an operator removes.
+//!
+//! `start` and `config` take a server's name, its `bootstrap_expect` (0 if it only joins) and the agents to join.
 
 use std::time::Duration;
 

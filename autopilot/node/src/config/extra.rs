@@ -29,7 +29,7 @@ pub(crate) struct ExtraConfig {
     pub(crate) log_json: bool,
     /// Keeps a server without data out of clusters with another name.
     pub(crate) cluster_name: Option<String>,
-    /// How long a stop waits until it is safe for the quorum.
+    /// How long a shutdown waits for a moment at which stopping this server is safe for the quorum.
     pub(crate) shutdown_wait: Option<Duration>,
     /// Whether damaged data is replaced at the start; `None` leaves it to the program.
     pub(crate) repair_at_start: Option<bool>,

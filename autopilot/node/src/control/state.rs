@@ -11,7 +11,8 @@ use super::command::{
 };
 use super::encoding::{DecodeError, Outcome, Reader, put_bytes};
 
-/// How many removed servers are remembered. Beyond that, the one whose process started first is forgotten.
+/// How many servers that an operator removed are remembered in `kept_out`. Beyond that, the one whose process started
+/// first is forgotten.
 pub const KEPT_OUT_MAX: usize = 256;
 
 /// Settings without the `health`, `removal` and `changes` tables; no longer written.
@@ -59,6 +60,7 @@ impl ControlState {
                 self.autopilot =
                     Some(Arc::new(Versioned { value: *settings, create_index, modify_index: index }));
             }
+            // Generation 0 ends the exclusion.
             ControlCommand::KeepOut { id, life: 0 } => drop(Arc::make_mut(&mut self.kept_out).remove(&id)),
             ControlCommand::KeepOut { id, life: generation } => {
                 let kept_out = Arc::make_mut(&mut self.kept_out);

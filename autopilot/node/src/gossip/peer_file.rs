@@ -36,7 +36,7 @@ pub(crate) struct KnownPeer {
     pub(crate) format: Option<u32>,
 }
 
-/// The file format.
+/// The contents of the file. Its `format` is [`FILE_FORMAT`], which is unrelated to the `format` of a peer.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct PeerFile<T> {

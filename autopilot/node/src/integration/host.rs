@@ -1,6 +1,7 @@
 //! Implements `Host`, the trait through which the operator API reads this node's configuration, warnings and metrics.
 //!
-//! The configuration is in `membership.control`, autopilot's part of the replicated state.
+//! `membership` holds the state that the server's tasks share. The configuration is in `membership.control`,
+//! autopilot's part of the replicated state. Its `Policy` is the operator's choice of how voters are selected.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,8 +32,10 @@ use crate::security::certificates::time_until;
 
 pub(crate) struct NodeHost {
     pub(crate) membership: Arc<Membership>,
+    /// Tracks whether the servers are low on disk space.
     pub(crate) disk: Arc<DiskGuard>,
     pub(crate) monitor: Arc<SecurityMonitor>,
+    /// Checks whether the other voters can connect to this leader.
     pub(crate) reachability: Arc<Reachability>,
     pub(crate) logger: Option<Arc<dyn Logger>>,
     /// The application's own promoter (the policy that selects voters), if it has one.
@@ -69,6 +72,8 @@ impl Host for NodeHost {
         index: u64,
     ) -> Result<bool, ApiError> {
         let control = &self.membership.control;
+        // A server of an earlier release cannot decode a policy, so the first one is refused while there may be such a
+        // member.
         if !policy.is_default()
             && control.state().policy.is_none()
             && let Some(incompatibility) = earlier_version::policy_incompatibility(&self.membership)
@@ -130,6 +135,7 @@ impl Host for NodeHost {
         warn("fewer-voters", self.membership.diagnostics.missing_voters.lock().clone());
         let mut rules = self.membership.control.rules();
         let own = self.own_promoter.clone().unwrap_or_else(|| Arc::new(StablePromoter));
+        // `configured` applies the stored settings to the promoter, and also returns the errors of the rejected ones.
         for error in configured(&own, &std::mem::take(&mut rules.policy.promoter)).1 {
             let text =
                 format!("a stored promoter setting has no effect: {error} (set-config --promoter-settings)");
@@ -192,6 +198,7 @@ impl Host for NodeHost {
         progress
     }
 
+    /// Adds the headers that tell a client how stale the response may be.
     fn with_freshness(&self, reply: Reply) -> Reply {
         read::with_freshness(&self.membership.raft, reply)
     }

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use super::replicated::Context;
 
-/// A recording takes no further commands beyond this number.
+/// The maximum number of commands in a [`Recording`].
 const RECORDED_MAX: usize = 10_000;
 
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ pub(crate) struct Progress {
     pub(crate) is_initialized: AtomicBool,
     /// Why the application's code stopped this server.
     pub(crate) failure: OnceLock<String>,
-    /// Present in a test cluster.
+    /// The applied commands; recorded only in a test cluster.
     pub(crate) recording: Option<Mutex<Recording>>,
 }
 

@@ -38,7 +38,7 @@ pub(crate) struct Admission {
     failures: BTreeMap<String, Failure>,
     /// Each server's latest generation, and when it was first seen.
     generations: BTreeMap<String, (u64, Instant)>,
-    /// The generation for which each exclusion was reported.
+    /// For each excluded server, the generation for which the exclusion was last logged.
     reported: BTreeMap<String, u64>,
 }
 
@@ -185,6 +185,7 @@ async fn admit(
             tombstones.iter().find(|tombstone| tombstone.id == id),
         )));
     }
+    // A server with another executable must start from a snapshot, instead of replaying old commands with its own code.
     format::compact_log_for(membership, &id).await;
     let added = match autopilot.admit(id.clone(), address.clone(), Some(observed.generation)).await {
         Err(AddServerError::Removed { tombstone }) if observed.is_excluded_by(&tombstone) => {
@@ -200,6 +201,7 @@ async fn admit(
         }
         added => added,
     };
+    // The members may have changed, so recompute whether they all run the same executable.
     status_poller::update_all_same_build(membership);
     if added.map_err(|error| error.to_string())? != AddServerOutcome::Unchanged {
         tracing::info!(%id, %address, "added a server");

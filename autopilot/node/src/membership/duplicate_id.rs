@@ -22,7 +22,7 @@ pub(crate) async fn detect(membership: &Membership) -> String {
             // Gossip has ended.
             return std::future::pending().await;
         };
-        // The generation is derived from the start time, so the lower one belongs to the older process.
+        // A process's generation is derived from its start time, so the lower one belongs to the older process.
         let own_generation =
             membership.members.member(membership.id.as_str()).map_or(0, |own| own.generation());
         let older = duplicate.filter(|duplicate| duplicate.generation() < own_generation);

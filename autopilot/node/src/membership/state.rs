@@ -24,6 +24,7 @@ use crate::gossip::{Liveness, Members};
 use crate::machine::progress::Progress;
 use crate::peer_client::{LeaderClient, Peer, PeerClient};
 
+/// One server's components, which its membership tasks and HTTP handlers share.
 pub(crate) struct Membership {
     pub(crate) application: Application,
     /// The state machine's status.
@@ -42,13 +43,16 @@ pub(crate) struct Membership {
     pub(crate) control: Control,
     /// The gossip member list.
     pub(crate) members: Members,
+    /// Resolves the Raft addresses of peers through gossip.
     pub(crate) resolver: GossipAddresses,
     /// Runs autopilot while this server leads.
     pub(crate) supervisor: Supervisor,
+    /// The HTTP client for requests to other servers.
     pub(crate) peers: PeerClient,
+    /// The HTTP client for requests to the leader.
     pub(crate) leader: LeaderClient,
     pub(crate) diagnostics: Diagnostics,
-    /// The server that this one allows to bootstrap.
+    /// The server that this one has promised to let bootstrap the cluster.
     pub(crate) bootstrap_promise: Mutex<Promise>,
     /// The progress of this server's graceful leave.
     pub(crate) departure: Departure,
@@ -137,7 +141,8 @@ impl Membership {
         Ok(self.supervisor.current().ok_or(ApiError::NoLeader)?.acting_as(call.actor()?))
     }
 
-    /// Prevents leaders from adding a server again before it restarts, which raises its generation. Idempotent.
+    /// Prevents leaders from adding a removed server again before it restarts. The exclusion is tied to the server's
+    /// generation, a number that each start of its process raises. Idempotent.
     pub(super) async fn exclude_server(&self, id: &ServerId) -> Result<(), ProposeError> {
         match self.members.member(id.as_str()) {
             Some(member) => self.control.exclude_server(id.as_str(), member.generation()).await,

@@ -9,8 +9,9 @@ use raft::{Configuration, EntryId, Incarnation, Server, ServerId};
 use super::plan::{Plan, decide};
 use super::report::{Report, Response};
 
-/// Builds a server's report. Each letter of `members` is a member, and an upper-case one votes. The server has its
-/// original disk (incarnation), and its state has not diverged (it is not quarantined).
+/// Builds a server's report. Each letter of `members` is a member, and an upper-case one votes. `cluster` is the
+/// cluster id, and `last` the term and index of the last entry. The server has its original disk (incarnation), and its
+/// state has not diverged (it is not quarantined).
 fn report(id: char, members: &str, cluster: u64, last: (u64, u64)) -> Report {
     let server = |letter: char| {
         let id = letter.to_ascii_lowercase().to_string();
@@ -89,6 +90,7 @@ fn declared_lost_servers_must_match_unreachable_ones() {
     assert!(refusal(&reports, &["c", "d"]).contains("e does not respond, and is not named"));
     assert!(refusal(&reports, &["x"]).contains("no survivor knows"));
     let mut frozen = responses(&reports);
+    // A server that is running but sends no report, with the reason.
     frozen.insert("c".into(), Response::Running("frozen"));
     assert!(decide(&"a".into(), &frozen, &[]).unwrap_err().contains("c is still running"));
 }

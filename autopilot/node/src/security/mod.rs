@@ -2,10 +2,13 @@
 
 pub mod ca;
 
+// Extracts a client's credentials from its connection and request.
 pub(crate) mod caller;
 pub(crate) mod certificates;
+// Checks a certificate chain, and finds when it expires.
 pub(crate) mod chain;
 pub(crate) mod limits;
+// Which security features are enabled, for comparison across reloads, restarts and servers.
 pub(crate) mod posture;
 pub(crate) mod tokens;
 
@@ -23,7 +26,7 @@ pub use tokens::{ANONYMOUS, Hash, Secret};
 pub(crate) struct Security {
     /// Used for HTTP, and for Raft unless it has its own certificates.
     pub(crate) certificates: Option<Arc<Certificates>>,
-    /// The Raft-only certificates from `[raft]`.
+    /// The Raft-only certificates, from the `[raft]` section of the configuration file.
     pub(crate) raft_certificates: Option<Arc<Certificates>>,
     tokens: Sender<Arc<Tokens>>,
     pub(crate) limits: Limits,

@@ -4,9 +4,13 @@
 
 mod cluster;
 mod failures;
+// The job queue example.
 mod jobs;
+// An application's own policy for selecting voters.
 mod promoter;
+// The repair of diverged state and damaged files.
 mod repair;
+// The building blocks of a service: waiting for a state, leader-only tasks and HTTP routes.
 mod services;
 mod settings;
 mod upgrades;

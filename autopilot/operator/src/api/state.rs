@@ -1,4 +1,4 @@
-//! Converts autopilot's state to its API form.
+//! Converts autopilot's state to its API form. A domain is a failure domain, such as a zone.
 
 use autopilot::health::NodeType;
 use autopilot::plan::Plan;
@@ -43,6 +43,7 @@ impl AutopilotState {
     }
 }
 
+/// Converts how many domains the cluster can lose, in the worst and in the best case.
 fn domain_tolerance(tolerance: &autopilot::health::DomainTolerance) -> DomainTolerance {
     let domain = |domain: &autopilot::health::DomainState| Domain {
         voters: domain.voters,
@@ -88,6 +89,7 @@ fn server_state(server: &autopilot::ServerState, now: Time) -> ServerState {
         // Much slower than most voters, or unable to reach a member that they reach.
         outlier: server.is_outlier(),
         stable_for: healthy.then(|| GoDuration::of_millis(stable_for)),
+        // How long it remains in the grace period of a new server.
         joining_for: server.joining_for(now).map(GoDuration::of_millis),
         reasons: reasons(&server.health.reasons),
         // Failed health checks that do not make the server unhealthy yet.

@@ -2,12 +2,18 @@
 
 pub(crate) mod events;
 pub(crate) mod metrics;
+// Cordons, drains, pauses, maintenance windows and safe-to-stop checks.
 pub(crate) mod overrides;
+// Explanations of autopilot's decisions, and dry runs of its next changes.
 pub(crate) mod plan;
+// A dry run of a configuration change.
 pub(crate) mod preview;
+// Coordinates a rolling restart.
 pub(crate) mod restart;
+// The status, member and Raft endpoints, for programs that do not use `autopilot-node`.
 pub(crate) mod standalone;
 pub(crate) mod state;
+// Resolves the server that a request names.
 pub(crate) mod target;
 pub(crate) mod ui;
 
@@ -62,6 +68,8 @@ impl Context {
         Some(self.host.state(&self.autopilot().ok()?)).filter(|state| !state.is_empty())
     }
 
+    /// Adds an operator's action to the audit log, both locally and in the state that autopilot passes to the next
+    /// leader.
     pub(crate) fn audit(&self, kind: &str, by: &Actor, text: &str) {
         let state = self.autopilot().map(|autopilot| autopilot.state()).unwrap_or_default();
         let leader = state.leader.as_ref().map(ToString::to_string).unwrap_or_default();

@@ -13,6 +13,7 @@ use autopilot::overrides::{Override, OverrideRequest, StopResponse};
 use autopilot::{Autopilot, Overrides, ServerId, Time};
 use axum::http::StatusCode;
 
+// `Call` is an HTTP request, and `Context` the state that the handlers share.
 use super::Context;
 use super::target::{self, stated_reason};
 use crate::api::Reason;
@@ -169,7 +170,8 @@ pub(crate) async fn unschedule(context: Arc<Context>, request: Arc<Call>) -> Res
     apply_override(&request, &autopilot, OverrideRequest::Unschedule { server }).await
 }
 
-/// Returns 200 if a server is safe to stop, else 409. Not a GET, because an approval is recorded for a minute.
+/// Returns 200 if a server is safe to stop, else 409. Not a GET, because an approval is recorded: the server then
+/// counts as down for a minute, so that a second server is not approved at the expense of the quorum.
 pub(crate) async fn safe_to_stop(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot()?.acting_as(request.actor()?);
     let server = required_server(&context, &autopilot, &request)?;

@@ -1,4 +1,4 @@
-//! Resolves the target server and the stated reason of a request, for all endpoints.
+//! Resolves the target server and the stated reason of an HTTP request (a `Call`), for all endpoints.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -36,6 +36,7 @@ pub(crate) struct Member {
     /// Why it did not respond in this poll.
     pub(crate) error: Option<String>,
     pub(crate) failure_detector: failure_detector::FailureDetector,
+    /// Derives its durable log index from its status.
     pub(crate) progress: progress::Progress,
     /// Whether the leader is sending it a snapshot.
     pub(crate) installing: bool,
@@ -51,11 +52,12 @@ impl Member {
         if self.info.name.is_empty() { self.id().to_string() } else { self.info.name.clone() }
     }
 
-    /// `None` while there is no evidence either way.
+    /// Returns its replication statistics, or `None` while there is no evidence of whether it is alive.
     fn stats(&self, now: Instant) -> Option<ServerStats> {
         let contact = match self.liveness {
             NodeStatus::Unknown => return None,
-            // Count from the last time that it may have been alive, even if it was partitioned from the leader then.
+            // Count from the last time that it may have been alive, even if it was partitioned from the leader then:
+            // its last response, or the last time that its liveness was unknown.
             NodeStatus::Failed => self.responded_at.max(self.failure_detector.unknown_at),
             _ => self.followed_at,
         };

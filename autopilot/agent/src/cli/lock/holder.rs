@@ -55,6 +55,7 @@ struct OtherHolder {
 
 pub(super) struct LockClient<'a> {
     args: &'a LockArgs,
+    /// The HTTP client, which fails over between the cluster's servers.
     cluster: Failover,
     key: String,
     session: Option<Arc<Session>>,
@@ -200,7 +201,8 @@ impl<'a> LockClient<'a> {
         Ok(())
     }
 
-    /// Acquires the key, unless it has changed since it was read: a Consul semaphore may have taken it over.
+    /// Acquires the key, unless it has changed since it was read: a Consul semaphore may have taken it over. `version`
+    /// is the modify index that was read, or `None` if the key did not exist.
     fn lock(&self, session: &Session, version: Option<u64>) -> Result<KvEntry, AcquireError> {
         let check = if version.is_some() { "check-index" } else { "check-not-exists" };
         let (key, value) = (&self.key, BASE64.encode(OWN_VALUE));

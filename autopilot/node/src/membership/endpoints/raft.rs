@@ -1,5 +1,6 @@
 //! `/v1/operator/raft`: the Raft configuration and manual changes to it. Each handler takes the HTTP request as a
-//! `Call`.
+//! `Call`. `Membership` is the state that the server's tasks share, and its `acting_for` returns a handle to autopilot
+//! that attributes changes to the sender of the request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -126,6 +127,7 @@ ApiError::Unavailable(format!(
             server.id
         )));
     }
+    // Keeps the leader from adding the server again through gossip before it restarts.
     membership.exclude_server(&server.id).await?;
     autopilot.remove_server(server.id.clone()).await.map_err(removal_error)?;
     tracing::info!(id = %server.id, address = %server.address, "removed a Raft peer on request");
