@@ -9,8 +9,9 @@
 //! ([`server`], [`clock`], [`network`], [`disk`]), the fault injector ([`nemesis`]), the clients ([`workload`],
 //! [`register`]), autopilot ([`control_plane`]) and the operator's procedures ([`routines`]). Runs are verified by
 //! [`check`], [`linearizable`] and the specification in [`spec`], which are themselves tested with deliberate bugs
-//! ([`mutant`], [`defects`], [`plant`]). Finally, [`swarm`] runs many seeds, [`shrink`] minimizes a failure, and
-//! [`coverage`] relates runs to the known failure modes in [`catalogue`].
+//! ([`mutant`] names them, [`defects`] loads their source edits, and [`plant`] applies those to a copy of the
+//! repository). Finally, [`swarm`] runs many seeds, [`shrink`] minimizes a failure, and [`coverage`] relates runs to
+//! the known failure modes in [`catalogue`].
 //!
 //! The simulator uses no real threads, sockets or files for its servers. The tests in `tests/live` cover those.
 
@@ -36,6 +37,7 @@ pub mod shrink;
 pub mod spec;
 pub mod state_machine;
 pub mod swarm;
+// Selects which deliberate bug is active on the current thread.
 pub mod switch;
 pub mod workload;
 pub mod world;

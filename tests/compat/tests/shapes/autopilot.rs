@@ -1,5 +1,8 @@
 //! Pins the fields and variants of the exhaustive public types of the crate `autopilot`: the macros fail to compile if
 //! one of them changes. The types must keep their released names here, so comments give the current names and meanings.
+//!
+//! A round is one iteration of autopilot's control loop, and a step is a membership change or leadership transfer. The
+//! application is the program that embeds autopilot and tells it which servers are alive.
 
 use autopilot::config::{ChangePolicy, HealthPolicy, Intervals, RemovalPolicy};
 use autopilot::core::{CopyOnWrite, InputsHash, Performed, Refusal, Suspension};
@@ -40,15 +43,17 @@ structs! {
         min_quorum: usize, server_stabilization_time: Duration, health: HealthPolicy,
         removal: RemovalPolicy, changes: ChangePolicy,
     }
-    // A server is unhealthy once `bad_samples` of its last `samples` checks have failed. `suspension` is how long
-    // removals pause when the leader may itself be faulty, and `joining` is the grace period of a new server.
-    // `witnesses` is the number of other servers that must confirm a failure.
+    // A server is unhealthy once `bad_samples` of its last `samples` checks have failed. To recover, it must be within
+    // `recovery_percent` of the health limits. `suspension` is how long removals pause when the leader may itself be
+    // faulty, and `joining` is the grace period of a new server. `witnesses` is the number of other servers that must
+    // confirm a failure.
     HealthPolicy {
         bad_samples: u32, samples: u32, recovery_percent: u32, flap_limit: u32, flap_half_life: Duration,
         suspension: Duration, joining: Duration, witnesses: usize,
     }
-    // The floor is the minimum number of voters that removals must leave. `swap` replaces a dead voter in one step, and
-    // `budget` is the number of removals per `window`.
+    // The floor is the minimum number of voters that removals must leave; `floor_from_size` derives it from the number
+    // of voters that the cluster had. `swap` replaces a dead voter in one step. The `_after` fields say how long a
+    // voter, non-voter or read replica must be dead, and `budget` is the number of removals per `window`.
     RemovalPolicy {
         floor_from_size: bool, only_when_replaced: bool, swap: bool, voter_after: Option<Duration>,
         nonvoter_after: Option<Duration>, replica_after: Option<Duration>, budget: usize, window: Duration,
@@ -79,8 +84,8 @@ structs! {
     ServerHealth {
         healthy: bool, stable_since: Time, reasons: Vec<HealthReason>, doubts: Vec<HealthReason>,
     }
-    // Now `History`: the state that one round (control loop iteration) passes to the next. `stable_size` is the usual
-    // number of voters, and a tombstone is the record of a removed server.
+    // Now `History`: the state that one round passes to the next. `stable_size` is the number of voters that autopilot
+    // maintains, and a tombstone is the record of a removed server.
     Memory {
         first_state_at: Option<Time>, last_state_at: Option<Time>,
         servers: BTreeMap<ServerId, ServerMemory>, voters: usize, stable_size: Option<usize>,
@@ -88,8 +93,8 @@ structs! {
         voter_removed_at: Option<Time>, tombstones: CopyOnWrite<BTreeMap<ServerId, Tombstone>>,
         refused: Vec<Refusal>, drained: CopyOnWrite<Vec<ServerId>>,
     }
-    // Now `ServerHistory`. `credit` adjusts `since`, for example by the time that an earlier leader saw the server
-    // healthy, and `proven` is whether it has ever been healthy.
+    // Now `ServerHistory`. `since` is when its health last changed. `credit` adjusts that, for example by the time that
+    // an earlier leader saw the server healthy, and `proven` is whether it has ever been healthy.
     ServerMemory {
         name: Arc<str>, version: Arc<str>, meta: Metadata, healthy: bool, since: Time, credit: Duration,
         stats: ServerStats, stats_at: Option<Time>, samples: u32, sampled_at: Option<Time>, flaps: u32,
@@ -119,6 +124,7 @@ structs! {
         meta: Metadata, incarnation: Option<u64>,
     }
     ServerStats { last_contact: Option<Duration>, last_term: Term, last_index: LogIndex }
+    // How many other servers consider a server dead, and how many alive.
     Witnesses { dead: usize, alive: usize }
     // `optimistic_failure_tolerance` assumes that there is time to replace each failed server before the next fails.
     State {
@@ -137,7 +143,7 @@ structs! {
         health: ServerHealth, stable_at: Time, flapping_until: Option<Time>, flaps: u32,
         blocked_by: Option<BlockedBy>, details: BTreeMap<String, String>,
     }
-    // How many failure domains, such as zones, the cluster can lose.
+    // How many failure domains, such as zones, the cluster can lose in the worst and in the best case.
     DomainTolerance { worst: usize, best: usize, domains: BTreeMap<String, DomainState> }
     // A standby is a healthy non-voter, and a domain is expendable if the quorum survives its loss.
     DomainState { voters: usize, healthy_voters: usize, standbys: usize, expendable: bool }
@@ -146,7 +152,7 @@ structs! {
         index: Option<LogIndex>,
     }
     Intervals { update: Duration, reconcile: Duration, query: Duration, change: Duration }
-    // The ledger is autopilot's state that survives a failover.
+    // The ledger is autopilot's state that survives a failover. `age` and `age_min` are the bounds on its age.
     StoredLedger { ledger: Vec<u8>, age: Duration, age_min: Duration }
     PromoterInput<'a> { now: Time, config: &'a Config, state: &'a State, hand: &'a Hand }
     Changes { promotions: Vec<Wish>, demotions: Vec<Wish>, leader: Option<Wish> }
@@ -237,6 +243,8 @@ mod core {
         Topic { Health, Vote, Removal, Leadership }
         // A round only observes, chooses any kind of step, or removes dead servers on request.
         Mode { Watch, Reconcile, Prune }
+        // How to add a server: `removals` are the members with the same address, and `member` is whether it is one
+        // already.
         AddPlan { Unchanged, Change { removals: Vec<ServerId>, as_voter: bool, member: bool } }
         AddRefusal {
             TooManyRemovals { would_remove: usize, allowed: usize }, AddressOfLeader { leader: ServerId },

@@ -56,6 +56,7 @@ pub(crate) fn inject_kills_and_freezes(
                 cluster.agents[server].signal("STOP");
                 sleep_past_lease(random);
                 let other = (server + 1) % cluster.agents.len();
+                // Commits a write through `other` and queues reads on the frozen server, then resumes that server.
                 clients.read_across_freeze(other, server, || cluster.agents[server].signal("CONT"));
             }
             _ => {

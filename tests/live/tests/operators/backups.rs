@@ -38,6 +38,7 @@ fn tags(cluster: &Cluster, server: usize, keys: usize) -> Result<Vec<String>, St
     Ok(tags)
 }
 
+/// Saves a backup through the server with the index `via`.
 fn save(cluster: &Cluster, via: usize, file: &Path) {
     let path = file.to_str().expect("a UTF-8 path");
     let printed = expect_success(&cli(cluster, via, &["snapshot", "save", path]));

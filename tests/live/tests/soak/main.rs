@@ -10,6 +10,7 @@
 
 mod checker;
 mod faults;
+// Checks the servers' resource usage for leaks.
 mod growth;
 mod load;
 
@@ -68,6 +69,7 @@ fn soak(cluster: &mut Cluster, seed: u64, duration: Duration) -> String {
         let state = wait_for("all keys of a server", || load.local_state(server));
         load.checker().check_final_state(&state, Source { server, at: SystemTime::now() });
     }
+    // `lists` counts the large key listings that clients read completely.
     let (acknowledged, lists) =
         (load.acknowledged.load(Ordering::Relaxed), load.lists.load(Ordering::Relaxed));
     let summary = format!(

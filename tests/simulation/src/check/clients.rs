@@ -22,7 +22,7 @@ pub enum CommandStatus {
     Unknown,
 }
 
-/// Every command that a client has sent.
+/// Every command that a client has sent. A command is identified by its unique `value`.
 #[derive(Debug, Default)]
 pub struct Clients {
     statuses: BTreeMap<u64, CommandStatus>,

@@ -1,5 +1,9 @@
 //! Injects disk and network faults that leave the process running. Meanwhile, the simulated operator may try to restart
 //! another server.
+//!
+//! `Operator` drives the simulation (`world`) through routine procedures. A `node` is a server's index, `machines`
+//! returns the servers that have not been terminated, and `self.fault` is the current fault with its server. Autopilot
+//! must notice a failure within `DETECTION_TIME`, and restore the failure tolerance within `RECOVERY_TIME`.
 
 use std::time::Duration;
 
@@ -27,6 +31,7 @@ pub(super) enum Fault {
     Undialable,
 }
 
+/// The faults to choose from, each with its coverage counter. A hung disk is listed twice to double its probability.
 const FAULTS: [(Fault, &str); 6] = [
     (Fault::HungDisk, "routines: hung disks"),
     (Fault::HungDisk, "routines: hung disks"),
@@ -64,6 +69,7 @@ impl Operator {
     /// Restarts a server until it counts as flapping. Then terminates another voter, and starts its replacement only
     /// after the cluster has recovered.
     pub(super) fn crash_loop(&mut self) {
+        // `eligible` returns the running servers that are allowed to vote.
         let nonvoter = self.eligible().into_iter().find(|node| !self.world.is_voter(*node));
         let Some(node) = nonvoter.or_else(|| self.followers().pop()) else { return };
         for _ in 0..4 {

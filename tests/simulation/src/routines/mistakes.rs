@@ -1,4 +1,8 @@
 //! Simulates mistakes by the operator, or by the application that tells autopilot which servers are alive.
+//!
+//! `Operator` drives the simulation (`world`) through routine procedures. Servers are identified by their index, and
+//! `machines` returns those that have not been terminated. `DETECTION_TIME` is how long autopilot may take to notice a
+//! failure.
 
 use std::time::Duration;
 
@@ -19,6 +23,7 @@ impl Operator {
         self.wait_until(DETECTION_TIME, |this| this.world.request_removal(target));
         self.wait(DETECTION_TIME * 2);
         self.world.start(down);
+        // Autopilot may have removed either server, so the operator asks for both to be added again.
         self.world.fleet.operators.to_readmit.extend([down, target]);
         self.wait_for_recovery();
     }
@@ -28,6 +33,7 @@ impl Operator {
         let Some(&node) = self.followers().first() else { return };
         let duration = between(&mut self.random, DETECTION_TIME, DETECTION_TIME * 5);
         self.world.misreport_status(None, node, Some(NodeStatus::Left), duration);
+        // `suffrage` looks a server up in the leader's configuration, so it is `None` for all while there is no leader.
         let has_leader =
             |this: &Self| this.machines().into_iter().any(|machine| this.world.suffrage(machine).is_some());
         if self.wait_until(duration, |this| has_leader(this) && this.world.suffrage(node).is_none()) {

@@ -1,4 +1,8 @@
 //! The end of a run: fault injection stops, and the cluster must converge.
+//!
+//! `World` is the whole simulation, and a `node` is a server's index in it. `left_broken` holds the servers that stay
+//! crashed or partitioned after the faults end. The fleet is everything besides Raft: the simulated machines,
+//! applications and operators. Coverage counters record which situations a run has reached.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,6 +20,7 @@ impl World {
     /// Chooses what stays broken after fault injection ends. Depending on the seed, that is nothing, one dead voter
     /// (preferably the leader), or as many servers as the cluster can lose, each either dead or partitioned.
     pub(super) fn choose_ending(&mut self) {
+        // Servers that lost their data and have since recovered count towards the quorum again.
         self.update_readmissions();
         if self.options.autopilot.is_some() {
             return;

@@ -80,6 +80,7 @@ impl World {
     /// Creates the other cluster, if the run has one.
     pub(super) fn start_other_cluster(&mut self) {
         let Some(options) = self.options.other_cluster.take() else { return };
+        // The second cluster inherits the options that control how the run is simulated and checked.
         let Options { real_storage, only_checker, mutant, trace, full_hash, .. } = self.options;
         let other_cluster =
             Options { cluster: 1, real_storage, only_checker, mutant, trace, full_hash, ..*options };
@@ -350,6 +351,7 @@ impl World {
         let Peer { id, address } =
             self.other_cluster.as_ref().expect("the run has a second cluster").servers[foreign].peer.clone();
         self.record_coverage("clusters: foreign servers added");
+        // `moved` marks a server whose address in the configuration may be wrong, until the operator updates it.
         if let Some(server) = self.servers.get_mut(foreign).filter(|server| !server.moved) {
             server.moved = true;
             self.schedule(CHECK_INTERVAL, Event::UpdateAddress { node: foreign });

@@ -1,4 +1,6 @@
 //! Helpers for scripted scenarios: tests that drive the simulated cluster step by step instead of with random faults.
+//!
+//! `World` is the whole simulation, and a `node` is a server's index in it.
 
 use std::time::Duration;
 
@@ -148,6 +150,7 @@ impl World {
         }
         self.next_token += 1;
         let reply = ReplyToken(self.next_token);
+        // No process has this generation (restart count), so the response is discarded.
         let received = ReceivedRequest {
             from,
             generation: u64::MAX,
@@ -161,7 +164,7 @@ impl World {
         self.step(to, Input::Request { from, request, reply, regard: expected_peer });
     }
 
-    /// Delivers all messages that were held back, however old they are.
+    /// Delivers all messages that a scenario held back with `hold_requests` or `hold_responses`, however old they are.
     pub fn deliver_held_messages(&mut self) {
         (self.hold_requests, self.hold_responses) = (None, None);
         for event in std::mem::take(&mut self.held) {

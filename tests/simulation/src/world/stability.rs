@@ -14,8 +14,8 @@ const PERIODS: u32 = 10;
 impl World {
     /// Observes the cluster for a hundred election timeouts, with one command per period.
     pub(super) fn check_stability(&mut self) {
-        // A server that was campaigning without pre-vote at the time of healing may still depose the leader, and votes
-        // may split.
+        // Let the cluster settle first: a server that was campaigning without pre-vote when the faults ended may still
+        // depose the leader, and votes may split.
         self.run_until(self.options.config.election_timeout * 10, |_| false);
         let (term, elections) = (self.highest_member_term(), self.checks.election_safety.elections());
         self.snapshots_sent.clear();

@@ -2,7 +2,8 @@
 //! operator adds servers on the new version, autopilot makes them the voters, and the operator then removes the old
 //! servers. In a rolling upgrade the operator restarts the servers one at a time.
 //!
-//! The fleet is the set of simulated machines, and an autopilot task is the control loop that runs on the leader.
+//! `World` is the whole simulation, and a `node` is a server's index in it. The fleet is the set of simulated machines,
+//! and an autopilot task is the control loop that runs on the leader. A terminated machine never restarts.
 
 use std::time::Duration;
 
@@ -181,7 +182,8 @@ impl World {
         let is_healthy = |node: &usize| {
             view.state.server(self.servers[*node].id()).is_some_and(|server| server.health.healthy)
         };
-        // The policy compares the placement of the old and new voters only while an old server still votes.
+        // The policy compares the placement (the spread over zones) of the old and new voters only while an old server
+        // still votes.
         let has_old_voter = old.iter().any(|node| view.state.voters.contains(self.servers[*node].id()));
         let can_replace_old =
             || view.has_enough_new_servers() && (!has_old_voter || view.new_voters_can_match_placement());
@@ -192,6 +194,7 @@ impl World {
         }
     }
 
+    /// Makes one old server leave the cluster gracefully, unless another server is still leaving.
     fn remove_old_server(&mut self) {
         let old =
             self.active_servers().find(|node| self.is_old(*node)).filter(|_| self.fleet.leaving.is_empty());

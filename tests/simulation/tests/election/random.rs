@@ -1,4 +1,5 @@
-//! Simulates the standalone leader election (`raft::election`) under random faults, once for each seed.
+//! Simulates the standalone leader election (`raft::election`, which has no log) under random faults, once for each
+//! seed.
 
 use std::time::Duration;
 

@@ -4,7 +4,9 @@
 //!
 //! `World::with_autopilot` takes the number of voters, and of new servers that will join. `terminate` destroys a
 //! machine permanently, whereas a server can restart after `crash`. `world.fleet` simulates everything besides Raft:
-//! machines, applications and operators. `mark_end_of_setup` tells the mutation tests where the scenario itself begins.
+//! machines, applications and operators. A server's application tells autopilot which servers are alive, and
+//! `misreport_status` makes it report a false status, or omit a server. `mark_end_of_setup` tells the mutation tests
+//! where the scenario itself begins.
 //!
 //! Test prefixes such as `a01_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
 
@@ -385,6 +387,7 @@ fn a14_only_leader_configuration_defines_membership() {
     let leader = world.leader();
     // The application's view is frozen while another server joins.
     let now = world.now;
+    // The pair is when the freeze ends, and the time whose statuses are reported until then.
     world.fleet.application_faults.entry(leader).or_default().frozen_view = (now + seconds(20), now);
     // Keeps the new server from being admitted automatically.
     world.fleet.excluded.insert(5);

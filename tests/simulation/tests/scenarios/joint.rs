@@ -1,7 +1,11 @@
 //! Joint consensus, including leader crashes at every step of entering and leaving it.
 //!
 //! A leader is ready once it has committed an entry in its term. Test prefixes such as `m15_` are the ids of known
-//! failure modes in `tests/simulation/catalogue.md`.
+//! failure modes in `tests/simulation/catalogue.md`. `mark_end_of_setup` lets mutation tests tell a failure of the
+//! scenario from one of its setup.
+//!
+//! `World::fault_free` takes the number of voters, and of spare servers. `request_filter` gets the sender, receiver and
+//! request, and drops the request if it returns false.
 
 use raft::core::{Outcome, Refusal, Request, RequestId};
 use raft::{Configuration, ConfigurationChange, LogIndex};

@@ -3,7 +3,9 @@
 //!
 //! `World::with_autopilot` takes the number of voters, and of new servers that will join. `terminate` destroys a
 //! machine permanently, whereas a server can restart after `crash`. `world.fleet` simulates everything besides Raft:
-//! machines, applications and operators.
+//! machines, applications and operators. A server's application tells autopilot which servers are alive, and
+//! `misreport_status` makes it report a false status. Unless a test changes it, the stabilization time (how long a
+//! server must be healthy before its promotion) is two seconds.
 
 use raft::core::Request;
 use raft::{ConfigurationChange, Suffrage};
@@ -137,7 +139,7 @@ fn server_removed_by_operator_stays_removed() {
     world.assert_converges();
 }
 
-/// A single-voter cluster cannot detect its own pause, except that its clock has advanced a lot.
+/// A single-voter cluster can detect a pause of its own process only by a large advance of its clock.
 #[test]
 fn pause_or_clock_jump_restarts_stabilization_time() {
     for jump in [false, true] {
