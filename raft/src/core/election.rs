@@ -14,6 +14,11 @@
 //! A vote is tied to the voter's *incarnation*, a random number that identifies its disk, so a server whose disk was
 //! replaced does not count as the voter that it was. A server does not campaign while it stores a user snapshot
 //! that is to replace the cluster's state (a restore), or while it rolls back such a restore.
+//!
+//! `RaftCore` does no I/O: it queues effects in `self.out` for the driver to perform. `self.writes` tracks the disk
+//! writes, and holds back each message until the state that it depends on is durable. A server is *bound by a lease*
+//! while a leader's read lease may rely on it not to vote for another server. After a leadership transfer,
+//! `self.successor_deadline` delays the old leader's election timer.
 
 use std::time::Duration;
 
@@ -363,6 +368,7 @@ impl RaftCore {
         self.bound_by_lease(candidate) || matches!(self.role, RoleState::Leader(_)) || follows_another
     }
 
+    /// Handles a pre-vote request. `eligible` is whether this incarnation may vote for the candidate at all.
     pub(super) fn on_pre_vote(
         &mut self,
         from: &Peer,

@@ -49,8 +49,8 @@ impl Log {
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
-    /// Entries from `from` through `through`, at most `count` of them, and no more than `bytes` beyond the
-    /// first.
+    /// Entries from `from` through `through`: at most `count` of them, with a total size of at most `bytes`. The first
+    /// entry is returned even if it is larger.
     pub(super) fn slice(&self, from: LogIndex, through: LogIndex, count: usize, bytes: usize) -> Vec<Entry> {
         if from <= self.base.index || from > through {
             return Vec::new();

@@ -1,5 +1,6 @@
 //! Restoring the whole cluster from an external (user) snapshot, like `Restore` in hashicorp/raft. The *base* of the
 //! log is the entry before its first one.
+//! `RaftCore` does no I/O: it queues effects in `self.out`, and the *driver* performs them and reports the results.
 //!
 //! The leader gives the snapshot a new entry id: the current term, and an index above everything in the log
 //! and the snapshot, so that indexes never decrease. The log restarts right after it, without a gap. No
@@ -93,7 +94,8 @@ impl Restore {
     }
 }
 
-/// A restore that this leader has applied, but that is not yet known to be on a quorum.
+/// A restore that this leader has applied, but that is not yet known to be on a quorum. It is kept in the leader's
+/// state, whereas `Restore` exists in every role.
 #[derive(Debug)]
 pub(super) struct Restoring {
     last: EntryId,
@@ -188,6 +190,7 @@ impl RaftCore {
         self.reset_log(last);
         self.commit = last.index;
         self.configurations.replace(&meta);
+        // The log now continues from this snapshot.
         self.set_origin_snapshot(&meta);
         self.restore.installed_index = last.index;
         self.notify_configuration();

@@ -185,6 +185,7 @@ pub(super) enum Report {
     /// A checkpoint, the applied index of a state machine on disk, was stored in place of a snapshot.
     CheckpointStored {
         meta: SnapshotMeta,
+        /// The snapshots that end before this index have been removed.
         removed_before: LogIndex,
         /// False if the snapshot store does not support checkpoints.
         stored: Result<bool, StorageError>,
@@ -203,6 +204,7 @@ pub(super) enum Report {
         result: Result<(), StorageError>,
         reply: RepairReply,
     },
+    /// The attempt to store an external snapshot, such as a backup, has ended.
     RestoreStored {
         request: RequestId,
         last: EntryId,
@@ -214,6 +216,7 @@ pub(super) enum Report {
         origin: DiscardedFrom,
         removed: Result<(), StorageError>,
     },
+    /// A local snapshot could not be read in order to send it to a follower.
     SnapshotUnsendable {
         to: ServerId,
         sequence: Sequence,

@@ -1,5 +1,8 @@
 //! Restores an external snapshot, such as a backup, into the whole cluster. `Raft` is the caller's handle, and `Actor`
 //! is the server's event loop.
+//!
+//! The actor passes inputs to the Raft core with `step`. A `Waiter` holds a caller's request until the core resolves
+//! it, and background jobs send their results to the actor as a `Report`.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -141,8 +144,8 @@ impl Actor {
         }
     }
 
-    /// Only after the snapshot is removed may the core acknowledge entries again, and the caller learn that
-    /// nothing was changed.
+    /// Handles the removal of a discarded snapshot, which came from a leader (`Received`) or from a failed restore.
+    /// Only after it is removed may the core acknowledge entries again, and the caller learn that nothing was changed.
     pub(super) fn on_discarded(
         &mut self,
         last: EntryId,

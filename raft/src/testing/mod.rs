@@ -86,6 +86,7 @@ impl Faults {
         Err(io::Error::other(format!("injected fault in {operation:?}")))
     }
 
+    /// Like `check`, but returns the injected fault as a `StorageError`.
     fn check_stored(&self, operation: Operation) -> Result<(), StorageError> {
         self.check(operation).map_err(|error| StorageError::io("use", "a faulty store", error))
     }

@@ -1,9 +1,10 @@
-//! The state that the actor owns. The modules that handle its inputs add their methods to [`Actor`].
+//! The state of the actor, the task that owns the Raft core and runs the server's event loop. The modules that handle
+//! its inputs add their methods to [`Actor`].
 
-pub(super) mod foreign_peers;
-pub(super) mod proposals;
-pub(super) mod repair;
-pub(super) mod snapshots;
+pub(super) mod foreign_peers; // Servers that belong to other clusters.
+pub(super) mod proposals; // Proposals that the core cannot accept yet.
+pub(super) mod repair; // Repairs of diverged state, damaged log files and quorum loss.
+pub(super) mod snapshots; // Snapshots that are being taken, received, sent or restored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -71,8 +72,10 @@ pub(super) struct Actor {
     pub(super) restore: Option<SnapshotMeta>,
     /// The entries up to `dispatched_index` that are still to be applied from the disk.
     pub(super) replay: Option<Replay>,
+    /// Which optional features the stores and the state machine support.
     pub(super) capabilities: StorageCapabilities,
     pub(super) snapshot_tasks: SnapshotTasks,
+    /// When entries were appended, for the metric of the oldest entry's age.
     pub(super) log_age: LogAge,
     /// Whether this server is or was a member, and when it was removed.
     pub(super) membership: Membership,
@@ -93,6 +96,7 @@ pub(super) struct Actor {
     pub(super) backlog: Backlog,
     /// Confirmed reads that wait for the state machine.
     pub(super) reads: Reads,
+    /// Shares the leader lease with the handles.
     pub(super) lease: LeasePublisher,
     /// Completion reports from the background jobs.
     pub(super) reports: mpsc::Receiver<Report>,

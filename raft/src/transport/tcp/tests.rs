@@ -1,4 +1,4 @@
-//! Fixtures, and tests of requests and connections.
+//! Tests of the TCP transport's requests and connections, and the fixtures that the submodules share.
 
 mod bad_clients;
 mod snapshots;
