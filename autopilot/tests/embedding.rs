@@ -130,7 +130,7 @@ async fn failing_application_makes_health_unknown() {
     assert_eq!((state.severity, cluster.performed().len()), (Severity::Informational, 0));
     assert_eq!(autopilot.findings()[0].text, "the application's `known_servers` failed: database is down");
 
-    // What the Raft implementation measures still counts.
+    // Health checks that rely on the Raft implementation still apply. Here it has had no contact with n3 for 30 s.
     cluster.silent("n3", Duration::from_secs(30));
     sleep(Duration::from_secs(10)).await;
     assert_eq!(autopilot.state().severity, Severity::QuorumAtRisk);

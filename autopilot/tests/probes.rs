@@ -3,6 +3,9 @@
 //!
 //! A probe decides whether a standby (a healthy non-voter) is promoted and whether a server may stop. A server that
 //! fails to persist it is `unproven`, and a slow disk is reported as a finding, a condition that needs an operator.
+//!
+//! `FakeCluster::silent` sets the time since the leader's last contact with a server, and `in_contact` resets it. An
+//! alarm is a fault that the engine itself reports, such as a full disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -118,7 +118,8 @@ fn record_voter_counts(raft: &Raft) -> tokio::task::JoinHandle<Vec<usize>> {
 async fn new_server_replaces_dead_voter_atomically() {
     let network = MemoryNetwork::new();
     let application = FakeApplication::default();
-    // Cleanup preserves the usual number of voters (the floor), which is the `stable_size` once all are stable.
+    // With `floor_from_size`, cleanup never goes below a floor: the number of voters that the cluster had while all of
+    // them were healthy and stable (`stable_size`). `swap` allows atomic replacement.
     let removal = RemovalPolicy { swap: true, floor_from_size: true, ..RemovalPolicy::reference() };
     application.set_config(Some(Config {
         last_contact_threshold: Duration::from_secs(3),

@@ -1,5 +1,8 @@
 //! The canary of a blue/green upgrade: the first server of the new version. It votes during a soak period, before the
 //! other new servers are promoted.
+//!
+//! `Versions` holds the upgrade's settings and classifies each server as old or new, `Candidates` are the servers that
+//! could vote, and `View` is the cluster state. A server's `node_status` is its liveness according to the application.
 
 use autopilot::{HealthReason, NodeStatus, ServerState};
 
@@ -20,6 +23,7 @@ pub(crate) enum Canary<'a> {
     Suspect(&'a ServerState),
     /// It failed. `None` once the settings record the upgrade as halted.
     Failed(Option<&'a ServerState>),
+    /// It has been healthy for the whole soak period.
     Passed,
 }
 
@@ -85,6 +89,7 @@ pub(crate) fn halted_message(version: &str) -> String {
 }
 
 /// Whether there is evidence that this unhealthy server failed, and was not stopped on purpose.
+/// A new member that has not been healthy yet but is still catching up (`joining_for`) has not failed.
 fn has_failed(server: &ServerState, view: &View<'_>) -> bool {
     // It passed its latest health check, and is unhealthy only because of earlier ones.
     let is_recovering = matches!(server.health.reasons[..], [HealthReason::RecentMisses { .. }]);

@@ -1,4 +1,8 @@
 //! Implements [`Promoter`], the trait through which autopilot asks which servers should vote, for [`Policies`].
+//!
+//! `Policies` combines the built-in policies, each of which is optional: `zones` (one voter per zone), `spread` (voters
+//! spread over a hierarchy of failure domains), `target` (a fixed number of voters) and `upgrade` (moving the votes to
+//! a new version).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -4,6 +4,9 @@
 //! cutover to the new version, or a cluster of five whose servers are replaced one by one. So the policy publishes the
 //! number under [`State::VOTERS_WANTED`], and autopilot passes it back as `stable_size` in the next round (iteration)
 //! of its control loop, even under a new leader.
+//!
+//! Servers are *new* if they run the target version, and *old* otherwise. Of the `Candidates` for a vote, `eligible`
+//! are those that can vote now, `failed` are the failed voters, and `size` is the configured rule for the voter count.
 
 use std::collections::BTreeMap;
 

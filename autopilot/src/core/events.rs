@@ -1,5 +1,9 @@
 //! Derives events by comparing a round (one iteration of the control loop) with the previous one: health changes,
 //! completed drains, refused steps, and the start of a suspension of removals and demotions.
+//!
+//! A step is a membership change or leadership transfer. A drain is an operator's request to take away a server's vote
+//! and leadership. A suspension lasts while the leader's own observations are unreliable, as after a pause.
+//! `inputs.history()` is what the previous round recorded, and `history` is what this one records.
 
 use raft_types::ServerId;
 

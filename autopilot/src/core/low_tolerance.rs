@@ -1,5 +1,8 @@
 //! Explains why the failure tolerance is lower than the running servers could provide. Each cause, such as a standby (a
 //! healthy non-voter) that is not promoted, is reported to the operator as a [`Finding`].
+//!
+//! The `Plan` holds autopilot's latest decisions, and a non-voter's `blocked_by` says why it is not promoted. An
+//! operator may cordon a server, which bars its promotion, or drain it, which also takes its vote away.
 
 use std::time::Duration;
 
@@ -79,7 +82,7 @@ fn hint(reason: &Reason) -> &'static str {
         Reason::Drained { .. } => "undrain it",
         Reason::ReconciliationDisabled => "allow autopilot to make changes",
         Reason::CleanupDisabled => "enable cleanup_dead_servers, or remove it",
-        // The removal would leave fewer voters than the cluster usually has.
+        // The removal would leave fewer voters than the cluster had while all were healthy and stable.
         Reason::Floor { .. } => "add a server, remove this one, or set min_quorum to permit its removal",
         Reason::MinQuorum { .. } => "add a server, or lower min_quorum",
         Reason::NotReplaced { .. } => "add a server, or remove this one",

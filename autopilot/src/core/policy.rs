@@ -109,6 +109,7 @@ impl<'a> Policy<'a> {
         }
     }
 
+    /// Returns how many servers can fail one after another, given time to replace each.
     pub(super) fn optimistic_failure_tolerance(&mut self, state: &State) -> Option<usize> {
         self.call(|promoter| promoter.optimistic_failure_tolerance(state)).flatten()
     }

@@ -1,4 +1,8 @@
 //! Checks the changes that the promoter (the policy that selects the voters) proposes, and orders them by priority.
+//!
+//! A `Candidate` is a proposed change with its result: either the step to take, or the reason why it is refused.
+//! `inputs` is everything that this iteration of the control loop knows, and `input` is the part that the promoter
+//! sees. `policy` wraps the promoter and catches its panics.
 
 use std::collections::BTreeSet;
 
@@ -90,6 +94,7 @@ fn transfer_before_demotion(
 ) -> Option<Candidate> {
     let leader = input.state.leader.as_ref().filter(|_| inputs.capabilities.demotion)?;
     let demotion = changes.demotions.iter().find(|demotion| demotion.server == *leader)?;
+    // `is_ruled_out` means that an operator override or the promoter bars the server from voting.
     let remains = |it: &&ServerState| {
         !it.is_ruled_out() && changes.demotions.iter().all(|demotion| demotion.server != it.id)
     };
@@ -113,6 +118,7 @@ fn defer_paired_demotions(
     demotions: &mut [Candidate],
 ) {
     let state = input.state;
+    // A step that has failed is not retried until its cool-down has passed.
     let is_cooling_down = |step: &Step| {
         inputs.cool_downs.iter().any(|cool_down| cool_down.step == *step && cool_down.until > inputs.now)
     };

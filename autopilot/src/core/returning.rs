@@ -5,8 +5,8 @@
 //! immediately if that raises the failure tolerance. With an even number of voters this is free of risk: if it
 //! fails again, the failure tolerance is what it was. With an odd number, two servers must have returned.
 //!
-//! Flap counts survive removal, and a flapping server waits like any other. If flap damping is disabled, so is fast
-//! promotion.
+//! A server flaps if it becomes unhealthy repeatedly, and flap damping then delays its promotion. Flap counts survive
+//! removal, and a flapping server waits like any other. If flap damping is disabled, so is fast promotion.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -53,7 +53,8 @@ const fn raises_tolerance(voters: usize, rejoined: usize) -> bool {
     rejoined > 0 && (voters.is_multiple_of(2) || rejoined > 1)
 }
 
-/// Marks returning servers as stable if promoting them raises the failure tolerance.
+/// Marks returning servers as stable, which ends their wait for promotion, if promoting them raises the failure
+/// tolerance. `policy` wraps the promoter, the policy that selects the voters.
 pub(super) fn mark_stable(inputs: &Inputs, config: &Config, policy: &mut Policy<'_>, state: &mut State) {
     let promotable = promotable(inputs, config, state).filter(|server| policy.may_vote(server));
     let promotable: Vec<ServerId> = promotable.map(|server| server.id.clone()).collect();

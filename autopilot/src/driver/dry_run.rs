@@ -1,5 +1,10 @@
 //! Computes, previews and applies dry-run plans. Applying a plan runs a fresh round (an iteration of the control loop)
 //! for each step.
+//!
+//! A step is a membership change or a leadership transfer. `Task` is autopilot's background task: its `external` calls
+//! the Raft engine, the application and the promoter (the policy that selects the voters), `loop_state` is what one
+//! round passes to the next, and `shared` is what the callers' handles can read. In `Mode::Reconcile`, a round plans a
+//! step as well as checking health.
 
 use std::time::Duration;
 
@@ -26,6 +31,7 @@ impl Task {
         result.map_err(|error| RequestError::Promoter { fault: error.to_string() })
     }
 
+    /// Predicts what autopilot would do with other settings, without changing anything.
     pub(super) async fn preview(&mut self, settings: PreviewSettings) -> Result<Preview, RequestError> {
         self.ensure_ready().await?;
         let mut inputs = self.fresh_inputs(Mode::Reconcile).await?;

@@ -1,6 +1,10 @@
 //! The handle of a running autopilot. A run lasts from a start until the next stop. In each round (iteration) of its
 //! control loop, it polls the Raft engine and the application, and asks the promoter, the policy that selects the
 //! voters.
+//!
+//! A round plans at most one *step*, a membership change or leadership transfer. *Reconciliation* is the automatic
+//! execution of those steps. An *override* is an operator's restriction, such as a pause or a drain. A *supervisor*
+//! starts a run whenever this server becomes the leader.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,5 +1,15 @@
 //! Runs a round, which is one iteration of the control loop: gathers the inputs, computes a state and a plan, and
 //! publishes them. A leader's first round also loads the ledger, the state that its predecessor stored.
+//!
+//! In `Mode::Watch` a round only checks health. In `Mode::Reconcile` it also plans a step: a membership change or a
+//! leadership transfer. Overrides are an operator's restrictions, such as a pause or a drain.
+//!
+//! `Task` is autopilot's background task. These are the fields used here whose names do not explain them:
+//! * `external` calls the Raft engine, the application and the promoter (the policy that selects the voters).
+//! * `loop_state` is what one round passes to the next, such as the health history.
+//! * `conditions` tracks the engine's alarms and slow disks.
+//! * `caught_up` is whether this server has applied everything that earlier leaders committed.
+//! * `published` holds the sending ends of the channels that the callers' handles read through `shared`.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -130,7 +140,7 @@ impl Task {
             }
         };
         self.conditions.observe(requested_at, &gathered.view, alarms);
-        // Must precede the round, which counts completed changes.
+        // Settles the changes whose outcome was unknown. Must precede the round, which counts completed changes.
         self.resolve_changes(&gathered.view).await;
         let gathered = Gathered {
             // The operator overrides.

@@ -8,24 +8,24 @@
 
 pub(crate) mod duration_text;
 
-mod audit;
-mod cluster;
+mod audit; // The audit entries that one leader stores for the next.
+mod cluster; // The Raft implementation's capabilities and its view of the cluster.
 mod cluster_error;
 mod config;
 mod copy_on_write;
-mod decision;
+mod decision; // Plans, their steps, and the verdict on each proposed change.
 mod finding; // Warnings for the operator.
 mod health;
-mod history;
-mod latency;
+mod history; // What one iteration of the control loop passes to the next.
+mod latency; // Measured disk sync times and network round trips.
 mod ledger;
-mod overrides;
+mod overrides; // Operator overrides: cordon, drain, pause and maintenance.
 mod promoter_memory; // The promotion policy's own state.
-mod reason;
-mod report;
+mod reason; // Why a change is made, deferred or refused.
+mod report; // Results of requests, and events.
 mod server;
-mod state;
-mod tolerance;
+mod state; // The cluster state that one iteration computes.
+mod tolerance; // How many failure domains may fail.
 mod tombstone; // Records of removed servers.
 
 pub use audit::AuditEntry;
@@ -57,5 +57,5 @@ pub use state::{ServerState, State, server_order};
 pub use tolerance::{DomainState, DomainTolerance};
 pub use tombstone::Tombstone;
 
-/// How many changes are remembered for rate limits. No limit can be set higher than this.
+/// How many membership changes are remembered for rate limits. No limit can be set higher than this.
 pub(crate) const CHANGES_REMEMBERED_MAX: usize = 256;

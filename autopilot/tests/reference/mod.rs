@@ -4,10 +4,10 @@
 //! The recordings are in `autopilot/testdata/reference`, or in the directory that `AUTOPILOT_VECTORS` names.
 //! `cargo test -p autopilot --test main reference -- --nocapture` prints how many cases match.
 
-mod add_server;
-mod prune;
-mod reconcile;
-mod state;
+mod add_server; // Adding a server.
+mod prune; // Dead server cleanup.
+mod reconcile; // The order of promotions, demotions and leadership transfers.
+mod state; // Health and failure tolerance.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -104,7 +104,8 @@ fn texts(value: &Value) -> Vec<&str> {
     value.as_array().into_iter().flatten().map(text).collect()
 }
 
-/// This crate has no staging members, so they become non-voters.
+/// Parses a recorded configuration. This crate lacks hashicorp/raft's `Staging` suffrage, so such members become
+/// non-voters.
 fn members(recorded: &Value) -> Vec<Server> {
     let members = recorded.as_array().into_iter().flatten();
     members

@@ -1,5 +1,8 @@
 //! Compares the state that a round (control loop iteration) computes with the recordings of hashicorp/raft-autopilot,
 //! the reference. Each state follows from the previous one, and each allowed difference is a named rule in `README.md`.
+//!
+//! A recorded case is a `chain` of steps, each with the inputs and the `expected` state of one round. `rules` collects
+//! the names of the rules that a case needed. A node type is the role label that a promoter gives a server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

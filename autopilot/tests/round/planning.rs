@@ -122,6 +122,7 @@ fn reused_buffers_do_not_affect_results() {
     let rounds = [
         reference_cluster(),
         four().failed("n3").stale("n2"),
+        // The operator overrides: a drain takes away a server's vote, and a cordon bars its promotion.
         four().drained("n2").cordoned("n4"),
         four().with(|inputs| inputs.view.leader = None),
         four().with(|inputs| inputs.config = None).status("n3", NodeStatus::Unknown),

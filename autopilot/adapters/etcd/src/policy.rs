@@ -39,6 +39,7 @@ impl Promoter for Policy {
         };
         let voters = servers().filter(|server| server.is_voter() && !is_dead(server)).count();
         let needed = self.voters.is_none_or(|target| voters < target);
+        // No member may run an etcd version on which promotion is unsafe.
         let versions_are_safe = servers().all(|server| forbids_promotion(&server.version).is_none());
         let mut changes =
             if needed && versions_are_safe { StablePromoter.changes(input) } else { Changes::default() };

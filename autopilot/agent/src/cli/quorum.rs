@@ -1,4 +1,4 @@
-//! The quorum warning that `watch` and `dev` show.
+//! The quorum warning that the `watch` and `dev` commands show.
 
 use autopilot_operator::api::autopilot::{AutopilotState, ServerState};
 

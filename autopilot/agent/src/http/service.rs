@@ -22,6 +22,7 @@ pub(super) struct Service {
     /// The server. `Controlled` means that the store also holds autopilot's replicated state.
     pub(super) node: Node<Controlled<KvStore>>,
     pub(super) store: KvStore,
+    /// The leader's timers for session expiry and lock delays.
     pub(super) timers: Mutex<Timers>,
 }
 
@@ -52,6 +53,7 @@ impl Service {
         })
     }
 
+    /// Proposes an encoded command, unless it is `undecodable`. `extensions` is opaque metadata for its log entry.
     async fn replicate(
         &self,
         undecodable: Option<DecodeError>,

@@ -1,4 +1,5 @@
-//! The commands of the replicated state, and their encoding.
+//! The commands of the replicated state, and their encoding. Besides keys and values, that state holds autopilot's
+//! settings and its policy, the rules that select the voters.
 //!
 //! A command is a format version byte, a tag byte, and then its fields: little-endian integers, and strings and values
 //! with a 32-bit length prefix. The decoder rejects unknown input and trailing bytes, and checks every limit before it

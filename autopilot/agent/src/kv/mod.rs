@@ -6,6 +6,7 @@
 //! [`store`] holds the state machine and its read handle, `snapshot` encodes the state, and `backup` reads backups.
 //! `session` holds sessions and locks, `session_command` their log entries, and `locking` applies those.
 //! `deletions` tells blocking queries where keys were deleted.
+//! `limits` holds the size limits, and `view` iterates over a prefix as of one point in time.
 
 pub(crate) mod backup;
 pub mod command;

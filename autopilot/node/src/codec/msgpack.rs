@@ -14,7 +14,7 @@ const DEPTH_MAX: usize = 1024;
 /// Names of this length or more cannot be flagged, because they need `Str16` anyway.
 const NAME_BYTES_MAX: usize = 256;
 
-/// An entry of a map with a text key. Structs and enum variants are such maps.
+/// An entry of a map with a text key. Structs and enum variants are encoded as such maps.
 pub(super) struct Field<'a> {
     pub(super) name: &'a [u8],
     /// A hash of its name and the names of the enclosing fields.

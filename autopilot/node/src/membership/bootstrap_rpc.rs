@@ -1,4 +1,7 @@
 //! The internal RPC by which servers agree on which of them bootstraps ("founds") the cluster.
+//!
+//! `Membership` is the state that this server's tasks share. Its `bootstrap_promise` records the one server that this
+//! one allows to bootstrap, and `members` lists the servers known through gossip.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Waits for the cluster or for the local state. Every wait ends when the server stops or fails.
+//!
+//! `server.membership` is the state that the server's tasks share. Its `halted` token is cancelled when the server
+//! stops or fails, `control` holds autopilot's replicated state, and `progress` signals changes of the state machine.
 
 use std::pin::pin;
 use std::time::Duration;

@@ -40,6 +40,7 @@ struct Condition {
 }
 
 pub(crate) struct Conditions {
+    /// The state that this server's tasks share: its Raft handle, its settings and the client for its peers.
     membership: Arc<Membership>,
     /// Manages this server's quarantine, and replaces its diverged state.
     pub(crate) rebuilder: Arc<Rebuilder>,

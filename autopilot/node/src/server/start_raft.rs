@@ -1,5 +1,5 @@
 //! Starts Raft on the data directory. Before that, it applies an operator's `peers.json`, which forces a new
-//! configuration after a quorum loss, and replaces damaged data with the cluster's.
+//! configuration after a quorum loss. If the local data is damaged, it is replaced with a copy from the cluster.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! `/v1/operator/autopilot`: the shared configuration, health and the whole state with its reasons.
+//! The handlers under `/v1/operator/autopilot` that serve the cluster-wide configuration, the health summary, and
+//! autopilot's full state with the reasons for its decisions. A `Call` is an HTTP request.
 //!
 //! The host (the program that runs autopilot) stores the configuration, and may have a custom promoter (voter selection
 //! policy) with settings of its own.

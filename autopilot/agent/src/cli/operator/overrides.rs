@@ -1,8 +1,9 @@
 //! Operator overrides: `operator autopilot
 //! cordon|uncordon|drain|pause|resume|maintenance|orders|safe-to-stop|tombstones|readmit`.
 //!
-//! An override (an "order" in the API and the CLI) restricts what autopilot may do. For example, a cordoned server is
-//! neither promoted nor made leader. A tombstone is the record of a removed server.
+//! An override (an "order" in the API and the CLI) restricts what autopilot may do. A cordoned server is neither
+//! promoted nor made leader, and a drained one also gives up its leadership and its vote. A tombstone is the record of
+//! a removed server, and `readmit` deletes it so that the server may join again.
 
 use std::io::Write;
 use std::time::{Duration, Instant};

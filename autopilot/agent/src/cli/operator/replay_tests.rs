@@ -67,6 +67,7 @@ fn replay_uses_recorded_policy_by_default() {
         builder = builder.meta(id, "zone", zone);
     }
     let mut file = tempfile::NamedTempFile::new().expect("a temporary file");
+    // `rules` are the policy settings that are recorded with each round.
     for rules in [r#"{"RedundancyZoneTag":"zone"}"#, "{}"] {
         let promoter = serde_json::from_str::<PolicySettings>(rules).expect("valid rules").promoter();
         let record =

@@ -1,5 +1,8 @@
 //! The zones scenario: each of three zones has a voter and a standby (a healthy non-voter that can replace it). A voter
 //! fails, then a whole zone.
+//!
+//! A scenario is a scripted demo on a local cluster. While a phase waits, it polls the cluster; an `Observation` is the
+//! result of one poll. The `screen` is the demo's terminal display.
 
 use super::phase::{Phase, PhaseError, PhaseTimeout, Scenario};
 use super::steps::no_response;
