@@ -2,14 +2,14 @@
 //! `--act`. Membership is verified by querying etcd itself; in a member list such as `n0 n1 (n2)`, parentheses mark a
 //! learner. `run_once` runs the watcher with `--once`, and expects an exit code and a text.
 
-mod access;
-mod adapter;
-mod conformance;
-mod health;
-mod members;
-mod operator;
-mod proxy;
-mod watcher;
+mod access; // Client certificates, authentication and wrong endpoints.
+mod adapter; // The etcd adapter as a library.
+mod conformance; // Autopilot's conformance suites for Raft adapters.
+mod health; // The watcher's health checks.
+mod members; // Fixture: etcd processes.
+mod operator; // The watcher's operator API.
+mod proxy; // Fixture: a TCP proxy that injects faults.
+mod watcher; // Fixture: watcher processes.
 
 use base64::prelude::*;
 use live_tests::http::get;

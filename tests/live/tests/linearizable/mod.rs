@@ -3,12 +3,12 @@
 //! `LIVE_SEED` repeats the choices of a run, but not its timing. `LIVE_SECONDS` sets the minimum duration of the
 //! faults.
 
-mod clients;
-mod leases;
-pub(crate) mod namespaces;
-mod nemesis;
-mod partitions;
-mod porcupine;
+mod clients; // The clients, which record the history.
+mod leases; // Provokes stale reads with a misconfigured lease.
+pub(crate) mod namespaces; // One network namespace per server.
+mod nemesis; // Injects kills, freezes and damaged logs.
+mod partitions; // Injects network partitions.
+mod porcupine; // Checks a history with porcupine, a linearizability checker in Go.
 
 use std::sync::{LazyLock, Mutex};
 

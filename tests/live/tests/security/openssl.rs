@@ -7,7 +7,8 @@ use live_tests::{Agent, wait_for};
 
 use super::Credentials;
 
-/// `issue NAME SIGNER EXTENSIONS [DAYS [KEY-OPTIONS]]` writes NAME.pem and NAME-key.pem.
+/// A shell function: `issue NAME SIGNER EXTENSIONS [DAYS [KEY-OPTIONS]]` writes NAME.pem and NAME-key.pem. In the
+/// tests, `ca` is the root certificate, `mid` an intermediate one and `n1` the server's.
 const FUNCTIONS: &str = r#"
 umask 077
 CA='basicConstraints=critical,CA:TRUE'

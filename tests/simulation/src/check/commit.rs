@@ -127,7 +127,7 @@ impl CommittedLog {
         false
     }
 
-    /// Checks one step.
+    /// Checks one step, in which one server's Raft core has handled one input.
     ///
     /// # Errors
     /// A server commits a conflicting entry, or commits too early.
@@ -152,6 +152,7 @@ impl CommittedLog {
                 }
             }
         }
+        // Each new commit index, with the index of the configuration that was in force when it was reached.
         for (through, in_force) in &step.commits {
             let count = self.positions.get(&(history, *through)).map_or(0, |position| position + 1);
             if count as u64 > committed_before {

@@ -1,5 +1,7 @@
 //! Checks that a leader holds every entry that was committed in an earlier term (invariant S6 in
 //! `tests/simulation/README.md`).
+//!
+//! A `Step` describes one server's Raft core just after it has handled one input; `step.before` is its earlier state.
 
 use raft::core::Role;
 

@@ -21,7 +21,7 @@ pub struct MatchIndexes {
 }
 
 impl MatchIndexes {
-    /// Checks one step.
+    /// Checks one step, in which one server's Raft core has handled one input.
     ///
     /// # Errors
     /// A match index decreased, or the leader went back to a replaced incarnation.

@@ -12,6 +12,8 @@ use crate::state_machine::{Snapshot, StateMachine};
 /// The state after every index of every history, as first reached by any server.
 #[derive(Debug, Default)]
 pub struct StateMachineSafety {
+    /// By history, which is identified by the entry id of its restore: the term, the state hash and the configuration
+    /// index after each entry.
     states: BTreeMap<EntryId, Vec<(Term, u64, LogIndex)>>,
 }
 

@@ -2,6 +2,6 @@
 //! mailgun/holster, a Go library with which it interoperates.
 
 mod holster;
-mod random;
-mod scenarios;
-mod world;
+mod random; // Seeded runs under random faults.
+mod scenarios; // Scripted scenarios.
+mod world; // The simulator.

@@ -35,7 +35,8 @@ const ELSEWHERE: &[(&str, &str, &str)] = &[
     ("M15", "raft/src/core/tests/membership.rs", "lagging_voter_reports_server_that_change_depends_on"),
 ];
 
-/// Items whose scenarios detect no planted defect, with the reason. "The swarm" is the seeded random simulation.
+/// Items whose scenarios detect no planted defect, with the reason. "The swarm" is the seeded random simulation, "the
+/// window" is the limit on append requests in flight, and "the driver" does the I/O around the pure Raft core.
 const WITHOUT_DEFECT: &[(&str, &str)] = &[
     ("R08", "no planted defect confuses responses from before and after a disk loss"),
     ("R21", "no planted defect widens the window"),

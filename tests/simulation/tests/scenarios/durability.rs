@@ -1,4 +1,7 @@
 //! Hung disks under autopilot's default limits and intervals.
+//!
+//! Autopilot must notice a failure within `DETECTION_TIME`. The disks hang for `RECOVERY_TIME`, which is much longer.
+//! `mark_end_of_setup` lets the mutation tests tell a failure of the scenario from a failure of its setup.
 
 use simulation::check::availability::{DETECTION_TIME, RECOVERY_TIME};
 use simulation::control_plane::{AutopilotSettings, Policy};

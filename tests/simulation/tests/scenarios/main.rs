@@ -1,36 +1,36 @@
 //! Scripted scenarios. Every invariant is checked after every event, so most scenarios only need to inject the faults.
 //! Test prefixes such as `e02_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
 
-mod autopilot;
-mod baseline;
-mod bounds;
-mod catalogue;
-mod clusters;
-mod completions;
-mod defects;
-mod durability;
-mod elections;
+mod autopilot; // Membership automation on a running cluster.
+mod baseline; // Runs without faults.
+mod bounds; // Limits that must hold across leader changes.
+mod catalogue; // Checks that every known failure mode has a test.
+mod clusters; // Two clusters whose servers, disks and addresses get mixed up.
+mod completions; // Disk write completions that arrive merged, late or repeated.
+mod defects; // Mutation tests: the scenarios must detect deliberate bugs.
+mod durability; // Autopilot with hung disks.
+mod elections; // Terms, votes and elections.
 mod follower_reads;
-mod identity;
-mod joint;
-mod latency;
-mod lease_promises;
-mod leases;
-mod membership;
-mod outliers;
-mod overrides;
-mod partial;
-mod policies;
-mod readiness;
-mod reads;
-mod replication;
-mod resizing;
-mod restarts;
-mod restores;
-mod rounds;
+mod identity; // Wiped or rolled-back disks, and changed addresses.
+mod joint; // Joint consensus.
+mod latency; // Slow disks and distant links.
+mod lease_promises; // A voter's promise not to elect another server during a lease.
+mod leases; // Which server may serve a read, and until when.
+mod membership; // Single-server membership changes.
+mod outliers; // Autopilot with servers that are much slower than the rest.
+mod overrides; // Operator overrides, such as drains, across a failover.
+mod partial; // Partial network partitions.
+mod policies; // Autopilot's zone and upgrade policies.
+mod readiness; // Autopilot on a leader whose view is out of date.
+mod reads; // Lease reads across a process pause.
+mod replication; // Replication and commit.
+mod resizing; // Clusters that grow and shrink.
+mod restarts; // Rebuilding the state machine after a restart.
+mod restores; // Restores of a backup that reach only some servers.
+mod rounds; // Single iterations of autopilot's control loop, without a cluster.
 mod snapshots;
-mod streams;
-mod votes;
+mod streams; // Lost, late and duplicated replication messages.
+mod votes; // Votes and pre-votes, step by step.
 
 use std::time::Duration;
 

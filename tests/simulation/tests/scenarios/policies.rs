@@ -1,5 +1,7 @@
 //! Autopilot with the built-in policies that move votes: one voter per zone, and upgrades in which servers of the new
 //! version take over from the old voters. `world.fleet` holds the state of the simulated machines and applications.
+//!
+//! `swarm::run` runs a random simulation, given a seed and a number of events.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,6 +2,8 @@
 //! `tests/simulation/README.md`), and that the state that autopilot reports is then exact (A15).
 //!
 //! Operator overrides also apply: a cordoned server must not be promoted, and a drained one must give up its vote.
+//!
+//! The `Fleet` is the simulator's record of the machines, and an `AutopilotTask` is autopilot running on the leader.
 
 use std::collections::BTreeSet;
 
@@ -65,6 +67,7 @@ pub fn check_membership(
     }
     let (members, voter_count) = (configuration.servers().len(), configuration.voters_count());
     let eligible = configuration.servers().iter().filter(|member| !is_blocked(&member.id)).count();
+    // `Policy::Unsafe` is a test policy that proposes unsafe changes, and aims for `UnsafePromoter::VOTERS` voters.
     let expected = members.min(UnsafePromoter::VOTERS).min(eligible.max(1))
         ..=UnsafePromoter::VOTERS.max(settings.config.min_quorum);
     if settings.policy == Policy::Unsafe && dead.is_empty() && !expected.contains(&voter_count) {
@@ -86,6 +89,7 @@ fn is_last_in_zone(
         (!builtin.is_read_replica(node)).then_some(node % builtin.zones)
     };
     let same_zone = configuration.servers().iter().filter(|server| zone(&server.id) == zone(&dead.id));
+    // The zone policy keeps a zone's last server only if no `target` number of voters is configured.
     let keeps_zones = builtin.policies.zones.is_some() && builtin.policies.target.is_none();
     keeps_zones && zone(&dead.id).is_some() && same_zone.count() == 1
 }

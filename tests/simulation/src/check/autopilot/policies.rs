@@ -302,7 +302,8 @@ impl<'a> PolicyView<'a> {
         let (new, old): (Vec<_>, Vec<_>) = self.eligible().partition(|server| self.is_new(server));
         let has_old_voters = old.iter().any(|server| server.is_voter());
         let voters = if has_old_voters { self.voters(None).count() } else { 0 };
-        // A takeover must not lower the number of voters that the cluster had, nor go below the minimum.
+        // A takeover must not lower the number of voters that the cluster had while all were healthy and stable
+        // (`stable_size`), nor go below the minimum.
         let previous_size = self.state.stable_size.unwrap_or_default().min(voters);
         let needed = if old.len() > 1 { old.len().max(3) } else { 1 }.max(previous_size).max(self.min_quorum);
         new.len() >= needed && self.covers_as_many_domains(&new, &old)

@@ -1,4 +1,5 @@
-//! A brute-force checker that follows the definition: it tries every subset of the unknown operations, in every order.
+//! A brute-force linearizability checker that follows the definition. An operation with an `Unknown` outcome may or may
+//! not have taken effect, so it tries every subset of those, in every order. A `Refused` operation had no effect.
 
 use super::*;
 use crate::linearizable::history::{apply, is_valid_output};
