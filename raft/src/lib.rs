@@ -17,6 +17,8 @@
 //! * [`recovery`] recovers a cluster from quorum loss; [`sessions`] apply a request exactly once.
 //! * [`digest`] finds replicas whose state has diverged.
 //! * [`election`] is leader election alone, without a log.
+//! * `compat` (feature `tokio`) is hashicorp/raft's legacy peer API, and `stream` delivers committed commands to an
+//!   application that owns its state.
 //!
 //! # A single-server cluster on disk
 //!

@@ -9,6 +9,9 @@
 //! or a timeout. The RPC is sent only to a leader that advertises it, because other implementations would
 //! close the connection. Reads wait until the leader's first heartbeat reveals its features, and fail with
 //! `ReadNotSpoken` if it does not support follower reads.
+//!
+//! `self.out` collects the effects for the caller to perform. `self.restore.installed_index()` is the index at which a
+//! snapshot last replaced the state.
 
 use std::collections::VecDeque;
 

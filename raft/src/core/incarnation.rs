@@ -19,6 +19,9 @@
 //! * a wiped bootstrap member that, before any leader contacts it, gets a vote request from a member that has
 //!   only the first entry: this looks like the initial election;
 //! * a wiped server that an operator bootstraps again.
+//!
+//! A *user snapshot* is an external snapshot, such as a backup, that is restored into the cluster. `self.out` collects
+//! the effects for the caller to perform, and `self.writes` holds effects back until the writes they need are durable.
 
 use std::collections::BTreeMap;
 
@@ -66,6 +69,7 @@ impl RaftCore {
                 other => self.out.extend(self.writes.after_entries(last, other)),
             }
         }
+        // `StartedOver` announces the new incarnation.
         self.out.push(Effect::Notify(Event::StartedOver { incarnation }));
     }
 
@@ -198,6 +202,7 @@ impl RaftCore {
         }
         progress.incarnation = Some(incarnation);
         if voter.is_some_and(|configured| configured != incarnation) {
+            // `NotCounted`: this voter does not count towards quorums until it is readmitted.
             self.out.push(Effect::Notify(Event::NotCounted { id: from.clone() }));
         }
     }
@@ -287,6 +292,7 @@ impl RaftCore {
         }
         match server.suffrage {
             Suffrage::Voter if incarnation != server.incarnation => {
+                // A non-voter with any incarnation but `BOOTSTRAP` awaits readmission. `PENDING` matches no disk.
                 let marker = if incarnation.is_bootstrap() { Incarnation::PENDING } else { incarnation };
                 let demoted = self.configuration().with(Server {
                     suffrage: Suffrage::Nonvoter,

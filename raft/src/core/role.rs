@@ -61,6 +61,7 @@ pub(super) struct Leader {
     /// A restore of an external snapshot, such as a backup, that has not started yet, and the index that the snapshot
     /// must exceed.
     pub(super) restore_requested: Option<(RequestId, LogIndex)>,
+    /// The restore in progress.
     pub(super) restoring: Option<Restoring>,
     pub(super) reads: VecDeque<PendingRead>,
     /// The first sequence number of the read round in progress: the requests that confirm leadership for pending reads.

@@ -6,12 +6,12 @@
 //! log/00000000000000000009.log   the last: frames are appended here
 //! ```
 //!
-//! Each call to [`write`](LogStore::write) produces one frame, with one write and one `fdatasync`, however
-//! many entries, votes and truncations it holds. Truncation appends a record and nothing is overwritten, so
-//! the call is atomic across a crash. A call with more than 16 MiB is split into several frames, and a crash
-//! may keep only a prefix of its writes. Each segment starts with the term, vote and log bounds at that
-//! moment, and is renamed into place only once those are durable. A fully compacted segment is deleted after
-//! the compaction record is synced.
+//! Each call to [`write`](LogStore::write) produces one frame (a checksummed batch of records), with one write and
+//! one `fdatasync`, however many entries, votes and truncations it holds. Truncation appends a record and nothing is
+//! overwritten, so the call is atomic across a crash. A call with more than 16 MiB is split into several frames, and a
+//! crash may keep only a prefix of its writes. Each segment starts with the term, vote and log bounds at that moment,
+//! and is renamed into place only once those are durable. A fully compacted segment is deleted after the compaction
+//! record is synced.
 //!
 //! After each write is synced, it is sealed: a sync marker (an empty frame) or the start of a new segment records that
 //! it is durable, so that recovery can tell corruption from a torn write.
@@ -22,14 +22,14 @@
 //!
 //! Byte layouts: frames in `wal/frame.rs`, records in `wal/record.rs`.
 
-mod check;
-mod evicted;
+mod check; // Verifies the segments of a log that is in use.
+mod evicted; // Committed entries that recovery leaves on disk, to be read later.
 mod frame;
 mod preallocation;
 mod record;
 mod recovery;
-mod rewrite;
-mod sealed;
+mod rewrite; // Repairs the log by writing it again from memory.
+mod sealed; // Reads the finished segments: all but the last.
 mod segment;
 
 use std::collections::VecDeque;
@@ -110,7 +110,7 @@ impl fmt::Debug for FileLog {
     }
 }
 
-/// The state of the log after recovery.
+/// The open segment, and the state of the log. It exists once the log has been recovered.
 struct ActiveSegment {
     file: Box<dyn File>,
     path: PathBuf,
@@ -162,7 +162,7 @@ impl Segments {
         }
     }
 
-    /// The oldest segment with an entry after `base`, or the current one if there is none.
+    /// The oldest segment with an entry after `base` (the last compacted entry), or the current one if there is none.
     fn first_needed(&self, base: EntryId) -> u64 {
         self.list
             .iter()

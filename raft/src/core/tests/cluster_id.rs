@@ -2,7 +2,8 @@
 //!
 //! Every request carries the sender's cluster id. An id is either generated at bootstrap, or *assigned* later to a
 //! cluster that an older version created without one. A forced recovery from quorum loss generates a *recovered* id.
-//! A *legacy* leader runs hashicorp/raft, which has no ids.
+//! A *legacy* leader runs hashicorp/raft, which has no ids. The raw id 0 means that the cluster has none, and
+//! `ClusterId::UNKNOWN` that this server has not learned it yet.
 
 use raft_types::ClusterId;
 
@@ -184,7 +185,7 @@ fn candidate_without_id_accepts_id_reported_by_member() {
     assert!(accepts(&core, "c", 0));
 }
 
-/// A restored user snapshot would make the id permanent here, although the others may never commit it.
+/// Restoring a backup would make the id permanent on this server, although the others may never commit it.
 #[test]
 fn restore_waits_until_cluster_id_is_committed() {
     let mut cluster = Cluster::new(&["a", "b", "c"], &[]);

@@ -14,7 +14,9 @@ use crate::driver::shared_lease::SharedLease;
 pub(in crate::driver) struct Views {
     pub(in crate::driver) metrics: MetricsSubscribers,
     pub(in crate::driver) leadership: watch::Receiver<Option<Leadership>>,
+    /// The settings that can change at run time.
     pub(in crate::driver) reloadable: watch::Receiver<ReloadableConfig>,
+    /// Subscribes observers to the server's events.
     pub(in crate::driver) observations: ObservationSource,
     /// The latest lease read, which handles can reuse.
     pub(in crate::driver) lease: SharedLease,

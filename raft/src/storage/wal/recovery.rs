@@ -87,6 +87,7 @@ pub(super) fn run(log: &FileLog, bytes_max: usize) -> Result<Recovery, StorageEr
     let bytes = log.options.segment_bytes.saturating_mul(sealed_segments.len() as u64);
     let threads =
         if bytes < BYTES_FOR_THREADS { 1 } else { thread::available_parallelism().map_or(1, usize::from) };
+    // All segments but the last are sealed: complete and durable.
     sealed::read(fs, sealed_segments, threads.min(THREADS_MAX), &mut |(sequence, path), records| {
         replay.replay_batch(*sequence, path, records)
     })?;
