@@ -59,6 +59,7 @@ fn three_atomic() -> Situation {
     three_voters().with(|inputs| inputs.capabilities.atomic = true)
 }
 
+/// Returns the reason code of each decision in one round.
 fn refusals(situation: &Situation, promoter: &dyn Promoter) -> Vec<&'static str> {
     situation.round(promoter).plan.decisions.iter().map(|decision| decision.reason.code()).collect()
 }
@@ -75,6 +76,7 @@ fn distant(round_trip: u64) -> Situation {
     })
 }
 
+/// The server no longer responds to the leader, but the application still reports it as alive.
 fn hung(situation: Situation, id: &str) -> Situation {
     situation.failed(id).status(id, NodeStatus::Alive)
 }
@@ -143,6 +145,7 @@ fn preview_predicts_unreachable_threshold() {
 #[test]
 fn hung_voters_are_demoted_if_that_raises_tolerance() {
     let (four, five) = (three_atomic().voter("n4"), three_atomic().voter("n4").voter("n5"));
+    // `step_text` describes the change that one round chooses, and is empty if there is none.
     assert_eq!(step_text(&hung(four.clone(), "n4"), &StablePromoter), "demote server n4");
     assert_eq!(step_text(&hung(hung(five.clone(), "n4"), "n5"), &StablePromoter), "demote server n4");
     assert_eq!(step_text(&hung(five, "n4"), &StablePromoter), "");
@@ -194,6 +197,7 @@ fn lasting_outlier_gives_up_leadership() {
         step_text(&outlier(three_atomic(), "n1", "30s"), &StablePromoter),
         "transfer leadership to server n2"
     );
+    // A cordon is an operator's order not to promote the server or make it the leader.
     assert_eq!(
         step_text(&outlier(three_atomic(), "n1", "30s").cordoned("n2"), &StablePromoter),
         "transfer leadership to server n3"
@@ -212,6 +216,7 @@ fn lasting_outlier_is_swapped_for_faster_standby() {
     assert_eq!(step_text(&with_latency(slow.clone(), "n4", "commit-time", "150ms"), &KeepThreeVoters), "");
     assert_eq!(step_text(&slow.clone().meta("n3", "keep", "pinned"), &KeepThreeVoters), "");
     assert_eq!(
+        // `FixedPromoter` always proposes the given changes.
         step_text(&slow.clone(), &FixedPromoter(Changes::default())),
         "",
         "this promoter proposes no standby"

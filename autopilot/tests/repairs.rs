@@ -36,8 +36,8 @@ impl Promoter for ReplaceUnhealthy {
     }
 }
 
-/// Three voters, which is the usual size of the cluster (`stable_size`), on a Raft implementation that cannot swap a
-/// voter atomically.
+/// Three voters, on a Raft implementation that cannot swap a voter atomically. `stable_size` is the number of voters
+/// that autopilot maintains: the most that were healthy together for the stabilization time.
 fn three() -> Situation {
     Situation::new("n1")
         .voter("n2")
@@ -45,8 +45,8 @@ fn three() -> Situation {
         .with(|inputs| (inputs.memory.stable_size, inputs.capabilities.atomic) = (Some(3), false))
 }
 
-/// Three voters, with the removal limit (the budget) and the change rate limit exhausted, and the removal cool-down
-/// running.
+/// Three voters, with the rate limits on removals (the budget) and on all changes used up. The cool-down, the minimum
+/// pause after a voter's removal, has just begun.
 fn exhausted() -> Situation {
     three().with(|inputs| {
         (inputs.memory.removals, inputs.memory.changes) = (vec![inputs.now; 5], vec![inputs.now; 30]);
@@ -62,6 +62,7 @@ fn findings(situation: &Situation) -> String {
 #[test]
 fn exhausted_limits_delay_no_step_of_a_replacement() {
     let broken = exhausted().failed("n3").nonvoter("n4");
+    // `step_text` describes the change that one round chooses, and is empty if there is none.
     assert_eq!(step_text(&broken, &ReplaceUnhealthy), "promote server n4 at n4.test:8300");
     let atomic = broken.with(|inputs| inputs.capabilities.atomic = true);
     assert_eq!(step_text(&atomic, &ReplaceUnhealthy), "replace voter n3 with standby n4");
@@ -94,6 +95,7 @@ fn failed_repair_is_retried_if_nothing_else_is_due() {
 
 #[test]
 fn server_counts_once_against_budget() {
+    // The same server is first swapped out or demoted, and then removed. `class` is the way in which it is dead.
     let inputs = three().failed("n3").inputs;
     let (at, term, by, why) = (inputs.now, inputs.term, &Actor::AUTOPILOT, &Reason::Stale);
     let performed = Performed { at, term, by, why, index: None, incarnation: None };
@@ -113,6 +115,7 @@ fn low_tolerance_is_reported_with_cause_and_remedy() {
     let mut paused = three().failed("n3").nonvoter("n4");
     paused.apply_override(OverrideRequest::Pause { lasts: MINUTE, why: String::new() });
     let four = three().voter("n4").failed("n4").with(|inputs| inputs.memory.stable_size = Some(4));
+    // A cordon bars a server from promotion and leadership. A drain also takes its vote away.
     for (situation, remedy) in [
         (paused, "resume autopilot"),
         (three().failed("n3").nonvoter("n4").cordoned("n4"), "uncordon it"),

@@ -1,7 +1,8 @@
 //! Tests the policy for read replicas, servers that never vote.
 //!
 //! Each test describes a cluster with the `Situation` fixture. It then runs one round (iteration) of autopilot's
-//! control loop, or calls the policy directly through `Situation::ask`.
+//! control loop, or calls the policy directly through `Situation::ask`. A policy is a `Promoter`, and the default one,
+//! `StablePromoter`, promotes every server that has been healthy for long enough.
 
 use std::time::Duration;
 
@@ -113,6 +114,7 @@ fn read_replica_keeps_type_when_application_forgets_it() {
     let round = situation.stale("n4").round(&policy());
     let decision =
         round.plan.decisions.iter().find(|d| d.server.as_str() == "n4" && d.action == Action::Remove);
+    // `Grace`: the removal waits for a grace period, which must be that of a read replica.
     let Reason::Grace { required, .. } = decision.unwrap().reason else { panic!("{decision:?}") };
     assert_eq!(required, Duration::from_secs(600));
     assert_eq!(round.state.servers[&ServerId::from("n4")].node_type, NodeType::READ_REPLICA);

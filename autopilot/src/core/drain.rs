@@ -1,4 +1,7 @@
 //! Drains servers at an operator's request: transfers leadership away from them, and then demotes them.
+//!
+//! A `Candidate` is a step (a membership change or leadership transfer) that the planner considers, or the reason why
+//! it is not allowed. It is unrelated to Raft's candidate role. `Safety` checks whether a step is allowed.
 
 use raft_types::ServerId;
 

@@ -1,8 +1,11 @@
-//! Per-server health checks, and the time from which a server counts as stable.
+//! Per-server health checks, and the time from which a server counts as stable: healthy for long enough to vote.
 //!
 //! A status that the application reports takes effect immediately. A failed measurement first makes the server suspect
 //! (it is listed in `doubts`), and unhealthy only once enough recent samples agree. Recovery uses stricter limits.
 //! `HealthPolicy::reference` selects the simpler rules of hashicorp/raft-autopilot.
+//!
+//! The application is the program that embeds autopilot. `Inputs` holds its server list (`known`) and statistics
+//! (`fetched`), and the `view` of the Raft implementation (the engine). A flap is a change from healthy to unhealthy.
 
 use std::time::Duration;
 
@@ -43,6 +46,7 @@ pub(super) struct Thresholds<'a> {
 #[derive(Clone, Copy, Debug)]
 struct Limits {
     last_contact: Duration,
+    /// In log entries.
     behind: u64,
 }
 
@@ -210,6 +214,7 @@ fn reported_reasons(
     reasons: &mut Vec<HealthReason>,
 ) {
     let view = &thresholds.inputs.view;
+    // `OnFollower`: autopilot runs on a follower, and only the leader measures health.
     let on_follower = thresholds.leader.is_none() && !view.is_leader && view.leader.is_some();
     if thresholds.leader.is_none() {
         reasons.push(if on_follower { HealthReason::OnFollower } else { HealthReason::NoLeader });
@@ -296,8 +301,9 @@ fn sampled_verdict(
     }
 }
 
-/// Returns until when the server counts as joining. This applies to a non-voter that has never been healthy, while
-/// it receives entries, or receives a snapshot and responds.
+/// Returns until when the server counts as joining, which protects it from removal. This applies to a non-voter that
+/// has never been healthy, while it receives entries, or receives a snapshot and responds. `policy.joining` is how long
+/// the protection lasts after its latest progress.
 pub(super) fn joining_until(
     thresholds: &Thresholds<'_>,
     id: &ServerId,
@@ -333,6 +339,7 @@ pub(super) fn stable_at(
     if !history.healthy {
         return Time::NEVER;
     }
+    // A flapping server becomes stable later than this.
     let undamped = if is_voter && history.since.since(first_state_at) <= required {
         history.since
     } else {

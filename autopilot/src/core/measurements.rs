@@ -15,7 +15,7 @@ use super::inputs::KnownServers;
 use super::probe::Probe;
 use crate::model::{ClusterView, Config, History, Latency, LatencyStats, Links};
 
-/// An outlier's commit time exceeds this multiple of the usual one, plus the margin.
+/// An outlier's commit time exceeds this multiple of the median among the voters, plus the margin.
 const OUTLIER_FACTOR: u32 = 4;
 const OUTLIER_MARGIN: Duration = Duration::from_millis(50);
 /// How long a server must be an outlier before it loses its vote or leadership. It spans three periodic probes of an

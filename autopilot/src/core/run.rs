@@ -4,6 +4,9 @@
 //! Each tick of the control loop is an update. It runs a round, which computes the cluster state and chooses at most
 //! one step. Between rounds, the run schedules probes (no-op entries that show which servers can persist) and tracks
 //! when it last stored the ledger, the autopilot state that survives a failover.
+//!
+//! A step is a membership change or a leadership transfer. A round that reconciles may choose one; other ticks only
+//! watch. The engine is the Raft implementation, and the application is the program that embeds autopilot.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -65,6 +68,7 @@ pub struct Run {
     update_interval: Duration,
     reconcile_interval: Duration,
     config: Option<Config>,
+    /// The application's latest list of servers.
     known: KnownServers,
     known_at: Time,
     cool_downs: Vec<CoolDown>,
@@ -287,7 +291,8 @@ impl Run {
         due
     }
 
-    /// Records a finished probe: the time for which it waited for a server counts towards that server's stall.
+    /// Records a finished probe. The time for which it waited for a server counts towards that server's stall timeout,
+    /// after which a server that persists nothing is unhealthy.
     pub fn probed(&mut self, probe: &Probe) {
         self.measurements.probed(probe);
         for (id, history) in self.memory.servers.iter_mut().filter(|(_, history)| history.healthy) {

@@ -1,5 +1,8 @@
 //! Builds the cluster state from the data of the Raft engine, the application and the promoter (the policy that selects
 //! the voters), and the history for the next round (iteration) of the control loop.
+//!
+//! The engine is the Raft implementation, and the application is the program that embeds autopilot. A server is stable
+//! once it has been healthy for the stabilization time. A flap is a change from healthy to unhealthy.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -19,7 +22,8 @@ use crate::model::{
 };
 use crate::promoter::Description;
 
-/// Returns the state, without the final `blocked_by` (which depends on decisions), and each server's history.
+/// Returns the state and each server's history. `blocked_by`, the reason why a server is not a voter, is not final
+/// yet, because it depends on this round's decisions.
 pub(super) fn build_state(
     inputs: &Inputs,
     config: &Config,
@@ -65,9 +69,10 @@ pub(super) fn build_state(
     // The promoter's memory is the state that it keeps between rounds.
     state.set_encoded_memory(inputs.history().encoded_memory());
     let eligible = mark_blocked(inputs, &mut state, policy);
+    // A server that rejoined after its automatic removal may count as stable early.
     returning::mark_stable(inputs, config, policy, &mut state);
     describe(inputs, &mut state, policy, &mut descriptions);
-    // The promoter may set that size itself.
+    // The promoter may set the stable size itself.
     let target = state.details.get(State::VOTERS_WANTED).and_then(|text| text.parse::<usize>().ok());
     // Above five, round up to an odd size, so that a cluster of seven keeps its size while one server is missing.
     // Otherwise the rolling-upgrade policy would mistake its six voters for three old and three new servers.
@@ -114,8 +119,11 @@ struct Sources<'a> {
     config: &'a Config,
     first_state_at: Time,
     thresholds: Thresholds<'a>,
+    /// What the application reports about each server.
     known: Cursor<'a, KnownServer>,
+    /// The statistics from the engine.
     engine: Cursor<'a, ServerStats>,
+    /// The statistics from the application, if it supplies any.
     fetched: Option<Cursor<'a, ServerStats>>,
     previous: Cursor<'a, ServerHistory>,
 }
@@ -173,6 +181,7 @@ fn evaluate_member(
         (false, true) => RaftState::Voter,
         (false, false) => RaftState::Nonvoter,
     };
+    // A joining server is a non-voter that has never been healthy, but is catching up.
     let previous_index = previous.map(|previous| previous.stats.last_index);
     server.joining_until = health::joining_until(thresholds, id, is_voter, previous_index, history);
     let was_ever_healthy = history.proven;
@@ -218,7 +227,8 @@ pub(super) fn summarise(state: &mut State) {
     };
 }
 
-/// Adds the promoter's descriptions. It sees the state without them, so the order of servers does not matter.
+/// Adds the promoter's descriptions (each server's role and details). It sees the state without them, so the order of
+/// servers does not matter. Also computes the optimistic failure tolerance, which counts promotable non-voters.
 fn describe(inputs: &Inputs, state: &mut State, policy: &mut Policy<'_>, descriptions: &mut [Description]) {
     policy.describe(state, descriptions);
     for (server, description) in state.servers.values_mut().zip(descriptions) {
@@ -264,6 +274,7 @@ pub(super) fn next_history(
         voter_removed_at: previous.voter_removed_at,
         // The records of removed servers.
         tombstones: returning::tombstones(previous, state),
+        // The refusals and completed drains that were reported as events are filled in later.
         refused: Vec::new(),
         drained: CopyOnWrite::default(),
     }

@@ -1,4 +1,4 @@
-//! Errors returned by requests to a running autopilot.
+//! Errors returned by requests to a running autopilot. The engine is the Raft implementation that autopilot manages.
 
 use raft_types::{LogIndex, ServerAddress, ServerId, Term};
 use thiserror::Error;
@@ -110,7 +110,8 @@ impl From<ClusterError> for AddServerError {
     }
 }
 
-/// Why an operator override (such as a cordon, drain or pause) was rejected. Nothing was changed.
+/// Why an operator override was rejected. Nothing was changed. Overrides include a pause, a cordon (a server gains no
+/// vote or leadership) and a drain (it also gives them up).
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OverrideError {
@@ -152,7 +153,7 @@ impl From<ClusterError> for RemoveServerError {
     }
 }
 
-/// Why a dry-run plan was not applied. Nothing was changed.
+/// Why a dry-run plan, which the messages call a proposal, was not applied. Nothing was changed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ApplyError {

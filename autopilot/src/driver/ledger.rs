@@ -1,6 +1,9 @@
 //! Loads and stores the ledger, the autopilot state that survives a failover: health history, tombstones (records of
 //! removed servers), operator overrides and the audit log. A new leader loads it from the application, and then passes
 //! each new version back to be stored.
+//!
+//! `Task` is the autopilot task. Its `external` calls the application and the Raft implementation, its `loop_state` is
+//! what the control loop carries between rounds (iterations), and `shared` is what it shares with its handles.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,6 +60,7 @@ impl Task {
         self.ledger_load_error = None;
         let Some(stored) = stored else { return };
         let decoded = Ledger::decode(&stored.ledger);
+        // `age_min` and `age` are a lower and an upper bound on the age of the stored ledger.
         let imported = decoded.and_then(|ledger| {
             Ok((
                 ledger.import_between(inputs, stored.age_min, stored.age)?,

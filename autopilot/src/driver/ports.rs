@@ -1,5 +1,8 @@
 //! Calls the Raft engine, the application and the promoter (the policy that selects the voters). Each call has a
 //! timeout and is isolated from the autopilot task.
+//!
+//! The engine is the Raft implementation (`Cluster`), and the application is the program that embeds autopilot. The
+//! traits for both are called ports, as in "ports and adapters".
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,6 +63,7 @@ pub(super) struct CallSlots {
 struct EngineReport {
     view: ClusterView,
     capabilities: Capabilities,
+    /// Conditions that the engine reports for the operator, such as being unable to take writes.
     alarms: Vec<Finding>,
     latencies: BTreeMap<ServerId, Latency>,
 }
@@ -110,7 +114,7 @@ impl ExternalCalls {
         self.change(|cluster| async move { cluster.finish_joint_change().await }).await
     }
 
-    /// Returns how many followers can and cannot connect to this server.
+    /// Returns how many followers can (`alive`) and cannot (`dead`) connect to this server.
     async fn leader_reachability(&self) -> Option<Witnesses> {
         let application = self.application.clone();
         let query = async move { application.leader_reachability().await };
@@ -125,14 +129,15 @@ impl ExternalCalls {
         self.faults.record("links", result.await).unwrap_or_default()
     }
 
+    /// Waits until this server has applied everything that earlier leaders committed.
     pub(super) async fn caught_up(&self, timeout: Duration) -> Result<(), ClusterError> {
         let cluster = self.cluster.clone();
         let result = self.slots.catch_up.call(timeout, async move { cluster.caught_up().await });
         result.await.unwrap_or_else(|error| Err(ClusterError::Unavailable { reason: error.to_string() }))
     }
 
-    /// Gathers the inputs from the engine and the application, and the engine's alarms. The task adds the
-    /// overrides.
+    /// Gathers the inputs from the engine and the application, and the engine's alarms. The task adds the operator
+    /// overrides. `loop_state` is what the control loop carries from one iteration to the next.
     pub(super) async fn gather(
         &self,
         now: Time,
@@ -287,6 +292,7 @@ impl ExternalCalls {
     ) -> Result<Option<LogIndex>, ClusterError> {
         self.change(move |cluster| async move {
             let capabilities = cluster.capabilities();
+            // The configuration index for a compare-and-set, if the engine supports that.
             let expected = expected(base_index, capabilities);
             let index = match change {
                 Change::Step(Step::Promote { id, address }) => cluster.add_voter(id, address, expected).await,

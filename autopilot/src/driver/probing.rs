@@ -3,6 +3,10 @@
 //!
 //! The autopilot task polls the Raft engine itself. Engines without compare-and-set check a change against the last
 //! view that they returned, so no other task may request a view between a decision and its step.
+//!
+//! The engine is the Raft implementation, a view is its report of the cluster, and a step is a membership change or a
+//! leadership transfer. `Purpose` is the question that a probe answers, `Probe` its observations, `Probing` adds the
+//! polling schedule, and `RunningProbe` the write in flight.
 
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -30,6 +34,7 @@ impl Task {
         let requested_at = self.now();
         if let Ok(mut view) = self.external.view().await {
             probing.probe.observe(requested_at, &view);
+            // `fetched` holds the application's own server statistics, if it supplies any.
             let fetches_stats =
                 self.recent_rounds.newest().is_some_and(|record| record.inputs.fetched.is_some());
             let mut unmeasured =
@@ -52,6 +57,7 @@ impl Task {
         }
         let is_over = probing.is_over(&state, &self.overrides, self.now());
         if is_over {
+            // Pass the result to the control loop's health tracking, and to the record of slow disks (`conditions`).
             self.loop_state.probed(&probing.probe);
             self.conditions.probed(&probing.probe, &state);
         }

@@ -31,6 +31,7 @@ pub(super) struct Published {
     pub(super) state: watch::Sender<Arc<State>>,
     pub(super) plan: watch::Sender<Arc<Plan>>,
     status: watch::Sender<Status>,
+    /// The operator's manual exceptions to autopilot's decisions, such as a pause.
     overrides: watch::Sender<Arc<Overrides>>,
     /// The warnings for the operator.
     findings: watch::Sender<Arc<[Finding]>>,
@@ -79,8 +80,9 @@ impl Drop for Published {
 
 /// Everything that one run of autopilot owns.
 pub(super) struct Task {
-    /// The Raft engine, the application and the promotion policy.
+    /// The Raft implementation (the engine), the application that embeds autopilot, and the promotion policy.
     pub(super) external: ExternalCalls,
+    /// The channels and flags that the task shares with its handles.
     pub(super) shared: Arc<Shared>,
     pub(super) requests: mpsc::Receiver<Request>,
     pub(super) published: Published,
@@ -105,7 +107,7 @@ pub(super) struct Task {
     pub(super) ledger_load_error: Option<String>,
     /// Whether there are overrides that the application has not stored yet.
     pub(super) overrides_dirty: bool,
-    /// Whether the request in progress skips the last safety check.
+    /// Whether the request in progress was forced, and so skips the final check that its change is safe.
     pub(super) skip_safety_check: bool,
 
     /// The findings of the last round, without those about failed calls to the application.
@@ -217,7 +219,7 @@ impl Task {
         }
     }
 
-    /// Marks the step of the published plan as deferred, with the reason.
+    /// Marks the step (membership change or leadership transfer) of the published plan as deferred, with the reason.
     pub(super) fn defer_step(&self, reason: &Reason) {
         self.published.plan.send_modify(|published| {
             let plan = Arc::make_mut(published);
@@ -264,6 +266,7 @@ impl Task {
         self.loop_state.was_busy(self.now().since(since).min(limit));
     }
 
+    /// Returns what the application last reported about a server.
     pub(super) fn known_server(&self, id: &ServerId) -> Option<KnownServer> {
         self.loop_state.known().servers.get(id).cloned()
     }

@@ -52,17 +52,21 @@ impl Situation {
             config: Some(Config::default()),
             capabilities: Capabilities { atomic: true, ..Capabilities::default() },
             view,
+            // The servers that the application reports, and its own statistics of them (`fetched`).
             known: KnownServers::default(),
             fetched: None,
             stats_age_max: Duration::from_secs(6),
             mode: Mode::Reconcile,
             next_reconcile: None,
             reconciliation_enabled: true,
+            // Steps that failed recently and wait for a retry.
             cool_downs: Vec::new(),
             // No operator overrides, and none that are still to be loaded.
             hand: Overrides::default(),
             orders_unread: None,
+            // What other servers report about the unreachable ones.
             witnesses: BTreeMap::new(),
+            // The promoter (the policy that selects the voters) responds in time.
             silent_promoter: None,
             // The history carried between rounds.
             memory: History { first_state_at: Some(now - HOUR), ..History::default() },
@@ -154,7 +158,7 @@ impl Situation {
             stats.last_contact = Some(Duration::from_millis(10));
         }
         if let Some(history) = self.inputs.history_mut().servers.get_mut(&server) {
-            // No healthy time is credited from an earlier leader.
+            // `credit` is healthy time that an earlier leader observed, and `samples` a bitmap of failed checks.
             (history.healthy, history.since, history.credit, history.samples) =
                 (true, now, Duration::ZERO, 0);
         }
@@ -180,14 +184,14 @@ impl Situation {
         self
     }
 
-    /// Drains the server.
+    /// Drains the server: orders it to give up its vote and leadership.
     #[must_use]
     pub fn drained(mut self, id: &str) -> Self {
         self.apply_override(OverrideRequest::Drain { server: id.into(), why: String::from(OVERRIDE_REASON) });
         self
     }
 
-    /// Cordons the server.
+    /// Cordons the server: bars it from promotion and leadership.
     #[must_use]
     pub fn cordoned(mut self, id: &str) -> Self {
         self.apply_override(OverrideRequest::Cordon {

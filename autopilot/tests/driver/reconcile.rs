@@ -1,7 +1,8 @@
 //! Automatic promotions, which follow probation (the stabilization time), and automatic removals.
 //!
 //! `reference_application` reports the given servers as alive, and selects the rules of hashicorp/raft-autopilot. The
-//! reason `engine-refused` means that the Raft implementation rejected a change.
+//! reason `engine-refused` means that the Raft implementation rejected a change. `fake_cluster` takes the voters and
+//! the non-voters. Its `silent` sets the time since a server's last contact, and `performed` lists the changes made.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

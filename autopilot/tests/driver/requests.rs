@@ -2,7 +2,8 @@
 //! their audit log.
 //!
 //! `reference_application` reports the given servers as alive, and selects the rules of hashicorp/raft-autopilot. A
-//! member that it does not report is stale.
+//! member that it does not report is stale. `fake_cluster` takes the voters and the non-voters. Its `silent` sets the
+//! time since a server's last contact, and `performed` lists the changes made.
 
 use std::sync::Arc;
 use std::time::Duration;

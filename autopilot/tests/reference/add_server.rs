@@ -10,9 +10,11 @@ use super::{members, replay, text};
 
 #[test]
 fn add_server_matches_reference() {
+    // Runs `check` on every recorded case.
     replay("add_server", check);
 }
 
+/// Checks one recorded case, and returns the allowed differences from the reference that it needs.
 fn check(case: &Value) -> BTreeSet<&'static str> {
     let name = text(&case["case"]);
     let calls: Vec<_> = case["expected"]["calls"]

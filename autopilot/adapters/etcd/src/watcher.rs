@@ -251,7 +251,7 @@ impl Watcher {
             );
             notes.push(Note { code: "standby", text });
         }
-        // `Floor`: removing a dead voter would shrink the cluster below its usual number of voters.
+        // `Floor`: removing a dead voter would leave fewer voters than the cluster had when all were healthy.
         let unreplaced =
             plan.decisions.iter().any(|decision| matches!(decision.reason, Reason::Floor { .. }));
         if unreplaced && servers().all(|server| server.is_voter()) {

@@ -1,4 +1,4 @@
-//! Writes keys during a scenario, and verifies that acknowledged writes survive.
+//! Writes keys during a scripted demo scenario, and verifies that acknowledged writes survive.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};

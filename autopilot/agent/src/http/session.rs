@@ -27,7 +27,8 @@ pub(super) async fn current(service: &Service) -> Result<Sessions, ApiError> {
     Ok(read::read(service.node.raft(), Consistency::Default, || Ok(service.store.sessions())).await?.0)
 }
 
-/// Returns a session if it exists. Every reader of a key sees its id, so only its own token or an operator may use it.
+/// Returns a session if it exists. Every reader of a locked key sees the session's id, so only the token that created
+/// the session, or an operator, may use it.
 pub(super) fn authorized_session(
     sessions: &Sessions,
     call: &Call,
@@ -98,8 +99,8 @@ fn bind_to_server(service: &Service, call: &Call, session: &mut Session) {
     }
 }
 
-/// Writes no log entry. The timer restarts before leadership is confirmed, so any later leader starts its own timer
-/// after the client sent this request.
+/// Renews a session's TTL without writing a log entry. The timer restarts before leadership is confirmed, so any later
+/// leader starts its own timer after the client sent this request.
 pub(super) async fn renew(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let id = call.path_after("/v1/session/renew/")?;
     let renew = || {
@@ -116,7 +117,7 @@ pub(super) async fn renew(service: Arc<Service>, call: Arc<Call>) -> Result<Repl
     Ok(Reply::json(&call, &[SessionEntry::new(&id, session, index)]))
 }
 
-/// Succeeds also if the session does not exist.
+/// Destroys a session. This also succeeds if the session does not exist.
 pub(super) async fn destroy(service: Arc<Service>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let id = call.path_after("/v1/session/destroy/")?;
     if authorized_session(&current(&service).await?, &call, &id)?.is_some() {

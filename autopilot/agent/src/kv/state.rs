@@ -1,4 +1,4 @@
-//! The replicated state, and what each command does to it.
+//! The replicated state of the key-value store, and what each command does to it.
 
 use autopilot_node::control::{ControlCommand, ControlState, KeptLedger};
 use autopilot_operator::settings::Policy;
@@ -21,6 +21,7 @@ pub(super) struct State {
     pub(super) sessions: Sessions,
     /// The index of the last change of any key, deletions included.
     pub(super) kv_index: u64,
+    /// The indexes of deletions, which blocking queries need.
     pub(super) deletions: Deletions,
     /// Whether a command has had a key that earlier versions cannot decode.
     pub(super) has_long_keys: bool,
@@ -35,7 +36,7 @@ pub(super) fn compact_value(value: Bytes, size: usize) -> Bytes {
 impl State {
     /// Applies a command of `size` encoded bytes, and returns the response. `budget` is the number of response bytes
     /// left for this batch. A response that exceeds it is shortened, but the change stands: the state must not depend
-    /// on how commands are batched.
+    /// on how commands are batched. `policy` is the voter selection policy that accompanies `SetAutopilot`.
     pub(super) fn apply(
         &mut self,
         index: u64,

@@ -3,17 +3,17 @@
 mod bootstrapping;
 mod cert_expiry;
 mod dead_voters;
-mod embedded;
+mod embedded; // A server embedded in another program, through the public API.
 mod fixtures;
 mod http_api;
-mod leaving;
-mod many_voters;
-mod membership;
+mod leaving; // Servers that leave gracefully.
+mod many_voters; // The warning that too many voters slow down writes.
+mod membership; // Servers that join, and servers that are removed.
 mod metrics;
-mod overrides;
-mod policies;
+mod overrides; // An operator's manual exceptions to autopilot's decisions.
+mod policies; // Changes to the policy that selects the voters.
 mod reads;
-mod rejoin;
+mod rejoin; // Servers that return after an outage, and servers of other clusters.
 mod reload;
 mod restart;
 

@@ -1,4 +1,4 @@
-//! Archives round-trip, and any other input is rejected.
+//! Backup archives round-trip, and any other input is rejected.
 
 use std::io::Read;
 

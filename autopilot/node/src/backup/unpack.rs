@@ -1,4 +1,5 @@
-//! Reads an archive as a stream, and verifies it at the end.
+//! Reads a backup archive as a stream, and verifies it at the end. The archive is a gzipped tar file that holds
+//! metadata (`META`), the state machine's snapshot (`STATE`) and their checksums (`SUMS`).
 
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! `MessagePack` with field names, without further checks.
+//! Encodes and decodes `MessagePack` with field names, with no checks beyond those of serde.
 
 use std::any::type_name;
 use std::io;

@@ -1,22 +1,22 @@
-//! Server configuration: defaults, overridden by the program, then by the TOML file, then by flags.
+//! Server configuration: defaults, overridden by the embedding program, then by the TOML file, then by flags.
 //!
-//! [`Settings`] is parsed from both sources, so a flag and its key always share a name (`raft_addr` and
+//! [`Settings`] is parsed from both the file and the flags, so a flag and its key always share a name (`raft_addr` and
 //! `--raft-addr`, `[autopilot] min_quorum` and `--autopilot-min-quorum`). [`AgentConfig`] is the validated result. A
 //! [`Span`] is a duration written as text, and a [`PromoterKind`] names a built-in policy for choosing voters.
 
 #![cfg_attr(not(feature = "cli"), allow(dead_code, reason = "the parsers of flags"))]
 
-mod agent;
-mod api;
+mod agent; // The validated configuration of a server, which is called an agent as in Consul.
+mod api; // The TLS and token settings of an `ApiServer`.
 mod backup;
 mod error;
-mod extra;
+mod extra; // Settings that cannot be added to the public, exhaustive structs.
 mod gossip;
-mod layers;
-mod name;
+mod layers; // Merges the sources of settings by precedence.
+mod name; // The rules for a name, id, zone or datacenter.
 mod security;
-mod settings;
-mod setup;
+mod settings; // Unvalidated settings from the file and the flags.
+mod setup; // The complete startup configuration: `AgentConfig` and the extra settings.
 
 pub use agent::{AgentConfig, RaftTls};
 pub use api::ApiArgs;

@@ -12,7 +12,8 @@ use super::layers::{self, Layer, SetupArgs};
 use super::settings::{self, AgentArgs};
 use crate::security::certificates;
 
-/// All server settings: an [`AgentConfig`] plus certificates, tokens, limits, gossip keys and the initial policy.
+/// All server settings: an [`AgentConfig`] plus certificates, tokens, limits, gossip keys and the initial policy for
+/// selecting voters.
 ///
 /// Build it from flags, from a value with the keys of the configuration file, or from an [`AgentConfig`].
 #[derive(Clone, Debug)]

@@ -96,7 +96,7 @@ async fn accept(listener: &TcpListener, limiter: &mut Limiter) -> io::Result<(Tc
     Ok((stream, from.ip(), slot))
 }
 
-/// Serves an accepted connection until it closes.
+/// Serves an accepted connection until it closes. `slot` is its share of the connection limit.
 async fn handle_connection(
     stream: TcpStream,
     from: IpAddr,
@@ -132,7 +132,7 @@ async fn handle_connection(
     }
 }
 
-/// Serves a connection's requests with `refuse` or the router.
+/// Serves a connection's requests. The router handles each one, unless `refuse` returns a rejection for it.
 async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     router: Router,

@@ -78,8 +78,8 @@ pub(crate) fn endpoints(membership: &Arc<Membership>) -> Vec<Endpoint> {
         .finish()
 }
 
-/// Connects to the member that the request (`call`) names. Gossip's opinion is the same on every server, so it would
-/// not be independent evidence.
+/// Tries to connect to the member that the request (`call`) names. Its gossip status is the same on every server, so
+/// that would not be independent evidence.
 async fn probe(membership: Arc<Membership>, call: Arc<Call>) -> Result<Reply, ApiError> {
     let Membership { members, leader, peers, raft, .. } = &*membership;
     let id = call.path_after(PATH)?;

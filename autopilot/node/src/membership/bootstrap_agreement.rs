@@ -15,7 +15,7 @@ use crate::gossip::{Liveness, MemberView};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct BootstrapRequest {
-    /// Its server id.
+    /// The initiator's server id.
     #[serde(rename = "Founder")]
     pub(crate) initiator: String,
     /// Its current generation, a number that each start of its process raises.

@@ -1,5 +1,6 @@
 //! Watches the certificates: reloads changed files, and reports the expiry as a metric and, in the last month, as a
-//! warning.
+//! warning. Each server reports an approaching expiry to the leader, which keeps the reports in
+//! `SecurityMonitor::expiring`. `SecurityMonitor::leader` is an HTTP client for the current leader.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

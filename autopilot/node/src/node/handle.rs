@@ -2,6 +2,9 @@
 //!
 //! Its type parameter is the kind of state machine: a [`Replicated`](crate::Replicated) one with serde types ("typed"),
 //! a byte-level [`Raw`] one, or a [`Controlled`] one that also stores autopilot's replicated state.
+//!
+//! `server.membership` holds the parts that make this server a cluster member, such as Raft, gossip and a client for
+//! the leader.
 
 use std::any::Any;
 use std::fmt;
@@ -88,12 +91,13 @@ impl<R: Clone> Node<Controlled<R>> {
     }
 }
 
-/// The cluster.
+/// Operations on the cluster.
 impl<S> Node<S> {
     pub(super) async fn propose_bytes(&self, command: Bytes) -> Result<Bytes, ApiError> {
         self.proposer.propose(command, self.term).await.map_err(|error| self.explain_error(error))
     }
 
+    /// Adds the likely cause to a `NoLeader` error.
     pub(super) fn explain_error(&self, error: ApiError) -> ApiError {
         if error != ApiError::NoLeader {
             return error;

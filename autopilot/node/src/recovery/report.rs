@@ -1,4 +1,7 @@
 //! Asks the servers that survived a quorum loss for their last log entry and configuration.
+//!
+//! `Membership` holds this server's parts, such as Raft, the gossip member list (`members`) and an HTTP client for
+//! other servers (`peers`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

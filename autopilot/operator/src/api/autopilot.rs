@@ -48,6 +48,7 @@ pub struct ServerHealth {
     pub id: String,
     pub name: String,
     pub address: String,
+    /// The server's gossip status, named after Consul's gossip library.
     pub serf_status: String,
     pub version: String,
     pub leader: bool,
@@ -123,7 +124,7 @@ pub struct Domain {
     pub expendable: bool,
 }
 
-/// A redundancy zone.
+/// A redundancy zone, as in Consul: a zone with one voter, and non-voters that can replace it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 #[non_exhaustive]
@@ -228,6 +229,7 @@ pub struct ServerState {
     pub id: String,
     pub name: String,
     pub address: String,
+    /// Whether the server is alive, according to the application.
     pub node_status: String,
     pub version: String,
     pub last_contact: GoDuration,
@@ -240,6 +242,7 @@ pub struct ServerState {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub upgrade_version: String,
     pub read_replica: bool,
+    /// Its role in Raft, such as `leader` or `voter`.
     pub status: String,
     #[serde(deserialize_with = "none_is_default")]
     pub meta: BTreeMap<String, String>,
@@ -471,7 +474,7 @@ pub struct Pruned {
     pub kept: BTreeMap<String, Reason>,
 }
 
-/// The response of `operator/autopilot/preview`.
+/// The response of `operator/autopilot/preview`: the effect that a change of settings would have.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 #[non_exhaustive]

@@ -1,6 +1,8 @@
 //! The text of each reason: a lower-case phrase that callers put after a colon or in parentheses.
 //!
-//! The texts refer to the promoter, the policy that selects the voters in each round (iteration) of the control loop.
+//! The texts refer to the promoter, the policy that selects the voters in each round (iteration) of the control loop;
+//! to the engine, the Raft implementation; and to the application, the program that embeds autopilot. `codes.rs` gives
+//! the meaning of each reason.
 
 use std::fmt;
 
@@ -90,6 +92,7 @@ fn override_or_limit(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result
         Reason::Stale => f.write_str("unknown to the application"),
         Reason::StatusUnknown => f.write_str("liveness unknown"),
         Reason::NotDead => f.write_str("not reported as failed"),
+        // A cordoned server gains no vote or leadership, and a drained one also gives them up.
         Reason::Cordoned { by, why } => write!(f, "cordoned by {by}{}", parenthesized(why)),
         Reason::Drained { by, why } => write!(f, "drained by {by}{}", parenthesized(why)),
         Reason::Maintenance { by, why, left } => {
@@ -154,6 +157,7 @@ fn override_or_limit(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result
 /// Formats the reasons about the number of voters.
 fn voter_count(reason: &Reason, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     match reason {
+        // `size` is the number of voters that autopilot maintains.
         Reason::Floor { voters, size } => {
             write!(f, "would leave {} instead of {size}, waiting for a replacement", count(*voters, "voter"))
         }

@@ -10,6 +10,7 @@ use crate::wire::Status;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Progress {
+    /// The index that the member last reported.
     reported: u64,
     pub(super) durable: LogIndex,
     /// Whether the last status showed a new index.

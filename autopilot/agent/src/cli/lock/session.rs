@@ -28,6 +28,7 @@ pub(super) struct Session {
 }
 
 impl Session {
+    /// Creates a session. `cluster` is an HTTP client that fails over between the servers.
     pub(super) fn create(cluster: &Failover, name: &str, ttl: Duration) -> Result<Arc<Self>, RequestError> {
         let clock = Clock::system();
         let (sent_at, body) = (clock.now(), json!({ "Name": name, "TTL": format(ttl) }).to_string());
@@ -66,7 +67,7 @@ impl Session {
         self.lost_reason.lock().get_or_insert(reason);
     }
 
-    /// Returns why its lock must be considered lost, if so.
+    /// Returns why the lock must be considered lost, or `None` if it is still held.
     pub(super) fn lost_reason(&self) -> Option<String> {
         let since_renewal = self.clock.now().since(*self.renewed_at.lock());
         let expired = (since_renewal > self.ttl * 3 / 2)

@@ -1,12 +1,12 @@
 //! `autopilot watch`: the watcher, a process that polls an external etcd cluster and runs autopilot for it.
 
 mod args;
-mod backend;
+mod backend; // Connects the operator HTTP API to the watcher.
 mod metrics;
-mod report;
-mod screen;
-mod serve;
-mod zones;
+mod report; // The result of one poll, as JSON and as text.
+mod screen; // Prints each report, or redraws it on a terminal.
+mod serve; // The listeners for the operator API and the metrics.
+mod zones; // The zones of the etcd members, from flags and a file.
 
 use std::io::Write;
 use std::process::ExitCode;

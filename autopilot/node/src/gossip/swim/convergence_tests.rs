@@ -1,4 +1,5 @@
-//! Measures membership convergence with many servers on a simulated network and clock.
+//! Measures membership convergence with many servers on a simulated network and clock. The `foca` crate implements the
+//! SWIM gossip protocol.
 
 use std::collections::BTreeSet;
 
@@ -28,6 +29,7 @@ struct Simulation {
 
 struct Server {
     gossip: Gossip,
+    /// When it next announces itself to its join addresses and to the peers that may not know it.
     next_announcement: Instant,
 }
 
@@ -142,6 +144,7 @@ impl Simulation {
     fn add_all_to_raft(&mut self) {
         for address in self.servers.keys().copied().collect::<Vec<_>>() {
             let gossip = &mut self.servers.get_mut(&address).expect("a running server").gossip;
+            // `FollowRaft` tells gossip the current Raft membership.
             gossip.handle(self.now, Request::FollowRaft { cluster: Some(ClusterId(1)), servers: Vec::new() });
             gossip.handle(self.now, Request::Bootstrapped);
             self.flush(address);
@@ -196,7 +199,8 @@ fn refuted_suspicion_keeps_the_identity() {
         .foca
         .iter_membership_state()
         .find(|member| member.id().address == address_of(2));
-    // A member raises its SWIM incarnation to refute a suspicion, and its version if it was declared down.
+    // A member raises its SWIM incarnation to refute a suspicion. If it was declared down, it takes a new identity,
+    // with a higher `version`.
     let observed = observed.map(|member| (member.state(), member.incarnation(), member.id().version));
     assert_eq!(observed, Some((State::Alive, 1, 0)), "one refuted suspicion and no new identity");
 }
