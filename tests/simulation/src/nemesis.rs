@@ -1,6 +1,9 @@
 //! The fault injector (a nemesis, as in Jepsen): crashes, restarts, partitions, pauses, clock faults, bursts of message
 //! loss, and disks that slow down, stall, fail to sync, fill up or corrupt data. Ids in parentheses refer to
 //! `tests/simulation/catalogue.md`.
+//!
+//! `World` is the whole simulation, and a `node` is a server's index. Methods that end in `_for` inject a fault that
+//! lasts for about the given duration.
 
 mod compound_faults;
 
@@ -46,6 +49,7 @@ impl World {
     pub(crate) fn inject_fault(&mut self) {
         let skipped = self.nemesis.skip_next_fault(&self.options);
         let interval = self.options.fault_interval;
+        // Note which servers have recovered from an earlier data loss.
         self.update_readmissions();
         let next = interval.mul_f64(self.nemesis.random.random_range(0.1..2.0));
         self.schedule(next, Event::Fault);
@@ -98,6 +102,7 @@ impl World {
             95 => self.wipe_for(node, duration),
             _ => {
                 self.record_coverage("bursts of loss");
+                // Per mille.
                 self.network.loss = 400;
                 self.schedule(duration, Event::HealNetwork);
             }

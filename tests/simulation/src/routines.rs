@@ -34,6 +34,7 @@ struct Operator {
 pub fn run(mut world: World, length: Duration) -> Report {
     // The check against the Raft specification keeps every entry and supports only a few servers.
     world.spec_checker.disable();
+    // The fleet is the set of simulated machines. All start at software version 1.
     world.fleet.versions = (0..world.servers.len()).map(|node| (node, 1)).collect();
     let mut operator = Operator {
         random: stream(world.options.seed, "routines"),

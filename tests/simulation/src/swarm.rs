@@ -1,5 +1,5 @@
 //! Runs many seeds in parallel (swarm testing), and searches for seeds that detect a mutant: a deliberately planted
-//! bug.
+//! bug, also called a defect.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -15,6 +15,7 @@ use crate::world::{Failure, Report, World};
 #[must_use]
 pub fn run(options: Options) -> Report {
     let seed = options.seed;
+    // With `routines`, a simulated operator performs tasks such as upgrades for that long, instead of random faults.
     let attempt = catch_unwind(AssertUnwindSafe(|| match options.routines {
         Some(length) => crate::routines::run(World::new(options), length),
         None => World::new(options).run(),

@@ -117,7 +117,7 @@ pub(crate) fn flip_bit(path: &Path, offset: u64) {
         .expect("the byte");
 }
 
-/// Damages the first frame of the newest log segment, which is always durable.
+/// Damages the first frame (checksummed batch of records) of the newest log segment, which is always durable.
 pub(crate) fn damage_log(agent: &Agent) {
     flip_bit(&files_matching(&agent.data.join("log"), ".log").pop().expect("a segment"), 60);
 }

@@ -1,15 +1,15 @@
 //! Clusters secured with TLS and tokens, set up with the documented commands.
 
-mod applications;
+mod applications; // The example applications, with TLS and tokens.
 mod consul_client;
 mod documented_setup;
 mod invalid_settings;
-mod limits;
-mod migration;
+mod limits; // Rate limits.
+mod migration; // Enabling TLS and tokens on a running cluster.
 mod openssl;
 mod permissions;
-mod reloads;
-mod renewal;
+mod reloads; // Reloads and restarts never weaken security; revocation applies to open connections.
+mod renewal; // Certificate expiry and renewal.
 mod unauthenticated;
 
 use std::path::{Path, PathBuf};

@@ -1,5 +1,7 @@
 //! Multi-step faults that target the moments at which leases, reads and joint configurations are vulnerable. Ids in
 //! parentheses refer to `tests/simulation/catalogue.md`.
+//!
+//! `World` is the whole simulation, and its `nemesis` is the fault injector. A `node` is a server's index.
 
 use std::time::Duration;
 
@@ -73,6 +75,7 @@ impl World {
             FaultStep::Partition { node, companion } => self.partition_pair(node, companion),
             FaultStep::Crash { node, duration } => {
                 self.crash(node);
+                // The generation counts a server's starts and crashes. The event is ignored if it has changed.
                 let generation = self.servers[node].generation;
                 self.schedule(duration, Event::Restart { node, generation });
             }

@@ -49,7 +49,7 @@ pub struct Bounds {
     pub log: usize,
     /// Whether joint changes are explored too.
     pub joint: bool,
-    /// The rules in force.
+    /// The Raft safety rules in force. Disabling one shows that the search finds the resulting violation.
     pub rules: Rules,
     /// The search stops after this many states.
     pub states: u64,
@@ -160,6 +160,7 @@ struct FoundViolation {
     message: String,
 }
 
+/// The result of expanding the states at one depth.
 #[derive(Default)]
 struct Layer {
     next: Vec<Encoding>,

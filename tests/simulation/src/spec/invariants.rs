@@ -87,7 +87,8 @@ fn configurations(log: &[Entry]) -> impl Iterator<Item = (usize, Members)> {
     })
 }
 
-/// No log holds two uncommitted configurations (invariant M1 in `tests/simulation/README.md`).
+/// No log holds two uncommitted configurations (invariant M1; this id and those below refer to
+/// `tests/simulation/README.md`).
 fn one_uncommitted_change(state: &State, rules: Rules) -> Option<String> {
     let has_two =
         |log: &[Entry]| configurations(log).filter(|(index, _)| *index > state.committed.len()).count() > 1;

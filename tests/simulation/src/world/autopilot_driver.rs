@@ -5,6 +5,10 @@
 //! a membership change or a leadership transfer. Other operations run a probe (a no-op entry that shows which servers
 //! can write to disk) or store the ledger (the autopilot state that survives a failover). `Run` is the library's state
 //! between rounds, and a `Mutant` is a deliberately planted bug.
+//!
+//! `self.fleet` holds the simulated machines and everything on them besides Raft: the autopilot tasks, gossip, and the
+//! application that embeds autopilot. A `node` is a server's index, and its `generation` tells its processes apart
+//! across restarts. `local` is the time on a server's own clock. A task's `timer` identifies its pending tick.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -339,6 +343,7 @@ impl World {
         let Some(task) = self.fleet.tasks.get_mut(&node) else { return };
         task.stage = Stage::Updating;
         let latency = between(&mut self.fleet.random, Duration::ZERO, settings.query_time);
+        // As a fault, an operator may change the membership between the decision and its step.
         if std::mem::take(&mut self.fleet.race_with_next_step) {
             self.race_with_step(node, &planned.step);
         }
@@ -478,7 +483,8 @@ impl World {
         }
     }
 
-    /// Records the outcome of a change, and continues the update.
+    /// Records the outcome of a change, and continues the update. Without a `step`, the change added a server, which
+    /// clears its tombstone (the record of an earlier removal).
     fn finish_change(&mut self, node: usize, step: Option<&Step>, outcome: &Outcome) {
         let local = self.servers[node].clock.local(self.now);
         let mutant = self.options.mutant;
@@ -550,8 +556,8 @@ impl World {
         self.continue_after(Duration::ZERO, node, task_id, failure.map_or(library::Outcome::Done, failed));
     }
 
-    /// Counts a step by its outcome. A swap replaces a voter, and `class` (how a server is dead) is set if that one is
-    /// dead.
+    /// Counts a step by its outcome. `class` says why a server counts as dead: it has failed, or it is stale (unknown
+    /// to the application). A swap replaces a voter, and has a `class` only if that voter is dead.
     fn count_step(&mut self, failure: Option<&ClusterError>, step: &Step) {
         self.record_coverage(match (failure, step) {
             (None, Step::Promote { .. }) => "autopilot: promotions",

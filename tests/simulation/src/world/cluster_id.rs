@@ -1,5 +1,8 @@
 //! Simulates the rejection of a request whose sender lacks the receiver's cluster id. The rejection carries that id, so
 //! that the sender can learn it.
+//!
+//! A `node` is a server's index, and its `generation` tells its processes apart across restarts. A `Sequence` numbers a
+//! request, and `expected_peer` is what the request's sender expects of the receiver.
 
 use raft::ClusterId;
 use raft::core::{Request, Sequence};

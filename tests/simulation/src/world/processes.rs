@@ -21,6 +21,10 @@ const POWER_FAILURE_CHECK_EVERY: u64 = 50;
 
 impl World {
     /// Starts a server from its disk, unless it is permanently down.
+    ///
+    /// A server with a corrupt disk either repairs itself by rejoining the cluster, or is lost: down until it is
+    /// replaced. A restart may load only the end of the log into memory. `spec_checker` compares the run with the
+    /// executable Raft specification, and `fault_coverage` tracks which known failure modes it could have triggered.
     pub fn start(&mut self, node: usize) {
         if self.servers[node].permanently_down {
             return;
@@ -102,6 +106,7 @@ impl World {
             if Self::is_from_other_cluster(&received) {
                 continue;
             }
+            // The maximum message delay.
             let after = self.options.delay.1;
             self.schedule(
                 after,

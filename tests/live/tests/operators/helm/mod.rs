@@ -1,4 +1,5 @@
-//! The Helm chart, against a real Kubernetes control plane. No containers run.
+//! The Helm chart, against a real Kubernetes control plane. No containers run: `Release` starts each pod's server as a
+//! local process.
 
 mod kubernetes;
 mod release;

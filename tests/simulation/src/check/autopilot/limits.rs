@@ -7,7 +7,8 @@
 //! * Removals and demotions are suspended for a while if the leader itself may be faulty.
 //! * A server is removed as dead only if witnesses (other servers that the leader queries) confirm the failure.
 //!
-//! Violations are reported under the checker names in `tests/simulation/README.md`, where `a_` stands for autopilot.
+//! `TaskChecks` holds what the checkers remember about one leader's autopilot. Violations are reported under the
+//! checker names in `tests/simulation/README.md`, where `a_` stands for autopilot.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

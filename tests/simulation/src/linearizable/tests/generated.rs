@@ -7,7 +7,8 @@ use crate::linearizable::history::apply;
 use crate::random::{Random, chance_per_mille, stream};
 
 /// Runs actions sequentially on real registers, and gives each an interval around the moment at which it took effect.
-/// Some outcomes are hidden from the client, and some of those operations never take effect.
+/// Some outcomes are hidden from the client, and some of those operations never take effect. `values` is the highest
+/// value to write; without it, all values are distinct.
 fn valid_history(random: &mut Random, operations: u64, keys: u32, values: Option<u64>) -> Vec<Operation> {
     let mut registers = std::collections::BTreeMap::new();
     let mut history = Vec::new();
