@@ -1,4 +1,5 @@
-//! A state machine that never blocks is applied on the server's own task.
+//! The commands of a state machine that never blocks are applied inline: on the server's own task, and not on the
+//! separate apply thread.
 
 use std::io::{self, Read};
 use std::sync::Arc;

@@ -79,8 +79,8 @@ fn encoded(frame: &RequestFrame) -> Bytes {
     out.freeze()
 }
 
-/// The request that precedes the data of a snapshot (its head). Its configuration has the voters `a` and `c`, and `to`
-/// as a non-voter.
+/// Encodes the head of a snapshot: the request that precedes its data. `last` is the term and index of its last entry.
+/// Its configuration has the voters `a` and `c`, and `to` as a non-voter.
 fn snapshot(from: &str, to: &str, term: u64, last: (u64, u64), size: usize) -> Bytes {
     snapshot_with_header(header(from, to), from, to, term, last, size)
 }

@@ -1,6 +1,7 @@
 //! MessagePack messages recorded from hashicorp/raft: they decode to the recorded values and encode to the same bytes.
 //!
 //! The vectors are read from `testdata/wire`, a sample, or from `WIRE_VECTORS`. Files are JSON lines, bytes are base64.
+//! `Call` is the RPC type, and `FrameBuffer::space` is the buffer to which received bytes are appended.
 
 use std::fs;
 use std::path::PathBuf;
@@ -314,6 +315,7 @@ fn invalid_and_incomplete_frames_match_go() {
         } else {
             buffer.take_request().map(|decoded| decoded.map(drop))
         };
+        // How the Go server reacted to these bytes: it closed the connection, or waited for more.
         match vector["go_connection"].as_str() {
             Some("closed") => {
                 assert!(decoded.is_err(), "{name} gave {decoded:?}");

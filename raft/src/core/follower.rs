@@ -2,6 +2,10 @@
 //!
 //! A follower that joins with an empty disk, or finds that it has lost acknowledged entries, picks a new
 //! *incarnation*: the random number that identifies its disk to the leader. `log.base()` is the last compacted entry.
+//!
+//! `self.out` collects the effects for the caller of the core to perform, and `Effect::Ignore` drops a request without
+//! a response. `respond_after_hard_state` responds once the term and vote are durable, and `self.writes` tracks the
+//! disk writes in progress. `Features` are the protocol extensions that a server supports.
 
 use raft_types::{EntryId, LogIndex, Term};
 
@@ -132,7 +136,8 @@ impl RaftCore {
         self.match_and_append(prev, entries, commit, reply);
     }
 
-    /// Runs the log matching check, then appends the entries or rejects the request.
+    /// Runs the log matching check, then appends the entries or rejects the request. On success it also records the
+    /// match, for the tracking of restores, and the leader's commit index, by which the staleness of reads is measured.
     fn match_and_append(&mut self, prev: EntryId, entries: Vec<Entry>, commit: LogIndex, reply: ReplyToken) {
         let matched = LogIndex(prev.index.0 + entries.len() as u64);
         let Some(entries) = self.strip_compacted(prev, entries) else {

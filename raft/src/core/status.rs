@@ -1,4 +1,4 @@
-//! Read-only accessors, for applications that drive the core themselves.
+//! Read-only accessors of `RaftCore`, the Raft algorithm without I/O, for applications that drive it themselves.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Leadership transfer (Raft dissertation, section 3.10).
+//!
+//! `self.out` collects the effects (messages and request outcomes) for the caller of the core to perform. A `Sequence`
+//! numbers an outgoing request, and `expected_peer` is the identity that its receiver must have.
 
 use std::time::Duration;
 
@@ -27,7 +30,7 @@ impl RaftCore {
             self.refuse(request, Refusal::TransferInProgress);
             return;
         }
-        // A user snapshot is replacing the cluster's state.
+        // A restore from a backup is replacing the cluster's state.
         if self.is_restoring() {
             self.refuse(request, Refusal::RestoreInProgress);
             return;
@@ -68,8 +71,8 @@ impl RaftCore {
         replication_time.min(self.config.disk_stall_limit)
     }
 
-    /// Delays the next campaign of a leader that steps down for its successor, which may need the slowest follower's
-    /// vote.
+    /// Delays this server's next campaign when it steps down during a transfer. That gives the target (its successor)
+    /// time to win, even if it needs the slowest follower's vote.
     pub(super) fn wait_for_successor(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
         if leader.transfer.as_ref().is_some_and(|transfer| transfer.timeout_now.is_some()) {

@@ -3,7 +3,9 @@
 //! The driver, which performs I/O for the Raft core, passes a request to [`Transport::send`] and receives the outcome
 //! through an [`Inbox`]. Requests from peers arrive through the same inbox, each with a [`Responder`].
 
+// Converts between hashicorp/raft's wire messages and those of the Raft core.
 mod convert;
+// Stream layers, which accept, dial and optionally wrap connections, for example in TLS.
 mod layer;
 mod memory;
 mod tcp;
@@ -21,7 +23,7 @@ use crate::core::{ExpectedPeer, Peer, Request, Response, Sequence, SnapshotMeta}
 
 #[doc(hidden)]
 pub use crate::deprecated::transport::*;
-// These re-encode a decoded message, for round-trip checks in tests and fuzz targets.
+// The `retell_` functions re-encode a decoded message, for round-trip checks in tests and fuzz targets.
 pub use convert::{retell_request, retell_response};
 pub use layer::{Accepted, ByteStream, Handshake, ServerAddressProvider, StreamLayer, TcpLayer};
 pub use memory::{MemoryNetwork, MemoryTransport};

@@ -6,6 +6,7 @@
 //!
 //! The wire format is hashicorp/raft's: a byte for the RPC type, then MessagePack. Most inputs modify
 //! `Message::stale`, a well-formed request from an old term with the given RPC type and sender id.
+//! `LoadedCluster::finish` asserts that the servers converge, nothing panicked, and memory stayed within the limit.
 
 #![cfg(unix)]
 #![allow(clippy::disallowed_methods, reason = "tests may start tasks and read the clock")]
@@ -40,7 +41,7 @@ use message::{
 /// The allowed memory growth: twice the largest message.
 const MEMORY_LIMIT: u64 = 2 * (64 << 20);
 
-/// Runs [`exchange`] for each input, 16 at a time.
+/// Sends each input on its own connection, 16 at a time, and returns the responses in order.
 async fn exchange_all(address: SocketAddr, inputs: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
     let mut inputs = inputs.into_iter().enumerate();
     let mut open = JoinSet::new();

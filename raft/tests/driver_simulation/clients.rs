@@ -1,4 +1,7 @@
 //! Simulated clients: plain proposals, requests that a client session deduplicates, and every kind of read.
+//!
+//! Each command is a unique number, and its response is its position among the applied commands. The `Checker` records
+//! every call and verifies the history.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -17,6 +20,7 @@ use super::{Random, SERVERS, TIMEOUT};
 #[derive(Clone)]
 pub(crate) struct RunningServer {
     pub(crate) raft: Raft,
+    /// The commands that its state machine has applied.
     pub(crate) values: Arc<Mutex<Vec<u64>>>,
 }
 

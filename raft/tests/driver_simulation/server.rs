@@ -16,7 +16,8 @@ use rand::RngExt;
 use super::Random;
 use super::checker::{Checker, lock};
 
-/// The state machine of one server process: the list of all applied commands.
+/// The state machine of one server process: the list of all applied commands. It reports each to the `Checker`, which
+/// verifies the invariants of the whole cluster.
 #[derive(Clone)]
 pub(crate) struct CheckedMachine {
     pub(crate) id: &'static str,
@@ -78,7 +79,7 @@ impl Latency {
             return Duration::MAX;
         }
         let max_micros = match operation {
-            // The delay is split between before a write and after it.
+            // A write's delay is split in two: before it is performed (`Write`), and before it is reported (`Written`).
             Operation::Write | Operation::Written => self.write / 2,
             // Storing a snapshot.
             Operation::Store => self.write * 4,

@@ -39,6 +39,7 @@ async fn observers_receive_only_matching_observations() {
         "the leader",
         &|o| matches!(o, Observation::Leader { leader: Some(peer) } if peer.id == "a".into()),
     );
+    // A leader is ready once it has committed an entry of its term.
     assert_observed("readiness", &|o| matches!(o, Observation::Ready { .. }));
     let first = Observation::Configuration { index: LogIndex(1), configuration: one };
     assert_observed("the first configuration", &|o| *o == first);
@@ -116,6 +117,7 @@ async fn observers_see_contact_changes_and_vote_requests() {
     .await;
 }
 
+/// `TermsRunOut` warns once the term has reached half of the maximum that servers accept.
 #[tokio::test(start_paused = true)]
 async fn observers_are_warned_before_terms_run_out() {
     for (before, expect_warning) in [((1 << 62) - 3, false), ((1 << 62) - 1, true), ((1 << 63) - 10, true)] {

@@ -1,6 +1,10 @@
 //! File snapshots, complete and partial, under crashes, damage and a full disk.
 //!
 //! A crash while a snapshot is written must leave a complete one (D05 in `tests/simulation/catalogue.md`).
+//!
+//! The disk is simulated. `fs.stop_after(n)` fails every write operation after the first `n`, and `crash_outcomes`
+//! lists the ways in which a crash can keep or lose unsynced data. `fs.kill` ends the process without a power failure,
+//! and `fs.flip` corrupts a byte.
 
 use std::io::{Read, Write as _};
 use std::path::Path;
@@ -304,7 +308,7 @@ fn damaged_snapshot_is_skipped() {
     assert!(matches!(snapshots.open(EntryId::new(2, 1)), Err(StorageError::NoSnapshot { .. })));
 }
 
-/// After a save fails past its rename, the leftover may have been deleted only in the page cache.
+/// A save that fails after its rename deletes the snapshot again, but that deletion may exist only in the page cache.
 #[test]
 fn removal_is_durable_even_if_already_unlinked() {
     let fs = disk();

@@ -1,4 +1,7 @@
 //! Leadership transfer.
+//!
+//! `Cluster` runs Raft cores in memory, with `a` as the leader. `advance` lets that many milliseconds pass, `run`
+//! delivers the inputs in `queue`, and `outcomes` has the result of each finished request.
 
 use super::*;
 
@@ -108,6 +111,7 @@ fn timeout_now_is_not_sent_after_deadline() {
     assert!(!cluster.outcomes.contains_key(&request));
     cluster.now = cluster.now + Duration::from_millis(10);
     cluster.disk_stalled.clear();
+    // Complete the writes that the stalled disk has held back.
     for (id, through) in std::mem::take(&mut cluster.writes) {
         cluster.queue.push_back((id, Input::Persisted { through }));
     }
@@ -123,6 +127,7 @@ fn forged_timeout_now_is_ignored() {
     let term = cluster.core("a").term();
     for (from, term) in [("c", None), ("a", Some(Term(0)))] {
         let reply = ReplyToken(u64::MAX);
+        // Register the request as awaiting a response: its sender, sequence number and receiver.
         cluster.replies.insert(reply, ("c".into(), Sequence(u64::MAX), "b".into()));
         let from = Peer::new(from, "x:1");
         let request = Request::TimeoutNow { term };

@@ -18,7 +18,7 @@ pub(in crate::driver) struct RepairCommand {
 pub(in crate::driver) enum Action {
     /// Sets whether the state has diverged, in which case the server serves no clients.
     Quarantine(bool),
-    /// Stops applying until the receiver is dropped.
+    /// Stops applying entries until this channel's receiver is dropped.
     Pause(oneshot::Sender<()>),
     /// Replaces the state with another server's snapshot.
     Replace { last: EntryId, state: Box<dyn Read + Send> },
@@ -40,6 +40,9 @@ pub(in crate::driver) struct Recovery {
 
 /// The data that a recovery continues from.
 pub(in crate::driver) enum Source {
+    /// This server's own log, with this new configuration forced on it.
     OwnLog(Configuration),
+    /// A snapshot from another survivor, which has already recovered. An initial voter of the recovered cluster votes
+    /// at once; any other server has to be promoted by the leader.
     Snapshot { meta: SnapshotMeta, state: Box<dyn Read + Send>, is_initial_voter: bool },
 }

@@ -24,7 +24,7 @@ pub(in crate::driver) type SnapshotReply = oneshot::Sender<Result<SnapshotMeta, 
 pub(in crate::driver) struct SnapshotTasks {
     /// Whether a snapshot is being written.
     pub(in crate::driver) is_taking: bool,
-    /// The entry threshold triggers no snapshot before this time.
+    /// Until this time, no snapshot is taken merely because enough entries have accumulated.
     pub(in crate::driver) not_before: Time,
     /// After a failure, no automatic snapshot starts before this time.
     pub(in crate::driver) retry_at: Time,
@@ -158,7 +158,7 @@ impl SnapshotTasks {
 pub(in crate::driver) struct StorageCapabilities {
     /// Whether the store can leave old entries on disk at a restart.
     pub(in crate::driver) loads_log_lazily: bool,
-    /// Whether checkpoints can replace snapshots. Cleared once the snapshot store turns out to keep none.
+    /// Whether checkpoints can replace snapshots. Cleared once the snapshot store turns out not to support them.
     pub(in crate::driver) has_checkpoints: bool,
 }
 
@@ -168,7 +168,7 @@ impl StorageCapabilities {
     }
 }
 
-/// An external snapshot that is being stored.
+/// A snapshot that the application supplied for a restore, while it is being stored.
 pub(in crate::driver) struct PendingRestore {
     /// The request that waits for the restore to finish.
     pub(in crate::driver) request: RequestId,

@@ -1,6 +1,7 @@
 use super::*;
 
-// Fixed crash outcomes. `kept` selects the unsynced file contents that survive, and `names` the directory entries.
+// Crash outcomes that apply to every file alike (`Always`). `kept` selects the unsynced file contents that survive, and
+// `names` says whether unsynced directory entries do.
 const LOSE_UNSYNCED: Always = Always { kept: Kept::NOTHING, names: false };
 const KEEP_UNSYNCED: Always = Always { kept: Kept::ALL, names: true };
 
@@ -95,6 +96,7 @@ fn torn_sector_matches_crash_choice() {
     assert_eq!((content[511], content[512], content.len()), (0, 7, 600));
 }
 
+/// As on Linux, the dirty pages of a failed sync stay in the cache, and no later sync writes them.
 #[test]
 fn lost_pages_are_readable_but_never_durable() {
     let (fs, mut file) = with_file();

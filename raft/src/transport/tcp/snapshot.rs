@@ -1,4 +1,7 @@
 //! Sends one snapshot over a connection of its own.
+//!
+//! The request (`head`) is followed by the snapshot's data (`state`). A peer that supports resuming first responds with
+//! the offset from which it needs the data.
 
 use std::io::{self, Read};
 use std::sync::Arc;
