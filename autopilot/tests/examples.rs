@@ -120,7 +120,7 @@ fn weighted_voters_follow_new_settings() {
     assert!(output.contains("demote server n1: the three heaviest servers vote"), "{output}");
 }
 
-/// That example's policy promotes a server only ten minutes after it last failed.
+/// The example's policy does not promote a server until ten minutes after its last failure.
 #[test]
 fn cool_off_outlasts_a_failover() {
     let output = run("cool_off");

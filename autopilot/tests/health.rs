@@ -4,7 +4,7 @@
 //! Each test runs rounds (control loop iterations) on inputs that `Situation` builds, with `StablePromoter`, the
 //! default voter selection policy. `observe` advances time and runs one round with the given last contact in
 //! milliseconds. The standby n4 is a promotable non-voter, and `memory` is the history that one round passes to the
-//! next.
+//! next. Its `last_state_at` is the time of the previous round. `Mode::Reconcile` lets a round plan a change.
 
 use std::time::Duration;
 
@@ -134,7 +134,7 @@ fn leadership_loss_does_not_count_as_flapping() {
 /// A dead voter and a dead non-voter that are due for removal, and a standby that is due for promotion.
 fn pending_cleanup() -> Situation {
     let situation = Situation::new("n1").voter("n2").voter("n3").voter("n4").voter("n5").nonvoter("n6");
-    // Cleanup may shrink the cluster below its usual size.
+    // Let cleanup shrink the cluster below the voter count that it had while healthy, which is otherwise the minimum.
     situation.nonvoter("n7").failed("n5").failed("n6").config(|config| config.removal.floor_from_size = false)
 }
 
@@ -208,7 +208,7 @@ fn partitioned_leader_suspends_removals() {
         many = many.nonvoter(&server);
         let inputs = &mut many.inputs;
         inputs.view.stats.get_mut(&id(&server)).unwrap().last_contact = Some(Duration::from_secs(9));
-        // The latest health check has failed.
+        // `samples` is a bitmap of recent failed health checks, newest in the lowest bit: the latest one has failed.
         inputs.memory.servers.get_mut(&id(&server)).unwrap().samples = 1;
     }
     let round = many.round(&StablePromoter);
@@ -259,6 +259,7 @@ fn tolerance_is_reported_per_failure_domain() {
     assert_eq!((tolerance.worst, tolerance.domains["c"].healthy_voters), (0, 0));
     // A dead voter lowers the tolerance at once.
     assert_eq!(dead.failure_tolerance, 0);
+    // The optimistic tolerance counts failures one after another, with time to replace each failed voter.
     let stuck = zones(&[("n1", "a"), ("n2", "b"), ("n3", "c")]).failed("n3").failed("n2").nonvoter("n4");
     assert_eq!(
         stuck.state(&Zones).optimistic_failure_tolerance,

@@ -1,5 +1,5 @@
 //! A voter that dead server cleanup removed rejoins the cluster. Until then it still counts towards `stable_size`, the
-//! number of voters that the cluster had before. Time is paused.
+//! number of voters that autopilot maintains. The tests run on tokio's paused clock.
 
 use std::time::Duration;
 
@@ -45,7 +45,8 @@ async fn stable_size_counts_removed_voter_until_operator_confirms() {
     autopilot.stop().await;
 }
 
-/// With the default intervals, the next reconciliation could be ten seconds away.
+/// Promotions normally wait for a reconciliation, the periodic check for membership changes. With the default
+/// intervals, the next one could be ten seconds away.
 #[tokio::test(start_paused = true)]
 async fn returning_voter_is_promoted_before_next_reconciliation() {
     let (cluster, application, autopilot) = four_of_five().await;

@@ -27,7 +27,9 @@ pub(crate) enum VersionClass {
     /// Any version below the highest. Also every version, if none is higher than another.
     #[default]
     Old,
+    /// The target version.
     New,
+    /// The server reports no usable version.
     Unknown,
 }
 
@@ -36,7 +38,7 @@ pub(crate) enum VersionClass {
 pub(crate) struct Candidate<'a> {
     pub(crate) server: &'a ServerState,
     pub(crate) version_class: VersionClass,
-    /// Whether it is a non-voter of a version that has already been replaced.
+    /// Whether it is a non-voter that runs a version from which the cluster has already upgraded.
     pub(crate) retired: bool,
     /// The id of its domain on each level.
     pub(crate) domains: Vec<usize>,
@@ -72,9 +74,11 @@ pub(crate) struct Candidates<'a> {
     pub(crate) eligible: Vec<Candidate<'a>>,
     /// The failed voters, most recently failed first.
     pub(crate) failed: Vec<Candidate<'a>>,
+    /// The distribution rule of each level.
     pub(crate) rules: Vec<Rule>,
     pub(crate) size: Size,
-    /// Whether more servers vote than the cluster usually has.
+    /// Whether there are more voters than the stable size: the most that the cluster has had while all were healthy,
+    /// less any intentional reductions.
     pub(crate) surplus: bool,
 }
 
@@ -95,6 +99,9 @@ impl<'a> Candidates<'a> {
 
     /// How many of the candidates that match `filter` should vote. If there are too few for the desired number, the
     /// count grows only to odd numbers, because a fourth voter, for example, would add no failure tolerance.
+    ///
+    /// If the number of voters is even and one has failed, one is assumed to be its replacement (`replaced`), and does
+    /// not count towards the current size.
     pub(crate) fn target_count(&self, filter: impl Fn(&Candidate<'a>) -> bool) -> usize {
         let eligible = self.eligible.iter().filter(|candidate| filter(candidate));
         let (mut all, mut voters) = (0, 0);
@@ -163,6 +170,7 @@ impl<'a> Candidates<'a> {
         self.domain_counts(chosen).into_iter().zip(self.domain_counts(other)).all(|(own, other)| own >= other)
     }
 
+    /// Like `choose`, but selects the candidate `start` first.
     fn choose_from(
         &self,
         start: Option<usize>,
@@ -266,6 +274,7 @@ impl Selection<'_, '_> {
         })
     }
 
+    /// The number of selected voters in this candidate's domain, on each level.
     fn occupancy(&self, at: usize) -> impl Iterator<Item = usize> {
         self.candidates.eligible[at].domains.iter().map(|domain| self.counts[*domain])
     }

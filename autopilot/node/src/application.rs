@@ -87,6 +87,7 @@ impl Application {
         crc32fast::hash(identity.as_bytes()) | 1
     }
 
+    /// Checks the name and version. The agent's reserved name is allowed only with `may_be_agent`.
     pub(crate) fn validate(&self, may_be_agent: bool) -> Result<(), ConfigError> {
         let name = &self.name;
         let allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);

@@ -25,6 +25,7 @@ const TERM_SHIFT: u32 = 20;
 #[derive(Debug)]
 pub(crate) struct EventLog {
     ring: Mutex<Ring>,
+    /// The index of the newest event.
     last: watch::Sender<u64>,
 }
 
@@ -32,7 +33,7 @@ pub(crate) struct EventLog {
 struct Ring {
     /// The audit log: membership changes, failed attempts and operator overrides.
     changes: VecDeque<api::Event>,
-    /// All others.
+    /// All other events, such as health changes.
     others: VecDeque<api::Event>,
     last_index: u64,
 }
@@ -80,7 +81,7 @@ impl EventLog {
         ring.last_index = ring.last_index.max(previous);
     }
 
-    /// Adds a change that did not pass through autopilot to the audit log.
+    /// Adds an audit event for a change that was made without autopilot.
     pub(crate) fn record_change(
         &self,
         term: u64,

@@ -34,8 +34,10 @@ pub mod typed;
 
 mod endpoints;
 mod events;
+// The metrics of the last hour, for the web UI's charts.
 mod history;
 mod host;
+// An on-disk record of the control loop's iterations, from which they can be replayed.
 mod journal;
 mod metrics;
 mod operator;

@@ -10,7 +10,9 @@ pub(super) fn cause(state: &State) -> Option<&HealthReason> {
     reasons.find(|reason| matches!(reason, HealthReason::Stalled { .. } | HealthReason::Unreachable { .. }))
 }
 
-/// Returns the transfer, or the reason why none is possible.
+/// Returns the leadership transfer for autopilot to consider (a `Candidate` step, not a Raft candidate), or the reason
+/// why it is refused: `QuorumAfter` if the healthy followers alone are no quorum, and `NoSuccessor` if operator
+/// overrides bar all of them from leading. Returns `None` if the leader is not faulty.
 pub(super) fn transfer(inputs: &Inputs, state: &State) -> Option<Candidate> {
     let (cause, leader) = (cause(state)?, state.leader.as_ref()?);
     let refused = |reason| Some(Candidate::refused(leader, Action::Transfer, reason));

@@ -1,5 +1,8 @@
 //! The inputs and outputs of a round, which is one iteration of the control loop. The inputs are complete, so a
 //! recorded round can be replayed.
+//!
+//! The application is the program that embeds autopilot. Operator overrides are manual instructions, such as barring a
+//! server from promotion or pausing autopilot. The fields `hand` and `orders_unread` both refer to them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,14 +31,14 @@ pub struct Inputs {
     pub view: ClusterView,
     /// The servers that the application knows.
     pub known: KnownServers,
-    /// The application's measurements, if any. They replace the engine's.
+    /// The server statistics that the application fetched itself, if any. They replace the engine's.
     pub fetched: Option<BTreeMap<ServerId, ServerStats>>,
     /// The maximum age of a measurement.
     #[serde(with = "duration_text")]
     pub stats_age_max: Duration,
     /// What kind of round it is.
     pub mode: Mode,
-    /// The time of the next reconciliation, if this round is not one and the time is known.
+    /// The time of the next round in `Mode::Reconcile`, if this round is not one and the time is known.
     pub next_reconcile: Option<Time>,
     /// Whether autopilot may change members on its own.
     pub reconciliation_enabled: bool,

@@ -2,6 +2,9 @@
 //!
 //! To a leader that was paused or partitioned, every other server looks unresponsive. It therefore waits for fresh
 //! observations.
+//!
+//! `last_state_at` is the time of the control loop's previous poll, `stats_at` is when a server was last measured, and
+//! `stable_since` is when it last became healthy or unhealthy.
 
 use raft_types::Time;
 

@@ -1,4 +1,8 @@
 //! Computes failure tolerance, in servers and in failure domains.
+//!
+//! A failure domain is a group of servers that can fail together, such as a zone or rack. It is expendable if the
+//! quorum survives its loss. `Policy` is the promotion policy, and `is_blocked` means that an operator override bars
+//! the server from promotion.
 
 use std::collections::BTreeMap;
 

@@ -13,7 +13,9 @@ const TEXT_CHARS_MAX: usize = 400;
 /// The latest changes, and the events not yet delivered to the application. Both are bounded.
 #[derive(Debug, Default)]
 pub(super) struct EventLog {
+    /// The sequence number of the latest event.
     pub(super) sequence: u64,
+    /// This leader's latest events that report a membership change or an override.
     changes: VecDeque<Arc<Event>>,
     /// The latest audit entries of all leaders.
     pub(super) audit_log: VecDeque<AuditEntry>,

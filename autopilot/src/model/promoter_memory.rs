@@ -107,7 +107,8 @@ impl State {
 }
 
 /// Adding a field to the public [`History`] would break callers. The promoter's memory is therefore stored as the first
-/// entry of `refused`, under the empty server id, which earlier versions drop after one round.
+/// entry of `refused` (the list of actions that the previous round refused), under the empty server id. Earlier
+/// versions drop that entry after one round.
 impl History {
     pub(crate) fn encoded_memory(&self) -> Option<&str> {
         self.refused.first().filter(|it| it.server.as_str().is_empty()).map(|it| it.code.as_str())

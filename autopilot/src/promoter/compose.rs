@@ -8,7 +8,8 @@ use raft_types::ServerId;
 use super::{Changes, Description, Promoter, PromoterInput, SettingsError};
 use crate::model::{ServerState, State};
 
-/// Combinators for every [`Promoter`]. The result keeps the name, details, stored state and settings of the original.
+/// Combinators for every [`Promoter`]. The result keeps the original's name and settings, the details that it reports,
+/// and the state that it stores between iterations of the control loop.
 pub trait PromoterExt: Promoter + Sized {
     /// Allows a vote only to the servers for which `may_vote` returns true. Other voters are demoted with this reason,
     /// after any replacement is promoted.
@@ -44,6 +45,9 @@ impl Promoter for Restricted {
         self.inner.name()
     }
 
+    /// Filters the inner promoter's changes, then demotes the voters that must not vote. The demotions wait while a
+    /// non-voter is stabilizing: healthy, not flapping and not barred from voting (`is_ruled_out`), but not yet healthy
+    /// for long enough to be promoted (`is_stable`).
     fn changes(&self, input: &PromoterInput<'_>) -> Changes {
         let must_not_vote = |id: &ServerId| input.state.server(id).is_some_and(|it| !(self.may_vote)(it));
         let mut changes = self.inner.changes(input);

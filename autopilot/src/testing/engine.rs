@@ -1,5 +1,8 @@
 //! The conformance suite for [`Cluster`] adapters, which connect autopilot to a Raft implementation (an engine). It
 //! runs on real servers.
+//!
+//! An adapter's *view* is the state of the cluster as its server sees it. Its *capabilities* are the optional
+//! operations that the engine supports, such as changing several members at once (`atomic`).
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -110,6 +113,7 @@ pub(super) async fn add_new_server(servers: &mut dyn TestCluster) -> Server {
     added
 }
 
+/// Checks that invalid requests are refused. `outdated` is the index of an earlier configuration.
 async fn check_refusals(servers: &dyn TestCluster, new_server: &Server, outdated: LogIndex) {
     let Server { id, address, .. } = new_server;
     let (adapter, before) = leader(servers, "a leader is elected", |_| true).await;
@@ -188,7 +192,8 @@ async fn check_voter_loss(servers: &mut dyn TestCluster) {
     assert!(!matches!(outcome, Ok(Ok(_))), "no change succeeds without a quorum");
 }
 
-/// Makes a change as autopilot does: based on the leader's view, with retries.
+/// Makes a change as autopilot does: based on the leader's view, with retries. If the engine supports compare-and-set,
+/// the change is conditional on the view's configuration index (`expected`).
 async fn change(servers: &dyn TestCluster, changes: &[ConfigurationChange]) -> ClusterView {
     let (before, index) = wait_for(&format!("{changes:?} is made"), async || {
         let (adapter, view) = leader(servers, "a leader is elected", |_| true).await;
@@ -255,6 +260,7 @@ pub(super) fn followers(view: &ClusterView) -> impl Iterator<Item = &Server> {
     view.configuration.voters().filter(|voter| voter.id != view.id)
 }
 
+/// The time since the leader's last contact with this server.
 fn contact(view: &ClusterView, id: &ServerId) -> Option<Duration> {
     view.stats.get(id)?.last_contact
 }

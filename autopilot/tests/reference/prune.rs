@@ -24,6 +24,7 @@ use super::{config, members, replay, text, texts};
 /// A promoter (voter selection policy) that keeps the listed servers, and records which servers are dead.
 struct ScriptedPromoter {
     keep: BTreeSet<ServerId>,
+    /// Whether each known server is of a node type that may vote.
     voting: BTreeMap<ServerId, bool>,
     dead: Mutex<DeadServers>,
 }
@@ -161,6 +162,8 @@ fn safe_removals_match_reference() {
     replay("prune", check);
 }
 
+/// Checks one recorded case, and returns the names of the rules in `README.md` that explain the differences from the
+/// reference, such as `one-budget`.
 fn check(case: &Value) -> BTreeSet<&'static str> {
     let name = text(&case["case"]);
     let calls: Vec<(&str, ServerId)> = case["expected"]["calls"]
@@ -242,7 +245,7 @@ struct ReferenceModel<'a> {
 enum KeepReason {
     /// It is a potential voter, and too few would remain.
     MinQuorum,
-    /// The cap on removals of its phase is used up.
+    /// Its phase has reached the limit on removals.
     Cap,
     /// A removal in an earlier phase failed.
     LaterPhase,

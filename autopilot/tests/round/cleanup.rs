@@ -5,6 +5,9 @@
 //! use the rules of hashicorp/raft-autopilot. `settle` applies steps until none is left, with a promoter (voter
 //! selection policy), and `Mode::Prune` is a requested cleanup.
 //!
+//! `refused` returns the code of the reason for which an action was refused. A `DeadClass` says whether a dead server
+//! is stale or failed, and whether it votes.
+//!
 //! A test name that starts with an id such as `s4_` guards against that defect of hashicorp/raft-autopilot (listed in
 //! `../reference/README.md`), and goes on to state the correct behaviour.
 

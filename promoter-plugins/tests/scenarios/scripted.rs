@@ -7,7 +7,7 @@
 //! * `round` runs one round, two seconds after the previous one. `wait 1` delays the next round by a second.
 //! * `step` runs until the membership or the leader changes. `settle` runs for five minutes and expects convergence.
 //! * `votes`, `leads`, `upgrade` and `says` assert the voters, the leader, the upgrade status and a message.
-//! * `target-version` and `halted-version` set or clear those settings.
+//! * `target-version` sets or clears the version to upgrade to, and `halted-version` the one whose rollout is halted.
 
 use std::fs;
 use std::path::Path;
@@ -20,7 +20,9 @@ use promoter_plugins::{LeaderPreference, Policies, Selector, Spread, Upgrade, Up
 use super::cluster::{CONVERGENCE_ROUNDS, SimCluster};
 
 impl SimCluster {
-    /// Executes one line of a scenario.
+    /// Executes one line of a scenario. `self.view` is Raft's view of the cluster, `self.known` has the servers that
+    /// the application knows, and `self.messages` has what autopilot reported since the last change to a server.
+    /// `self.round()` returns whether the round changed the membership or the leader.
     fn execute(&mut self, line: &str, location: &str) {
         let (first, rest) = line.split_once(' ').unwrap_or((line, ""));
         let words: Vec<&str> = rest.split_whitespace().collect();

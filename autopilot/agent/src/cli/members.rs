@@ -1,4 +1,7 @@
 //! `members`: lists the gossip members.
+//!
+//! The columns and tags are Consul's: `vsn` is the protocol version, `ap` the admin partition, `expect` the value of
+//! `--bootstrap-expect`, and `bootstrap` is set once the cluster has formed.
 
 use std::cmp::Reverse;
 

@@ -1,4 +1,7 @@
 //! The JSON request and response bodies of Consul's session API.
+//!
+//! `Details` holds the session fields that earlier versions ignore. Its `name_overflow` is the part of a name beyond
+//! `TEXT_BYTES_MAX`.
 
 use std::time::Duration;
 
@@ -11,6 +14,7 @@ use crate::kv::session::{Details, Session, TEXT_BYTES_MAX};
 
 pub(crate) const TTL_MIN: Duration = Duration::from_secs(10);
 const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
+/// The default lock delay: how long a lock cannot be acquired after its session has ended.
 const LOCK_DELAY: Duration = Duration::from_secs(15);
 const LOCK_DELAY_MAX: Duration = Duration::from_secs(60);
 /// The check that Consul's clients ask for by default. It ties a session without a TTL to a server.

@@ -1,5 +1,7 @@
 //! The snapshot format: a magic number, then length-prefixed records. The last record holds the entry count and a
 //! checksum. Snapshots from earlier versions remain readable.
+//!
+//! Each record starts with a tag byte (`RECORD_*`). `kv_index` is the log index of the last change to any key.
 
 use std::io::{self, Read, Write};
 
@@ -18,7 +20,7 @@ const SNAPSHOT_MAGIC: &[u8; 8] = b"APKVSNP1";
 /// Maximum record size: one key with its value and metadata.
 const RECORD_BYTES_MAX: usize = KEY_BYTES_MAX + VALUE_BYTES_MAX + 256;
 const RECORD_ENTRY: u8 = 1;
-/// Has no fields. Present once a command has had a key that is too long for earlier versions.
+/// A marker without fields. It is written once any command has used a key that is too long for earlier versions.
 const RECORD_LONG_KEYS: u8 = 36;
 // All other tags belong to the records of sessions and of autopilot's replicated state (`ControlState`).
 const RECORD_END: u8 = 3;
@@ -75,7 +77,8 @@ impl<W: Write> RecordWriter<W> {
         })
     }
 
-    /// Writes the control state: the autopilot configuration, its state that survives a failover, and removed servers.
+    /// Writes the control state: autopilot's configuration, the state that it passes to the next leader, and the
+    /// removed servers.
     pub(super) fn control(&mut self, control: &ControlState) -> io::Result<()> {
         control.records().iter().try_for_each(|record| self.copy(record))
     }

@@ -1,4 +1,7 @@
 //! Graceful leave: it never costs the quorum, and a server that reports having left is no longer a member.
+//!
+//! `leave(agent)` sends the HTTP request, whereas `agent.leave()` leaves and then stops the server. A server's id is
+//! its name with the prefix `id-`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -41,6 +44,7 @@ async fn gossip_status(agent: &Agent, name: &str) -> Value {
     list.clone().find(|member| member["Name"] == name).expect("a known member")["Status"].clone()
 }
 
+/// The leader has confirmed that the server is safe to stop, so it may go down at any time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn server_approved_to_stop_is_refused_leadership() {
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -128,7 +132,7 @@ async fn left_server_is_removed_and_shown_as_left() {
 async fn last_voter_leaves_after_promoting_a_new_server() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut config = config(dir.path(), "a", 1, &[]);
-    // No server is promoted by waiting out the stabilization time.
+    // Rule out the regular promotion, which follows once a server has been healthy for the stabilization time.
     config.autopilot.server_stabilization_time = Duration::from_secs(3_600);
     let first = Agent::start(config).await.expect("the agent starts");
     bootstrap(std::slice::from_ref(&first)).await;

@@ -40,6 +40,7 @@ async fn documented_metrics_are_exported() {
         expected.is_subset(&exported)
     });
     let response = response.await;
+    // Set the `SHOW` environment variable to print the exported metrics.
     if std::env::var_os("SHOW").is_some() {
         println!("{}", response.text());
     }

@@ -1,4 +1,5 @@
 //! Operator overrides through the HTTP API, such as a cordon, which bars a server from promotion and leadership.
+//! A drain also moves the server's vote to another server.
 
 use axum::http::StatusCode;
 

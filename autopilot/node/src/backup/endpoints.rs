@@ -6,6 +6,9 @@
 //! Beside the application's state, a snapshot holds the control state: autopilot's replicated configuration and
 //! records. A restore is refused unless every member supports the snapshot's format, which is the version of the
 //! application's commands and rules.
+//!
+//! To *stage* a backup is to check it and copy it, without its control state, into the unlinked file. `Membership`
+//! holds this server's handles to Raft, the leader and the control state.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Cursor, Read, Seek};
@@ -149,7 +152,7 @@ async fn restore(backups: Arc<Backups>, call: Arc<Call>) -> Result<Reply, ApiErr
         )));
     }
 
-    // These bytes turn the staged file into a complete snapshot that keeps the cluster's own records.
+    // The prefix and suffix turn the staged file into a complete snapshot that keeps the cluster's own records.
     let (prefix, suffix) = staged.frame(&membership.control.state()).map_err(write_error)?;
     let actor = call.actor()?;
     let restored = restore_from_file(&membership.raft, &meta, file, (prefix, suffix)).await?;

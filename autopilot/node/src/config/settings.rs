@@ -1,5 +1,8 @@
 //! Unvalidated settings from the configuration file and the command line. Durations are parsed from text such as
 //! `1m30s` into a `Span`.
+//!
+//! `ExtraFile` holds the parts of the file that are not in `Settings`, such as `[tls]`. A promoter is the policy that
+//! selects the voters.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

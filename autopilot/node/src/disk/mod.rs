@@ -1,6 +1,8 @@
 //! The disk space guard. Writes that add data are refused while the voters with enough space are not a quorum.
 
+// The background tasks that measure free space and react to a shortage.
 pub(crate) mod guard;
+// Disk usage, and the reserve file that is deleted when the disk fills.
 pub(crate) mod usage;
 
 use std::collections::BTreeMap;
@@ -26,6 +28,7 @@ pub(crate) struct DiskGuard {
     config: Arc<AgentConfig>,
     raft: Raft,
     leader: LeaderClient,
+    /// A description of this server's lack of disk space, if it is low.
     local_shortage: Mutex<Option<String>>,
     /// The reports that this server received as the leader.
     reports: Mutex<BTreeMap<ServerId, (Instant, String)>>,
@@ -48,7 +51,7 @@ impl DiskGuard {
         reports.chain(self.local_shortage().map(|reason| (self.raft.id().clone(), reason))).collect()
     }
 
-    /// Returns why the leader accepts no more data, if it does not.
+    /// Returns why the leader refuses writes that add data, or `None` if it accepts them.
     pub(crate) fn refusal(&self) -> Option<String> {
         let low_servers = self.low_space_servers();
         if low_servers.is_empty() {
@@ -69,7 +72,8 @@ impl DiskGuard {
         self.refusal().map_or(Ok(()), |reason| Err(ApiError::DiskFull(reason)))
     }
 
-    /// Returns the route for those reports. `Place::Leader` forwards each request (`Call`) to the leader.
+    /// Returns the route on which servers report low disk space. `Place::Leader` forwards each request (`Call`) to the
+    /// leader.
     pub(crate) fn endpoints(self: &Arc<Self>) -> Vec<Endpoint> {
         Routes::new(Arc::clone(self))
             .route(Method::PUT, PATH, Place::Leader, Permission::Server, Self::report)

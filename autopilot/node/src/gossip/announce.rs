@@ -1,5 +1,6 @@
-//! Schedules announcements to members known only indirectly. They may not know this server yet, and their responses
-//! list more members, so a new server converges in a few rounds regardless of cluster size or join target.
+//! Schedules announcements (gossip join messages) to members that this server has only heard of from others. They may
+//! not know this server yet, and their responses list more members, so a new server learns the whole membership in a
+//! few rounds, regardless of the cluster's size or which member it joined through.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,7 +11,7 @@ use super::identity::Identity;
 
 /// Limit on announcements per round. The responses arrive together and must fit the buffer.
 const BATCH_MAX: usize = 64;
-/// The newer server announces immediately; the older one waits this long.
+/// Of two servers, the one that started later announces immediately; the other waits this long.
 const OLDER_SERVER_DELAY: Duration = Duration::from_secs(2);
 /// Limit on tracked members. An untracked member gets another announcement.
 const TRACKED_MAX: usize = 4096;

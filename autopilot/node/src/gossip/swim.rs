@@ -3,6 +3,9 @@
 //!
 //! A member's identity holds its advertised attributes (its profile) and its generation (the field `life`), a number
 //! that each start of its process raises. To announce is to send foca's join message to an address.
+//!
+//! An identity's `version` orders its changes within one generation. `Identity::at(address, generation, version)`
+//! builds an identity without a profile, which is enough to address a member.
 
 mod receive;
 mod reconnect;
@@ -42,7 +45,7 @@ const MEMBERS_MAX: usize = 4096;
 /// Limit on concurrent pending joins.
 const JOINING_MAX: usize = 64;
 
-/// A request from the handle.
+/// A request from the gossip task's handle, through which the rest of the server controls it.
 #[derive(Debug)]
 pub(super) enum Request {
     /// Announce this server to an address.
@@ -117,10 +120,10 @@ pub(super) struct Gossip {
     timer_sequence: u64,
     /// The latest `RemoveDown` timer for each address; earlier ones are obsolete.
     removal_timers: BTreeMap<SocketAddr, (Instant, u64)>,
-    /// The configured join addresses.
+    /// The configured join addresses, which are retried for as long as no peer is alive.
     join: Vec<SocketAddr>,
     join_attempts: u32,
-    /// Pending joins and their targets.
+    /// The one-off joins (`Request::Announce`) in progress: each target, and the channel that reports its refusal.
     joining: Vec<(SocketAddr, oneshot::Sender<ClusterMismatch>)>,
     /// This server's cluster, even if the id does not fit into its identity.
     cluster: Option<ClusterId>,
@@ -130,7 +133,9 @@ pub(super) struct Gossip {
     logged_addresses: BTreeSet<SocketAddr>,
     /// The ids and Raft addresses of the members of the Raft configuration.
     raft: BTreeMap<String, SocketAddr>,
+    /// The last known addresses of peers, and when to retry the silent ones.
     book: AddressBook,
+    /// Schedules announcements to members that may not know this server yet.
     announcer: Announcer,
     /// The sending halves of [`Subscriptions`]; `publish` carries the member list.
     publish: watch::Sender<MemberList>,
@@ -389,6 +394,8 @@ impl Gossip {
         });
     }
 
+    /// Rebuilds and publishes the member list, with one entry per server id, and updates the address book. A member is
+    /// marked as forgotten when it is pruned (`Request::ForceLeave`), so that every server drops it from its list.
     fn publish_list(&mut self, now: Instant) {
         let own = self.foca.identity();
         let mut members: BTreeMap<&str, (&Identity, MemberView)> = BTreeMap::new();

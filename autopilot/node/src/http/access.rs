@@ -3,7 +3,8 @@
 //! A forwarding server passes on the client's token and the responder checks it again, so the forwarder need not be
 //! trusted. A server marks the requests that it makes on its own behalf as internal, and authenticates with its
 //! certificate, or else with a server token. `View` is granted to any valid token, and `Operate` allows changes to the
-//! cluster.
+//! cluster. `Resources` needs read or write permission for the keys of the request, `Server` needs a server's identity,
+//! and `Everything` needs `Operate` and write permission for all keys.
 
 use std::time::Instant;
 

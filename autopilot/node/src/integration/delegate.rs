@@ -50,7 +50,7 @@ pub(crate) struct Integration {
     pub(crate) data_dir: PathBuf,
     /// The application's own policy for choosing voters, which takes the place of the configured ones.
     pub(crate) promoter: Option<Arc<dyn Promoter>>,
-    /// How many ledgers this process has written.
+    /// How many ledgers this process has written, which orders the ledgers of one term.
     pub(crate) ledgers: AtomicU64,
     pub(crate) peers: PeerClient,
     /// How long other servers (witnesses) have to report whether they reach an unresponsive one.
@@ -59,7 +59,7 @@ pub(crate) struct Integration {
     pub(crate) reachability: Arc<Reachability>,
     /// Polls the round-trip times that the servers measure to each other.
     pub(crate) links: LinkPoller,
-    /// The members whose state differs from the majority's.
+    /// The members whose state machine has diverged from the majority's.
     pub(crate) quarantined: Quarantined,
 }
 
@@ -70,7 +70,7 @@ const VOTERS_KEPT: usize = 3;
 /// Returns autopilot's configuration for this many voters.
 pub(super) fn config_for(settings: &AutopilotSettings, voters: usize) -> Config {
     let mut config = settings.config();
-    // Keep dead server cleanup from shrinking the voter count below the cluster's stable size.
+    // Keep dead server cleanup from shrinking the voter count below what the cluster had while it was healthy.
     config.removal.floor_from_size |= voters <= VOTERS_KEPT;
     config
 }

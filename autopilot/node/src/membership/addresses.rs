@@ -33,8 +33,9 @@ impl GossipAddresses {
         self.has_state.store(true, Ordering::Relaxed);
     }
 
-    /// A server without data accepts only senders that gossip has admitted. Such a server may have both the id and the
-    /// address of another cluster's dead member, and that cluster's leader would otherwise replicate its data to it.
+    /// Whether to accept Raft requests from this sender. A server without data accepts only senders that are gossip
+    /// members. That server may have both the id and the address of another cluster's dead member, and that cluster's
+    /// leader would otherwise replicate its data to it.
     pub(crate) fn accepts(&self, from: &Peer) -> bool {
         let is_in_gossip = || {
             let advertised = self.members.get()?.member(from.id.as_str())?.profile.raft?;

@@ -3,8 +3,14 @@
 //! Each command goes through a client [`Session`], so it can be sent again after a failover. The session is named in
 //! the log entry's extensions, its metadata bytes. A session carries one command at a time, and the server keeps a
 //! bounded pool of them.
+//!
+//! `Membership` holds the handles that the server's parts share: Raft, the client for the leader, the application's
+//! description, and `halted`, which is cancelled when the server stops or fails. An `Outcome` is the state machine's
+//! response or an error.
 
+// The leader's side: appends a command once every running member can decode it.
 mod appender;
+// Sends commands to another server in batches, and serves such batches.
 mod batch;
 
 use std::sync::Arc;
@@ -38,10 +44,11 @@ pub(crate) struct Proposer {
     membership: Arc<Membership>,
     metrics: watch::Receiver<Arc<Metrics>>,
     appender: Appender,
+    /// One permit per proposal in flight.
     permits: Semaphore,
     /// The pool of sessions that are not in use.
     idle: Mutex<Vec<Session>>,
-    /// Entries for the leader.
+    /// Batches the entries that this server forwards to the leader.
     to_forward: Outbox,
 }
 
@@ -127,7 +134,8 @@ impl Proposer {
         })
     }
 
-    /// Needs no session, because it sends nothing again that may have been appended.
+    /// Appends the command only while this server leads in `term`. It needs no session, because it never retries an
+    /// attempt that may have been appended.
     async fn in_term(&self, command: Bytes, term: Term, attempts: &mut Attempts) -> Outcome {
         let Membership { raft, halted, .. } = &*self.membership;
         let _permit = self.permits.acquire().await;
@@ -211,6 +219,9 @@ impl Proposer {
         Err(self.membership.halted_error())
     }
 
+    /// Appends the entry on the leader, or forwards it there. For an application with serde types, a forwarded entry
+    /// carries this server's build id (a checksum of its executable): servers with the same id need not check that it
+    /// decodes.
     async fn send(&self, data: Bytes, session: &Bytes) -> Outcome {
         let application = &self.membership.application;
         if self.metrics.borrow().role == Role::Leader {

@@ -65,6 +65,7 @@ impl NodeOverrides {
     async fn start<S: Send + Sync + 'static>(self, mut builder: Builder<S>) -> Node<S> {
         let Self { name, data_dir, join, bootstrap_expect, partition } = self;
         builder.spec.partition = partition;
+        // Record the applied commands, so that `assert_replicas_agree` can replay them.
         builder.spec.progress =
             Arc::new(Progress { recording: Some(Default::default()), ..Progress::default() });
         let builder =
@@ -156,7 +157,7 @@ impl<S: Send + Sync + 'static> TestCluster<S> {
         self.all().filter_map(|(_, running)| running.typed.downcast_ref())
     }
 
-    /// Waits until every running node is ready.
+    /// Waits until every running node is ready: a member that has caught up with a leader.
     pub async fn ready(&self) {
         for (index, RunningNode { node, .. }) in self.all() {
             let ready = tokio::time::timeout(TIMEOUT, node.ready()).await;

@@ -117,7 +117,7 @@ pub(crate) async fn apply(context: Arc<Context>, request: Arc<Call>) -> Result<R
     }
 }
 
-/// Removes dead servers now, and reports which were removed or kept.
+/// Removes dead servers now, and reports which were removed or kept. `?force` skips each removal's last safety check.
 pub(crate) async fn prune(context: Arc<Context>, request: Arc<Call>) -> Result<Reply, ApiError> {
     let autopilot = context.autopilot_for_write(&request)?;
     let autopilot = if request.params.flag("force") { autopilot.force() } else { autopilot };
@@ -138,6 +138,7 @@ pub(crate) async fn inputs(context: Arc<Context>, request: Arc<Call>) -> Result<
     let last = request.params.number("last")?.unwrap_or(RECORDS_DEFAULT);
     let autopilot = context.autopilot()?;
     let rounds = autopilot.recorded_rounds().await?;
+    // Relates autopilot's monotonic clock to the wall clock, for the timestamp of each line.
     let clock = ClockReading::of(&autopilot);
     let skipped = rounds.len().saturating_sub(usize::try_from(last).unwrap_or(usize::MAX));
     // A large cluster yields tens of thousands of entries, too many for an async worker.

@@ -1,6 +1,9 @@
 //! The supervisor, a process between `autopilot lock` and the user's command. It stops the command and all its
 //! descendants on SIGTERM, and also if `lock` is killed or suspended.
 //!
+//! `lock` holds a distributed lock while the command runs, through a session that expires unless it is renewed within
+//! its TTL.
+//!
 //! The supervisor is this binary, run again with the same arguments. The command joins the process group of `lock`, so
 //! that it can use the terminal. The supervisor has a group of its own, so that it survives a signal to that group.
 
@@ -37,13 +40,13 @@ pub(super) fn parent() -> Option<Pid> {
     Pid::from_raw(std::env::var(PARENT_ENV).ok()?.parse().ok()?)
 }
 
-/// Returns how long the command has between SIGTERM and SIGKILL. The session outlives the point at which `lock`
-/// considers it lost by at least half a TTL.
+/// Returns how long the command has between SIGTERM and SIGKILL. This is safe because `lock` considers its session lost
+/// at least half a TTL before the session can expire.
 pub(super) fn grace(args: &LockArgs) -> Duration {
     args.ttl / 3
 }
 
-/// Runs the command, and returns its exit code. What the command leaves running after a normal exit is not stopped.
+/// Runs the command, and returns its exit code. Processes that it leaves behind after a normal exit are not stopped.
 pub(super) fn run(args: &LockArgs, parent: Pid) -> Result<u8, String> {
     let is_orphan = || getppid() != Some(parent);
     let prepared = Descendants::track().and_then(|tracked| Ok((tracked, Interrupt::listen()?)));

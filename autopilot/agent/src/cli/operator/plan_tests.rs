@@ -1,4 +1,5 @@
-//! Tests of `explain`, `plan` and `apply` against a fake server.
+//! Tests of three operator subcommands against a fake server: `explain` says why a server has its status, `plan` prints
+//! the membership changes that autopilot would make, and `apply` performs a saved plan.
 
 use autopilot::testing::Situation as InputsBuilder;
 use autopilot::{Config, StablePromoter};

@@ -1,4 +1,8 @@
 //! `/v1/agent`: this server and its gossip members. Each handler takes the HTTP request as a `Call`.
+//!
+//! `Membership` holds this server's handles: `members` is the gossip member list, `departure` is the progress of this
+//! server's graceful leave, and `control` is autopilot's replicated state. A member's profile is the set of attributes
+//! that it advertises in gossip.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -167,8 +171,10 @@ pub(super) async fn readmit(
     {
         return Err(ApiError::Conflict(refusal.to_owned()));
     }
-    // Generation 0 deletes the replicated record that keeps the server out.
+    // A replicated record keeps a removed server out until its generation, a number that each restart raises, changes.
+    // Passing generation 0 deletes that record.
     membership.control.exclude_server(id.as_str(), 0).await?;
+    // A server with another executable must start from a snapshot, and not replay old commands with different code.
     format::compact_log_for(membership, &id).await;
     autopilot.add_server(id, address.to_string()).await.map_err(|error| match error {
         AddServerError::Request(error) => error.into(),

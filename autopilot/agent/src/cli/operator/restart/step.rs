@@ -68,13 +68,16 @@ fn host(address: &str) -> &str {
 /// One run of `rolling-restart`.
 pub(super) struct RollingRestart<'a> {
     args: &'a RestartArgs,
+    /// The HTTP client, which fails over between the servers.
     pub(super) cluster: Failover,
     interrupt: Interrupt,
     /// Identifies this run's claims.
     id: String,
     /// The servers that this run may have claimed. The last one is the current server.
     claimed: Vec<String>,
+    /// When the claim on the current server was last renewed.
     renewed_at: Instant,
+    /// When the restart of the current server times out.
     deadline: Instant,
     /// The prefix of the progress messages about the current server.
     label: String,
@@ -134,6 +137,7 @@ impl<'a> RollingRestart<'a> {
         }
     }
 
+    /// Builds a request about `server` to the endpoint `what`. `by` names the operator who makes it.
     fn request(&self, method: Method, what: &str, server: &str) -> Request {
         let request =
             Request::new(method, format!("/operator/autopilot/{what}")).parameter("server", Some(server));
@@ -171,8 +175,8 @@ impl<'a> RollingRestart<'a> {
         let state = self.state()?;
         let overrides: Overrides =
             self.cluster.json(&Request::new(Method::Get, "/operator/autopilot/orders"))?;
-        // `doubts` are failed health checks that do not make a server unhealthy yet, and `leaving` lists the servers
-        // that are approved to stop.
+        // `reasons` says why a server is unhealthy, `doubts` are failed health checks that do not make it unhealthy
+        // yet, and `leaving` lists the servers that are approved to stop.
         for other in state.servers.values().filter(|other| other.is_voter() && other.id != id) {
             if let Some(problem) = other.reasons.iter().chain(&other.doubts).next() {
                 return Err(AttemptError::Retry(format!("voter {}: {}", name(other), problem.sentence())));
