@@ -5,27 +5,45 @@
 //! that events for an earlier process are dropped. A mutant is a deliberately planted bug that the checkers should
 //! detect.
 
+// Runs autopilot's control loop on the leader.
 mod autopilot_driver;
+// Rejects requests that lack the receiver's cluster id.
 mod cluster_id;
+// Builds autopilot's view of the cluster from a simulated server.
 mod cluster_view;
 mod compaction;
+// The end of a run: faults stop, and the cluster must converge.
 mod convergence;
+// Delivers messages and client inputs to the servers.
 mod delivery;
+// Requests to leave the cluster, or to remove a member.
 mod departures;
+// Performs the outputs of a Raft core: disk writes, messages, applies and snapshots.
 mod effects;
 mod event;
+// The machines that autopilot manages, and their faults.
 mod fleet;
+// Wiped or rolled-back disks, and address changes.
 mod identity;
 mod other_cluster;
+// Operator overrides, such as barring a server from promotion.
 mod overrides;
+// Autopilot's no-op entries that test which servers can write to disk.
 mod probing;
+// Starts and crashes servers, and completes their disk writes.
 mod processes;
+// Servers that repair their own damaged files or diverged state.
 mod repairs;
+// An operator who replaces a server that has a corrupt disk.
 mod replacement;
 mod report;
+// An operator who takes and restores backups.
 mod restores;
+// Helpers for tests that drive the cluster step by step.
 mod scripted;
+// Checks that a converged cluster stays stable.
 mod stability;
+// Passes one input to a Raft core, and checks the result.
 mod step;
 mod upgrades;
 
@@ -74,7 +92,8 @@ pub struct World {
     pub network: Network,
     /// The checkers.
     pub checks: Checks,
-    /// Tracks which of the failure modes in `tests/simulation/catalogue.md` this run could have triggered.
+    /// Tracks which regions this run has entered: the situations in which the failure modes in
+    /// `tests/simulation/catalogue.md` can occur.
     pub fault_coverage: Regions,
     /// Checks the run against the executable Raft specification.
     pub spec_checker: RefinementChecker,
@@ -121,7 +140,7 @@ pub struct World {
     events: u64,
     /// A hash of everything that has happened, for determinism checks.
     hash: u64,
-    /// The counter from which reply tokens are allocated.
+    /// The counter from which reply tokens are allocated. A token identifies a request that awaits a response.
     next_token: u64,
     /// The number of completed syncs.
     sync_count: u64,
@@ -250,7 +269,8 @@ impl World {
         self.start(node);
     }
 
-    /// Runs the whole simulation: fault injection, healing, and the liveness checks.
+    /// Runs the whole simulation: fault injection, healing, and the checks of liveness and of the clients' history.
+    /// `choose_ending` picks the servers that stay broken (`left_broken`).
     pub fn run(&mut self) -> Report {
         while self.events < self.options.events && self.failure.is_none() {
             self.advance();
@@ -372,6 +392,7 @@ impl World {
         self.queue.peek().map_or(Time::NEVER, |Reverse(scheduled)| scheduled.at)
     }
 
+    /// Dispatches an event. `Event::Control` covers everything outside Raft: autopilot, gossip, machines and operators.
     fn handle_event(&mut self, event: Event) {
         match event {
             Event::Wake { node, generation } => self.wake(node, generation),

@@ -3,7 +3,7 @@
 //! leader's metrics confirm it.
 //!
 //! `run_once` repeats the watcher with `--once` until it exits with the given code and prints the given text. Member
-//! lists show learners in parentheses.
+//! lists show learners in parentheses. `hang_disk` blocks a member's disk with strace (its `tracer`).
 
 use autopilot::Cluster;
 use live_tests::wait_for;

@@ -1,4 +1,6 @@
 //! Scheduled backups, of the agent's key-value store and of the in-memory `counter` example application.
+//!
+//! The agent is the `autopilot` server binary, and `App` selects which of the two applications a cluster runs.
 
 use std::path::{Path, PathBuf};
 
@@ -39,6 +41,7 @@ fn backups_survive_failovers(app: App) {
     next_backup(directory, &files_matching(directory, ".snap"));
     drop(cluster);
     let old = files_matching(directory, ".snap");
+    // Two backups are retained, but a kill can interrupt the deletion of older ones.
     assert!((2..=4).contains(&old.len()), "retention applies, except to what a kill interrupted: {old:?}");
 
     // A new, empty cluster deletes none of them.

@@ -4,7 +4,7 @@
 //!
 //! * [`observations`] tracks the health of each member.
 //! * [`decision`] and [`limits`] check every round.
-//! * [`guarantees`] checks operator overrides, budgets, removal records and stop approvals across failovers.
+//! * [`guarantees`] checks that operator overrides, rate limits, removal records and stop approvals outlast a failover.
 //! * [`policies`] checks the built-in policies.
 //! * [`accepted`] checks every change that Raft accepts.
 //! * [`final_state`] checks the final state.

@@ -7,6 +7,8 @@
 //! * A response proves contact at the time its request was sent, not when it arrives (known failure mode L05). So a
 //!   read is confirmed only by requests sent after the read arrived, and a lease starts when the requests that earned
 //!   it were sent.
+//!
+//! A *step* is the handling of one input by a server's Raft core, and `before` is the core's state before that step.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

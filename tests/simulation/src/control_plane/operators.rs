@@ -52,7 +52,7 @@ pub enum GuaranteeKind {
     Tombstoned(ServerId, Option<u64>),
     /// The server was approved as safe to stop.
     StopApproved(ServerId),
-    /// A dead server was removed, which counts against the removal budget.
+    /// A dead server was removed, which counts against the removal budget, autopilot's limit on such removals.
     RemovalBudgetUsed,
     /// A dead voter was removed, so the next removal has to wait.
     RemovalCoolDown,
@@ -121,7 +121,7 @@ pub struct Operators {
     pub guarantees: Vec<Guarantee>,
     /// Removed servers that an operator wants readmitted.
     pub to_readmit: BTreeSet<usize>,
-    /// Overrides (cordons, drains, pauses and maintenance windows) that wait for an idle leader.
+    /// Overrides (cordons, drains, pauses and maintenance windows) that wait until the leader's task is idle.
     pub queued_overrides: Vec<OverrideRequest>,
     /// The latest safe-to-stop response.
     pub stop_response: Option<bool>,

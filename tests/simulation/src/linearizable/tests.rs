@@ -1,7 +1,9 @@
-//! Tests the checker on histories whose verdict is known: named anomalies, generated histories and brute force.
+//! Tests the linearizability checker on histories whose verdict is known: named anomalies, generated histories and
+//! brute force. `STEPS_MAX` limits the checker's search.
 
 mod anomalies;
 mod generated;
+// A brute-force checker, as the reference for short histories.
 mod naive;
 
 use super::*;
@@ -9,7 +11,7 @@ use super::*;
 use Action::{CompareAndSet, Delete, Get, Put};
 use Output::{Done, Found, Swapped};
 
-/// One operation on key 0.
+/// One operation on key 0. `end` says whether it returned, was refused, or has an unknown outcome.
 fn op(client: u32, action: Action, invoked: u64, end: End) -> Operation {
     Operation { client, key: 0, action, invoked, end }
 }

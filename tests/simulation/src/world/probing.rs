@@ -2,7 +2,10 @@
 //! polls the followers' match indexes until they have stored it. Probes run periodically, and also to confirm that an
 //! action is safe: a membership change, a leadership transfer, stopping a server or a requested removal.
 //!
-//! A task is autopilot's control loop on one leader, and a `Mutant` is a deliberately planted bug.
+//! A task is autopilot's control loop on one leader. `self.fleet.tasks` holds them by server, and each task's `stage`
+//! says what it is waiting for. `Probing` is a probe in progress with its purpose and timeout, `self.view` is the
+//! cluster as autopilot sees it on a server, and `local` is the time on that server's clock. A `Mutant` is a
+//! deliberately planted bug.
 
 use autopilot::core::{Outcome, Probe, Probing, Purpose};
 use raft::Time;
@@ -78,7 +81,8 @@ impl World {
         // Record the wait, because autopilot would otherwise mistake it for a process pause.
         task.loop_state.was_busy(busy);
         task.checks.observations.record_probe_wait(busy);
-        // Without a pending operator request, it is the control loop itself that is waiting.
+        // `request_inputs` are the inputs on which a waiting operator request will be decided. Without them, it is the
+        // control loop itself that is waiting.
         let Some(inputs) = task.request_inputs.take() else {
             return self.continue_update(node, task_id, &Outcome::Probed(probe));
         };

@@ -1,6 +1,10 @@
 //! Two clusters whose servers, disks and addresses get mixed up, and legacy clusters (bootstrapped without a cluster
 //! id) that are assigned one.
 //!
+//! A cluster id is *bootstrapped* if an initial voter generated it at bootstrap, and *assigned* if a leader gave it to
+//! a legacy cluster later. Both clusters use the same server ids, and `swap_addresses` restarts the two servers with
+//! one id, each at the other's address. A foreign server or request belongs to the other cluster.
+//!
 //! Test prefixes such as `m16_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
 
 use raft::core::{EntryKind, ExpectedPeer, Request};

@@ -1,6 +1,8 @@
 //! Terms, votes, elections.
 //!
-//! Test prefixes such as `e02_` are the ids of known failure modes in `tests/simulation/catalogue.md`.
+//! Test prefixes such as `e02_` are the ids of known failure modes in `tests/simulation/catalogue.md`. `World` is the
+//! simulated cluster, and `world.core(n)` is the Raft state of server `n`. `mark_end_of_setup` prints a marker, by
+//! which mutation tests tell a failure of the scenario from one of its setup.
 
 use std::cell::Cell;
 use std::rc::Rc;

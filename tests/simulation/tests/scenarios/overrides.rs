@@ -2,7 +2,9 @@
 //! leadership, and a drained one also gives them up. Overrides pass to the next leader in the ledger, the autopilot
 //! state that the application stores.
 //!
-//! `world.fleet` is the simulated environment around Raft: machines, applications and operators.
+//! `world.fleet` is the simulated environment around Raft: machines, applications and operators. An autopilot task is
+//! the control loop on one leader. A stop approval is autopilot's confirmation that a server is safe to stop, and the
+//! stabilization time is how long a server must be healthy before it is promoted.
 
 use std::cell::Cell;
 use std::panic::catch_unwind;
@@ -109,6 +111,7 @@ fn demoted_server_is_promoted_again_unless_cordoned() {
             cordon(&mut world, 3);
         }
         world.run_for(ms(300));
+        // Lets mutation tests tell a failure of the scenario from one of its setup.
         crate::mark_end_of_setup();
         let demote = raft::ConfigurationChange::DemoteVoter { id: id(&world, 3) };
         let request = world.change_membership(old, demote);

@@ -14,6 +14,7 @@ use crate::check::Verdict;
 pub struct RaftState {
     role: Role,
     term: Term,
+    /// The log index of the latest configuration, which `committed` and `joint` describe.
     configuration: LogIndex,
     committed: bool,
     joint: bool,

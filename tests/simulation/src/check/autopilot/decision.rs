@@ -5,6 +5,10 @@
 //! A round in `Mode::Watch` only observes, and one in `Mode::Prune` serves an operator's request to remove dead servers
 //! at once. A task is the control loop of one leader in one term. The invariant ids (A1 to A16) and the checker names
 //! (such as `a1_quorum`) are defined in `tests/simulation/README.md`.
+//!
+//! In the inputs, `view` is the cluster as Raft reports it, `known` lists the servers that the application knows with
+//! their status, `memory` is the history from earlier rounds, and `stats_age_max` is the age at which a measurement
+//! expires. `Step::Swap` atomically promotes the server `id` in place of the voter `out`.
 
 use std::time::Duration;
 
@@ -225,8 +229,8 @@ impl Decision<'_> {
         }
     }
 
-    /// Whether autopilot removed this server earlier (and so has a tombstone for it), and promoting it with other such
-    /// servers raises the failure tolerance.
+    /// Whether autopilot removed this server earlier (a tombstone records the removal), and promoting it, alone or with
+    /// other such servers, raises the failure tolerance.
     fn has_rejoined_and_is_needed(&self, id: &ServerId) -> bool {
         let tombstones = &self.inputs.memory.tombstones;
         let removed =
@@ -262,7 +266,7 @@ impl Decision<'_> {
         known.is_some_and(|known| known.node_status == NodeStatus::Left)
     }
 
-    /// How long a member must be dead before it is removed.
+    /// How long a member must be dead before it is removed. `replica_after` applies to members that may never vote.
     fn grace_period(&self, id: &ServerId) -> Duration {
         let removal = &self.config.removal;
         let default = self.config.server_stabilization_time;

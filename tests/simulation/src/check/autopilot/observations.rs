@@ -1,6 +1,10 @@
 //! Tracks the health of each member, independently of autopilot, from the inputs of each round (one iteration of the
 //! control loop). Health follows the rules in `docs/design/autopilot.md`. The observations belong to one task: the
 //! control loop of one leader in one term.
+//!
+//! In the inputs, `view` is the cluster as Raft reports it, `known` lists the servers that the application (the program
+//! that embeds autopilot) knows, and `stats_age_max` is the age at which a measurement expires. A longer pause between
+//! two rounds is a *gap*, which resets the `_since` times.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
