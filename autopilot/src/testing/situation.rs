@@ -25,7 +25,7 @@ pub struct Situation {
 const TERM: Term = Term(3);
 const LAST: EntryId = EntryId::new(3, 1_000);
 const HOUR: Duration = Duration::from_secs(3_600);
-/// The placeholder reason of drains and cordons.
+/// The placeholder reason of drains and cordons. Tests of released programs can compare this text.
 const OVERRIDE_REASON: &str = "told to";
 
 impl Situation {
@@ -50,6 +50,7 @@ impl Situation {
             now,
             term: TERM,
             config: Some(Config::default()),
+            // The Raft implementation can change several members in one step (joint consensus).
             capabilities: Capabilities { atomic: true, ..Capabilities::default() },
             view,
             // The servers that the application reports, and its own statistics of them (`fetched`).
@@ -61,7 +62,7 @@ impl Situation {
             reconciliation_enabled: true,
             // Steps that failed recently and wait for a retry.
             cool_downs: Vec::new(),
-            // No operator overrides, and none that are still to be loaded.
+            // The operator overrides (`hand`) are empty and have been loaded (`orders_unread`).
             hand: Overrides::default(),
             orders_unread: None,
             // What other servers report about the unreachable ones.

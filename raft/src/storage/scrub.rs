@@ -65,7 +65,7 @@ impl Scrubber {
 
     /// Reads a file and verifies its checksums. A file that the server has deleted meanwhile passes.
     ///
-    /// `throttle` gets the size of each chunk that was read. It may sleep, or fail to end the check.
+    /// `throttle` gets the size of each chunk that was read. It may sleep, or return an error to abort.
     ///
     /// # Errors
     /// [`StorageError::is_damage`] tells damage from other errors.

@@ -45,7 +45,7 @@ pub(crate) async fn run(
         }
         if Instant::now() >= deadline {
             return Err(format!(
-                "it is repaired at a start at which its cluster has a leader with a quorum ({})",
+                "to repair it, start it again once its cluster has a leader with a quorum ({})",
                 errors.join("; ")
             ));
         }
