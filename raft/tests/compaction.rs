@@ -199,6 +199,8 @@ async fn leader_snapshot_ends_replay() {
     }
     cluster.write(1, 1).await;
     assert_eq!(cluster.count("c").await, 31);
+    // A follower can apply committed entries before its own disk has them. The restart needs the small last entry.
+    cluster.wait_for("c", |metrics| metrics.durable_index == metrics.last.index).await;
     cluster.stop("c").await;
     cluster.write(1, 1).await;
     cluster.running["a"].snapshot().await.unwrap();
