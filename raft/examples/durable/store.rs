@@ -43,11 +43,13 @@ impl Store {
     /// Sets a damaged database aside. The server then fills the new one from its snapshot, or from its peers.
     #[allow(dead_code, reason = "only some of the programs that include this file call it")]
     pub(crate) fn open_or_replace(path: &Path) -> Result<Self> {
-        let is_damaged = match Database::create(path) {
-            Err(DatabaseError::Storage(StorageError::Io(error))) => {
+        let is_damaged = match std::panic::catch_unwind(|| Database::create(path).map(drop)) {
+            Ok(Err(DatabaseError::Storage(StorageError::Io(error)))) => {
                 error.kind() == io::ErrorKind::InvalidData
             }
-            opened => matches!(opened, Err(DatabaseError::Storage(StorageError::Corrupted(_)))),
+            Ok(opened) => matches!(opened, Err(DatabaseError::Storage(StorageError::Corrupted(_)))),
+            // redb panics on some damaged pages.
+            Err(_) => true,
         };
         if is_damaged {
             std::fs::rename(path, path.with_extension("damaged"))?;

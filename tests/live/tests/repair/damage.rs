@@ -38,6 +38,8 @@ fn check_stopped_server_is_repaired(app: App) {
                 // `identity-copy` stays intact, so that the server can still tell who it is.
                 .iter()
                 .filter(|path| path.is_file() && !path.ends_with("identity-copy"))
+                // The notes example's database has a test of its own. Its middle is a different page in every run.
+                .filter(|path| !path.ends_with("notes.redb"))
                 .filter(|path| path.metadata().is_ok_and(|it| it.len() > 0))
                 .for_each(|path| flip_middle_bit(path)),
             name => flip_middle_bit(&snapshot.join(name)),
