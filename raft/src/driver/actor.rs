@@ -48,6 +48,8 @@ use crate::transport::{Incoming, Responder, SendError};
 const BATCH: usize = 1024;
 /// How long stopping waits for a thread that is stuck in a system call.
 const STOP_LIMIT: Duration = Duration::from_secs(5);
+/// How long stopping waits for a sender that holds a slot of the command queue. Its future may never be polled again.
+const LATE_SEND_LIMIT: Duration = Duration::from_secs(1);
 
 type LeaseReply = oneshot::Sender<Result<LeaseRead, ReadError>>;
 
@@ -126,8 +128,13 @@ impl Actor {
             .into_iter()
             .chain(std::iter::from_fn(|| commands.try_recv().ok()))
             .for_each(Command::reject_as_stopped);
-        drop((commands, inbox, message_batch, report_batch));
+        drop((inbox, message_batch, report_batch));
         self.stop().await;
+        // A sender that reserved its slot before the queue closed still fills it. That command would stay in the queue,
+        // and its caller would wait, for as long as any handle exists.
+        while let Ok(Some(command)) = tokio::time::timeout(LATE_SEND_LIMIT, commands.recv()).await {
+            command.reject_as_stopped();
+        }
     }
 
     /// The deadline of the next iteration if no input arrives.
@@ -179,7 +186,7 @@ impl Actor {
             Report::ReplayFailed { error } => self.on_replay_failed(&error),
             // Repairs: another server's snapshot replaces the local state, or the log files are written anew.
             Report::ReplacementStored { result, reply } => self.on_replacement_stored(result, reply),
-            Report::LogRewritten { result, reply } => self.repair.log_rewritten(result, reply),
+            Report::LogRewritten { result } => self.repair.log_rewritten(result),
             Report::SnapshotReceived(received) => self.on_snapshot_received(*received),
             Report::SnapshotDiscarded { last, origin, removed } => self.on_discarded(last, origin, &removed),
             Report::RestoreStored { request, last, stored } => {
@@ -205,7 +212,7 @@ impl Actor {
             // still complete the entries that it has.
             self.reads.abandon();
             self.snapshot_tasks.cancel_all();
-            drop(self.repair.cancel_rewrite());
+            (self.repair.rewrite, self.repair.submitted_rewrite) = (None, None);
             self.drain_effects();
             self.pending.abandon_from(LogIndex::ZERO);
         }

@@ -11,7 +11,6 @@ use tracing::{info, warn};
 
 use super::executor::{Jobs, Operation, catch_panic};
 use super::queues::Report;
-use super::requests::repair::RepairReply;
 use crate::core::{Write, WriteId};
 use crate::storage::{LogStore, Recovered, StorageError};
 use crate::telemetry;
@@ -28,7 +27,7 @@ pub(super) fn lock(store: &SharedLog) -> MutexGuard<'_, Box<dyn LogStore>> {
 
 enum Job {
     Write(Vec<Write>),
-    Rewrite(Box<Recovered>, RepairReply),
+    Rewrite(Box<Recovered>),
 }
 
 /// Writes one batch at a time. The thread exits when this is dropped.
@@ -72,9 +71,9 @@ impl Disk {
     }
 
     /// Like [`Disk::submit`], but rewrites the log files from `state`, which must include all submitted batches.
-    pub(super) fn submit_rewrite(&self, state: Recovered, reply: RepairReply) -> Option<Report> {
-        let Some(thread) = &self.thread else { return Some(rewrite(&self.store, &state, reply)) };
-        let _ = thread.try_send(Job::Rewrite(Box::new(state), reply));
+    pub(super) fn submit_rewrite(&self, state: Recovered) -> Option<Report> {
+        let Some(thread) = &self.thread else { return Some(rewrite(&self.store, &state)) };
+        let _ = thread.try_send(Job::Rewrite(Box::new(state)));
         None
     }
 }
@@ -84,7 +83,7 @@ async fn serve(store: SharedLog, mut queue: mpsc::Receiver<Job>, reports: mpsc::
     while let Some(job) = queue.recv().await {
         let report = match job {
             Job::Write(batch) => write(&store, &batch, &queue, &jobs).await,
-            Job::Rewrite(state, reply) => rewrite(&store, &state, reply),
+            Job::Rewrite(state) => rewrite(&store, &state),
         };
         let failed = matches!(report, Report::StorageFailed { .. });
         if reports.send(report).await.is_err() || failed {
@@ -116,9 +115,9 @@ async fn write(store: &SharedLog, batch: &[Write], queue: &mpsc::Receiver<Job>, 
     write_report(through, result)
 }
 
-fn rewrite(store: &SharedLog, state: &Recovered, reply: RepairReply) -> Report {
+fn rewrite(store: &SharedLog, state: &Recovered) -> Report {
     match catch_panic("rewrite", "the log", || lock(store).rewrite(state)) {
-        Ok(result) => Report::LogRewritten { result, reply },
+        Ok(result) => Report::LogRewritten { result },
         Err(error) => Report::StorageFailed { error },
     }
 }

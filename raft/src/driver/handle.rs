@@ -322,3 +322,50 @@ impl fmt::Debug for Raft {
         f.debug_struct("Raft").field("id", &self.inner.me.id).finish_non_exhaustive()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+    use std::time::Duration;
+
+    use bytes::Bytes;
+    use tokio::sync::oneshot;
+
+    use super::{Command, Raft};
+    use crate::core::Entry;
+    use crate::storage::{MemoryLog, MemorySnapshots};
+    use crate::transport::MemoryNetwork;
+    use crate::{SnapshotWriter, StateMachine};
+
+    struct Stateless;
+
+    impl StateMachine for Stateless {
+        fn apply(&mut self, commands: &[Entry]) -> Vec<Bytes> {
+            vec![Bytes::new(); commands.len()]
+        }
+
+        fn snapshot(&self) -> SnapshotWriter {
+            Box::new(|_| Ok(()))
+        }
+
+        fn restore(&mut self, _: &mut dyn io::Read) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test]
+    async fn request_that_races_with_shutdown_completes() {
+        let builder = Raft::builder("a", Stateless).log_store(MemoryLog::new());
+        let builder = builder.snapshots(MemorySnapshots::default());
+        let raft = builder.transport(MemoryNetwork::new().transport("a:1")).start().await.unwrap();
+        // Every send reserves a slot and then fills it. Here the queue closes in between.
+        let slot = raft.inner.commands.reserve().await.unwrap();
+        raft.inner.stop.cancel();
+        raft.inner.commands.closed().await;
+        let (reply, response) = oneshot::channel();
+        slot.send(Command::Read { reply });
+
+        let response = tokio::time::timeout(Duration::from_secs(20), response).await;
+        assert!(response.is_ok(), "the caller is still waiting");
+    }
+}

@@ -202,7 +202,6 @@ pub(super) enum Report {
     },
     LogRewritten {
         result: Result<(), StorageError>,
-        reply: RepairReply,
     },
     /// The attempt to store an external snapshot, such as a backup, has ended.
     RestoreStored {

@@ -107,7 +107,7 @@ impl Actor {
         if let Some((_, reason)) = refusals.into_iter().find(|(applies, _)| *applies) {
             return Err(RepairError::Refused(reason));
         }
-        let is_writing = self.disk_busy || !self.writes.is_empty() || self.repair.is_rewriting;
+        let is_writing = self.disk_busy || !self.writes.is_empty() || self.repair.is_rewriting();
         let is_storing = self.snapshot_tasks.is_storing() || self.pending_restore.is_some();
         // `restore` is a snapshot that is yet to be restored, and `replay` holds entries yet to be applied from disk.
         let is_applying = self.apply_busy || self.restore.is_some() || self.replay.is_some();

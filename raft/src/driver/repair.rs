@@ -138,9 +138,9 @@ impl Actor {
                 self.snapshot_tasks.checkpoint_reply = Some(reply);
                 return;
             }
-            Action::RewriteLog if self.repair.is_rewriting => Err(RepairError::Busy),
+            Action::RewriteLog if self.repair.is_rewriting() => Err(RepairError::Busy),
             Action::RewriteLog => {
-                (self.repair.rewrite, self.repair.is_rewriting) = (Some(reply), true);
+                self.repair.rewrite = Some(reply);
                 return;
             }
             Action::Recover(_) if self.repair.recovery.is_some() => Err(RepairError::Busy),
@@ -177,7 +177,8 @@ impl Actor {
             entries: core.entries(first, core.last().index, usize::MAX),
             commit: core.commit_index(),
         };
-        if let Some(report) = self.disk.submit_rewrite(state, reply) {
+        self.repair.submitted_rewrite = Some(reply);
+        if let Some(report) = self.disk.submit_rewrite(state) {
             self.on_report(report);
         }
     }

@@ -292,7 +292,7 @@ impl Actor {
                 for waiter in self.snapshot_tasks.waiters.drain(..) {
                     let _ = waiter.reply.send(Err(failed().into()));
                 }
-                let rewrite = self.core.has_evicted().then(|| self.repair.cancel_rewrite()).flatten();
+                let rewrite = self.repair.rewrite.take_if(|_| self.core.has_evicted());
                 for reply in self.snapshot_tasks.checkpoint_reply.take().into_iter().chain(rewrite) {
                     let _ = reply.send(Err(failed().into()));
                 }

@@ -188,6 +188,33 @@ async fn calls_and_shutdown_complete_with_hung_transport() {
 }
 
 #[tokio::test]
+async fn queued_log_rewrite_fails_once_the_server_has_failed() {
+    let Fixture { raft, disk_gate, apply_gate, .. } = start_fixture(&[]).await;
+    let propose = |command: &'static str| {
+        let raft = raft.clone();
+        tokio::spawn(async move { raft.propose(command).await })
+    };
+    let before = raft.current_metrics().last.index;
+    apply_gate.close();
+    propose("panic");
+    raft.wait_for("the commit", |m| m.commit_index > before).await;
+    // The disk thread blocks in this write, so it never takes the rewrite from its queue.
+    disk_gate.close();
+    propose("blocked");
+    raft.wait_for("the append", |m| m.last.index > m.commit_index).await;
+
+    let fail_the_server = async {
+        let second = raft.rewrite_log().await;
+        assert!(matches!(second, Err(raft::RepairError::Busy)), "the first should be pending: {second:?}");
+        apply_gate.open();
+    };
+    let both = async { tokio::join!(raft.rewrite_log(), fail_the_server) };
+    let (rewritten, ()) = with_timeout("the rewrite", both).await;
+    assert!(matches!(rewritten, Err(raft::RepairError::Stopped)), "{rewritten:?}");
+    disk_gate.open();
+}
+
+#[tokio::test]
 async fn state_machine_panic_is_reported_and_fails_calls() {
     let fixture = start_fixture(&[]).await;
     let mut observer =

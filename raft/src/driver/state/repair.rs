@@ -25,7 +25,9 @@ pub(in crate::driver) struct Repair {
     /// The request for a log rewrite. It waits until all writes are submitted, and until a snapshot covers the entries
     /// that are only on disk.
     pub(in crate::driver) rewrite: Option<RepairReply>,
-    pub(in crate::driver) is_rewriting: bool,
+    /// The request for a log rewrite that the disk has been given. The reply stays here, because a job that is sent while
+    /// the disk thread exits is neither run nor dropped.
+    pub(in crate::driver) submitted_rewrite: Option<RepairReply>,
     /// A recovery from quorum loss, which runs at the end of this event loop iteration.
     pub(in crate::driver) recovery: Option<Box<(Recovery, RepairReply)>>,
 }
@@ -48,12 +50,13 @@ impl Repair {
         self.rewrite.is_some()
     }
 
-    pub(in crate::driver) fn cancel_rewrite(&mut self) -> Option<RepairReply> {
-        self.rewrite.take().inspect(|_| self.is_rewriting = false)
+    pub(in crate::driver) const fn is_rewriting(&self) -> bool {
+        self.rewrite.is_some() || self.submitted_rewrite.is_some()
     }
 
-    pub(in crate::driver) fn log_rewritten(&mut self, result: Result<(), StorageError>, reply: RepairReply) {
-        self.is_rewriting = false;
-        let _ = reply.send(result.map_err(RepairError::from));
+    pub(in crate::driver) fn log_rewritten(&mut self, result: Result<(), StorageError>) {
+        if let Some(reply) = self.submitted_rewrite.take() {
+            let _ = reply.send(result.map_err(RepairError::from));
+        }
     }
 }
