@@ -6,7 +6,7 @@
 //!
 //! `Task` runs the control loop. Its `loop_state` is carried between rounds, `conditions` holds the known alarms and
 //! slow disks, and `external` makes the calls to Raft and the application. A reconciliation is a round that may choose
-//! a step, and an `Actor` is whoever requested a change.
+//! a step, and an `Actor` identifies the requester of a change.
 
 use raft_types::LogIndex;
 

@@ -23,7 +23,7 @@ pub(crate) async fn run(membership: Arc<Membership>) {
             },
             () = membership.stopping.cancelled() => return,
         }
-        // The resolver maps server ids to their gossiped addresses. Until it is told that this server has Raft state,
+        // The resolver maps server ids to their gossiped addresses. Until this server has Raft state,
         // it accepts only senders that gossip has admitted.
         if !current.servers().is_empty() {
             membership.resolver.set_has_state();

@@ -175,8 +175,8 @@ impl Verifier {
         Ok((build_id.into(), state))
     }
 
-    /// Tells every member whether it has diverged and, if so, which servers to rebuild from. A member that misses this
-    /// is told after the next verification.
+    /// Notifies each member whether it has diverged and, if so, which servers to rebuild from. A member that misses
+    /// this is notified after the next verification.
     async fn send_verdicts(
         &self,
         configuration: &Configuration,
