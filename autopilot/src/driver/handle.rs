@@ -387,9 +387,15 @@ impl Autopilot {
         &self,
         command: impl FnOnce(oneshot::Sender<Result<T, E>>) -> Command,
     ) -> Result<T, E> {
-        let (reply, response) = oneshot::channel();
+        let (reply, mut response) = oneshot::channel();
         self.send(command(reply))?;
-        response.await.map_err(|_| RequestError::Stopped)?
+        // A request that is sent while the task ends can stay in the closed queue, and its reply is never dropped.
+        tokio::select! {
+            biased;
+            result = &mut response => result.ok(),
+            () = self.shared.requests.closed() => response.try_recv().ok(),
+        }
+        .ok_or(RequestError::Stopped)?
     }
 
     pub(super) fn send(&self, command: Command) -> Result<(), RequestError> {
@@ -401,5 +407,41 @@ impl Autopilot {
             mpsc::error::TrySendError::Full(_) => RequestError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => RequestError::NotRunning,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::driver::state::{Published, Subscriptions};
+
+    #[tokio::test]
+    async fn request_left_in_closed_queue_fails() {
+        let (requests, mut queue) = mpsc::channel(1);
+        let (_published, Subscriptions { state, plan, status, overrides, findings }) = Published::new();
+        let shared = Arc::new(Shared {
+            term: AtomicU64::new(1),
+            follows_terms: AtomicBool::new(false),
+            is_supervised: false,
+            clock: Clock::system(),
+            epoch: RUN_START,
+            cancel: CancellationToken::new(),
+            reconciliation: AtomicBool::new(true),
+            requests,
+            state,
+            plan,
+            status,
+            overrides,
+            findings,
+            events: broadcast::Sender::new(1),
+            inherited_audit: Mutex::default(),
+        });
+        let autopilot = Autopilot { shared, by: Actor::REQUESTER, skip_safety_check: false };
+        // This leaves the request in the queue, as a send does that races with the end of the task.
+        let both = async { tokio::join!(biased; autopilot.voters_count(), async { queue.close() }) };
+        let (count, ()) = tokio::time::timeout(Duration::from_secs(20), both).await.expect("a reply");
+        assert!(matches!(count, Err(RequestError::Stopped)), "{count:?}");
     }
 }

@@ -434,7 +434,11 @@ impl Members {
     async fn stop_task(&self, leave: bool) {
         let (done, ended) = oneshot::channel();
         if self.requests.send(Request::Stop { leave, done }).await.is_ok() {
-            let _ = ended.await;
+            // A request that is sent while the task ends can stay in the closed queue, and `done` is never dropped.
+            tokio::select! {
+                _ = ended => {}
+                () = self.requests.closed() => {}
+            }
         }
     }
 

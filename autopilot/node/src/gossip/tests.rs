@@ -350,3 +350,13 @@ fn generation_always_increases() {
     let second = next_generation(&file).expect("writable");
     assert!(first > u64::MAX / 2 && second > first);
 }
+
+#[tokio::test]
+async fn stop_left_in_closed_queue_returns() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (requests, mut queue) = mpsc::channel(1);
+    let members = Members { requests, ..start("a", &[], dir.path()).await };
+    // This leaves the request in the queue, as a send does that races with the end of the task.
+    let both = async { tokio::join!(biased; members.stop(), async { queue.close() }) };
+    tokio::time::timeout(Duration::from_secs(20), both).await.expect("the stop returns");
+}

@@ -61,9 +61,14 @@ impl Outbox {
 
     /// Returns `None` if the task has ended. The command may have been sent.
     pub(super) async fn send(&self, data: Bytes, extensions: Bytes) -> Option<Outcome> {
-        let (reply, outcome) = oneshot::channel();
+        let (reply, mut outcome) = oneshot::channel();
         self.0.send(QueuedCommand { data, extensions, reply }).await.ok()?;
-        outcome.await.ok()
+        // A command that is sent while the task ends can stay in the closed queue, and its reply is never dropped.
+        tokio::select! {
+            biased;
+            outcome = &mut outcome => outcome.ok(),
+            () = self.0.closed() => outcome.try_recv().ok(),
+        }
     }
 }
 
@@ -160,4 +165,22 @@ fn read_batch(body: Bytes) -> Result<Vec<(Bytes, Bytes)>, DecodeError> {
         entries.push((Bytes::copy_from_slice(&reader.bytes("command", BODY_BYTES_MAX)?), extensions));
     }
     reader.finish().map(|()| entries)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn command_left_in_closed_queue_fails() {
+        let (sender, mut queue) = mpsc::channel(1);
+        let outbox = Outbox(sender);
+        // This leaves the command in the queue, as a send does that races with the end of the task.
+        let both =
+            async { tokio::join!(biased; outbox.send(Bytes::new(), Bytes::new()), async { queue.close() }) };
+        let (outcome, ()) = tokio::time::timeout(Duration::from_secs(20), both).await.expect("a reply");
+        assert!(outcome.is_none());
+    }
 }
