@@ -63,7 +63,7 @@ fn check_space(directory: &Path, data_dir: &Path, size: u64) -> io::Result<()> {
 }
 
 /// Deletes the backups with this prefix beyond the newest `retain`, but never `added`. The log index orders them, because
-/// clocks may be wrong.
+/// clocks may be wrong. `added` has no priority in that order, or two servers could delete each other's backup.
 fn prune(added: &Path, prefix: &str, retain: usize) -> io::Result<()> {
     let sort_key = |path: &Path| {
         let (time, index) =
@@ -71,10 +71,9 @@ fn prune(added: &Path, prefix: &str, retain: usize) -> io::Result<()> {
         Some((index.parse::<u64>().ok()?, time.to_owned()))
     };
     let paths = fs::read_dir(added.parent().unwrap_or(added))?.flatten().map(|entry| entry.path());
-    let mut others: Vec<_> =
-        paths.filter(|path| path != added).filter_map(|path| Some((sort_key(&path)?, path))).collect();
-    others.sort();
-    for (_, path) in others.iter().rev().skip(retain - 1) {
+    let mut backups: Vec<_> = paths.filter_map(|path| Some((sort_key(&path)?, path))).collect();
+    backups.sort();
+    for (_, path) in backups.iter().rev().skip(retain).filter(|(_, path)| path != added) {
         match fs::remove_file(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -106,5 +105,20 @@ mod tests {
             fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         remaining.sort();
         assert_eq!(remaining, retained);
+    }
+
+    #[test]
+    fn simultaneous_backups_keep_the_newest() {
+        let directory = tempfile::tempdir().unwrap();
+        let [older, newer] = ["app-aa-20200101T000000Z-9.snap", "app-aa-20200101T000000Z-10.snap"]
+            .map(|name| directory.path().join(name));
+        for path in [&older, &newer] {
+            fs::write(path, "").unwrap();
+        }
+        // Two servers share the directory, and both have written their backup before either deletes old ones.
+        for added in [&older, &newer] {
+            prune(added, "app-aa-", 1).unwrap();
+        }
+        assert_eq!((older.exists(), newer.exists()), (false, true));
     }
 }
