@@ -15,17 +15,10 @@ use super::view::{Label, Origin, ProcessStatus, ServerInfo};
 use crate::cli::interrupt::Interrupt;
 
 /// The stabilization time: long enough to notice, short enough for a demo.
-const STABILIZATION: &str = "3s";
+pub(super) const STABILIZATION: Duration = Duration::from_secs(3);
 
 /// Settings of every server, faster than the defaults to keep the demo short.
-const SETTINGS: [&str; 6] = [
-    "--autopilot-server-stabilization-time",
-    STABILIZATION,
-    "--autopilot-update-interval",
-    "500ms",
-    "--autopilot-reconcile-interval",
-    "1s",
-];
+const SETTINGS: [&str; 4] = ["--autopilot-update-interval", "500ms", "--autopilot-reconcile-interval", "1s"];
 
 /// How many servers bootstrap the cluster.
 pub(crate) const INITIAL_VOTERS: usize = 3;
@@ -110,6 +103,7 @@ impl LocalCluster {
         let name = format!("n{}", at + 1);
         let join = self.running().next().map(|process| process.addresses.gossip.clone());
         let mut settings = SETTINGS.map(str::to_owned).to_vec();
+        settings.push(format!("--autopilot-server-stabilization-time={}ms", STABILIZATION.as_millis()));
         settings.extend(label.into_iter().flat_map(flags));
         let process = ServerProcess::start(&Spec {
             program: &self.program,

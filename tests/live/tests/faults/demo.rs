@@ -9,7 +9,7 @@ fn run_scenario(scenario: &str) {
     let output = Command::new(binary()).args(["dev", "--story", scenario]).stdin(Stdio::null()).output();
     let output = output.expect("failed to spawn the binary");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    assert_eq!(output.status.code(), Some(0), "{}{}", text(&output.stdout), text(&output.stderr));
+    assert_eq!(output.status.code(), Some(0), "{}{}", text(&output.stderr), text(&output.stdout));
 }
 
 #[test]

@@ -29,9 +29,9 @@ pub(super) enum PhaseError {
     /// A server exited unexpectedly.
     #[error("{0}")]
     UnexpectedExit(String),
-    /// Servers were promoted without an observed stabilization period.
-    #[error("these servers were promoted without an observed stabilization period: {0}")]
-    NoStabilization(String),
+    /// Servers were promoted too early.
+    #[error("these servers were promoted before the stabilization time had passed: {0}")]
+    EarlyPromotion(String),
     /// Acknowledged writes were lost.
     #[error(
         "{count} of {total} acknowledged keys are missing or changed on {server} ({read} read), the first is {first}"

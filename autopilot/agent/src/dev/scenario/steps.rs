@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use super::phase::{PhaseError, PhaseTimeout, Scenario};
-use crate::dev::cluster::LocalCluster;
+use crate::dev::cluster::{LocalCluster, STABILIZATION};
 use crate::dev::keys::{Acknowledged, Consistency, Writer, find_lost_keys, write};
 use crate::dev::observe::{Observation, ServerEndpoint, nonvoter_explanation, with_names};
 use crate::dev::view::{Label, Origin};
@@ -58,34 +58,27 @@ impl Scenario {
         Ok(format!("{} leads", self.cluster.name(&leader)))
     }
 
-    /// Starts more servers and waits until they are voters. Each must first be seen as a non-voter in its stabilization
-    /// period.
+    /// Starts more servers and waits until they are voters. None may vote before the stabilization time has passed.
     pub(super) fn join(
         &mut self,
         timeout: PhaseTimeout,
         labels: &[Option<Label>],
     ) -> Result<String, PhaseError> {
+        let started = Instant::now();
         let new = labels.iter().map(|label| self.cluster.start(*label)).collect::<Result<Vec<_>, _>>()?;
-        let mut reasons = vec![None; new.len()];
+        let (mut reason, mut early) = (None, Vec::new());
         self.wait_for(timeout, |cluster, observation| {
-            for (id, reason) in new.iter().zip(&mut reasons) {
-                if let Some(text) = stabilization_reason(observation, id) {
-                    reason.get_or_insert(text);
-                }
-            }
-            all_voters(observation, cluster.running().count())
+            reason =
+                reason.take().or_else(|| new.iter().find_map(|id| stabilization_reason(observation, id)));
+            early = early_voters(observation, &new, started.elapsed());
+            if early.is_empty() { all_voters(observation, cluster.running().count()) } else { Ok(()) }
         })?;
-        let unobserved: Vec<String> = new
-            .iter()
-            .zip(&reasons)
-            .filter(|(_, reason)| reason.is_none())
-            .map(|(id, _)| self.cluster.name(id))
-            .collect();
-        if !unobserved.is_empty() {
-            return Err(PhaseError::NoStabilization(unobserved.join(", ")));
+        if !early.is_empty() {
+            return Err(PhaseError::EarlyPromotion(self.cluster.names(&early)));
         }
-        let reason = reasons.into_iter().flatten().next().unwrap_or_default();
-        Ok(format!("{} waited: {reason}", self.cluster.names(&new)))
+        // On a slow machine, the whole stabilization period can pass between two polls.
+        let names = self.cluster.names(&new);
+        Ok(reason.map_or_else(|| format!("{names} joined"), |reason| format!("{names} waited: {reason}")))
     }
 
     /// Runs a CLI command, and retries until it succeeds.
@@ -312,6 +305,14 @@ pub(super) fn all_voters(observation: &Observation, expected: usize) -> Result<(
     if missing.is_empty() { Ok(()) } else { Err(missing.join(", ")) }
 }
 
+/// Returns the `new` servers that are voters too soon. None of them has run for longer than `uptime`.
+fn early_voters(observation: &Observation, new: &[String], uptime: Duration) -> Vec<String> {
+    let Some(state) = observation.state.as_ref().filter(|_| uptime < STABILIZATION) else {
+        return Vec::new();
+    };
+    new.iter().filter(|id| state.servers.get(*id).is_some_and(|server| server.is_voter())).cloned().collect()
+}
+
 /// Returns the reason text for a non-voter in its stabilization period.
 fn stabilization_reason(observation: &Observation, id: &str) -> Option<String> {
     let server = observation.state.as_ref()?.servers.get(id).filter(|server| !server.is_voter())?;
@@ -340,6 +341,15 @@ mod tests {
     #[test]
     fn healthy_voters_satisfy_all_voters() {
         assert_eq!(all_voters(&observe(vec![member("n1", "leader"), member("n2", "voter")]), 2), Ok(()));
+    }
+
+    #[test]
+    fn promotion_is_early_only_within_stabilization_time() {
+        let observation =
+            observe(vec![member("n1", "leader"), member("n2", "voter"), member("n3", "non-voter")]);
+        let new = ["n2", "n3", "n4"].map(str::to_owned);
+        assert_eq!(early_voters(&observation, &new, STABILIZATION / 2), ["n2"]);
+        assert_eq!(early_voters(&observation, &new, STABILIZATION), Vec::<String>::new());
     }
 
     #[test]
