@@ -26,6 +26,12 @@ fn next_backup(directory: &Path, before: &[PathBuf]) -> PathBuf {
     })
 }
 
+/// Returns the log index with which a backup's name ends.
+fn log_index(backup: &Path) -> u64 {
+    let index = backup.file_stem().and_then(|name| name.to_str()?.rsplit('-').next()?.parse().ok());
+    index.expect("the name ends with an index")
+}
+
 fn backups_survive_failovers(app: App) {
     let dir = tempfile::tempdir().expect("a directory");
     let (directory, flags) = (dir.path(), ["--backup-interval=1s", "--backup-retain=2"]);
@@ -38,7 +44,8 @@ fn backups_survive_failovers(app: App) {
         next_backup(directory, &files_matching(directory, ".snap"));
         cluster.restart(leader);
     }
-    next_backup(directory, &files_matching(directory, ".snap"));
+    // Each of the two followers may have begun a backup before the last write. The third backup has all writes.
+    (0..2).for_each(|_| drop(next_backup(directory, &files_matching(directory, ".snap"))));
     drop(cluster);
     let old = files_matching(directory, ".snap");
     // Two backups are retained, but a kill can interrupt the deletion of older ones.
@@ -48,7 +55,8 @@ fn backups_survive_failovers(app: App) {
     let cluster = start(app, directory, &flags);
     (0..3).for_each(|_| drop(next_backup(directory, &files_matching(directory, ".snap"))));
     assert!(old.iter().all(|path| path.exists()));
-    let newest = old.last().and_then(|path| path.to_str()).expect("a backup");
+    let newest =
+        old.iter().max_by_key(|path| log_index(path)).and_then(|path| path.to_str()).expect("a backup");
     wait_for("the restore", || cli(&cluster.agents[0], &["snapshot", "restore", newest]));
     app.assert_write_count(&cluster, writes);
 }
