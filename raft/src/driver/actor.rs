@@ -288,6 +288,9 @@ impl Actor {
     }
 
     pub(super) fn on_command(&mut self, command: Command) {
+        // A command may read the actor's state, which lags behind the core's until the effects are performed. For
+        // example, the core may have replaced its log with a snapshot that the state machine has yet to restore.
+        self.drain_effects();
         let input = match command {
             // These are batched in `on_commands`.
             Command::Propose { .. } | Command::ProposeAll { .. } => return,

@@ -68,6 +68,10 @@ impl Actor {
             && !self.try_delay_apply()
         {
             let entries = self.core.entries(self.dispatched_index.next(), self.apply_limit(), APPLY_BYTES);
+            debug_assert!(
+                !entries.is_empty(),
+                "the state machine would never report an empty batch as applied"
+            );
             self.dispatched_index = entries.last().map_or(self.dispatched_index, |entry| entry.id.index);
             if let Some(since) = self.pending.oldest(self.dispatched_index) {
                 telemetry::record_elapsed(telemetry::COMMIT_TIME, since);

@@ -10,6 +10,7 @@ use raft::storage::{MemoryLog, MemorySnapshots, SnapshotStore};
 use raft::testing::{Faults, Operation};
 use raft::{
     Config, EntryId, Executor, LogIndex, Operation as ExecutorOperation, ProposeError, Raft, RestoreError,
+    SnapshotError,
 };
 
 use super::{follower, propose_until_accepted, start_with_stores};
@@ -104,6 +105,36 @@ async fn failed_restore_changes_nothing() {
     raft.shutdown().await;
     let (meta, state) = external_snapshot(9, "x\n");
     assert!(matches!(raft.restore(meta, state).await, Err(RestoreError::Stopped)));
+}
+
+/// The server handles the stored snapshot and the request in the same iteration of its event loop.
+#[tokio::test]
+async fn snapshot_request_during_restore_does_not_stall() {
+    let snapshots = MemorySnapshots::default();
+    let (raft, recorder, _) = start_with_stores(Config::default(), MemoryLog::new(), snapshots.clone()).await;
+    let reader_gate = Gate::default();
+    reader_gate.close();
+    let (meta, state) = external_snapshot(9, "restored\n");
+    let restore = tokio::spawn({
+        let (raft, state) = (raft.clone(), BlockingReader(reader_gate.clone()).chain(state));
+        async move { raft.restore(meta, state).await }
+    });
+    propose_until_overloaded(&raft).await;
+    // The event loop shares this thread, so it does not run until the request is in its queue.
+    reader_gate.open();
+    let deadline = std::time::Instant::now() + TIMEOUT;
+    while snapshots.latest().unwrap().is_none() {
+        assert!(std::time::Instant::now() < deadline, "the snapshot was not stored");
+        std::thread::yield_now();
+    }
+    // Let the storing thread report its result.
+    std::thread::sleep(Duration::from_millis(100));
+    let taken = with_timeout("the snapshot", raft.snapshot()).await;
+    assert!(matches!(taken, Ok(_) | Err(SnapshotError::NothingNew)), "{taken:?}");
+
+    with_timeout("the restore", restore).await.unwrap().unwrap();
+    with_timeout("a proposal", raft.propose("next")).await.unwrap();
+    assert_eq!(recorder.commands(), ["restored", "next"]);
 }
 
 /// A restore whose reader blocks forever stops blocking proposals once it is cancelled, and returns on shutdown.
