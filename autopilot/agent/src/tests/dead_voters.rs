@@ -6,7 +6,8 @@ use std::time::Duration;
 use axum::http::StatusCode;
 
 use super::fixtures::{
-    call, config, start, start_three, voters, wait_for, wait_for_healthy, wait_for_json, wait_for_leader,
+    call, config, note_text, start, start_three, voters, wait_for, wait_for_healthy, wait_for_json,
+    wait_for_leader,
 };
 use crate::Agent;
 
@@ -36,17 +37,15 @@ async fn returning_voter_restores_quorum_of_five() {
     let name = stopped.id().as_str().trim_start_matches("id-").to_owned();
     stopped.stop().await;
     wait_for_json(&agents[0], "/v1/operator/raft/configuration", |body| voters(body) == 4).await;
-    // `Notes` are the health report's warnings for the operator.
-    let report = wait_for_json(&agents[0], health, |body| body["Notes"].is_array()).await;
-    assert_eq!(report["Notes"][0]["Code"], "fewer-voters");
+    let report = wait_for_json(&agents[0], health, |body| note_text(body, "fewer-voters").is_some()).await;
     let text = format!("the cluster has 4 voters, down from 5; restart {name}, or add a server");
-    assert_eq!(report["Notes"][0]["Text"], text.as_str());
+    assert_eq!(note_text(&report, "fewer-voters"), Some(text.as_str()));
 
     let mut restarted = config(dir.path(), &name, 5, &[&agents[0]]);
     restarted.autopilot.server_stabilization_time = Duration::from_secs(3_600);
     let restarted = Agent::start(restarted).await.expect("the agent starts");
     wait_for_json(&agents[0], "/v1/operator/raft/configuration", |body| voters(body) == 5).await;
-    wait_for_json(&agents[0], health, |body| body["Notes"].is_null()).await;
+    wait_for_json(&agents[0], health, |body| note_text(body, "fewer-voters").is_none()).await;
     for _ in 0..2 {
         agents.pop().expect("four agents").stop().await;
     }

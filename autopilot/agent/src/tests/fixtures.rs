@@ -178,6 +178,11 @@ pub(super) async fn wait_for_healthy(agent: &Agent, servers: usize) -> Response 
     .await
 }
 
+/// Returns the text of the note (a warning for the operator) with this code. A busy machine can add other notes.
+pub(super) fn note_text<'a>(body: &'a Value, code: &str) -> Option<&'a str> {
+    body["Notes"].as_array()?.iter().find(|note| note["Code"] == code)?["Text"].as_str()
+}
+
 /// Counts the voters in the body of `operator/raft/configuration`.
 pub(super) fn voters(body: &Value) -> usize {
     let servers = body["Servers"].as_array().into_iter().flatten();

@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 
-use super::fixtures::{Response, start, wait_for};
+use super::fixtures::{Response, note_text, start, wait_for};
 use crate::Agent;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -14,16 +14,13 @@ async fn eighth_voter_is_reported_but_not_demoted() {
         let agent = start(dir.path(), name, 8, &first).await;
         agents.push(agent);
     }
-    let has_note = |response: &Response| response.json()["Notes"][0]["Code"] == "many-voters";
-    let health = wait_for(&agents[0], "/v1/operator/autopilot/health", |response| {
-        response.status == StatusCode::OK && has_note(response)
-    });
-    let text = health.await.json()["Notes"][0]["Text"].as_str().expect("a JSON string").to_owned();
+    let has_note = |response: &Response| {
+        response.status == StatusCode::OK && note_text(&response.json(), "many-voters").is_some()
+    };
+    let health = wait_for(&agents[0], "/v1/operator/autopilot/health", has_note).await.json();
+    let text = note_text(&health, "many-voters").expect("the note");
     assert!(text.starts_with("the cluster has 8 voters"), "{text}");
-    let state =
-        wait_for(&agents[0], "/v1/operator/autopilot/state", |response| response.status == StatusCode::OK)
-            .await;
-    assert!(has_note(&state), "{}", state.text());
+    let state = wait_for(&agents[0], "/v1/operator/autopilot/state", has_note).await;
     assert_eq!(state.json()["Voters"].as_array().map(Vec::len), Some(8));
     for agent in agents {
         agent.stop().await;

@@ -1,6 +1,8 @@
 //! Tests an application's own promoter, the policy that decides which servers vote. Its run-time settings, its memory
 //! (the values that it stores between runs) and the audit log must survive a failover.
 
+use std::time::Duration;
+
 use autopilot_node::autopilot::promoter::{Configurable, PromoterMemory};
 use autopilot_node::autopilot::{Changes, Promoter, PromoterInput};
 use autopilot_node::testing::TestCluster;
@@ -33,8 +35,14 @@ impl Promoter for FixedSize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn settings_memory_and_audit_survive_a_crash() {
-    let mut cluster =
-        TestCluster::start(4, || counter().promoter(Configurable::new(FixedSize { voters: 5 }))).await;
+    let mut cluster = TestCluster::start(4, || {
+        // A busy machine must not change the leader before the test does.
+        counter().promoter(Configurable::new(FixedSize { voters: 5 })).configure(|config| {
+            config.raft.election_timeout = Duration::from_secs(2);
+            config.autopilot.last_contact_threshold = Duration::from_secs(5);
+        })
+    })
+    .await;
     let leader = cluster.leader().await;
     let (first, address) = (cluster.node(leader).raft().id().clone(), cluster.node(leader).addresses().http);
     let voters = || cluster.node(leader).raft().configuration().configuration.voters_count();

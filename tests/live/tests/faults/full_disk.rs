@@ -82,7 +82,8 @@ fn full_disk_refuses_writes_but_keeps_serving() {
     disks.fill();
     wait_for("health to report the refusal of writes", || {
         let health = get(&url(&cluster, "/v1/operator/autopilot/health"))?;
-        let reported = health.status == 429 && health.json()["Notes"][0]["Code"] == "out-of-space";
+        let notes = health.json()["Notes"].as_array().cloned().unwrap_or_default();
+        let reported = health.status == 429 && notes.iter().any(|note| note["Code"] == "out-of-space");
         if reported { Ok(()) } else { Err(health.body) }
     });
     let key = url(&cluster, "/v1/kv/data/0?raw");
