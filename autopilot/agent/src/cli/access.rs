@@ -14,7 +14,7 @@ use super::user_input::{read_text, unquote};
 #[command(next_help_heading = "Client options")]
 pub(crate) struct AccessArgs {
     /// ACL token. Visible in the process list; prefer --token-file [env: AUTOPILOT_HTTP_TOKEN, then CONSUL_HTTP_TOKEN]
-    #[arg(long, value_name = "TOKEN", value_parser = parse_secret, conflicts_with = "token_file")]
+    #[arg(long, value_name = "TOKEN", value_parser = parse_secret, allow_hyphen_values = true, conflicts_with = "token_file")]
     token: Option<Secret>,
     /// File containing the ACL token [env: AUTOPILOT_HTTP_TOKEN_FILE, then CONSUL_HTTP_TOKEN_FILE]
     #[arg(long, value_name = "FILE")]
@@ -34,7 +34,12 @@ pub(crate) struct AccessArgs {
     tls_server_name: Option<String>,
 }
 
+/// One in 64 generated tokens starts with a hyphen. A flag that follows a missing token must not be taken for one.
 fn parse_secret(text: &str) -> Result<Secret, String> {
+    let name = text.split('=').next().unwrap_or_default();
+    if name.starts_with('-') && name.bytes().all(|byte| byte == b'-' || byte.is_ascii_lowercase()) {
+        return Err("expected a token, but this looks like a flag".to_owned());
+    }
     Ok(Secret::new(unquote(text)))
 }
 
@@ -140,4 +145,29 @@ fn load_client_cert(certificate: &Path, key: &Path) -> Result<ClientCert, FileEr
     let private_key = PrivateKey::from_pem(read(key)?.as_bytes())
         .map_err(|_| file_error(key, "it contains no PEM private key"))?;
     Ok(ClientCert::new_with_certs(&certificates(certificate)?, private_key))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct TestCli {
+        #[command(flatten)]
+        access: AccessArgs,
+    }
+
+    #[test]
+    fn token_may_start_with_hyphen_unless_it_is_a_flag() {
+        let parse =
+            |word| TestCli::try_parse_from(["kv", "--token", word]).ok().and_then(|cli| cli.access.token);
+        for token in ["-Bq7_x", "--Bq7_x", "Bq7-x"] {
+            assert_eq!(parse(token), Some(Secret::new(token)), "{token}");
+        }
+        for flag in ["--cas", "-h", "--ca-file=CA.pem", "--"] {
+            assert_eq!(parse(flag), None, "{flag}");
+        }
+    }
 }
