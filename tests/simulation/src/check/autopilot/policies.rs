@@ -280,9 +280,8 @@ impl<'a> PolicyView<'a> {
     /// Checks that the leader preference policy replaces a leader only after its minimum tenure (`settle`).
     fn check_transfer(&self, reason: &Reason) -> Verdict {
         let Reason::Policy { text, .. } = reason else { return Ok(()) };
-        let Some(leader) = self.policies.leader.as_ref().filter(|_| text.starts_with("leader:")) else {
-            return Ok(());
-        };
+        let is_by_preference = text.starts_with("the leader preference");
+        let Some(leader) = self.policies.leader.as_ref().filter(|_| is_by_preference) else { return Ok(()) };
         let tenure = self.state.at.since(self.state.first_state_at);
         let min_tenure = leader.settle;
         if tenure < min_tenure { Err(format!("the leader has led for only {tenure:?}")) } else { Ok(()) }
