@@ -239,6 +239,9 @@ fn a09_unaware_removed_server_rejoins_without_disruption() {
         world.change_membership(leader, ConfigurationChange::RemoveServer { id });
         world.wait_for("the server is removed", |world| world.suffrage(removed).is_none());
         world.run_for(seconds(5));
+        // Its vote requests arrive before it learns of its removal.
+        world.network.cuts.retain(|(from, _)| *from != removed);
+        world.run_for(seconds(5));
         world.network.cuts.clear();
         // A removed server does not return by itself, so an operator readmits it.
         world.fleet.operators.to_readmit.insert(removed);

@@ -217,6 +217,9 @@ fn e19_rejoining_server_does_not_depose_healthy_leader() {
             commit(&mut world, leader, 1);
             world.run_for(seconds(1));
         }
+        // Its vote requests arrive before it hears from the leader.
+        world.network.cuts.retain(|(from, _)| *from != isolated);
+        world.run_for(seconds(5));
         world.network.heal();
         let mut failed = 0;
         for _ in 0..50 {

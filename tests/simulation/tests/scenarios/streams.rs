@@ -381,8 +381,13 @@ fn r19_deposed_leader_completes_each_pending_request_once() {
     let peer = world.servers[3].peer.clone();
     let change =
         world.change_membership(old, ConfigurationChange::AddNonvoter { id: peer.id, address: peer.address });
-    let transfer = world.transfer_leadership(old, None);
-    world.wait_for("the leader steps down", |world| !world.leads(old));
+    // A transfer may time out first. Repeat it, so that one is pending when the leader steps down.
+    let transfer = (0..10).find_map(|_| {
+        let transfer = world.transfer_leadership(old, None);
+        world.wait_for("the transfer ends", |world| world.workload.outcome(transfer).is_some());
+        (!world.leads(old)).then_some(transfer)
+    });
+    let transfer = transfer.expect("the leader steps down");
     assert_eq!(world.workload.outcome(change), Some(&Outcome::Refused(Refusal::LeadershipLost)));
     assert!(matches!(world.workload.outcome(transfer), Some(Outcome::Refused(_))));
     assert!(world.workload.is_idle(), "{:?}", world.workload.pending());

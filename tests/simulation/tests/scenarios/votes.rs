@@ -420,6 +420,13 @@ fn e10_logs_are_compared_by_term_then_length() {
                 Response::Vote { term, granted: expected, incarnation: INITIAL_DISK_ID },
                 "{last} against {own}"
             );
+            // A pre-vote follows the same rule.
+            world.injected_responses.clear();
+            world.inject_request(candidate, voter, Request::PreVote { term: term.next(), last });
+            assert!(world.run_until(seconds(1), responded));
+            let response = &world.injected_responses[0].1;
+            let is_expected = matches!(response, Response::PreVote { granted, .. } if *granted == expected);
+            assert!(is_expected, "{last} against {own}: {response:?}");
         }
     }
     world.assert_converges();
