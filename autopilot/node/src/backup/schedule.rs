@@ -11,6 +11,9 @@ use std::time::Duration;
 
 use autopilot_operator::api::repair::Backup;
 use autopilot_operator::clock::unix_ms;
+use autopilot_operator::http::{ApiError, Call, Endpoint, Permission, Place, Reply, Routes};
+use axum::http::Method;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft::Role;
 
@@ -23,6 +26,9 @@ use crate::peer_client::cluster_of;
 
 /// The file in the data directory that holds the latest known backup.
 const FILE: &str = "last-backup";
+/// The route on which a server announces its backup to the other members.
+const PATH: &str = "/v1/agent/last-backup";
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 const TICK: Duration = Duration::from_millis(250);
 /// The longest pause after a failure, and the minimum timeout of `backup.command`.
 const MINUTE: Duration = Duration::from_secs(60);
@@ -82,6 +88,31 @@ impl Schedule {
         }
     }
 
+    /// Sends a new backup's record to the other members, so that the schedule outlives this server. A member that misses
+    /// it learns of the backup when it next queries the others.
+    async fn announce(&self, backup: &Backup) {
+        let Membership { raft, peers, id: own, .. } = &*self.membership;
+        let configuration = raft.configuration().configuration;
+        let requests = configuration.all_servers().filter(|server| server.id != *own).map(async |server| {
+            let peer = self.membership.live_peer(&server.id)?;
+            peers.call::<()>(cluster_of(raft), &peer, Method::PUT, PATH, backup).await.ok()
+        });
+        let _ = tokio::time::timeout(ANNOUNCE_TIMEOUT, join_all(requests)).await;
+    }
+
+    /// Returns the route that receives the announcements of other members.
+    pub(crate) fn endpoints(self: &Arc<Self>) -> Vec<Endpoint> {
+        let record = async |schedule: Arc<Self>, call: Arc<Call>| {
+            let backup = serde_json::from_slice(&call.body)
+                .map_err(|error| ApiError::BadRequest(format!("Invalid backup record: {error}")))?;
+            schedule.record_backup(Some(backup)).await;
+            Ok(Reply::json(&call, &()))
+        };
+        Routes::new(Arc::clone(self))
+            .route(Method::PUT, PATH, Place::Local, Permission::Server, record)
+            .finish()
+    }
+
     /// How much longer than the leader this server waits; `None` if it is not a member.
     fn delay(&self, interval: Duration) -> Option<Duration> {
         let metrics = self.membership.raft.current_metrics();
@@ -132,6 +163,8 @@ impl Schedule {
         let result = self.take_and_deliver(config, undelivered).await;
         if let Ok(backup) = &result {
             tracing::info!(file = backup.file, bytes = backup.size, "took a backup");
+            // The others learn of it first, so that a backup that this server reports is known after a failover.
+            self.announce(backup).await;
             self.record_backup(Some(backup.clone())).await;
         }
         {

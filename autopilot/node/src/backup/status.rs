@@ -1,7 +1,7 @@
 //! What a server knows about scheduled backups, and when the next one is due.
 //!
-//! Nothing is replicated. Each server remembers the latest backup that it knows of, and queries the others before it
-//! takes one. So a lost record can cause an extra backup, but never a missing one.
+//! Nothing is replicated. Each server remembers the latest backup that it knows of. It queries the others before it
+//! takes one, and announces the result. So a lost record can cause an extra backup, but never a missing one.
 
 use std::time::Duration;
 

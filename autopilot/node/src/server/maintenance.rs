@@ -67,6 +67,7 @@ impl Maintenance {
             transfer::endpoints(&self.membership),
             events::endpoints(operator),
             self.conditions.endpoints(),
+            self.conditions.schedule.endpoints(),
             self.verifier.endpoints(),
             rebuilder.endpoints(),
             recovery::endpoints::all(

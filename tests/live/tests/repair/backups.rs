@@ -111,8 +111,10 @@ fn failovers_and_restarts_keep_the_schedule() {
         let leader = cluster.leader();
         wait_for_text(&cluster.agents[leader], "/v1/operator/autopilot/state", "LastBackup", true);
         cluster.agents[leader].kill();
+        // The new leader must know of the backup while the old leader is down.
+        wait_for_text(&cluster.agents[cluster.leader()], "/v1/operator/autopilot/state", "LastBackup", true);
         cluster.restart(leader);
         cluster.wait_until_stable();
+        assert_eq!(files_matching(dir.path(), ".snap"), std::slice::from_ref(&first));
     }
-    assert_eq!(files_matching(dir.path(), ".snap"), [first]);
 }
