@@ -12,7 +12,7 @@ mod reloads; // Reloads and restarts never weaken security; revocation applies t
 mod renewal; // Certificate expiry and renewal.
 mod unauthenticated;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use live_tests::agent::{binary, relax_timeouts, run};
@@ -110,29 +110,4 @@ fn command(credentials: &Credentials, agent: &Agent, token: &str) -> Command {
     command.env("AUTOPILOT_HTTP_ADDR", &agent.http).env("AUTOPILOT_CACERT", credentials.path("ca.pem"));
     command.env("AUTOPILOT_HTTP_TOKEN_FILE", credentials.path(&format!("{token}.token")));
     command
-}
-
-/// Returns all HTTP paths of a server, extracted from its source.
-fn paths() -> Vec<String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../autopilot");
-    let tables = [
-        "agent/src/http/mod.rs",
-        "operator/src/operator.rs",
-        "node/src/backup/endpoints.rs",
-        "node/src/disk/mod.rs",
-        "node/src/membership/endpoints/mod.rs",
-        "node/src/monitor/certificates.rs",
-        "node/src/integration/links.rs",
-        "node/src/integration/witnesses.rs",
-        "node/src/server/endpoints.rs",
-    ];
-    let source = tables
-        .map(|file| std::fs::read_to_string(root.join(file)).expect("a source file with routes"))
-        .concat();
-    // Skips one string that is only the prefix of a path: `hears` is the internal endpoint that reports whether a
-    // server can reach another.
-    let paths = source.split('"').filter(|it| *it != "/v1/agent/autopilot/hears/" && it.starts_with("/v1/"));
-    let filled =
-        |path: String| path.replace("{*key}", "secret").replace("{*what}", "create").replace(['{', '}'], "");
-    paths.map(str::to_owned).map(filled).collect::<std::collections::BTreeSet<_>>().into_iter().collect()
 }

@@ -1,14 +1,18 @@
 //! A client without a certificate or token tries every endpoint.
 
+use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::path::Path;
 use std::time::Duration;
 
 use live_tests::http::{Access, request, request_with};
 
-use super::{Credentials, paths};
+use super::Credentials;
 
 const METHODS: [&str; 4] = ["GET", "PUT", "POST", "DELETE"];
+/// The routes that the agent lacks, because only an application has them.
+const APPLICATION_ROUTES: [&str; 2] = ["/v1/agent/check", "/v1/agent/propose"];
 
 #[test]
 #[ignore = "slow"]
@@ -23,7 +27,7 @@ fn unauthenticated_client_can_neither_read_nor_write() {
         }
     };
     let (paths, no_token) = (paths(), Access { token: None, ..credentials.access("ops") });
-    assert!(paths.len() > 30, "{paths:?}");
+    assert!(paths.len() > 50, "{paths:?}");
     for agent in &cluster.agents {
         for (path, method) in paths.iter().flat_map(|path| METHODS.map(|method| (path, method))) {
             let body = br#"[{"KV": {"Verb": "get-tree", "Key": ""}}]"#;
@@ -47,6 +51,29 @@ fn unauthenticated_client_can_neither_read_nor_write() {
     assert_eq!(cluster.members(0), members);
     assert_eq!(cluster.read_local(0, "secret").as_deref(), Ok("confidential"));
     cluster.assert_writes_replicate("after unauthenticated requests");
+}
+
+/// Returns all HTTP paths of a server, extracted from its source.
+fn paths() -> BTreeSet<String> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../autopilot");
+    let mut pending = ["agent/src/http", "node/src", "operator/src"].map(|folder| root.join(folder)).to_vec();
+    let mut source = String::new();
+    while let Some(path) = pending.pop() {
+        if path.is_dir() {
+            pending.extend(path.read_dir().expect("a folder").map(|entry| entry.expect("an entry").path()));
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            source += &std::fs::read_to_string(path).expect("a source file");
+        }
+    }
+    // A string that ends with a slash is only the prefix of a route, except for the root of the keys.
+    let is_route = |text: &&str| {
+        text.starts_with("/v1/")
+            && !text.contains('?')
+            && (!text.ends_with('/') || *text == "/v1/kv/")
+            && !APPLICATION_ROUTES.contains(text)
+    };
+    let filled = |path: &str| path.replace("{*key}", "secret").replace(['{', '}'], "");
+    source.split('"').filter(is_route).map(filled).collect()
 }
 
 /// Sends a plaintext vote request to the Raft port, and returns the response.
