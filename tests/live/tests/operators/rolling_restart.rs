@@ -3,9 +3,10 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use live_tests::agent::relax_timeouts;
 use live_tests::http::put;
 use live_tests::rolling::{RESTART_HOOK, RollingRestart};
-use live_tests::{Cluster, StopOnDrop, wait_for};
+use live_tests::{Agent, Cluster, StopOnDrop, wait_for};
 use serde_json::json;
 
 /// Runs `work` while a client writes through any server. Checks that no acknowledged write is lost, and prints the
@@ -73,11 +74,17 @@ fn assert_no_overrides_remain(cluster: &Cluster) {
 #[ignore = "slow"]
 fn five_voters_and_a_replica_restart_under_writes() {
     let replicas = ["--promoter", "read-replicas"].map(str::to_owned);
-    let mut cluster = Cluster::start_with(5, |_, agent| agent.flags = replicas.to_vec());
+    // An election would change the order of the restarts.
+    let configure = |agent: &mut Agent| {
+        agent.flags = replicas.to_vec();
+        relax_timeouts(agent);
+    };
+    let mut cluster = Cluster::start_with(5, |_, agent| configure(agent));
     // A name that a shell would execute.
     let replica = "z$(exit);'";
     cluster.add_with(replica, &[], |agent| {
-        agent.flags = [&replicas[..], &["--read-replica".to_owned()]].concat();
+        configure(agent);
+        agent.flags.push("--read-replica".to_owned());
     });
     wait_for("the replica", || (cluster.members(0)?.len() == 6).then_some(()).ok_or_else(String::new));
     let (leader, address) =
@@ -102,7 +109,7 @@ fn five_voters_and_a_replica_restart_under_writes() {
 #[test]
 #[ignore = "slow"]
 fn rolling_restart_is_exclusive_resumable_and_cleans_up() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_with(3, |_, agent| relax_timeouts(agent));
     let address = cluster.agents[0].http.clone();
     let failed = RollingRestart::start(&address, "exit 3", &[]).expect_exit_code(1);
     assert!(
@@ -156,7 +163,7 @@ fn second_voter_is_not_stopped_despite_spare_quorum() {
 #[test]
 #[ignore = "slow"]
 fn resume_hint_names_a_running_server() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_with(3, |_, agent| relax_timeouts(agent));
     let first = cluster.follower();
     let mut rolling = RollingRestart::start(&cluster.agents[first].http, RESTART_HOOK, &[]);
     assert_eq!(rolling.next_server().as_ref(), Some(&cluster.agents[first].name));
