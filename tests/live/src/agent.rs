@@ -234,6 +234,14 @@ impl Agent {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
+    /// Waits until the log contains `text`. A server writes its log in the background, so a line may follow its event.
+    ///
+    /// # Panics
+    /// On timeout.
+    pub fn wait_for_log(&self, text: &str) {
+        crate::wait_for(text, || if self.log().contains(text) { Ok(()) } else { Err(self.log_tail()) });
+    }
+
     /// Returns the last lines of the log.
     #[must_use]
     pub fn log_tail(&self) -> String {

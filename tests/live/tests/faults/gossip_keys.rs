@@ -65,9 +65,7 @@ fn key_rotation_loses_no_gossip() {
     let keyless = cluster.add("n4", &[]);
     let keyless = &cluster.agents[keyless];
     let observer = &cluster.agents[0];
-    wait_for("the server without keys to be refused", || {
-        if observer.log().contains("rejected a gossip datagram") { Ok(()) } else { Err(observer.log_tail()) }
-    });
+    observer.wait_for_log("rejected a gossip datagram");
     wait_for_member_counts(observer, (3, 0));
     assert_eq!(member_counts(keyless), Ok((1, 0)));
 }

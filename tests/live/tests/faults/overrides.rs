@@ -133,8 +133,7 @@ fn removed_server_is_notified_and_needs_readmission() {
         if notice.is_empty() { Err(info["Stats"].to_string()) } else { Ok(notice) }
     });
     assert!(notice.starts_with("removed by night shift at "), "{notice}");
-    let log = cluster.agents[extra].log_tail();
-    assert!(log.contains("this server is no longer a cluster member"), "{log}");
+    cluster.agents[extra].wait_for_log("this server is no longer a cluster member");
     for _ in 0..10 {
         std::thread::sleep(std::time::Duration::from_millis(200));
         let members = wait_for("the members", || cluster.members(via));

@@ -29,8 +29,7 @@ fn unknown_outcome_and_step_down_reason_are_reported() {
             });
         }
     });
-    let reason = "the leader stepped down: a quorum of voters has not responded";
-    wait_for("the log line", || if leader.log().contains(reason) { Ok(()) } else { Err(leader.log_tail()) });
+    leader.wait_for_log("the leader stepped down: a quorum of voters has not responded");
 }
 
 #[test]

@@ -27,10 +27,6 @@ fn status(agent: &Agent, access: &Access) -> u16 {
     request_with(access, "GET", &agent.url("/v1/kv/missing?stale"), b"").expect("a response").status
 }
 
-fn wait_for_log(agent: &Agent, text: &str) {
-    wait_for("a log line", || if agent.log().contains(text) { Ok(()) } else { Err(agent.log_tail()) });
-}
-
 fn wait_for_warning(cluster: &Cluster, via: usize, text: &str) {
     wait_for("a warning in the health response", || {
         let health = cluster.agents[via].request("GET", "/v1/operator/autopilot/health", b"")?;
@@ -76,7 +72,7 @@ fn reload_is_atomic_and_never_weakens_security() {
     }
     set(&[]);
     agent.signal("HUP");
-    wait_for_log(agent, "TLS is off, TLS for Raft is off, token authentication is off");
+    agent.wait_for_log("TLS is off, TLS for Raft is off, token authentication is off");
     set(&[&tokens, &app, GOSSIP, &tls]);
     assert_eq!(reload(&credentials, agent), Ok(()));
     assert_eq!(status(agent, &credentials.access("app")), 404);
@@ -143,7 +139,7 @@ fn removed_ca_closes_open_connections() {
     // The outdated server refuses this file, so it still trusts the others and keeps its connections.
     write(credentials.path("ca.pem"), &new_ca).expect("failed to write the file");
     wait_for_reloads(3);
-    wait_for_log(&cluster.agents[outdated], "the changed TLS files were rejected");
+    cluster.agents[outdated].wait_for_log("the changed TLS files were rejected");
 
     write(new.path("both.pem"), format!("{old_ca}{new_ca}")).expect("failed to write the file");
     let both = Access { ca: Some(new.path("both.pem")), ..credentials.access("ops") };
@@ -183,7 +179,7 @@ fn restart_with_weaker_security_is_reported() {
         cluster.agents[weak].kill();
         cluster.agents[weak].flags = flags;
         cluster.restart(weak);
-        wait_for_log(&cluster.agents[weak], &format!("less secured than in its previous run: {what}"));
+        cluster.agents[weak].wait_for_log(&format!("less secured than in its previous run: {what}"));
         wait_for_warning(&cluster, leader, &format!("{name} is less secured than other servers: {what}"));
     }
 }

@@ -29,11 +29,8 @@ fn ca_is_rotated_without_restart() {
     credentials.cli(&["tls", "init", "n1", "n2", "n3", "--days", "20"]);
     let mut cluster = credentials.start_cluster(3);
     wait_for("the expiry warning", || expiry_warning(&cluster).ok_or_else(|| "no warning".to_owned()));
-    let log = cluster.agents[0].log_tail();
-    assert!(
-        log.contains("the certificate of n1 expires on") && log.contains("autopilot tls init n1"),
-        "{log}"
-    );
+    cluster.agents[0].wait_for_log("the certificate of n1 expires on");
+    cluster.agents[0].wait_for_log("autopilot tls init n1");
 
     // Trust both CAs, then move each server to a certificate from the new one, then trust only the new one.
     let new_keys = Credentials::new(&["n1", "n2", "n3"]);
