@@ -184,6 +184,8 @@ fn application_servers_restart() {
 #[test]
 fn command_that_reads_the_terminal_fails() {
     let cluster = Cluster::start(3);
-    let output = RollingRestart::start(&cluster.agents[0].http, "kill -s TTIN $$", &[]).expect_exit_code(1);
+    // The tests may have inherited an ignored SIGTTIN, which a shell cannot reset.
+    let command = "exec env --default-signal=TTIN sh -c 'kill -s TTIN $$'";
+    let output = RollingRestart::start(&cluster.agents[0].http, command, &[]).expect_exit_code(1);
     assert!(output.contains("wants terminal input"), "{output}");
 }

@@ -24,7 +24,10 @@ struct LockProcess(Child, String);
 
 impl LockProcess {
     fn start(address: &str, dir: &Path) -> Self {
-        Self::run(&mut lock(address, &["--ttl", "10s"], &[DAEMONIZING_SCRIPT]), dir)
+        // Ignored signals are inherited, so `lock` would ignore SIGHUP if the tests ran under `nohup`.
+        let mut env = Command::new("env");
+        env.arg("--default-signal").arg(binary()).stdin(Stdio::null());
+        Self::run(env.args(lock(address, &["--ttl", "10s"], &[DAEMONIZING_SCRIPT]).get_args()), dir)
     }
 
     fn run(command: &mut Command, dir: &Path) -> Self {
