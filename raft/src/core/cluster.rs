@@ -20,7 +20,7 @@
 //! `BOOTSTRAP_ENTRY` is the only entry of a newly bootstrapped log. `self.configurations` holds the configurations in
 //! the log, and `self.reported_cluster` is the id that a member reported when it rejected this server.
 
-use raft_types::{ClusterId, Configuration, LogIndex, ServerId};
+use raft_types::{ClusterId, Configuration, EntryId, LogIndex, ServerId};
 use rand::RngExt;
 
 use super::RaftCore;
@@ -125,6 +125,16 @@ impl RaftCore {
         let Some(remote) = remote.filter(|_| lacks_id) else { return false };
         self.configurations.learn_cluster_id(remote.0);
         true
+    }
+
+    /// The raw cluster id that a leader's snapshot ending at `last` inherits if it has none.
+    ///
+    /// An assigned id counts only if its entry is committed. The snapshot would make it permanent here, and this server
+    /// would then ignore a cluster that continued without it.
+    pub(super) fn cluster_id_for_snapshot(&self, last: EntryId) -> u64 {
+        let committed = if self.log_lacks_entry(last) { self.commit } else { last.index };
+        // The commit index may be zero after a restart, which must not lose a bootstrapped id.
+        self.configurations.at(committed.max(BOOTSTRAP_ENTRY.index)).1.raw_cluster_id()
     }
 
     /// Gives a bootstrap configuration a new cluster id unless it has one.

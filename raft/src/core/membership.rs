@@ -47,14 +47,13 @@ impl Configurations {
     /// Adds a configuration. A known index is skipped: the snapshot and the log hold the same entry.
     pub(super) fn push(&mut self, index: LogIndex, configuration: Configuration) {
         if index > self.latest().0 {
-            let configuration = self.inherit_cluster_id(configuration);
+            let configuration = Self::inherit_cluster_id(configuration, self.latest().1.raw_cluster_id());
             self.0.push((index, configuration));
         }
     }
 
     /// Inherits the cluster id if the configuration was written by a server that knows none.
-    fn inherit_cluster_id(&self, configuration: Configuration) -> Configuration {
-        let known = self.latest().1.raw_cluster_id();
+    fn inherit_cluster_id(configuration: Configuration, known: u64) -> Configuration {
         if configuration.raw_cluster_id() == 0 {
             configuration.with_raw_cluster_id(known)
         } else {
@@ -119,8 +118,9 @@ impl Configurations {
     }
 
     /// Replaces the configurations that a snapshot covers with the snapshot's, and keeps later ones.
-    pub(super) fn replace(&mut self, meta: &SnapshotMeta) {
-        let configuration = self.inherit_cluster_id(meta.configuration.clone());
+    /// A snapshot without a cluster id inherits `cluster_id`.
+    pub(super) fn replace(&mut self, meta: &SnapshotMeta, cluster_id: u64) {
+        let configuration = Self::inherit_cluster_id(meta.configuration.clone(), cluster_id);
         self.0.retain(|(at, _)| *at > meta.last.index);
         self.0.insert(0, (meta.configuration_index, configuration));
     }

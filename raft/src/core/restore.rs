@@ -189,7 +189,7 @@ impl RaftCore {
         let last = meta.last;
         self.reset_log(last);
         self.commit = last.index;
-        self.configurations.replace(&meta);
+        self.configurations.replace(&meta, self.configuration().raw_cluster_id());
         // The log now continues from this snapshot.
         self.set_origin_snapshot(&meta);
         self.restore.installed_index = last.index;

@@ -128,11 +128,12 @@ impl RaftCore {
             return;
         }
         if meta.last.index > self.commit {
+            let cluster_id = self.cluster_id_for_snapshot(meta.last);
             if self.log_lacks_entry(meta.last) {
                 self.reset_log(meta.last);
             }
             self.commit = meta.last.index;
-            self.configurations.replace(&meta);
+            self.configurations.replace(&meta, cluster_id);
             self.set_origin_snapshot(&meta);
             self.compact();
             self.restore_state_machine(meta);

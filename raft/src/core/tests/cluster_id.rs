@@ -199,3 +199,57 @@ fn restore_waits_until_cluster_id_is_committed() {
     let refuses = |effect: &Effect| matches!(effect, Effect::Resolve { outcome, .. } if *outcome == refused);
     assert!(effects.iter().any(refuses), "{effects:?}");
 }
+
+/// Installs a snapshot without a cluster id, from a leader of term 4 with this cluster id.
+fn install_snapshot(core: &mut RaftCore, cluster_id: Option<u64>, last: EntryId) {
+    let meta = SnapshotMeta { last, configuration: members(), configuration_index: LogIndex(1), size: 0 };
+    let request = Request::InstallSnapshot { term: Term(4), meta };
+    let expected_peer = cluster_id.map(ExpectedPeer::in_cluster);
+    let input = Input::request(Peer::new("c", "c:1"), request, ReplyToken(2), expected_peer);
+    core.step(Time::from_millis(2), input, &mut Vec::new());
+    assert_eq!(core.commit_index(), last.index, "the snapshot should be installed");
+}
+
+/// A server whose log ends in an uncommitted entry, at index 3 of term 3, that assigns a cluster id.
+fn core_with_uncommitted_id() -> RaftCore {
+    let mut core = restored_core(0, 1);
+    let assignment = EntryKind::Configuration(members().with_raw_cluster_id(ASSIGNED.0));
+    let entry = Entry::new(EntryId::new(3, 3), assignment, Bytes::new());
+    append(&mut core, Some(ASSIGNED.0), EntryId::new(2, 2), vec![entry]);
+    assert_eq!(core.cluster(), Some(ASSIGNED));
+    core
+}
+
+#[test]
+fn snapshot_discards_uncommitted_id_with_log() {
+    for index in [2, 3, 4] {
+        let mut core = core_with_uncommitted_id();
+        install_snapshot(&mut core, Some(0), EntryId::new(4, index));
+        assert_eq!(core.cluster(), None, "snapshot at {index}");
+        assert!(accepts(&core, "c", 0), "snapshot at {index}");
+    }
+}
+
+#[test]
+fn id_assigned_after_snapshot_stays_uncommitted() {
+    let mut core = core_with_uncommitted_id();
+    install_snapshot(&mut core, Some(0), EntryId::new(2, 2));
+    assert!(accepts(&core, "c", 0) && accepts(&core, "b", ASSIGNED.0));
+    core.truncate_from(LogIndex(3));
+    assert_eq!(core.cluster(), None);
+}
+
+#[test]
+fn cluster_id_survives_legacy_snapshots() {
+    for commit in [0, 2] {
+        let mut core = restored_core(LOCAL_CLUSTER.0, commit);
+        install_snapshot(&mut core, None, EntryId::new(4, 9));
+        assert_eq!(core.cluster(), Some(LOCAL_CLUSTER), "committed through {commit}");
+    }
+    // The first snapshot matches the log, and so commits the id. The second replaces the log.
+    let mut core = core_with_uncommitted_id();
+    for last in [EntryId::new(3, 3), EntryId::new(4, 9)] {
+        install_snapshot(&mut core, None, last);
+        assert_eq!(core.cluster(), Some(ASSIGNED), "snapshot at {last}");
+    }
+}
