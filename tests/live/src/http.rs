@@ -25,6 +25,8 @@ pub struct Response {
     pub outcome_unknown: bool,
     /// `retry-after`, in seconds.
     pub retry_after: Option<u64>,
+    /// `x-autopilot-read-by`: how a read was served.
+    pub read_by: Option<String>,
 }
 
 impl Response {
@@ -67,34 +69,66 @@ pub fn request(method: &str, url: &str, body: &[u8]) -> Result<Response, String>
 /// # Errors
 /// As [`request`], or if the CA file is unreadable or did not sign the server's certificate.
 pub fn request_with(access: &Access, method: &str, url: &str, body: &[u8]) -> Result<Response, String> {
-    // Without optimization, zeroing the default buffers of each connection dominates the CPU time of a test.
-    let config = ureq::Agent::config_builder()
-        .input_buffer_size(16 << 10)
-        .output_buffer_size(16 << 10)
-        .timeout_global(Some(Duration::from_secs(10)))
-        .http_status_as_error(false)
-        .allow_non_standard_methods(true);
-    let config = match &access.ca {
-        Some(ca) => config.tls_config(tls_config(ca)?),
-        None => config,
-    };
-    let agent = ureq::Agent::new_with_config(config.build());
-    let request = Request::builder().method(method).uri(url);
-    let token = access.token.iter().map(|token| ("x-consul-token", token));
-    let headers = access.headers.iter().map(|(name, value)| (*name, value));
-    let request = token.chain(headers).fold(request, |request, (name, value)| request.header(name, value));
-    let result = if body.is_empty() && matches!(method, "GET" | "DELETE" | "HEAD") {
-        request
-            .body(())
-            .map_err(|error| error.to_string())
-            .and_then(|r| agent.run(r).map_err(|e| e.to_string()))
-    } else {
-        request
-            .body(body)
-            .map_err(|error| error.to_string())
-            .and_then(|r| agent.run(r).map_err(|e| e.to_string()))
-    };
-    read(result?)
+    Client::new(access, Duration::from_secs(10))?.request(method, url, body)
+}
+
+/// A client that reuses its connections. It never sends a request twice.
+#[derive(Clone, Debug)]
+pub struct Client {
+    agent: ureq::Agent,
+    access: Access,
+}
+
+impl Client {
+    /// Creates a client whose requests fail after `timeout`.
+    ///
+    /// # Errors
+    /// If the CA file is unreadable.
+    pub fn new(access: &Access, timeout: Duration) -> Result<Self, String> {
+        // Without optimization, zeroing the default buffers of each connection dominates the CPU time of a test.
+        let config = ureq::Agent::config_builder()
+            .input_buffer_size(16 << 10)
+            .output_buffer_size(16 << 10)
+            .timeout_global(Some(timeout))
+            .http_status_as_error(false)
+            .proxy(None)
+            .allow_non_standard_methods(true);
+        let config = match &access.ca {
+            Some(ca) => config.tls_config(tls_config(ca)?),
+            None => config,
+        };
+        Ok(Self { agent: config.build().into(), access: access.clone() })
+    }
+
+    /// Sends a request and reads the response.
+    ///
+    /// # Errors
+    /// As [`request`].
+    pub fn request(&self, method: &str, url: &str, body: &[u8]) -> Result<Response, String> {
+        read(self.send(method, url, body).map_err(|error| error.to_string())?)
+    }
+
+    /// Sends a request, and leaves the body of the response to the caller.
+    ///
+    /// # Errors
+    /// As [`request`].
+    pub fn send(
+        &self,
+        method: &str,
+        url: &str,
+        body: &[u8],
+    ) -> Result<ureq::http::Response<ureq::Body>, ureq::Error> {
+        let request = Request::builder().method(method).uri(url);
+        let token = self.access.token.iter().map(|token| ("x-consul-token", token));
+        let headers = self.access.headers.iter().map(|(name, value)| (*name, value));
+        let request =
+            token.chain(headers).fold(request, |request, (name, value)| request.header(name, value));
+        if body.is_empty() && matches!(method, "GET" | "DELETE" | "HEAD") {
+            self.agent.run(request.body(())?)
+        } else {
+            self.agent.run(request.body(body)?)
+        }
+    }
 }
 
 fn tls_config(ca: &Path) -> Result<TlsConfig, String> {
@@ -115,9 +149,10 @@ fn read(mut response: ureq::http::Response<ureq::Body>) -> Result<Response, Stri
     let not_applied = header("x-autopilot-not-applied").is_some();
     let outcome_unknown = header("x-autopilot-outcome") == Some("unknown");
     let retry_after = header("retry-after").and_then(|text| text.parse().ok());
+    let read_by = header("x-autopilot-read-by").map(str::to_owned);
     let body = response.body_mut().read_to_vec().map_err(|error| error.to_string())?;
     let body = String::from_utf8_lossy(&body).into_owned();
-    Ok(Response { status, body, index, not_applied, outcome_unknown, retry_after })
+    Ok(Response { status, body, index, not_applied, outcome_unknown, retry_after, read_by })
 }
 
 /// Sends a GET.
