@@ -79,7 +79,7 @@ pub struct Agent {
     /// Gossip, as `127.0.0.1:port`.
     pub gossip: String,
     /// The network namespace to run in, if not the test's own.
-    pub namespace: Option<String>,
+    pub namespace: Option<PathBuf>,
     /// Whether autopilot uses shorter intervals than the default.
     pub fast_intervals: bool,
     /// Additional command-line flags.
@@ -124,9 +124,9 @@ impl Agent {
         let mut command = match &self.namespace {
             None => Command::new(program),
             Some(namespace) => {
-                // `ip` execs the server, so signals reach it.
-                let mut command = Command::new("ip");
-                command.args(["netns", "exec", namespace]).arg(program);
+                // `nsenter` execs the server, so signals reach it.
+                let mut command = Command::new("nsenter");
+                command.arg(format!("--net={}", namespace.display())).arg(program);
                 command
             }
         };
@@ -279,6 +279,11 @@ impl Drop for Agent {
 pub fn relax_timeouts(agent: &mut Agent) {
     let flags = ["--raft-election-timeout", "2s", "--autopilot-last-contact-threshold", "5s"];
     agent.flags.extend(flags.map(str::to_owned));
+}
+
+/// Keeps frozen and partitioned servers in the configuration, because later faults assume the original members.
+pub fn disable_dead_server_cleanup(agent: &mut Agent) {
+    agent.flags.extend(["--autopilot-cleanup-dead-servers".to_owned(), "false".to_owned()]);
 }
 
 /// Runs a command to completion, with an empty standard input.

@@ -32,9 +32,9 @@ struct Nodes;
 pub mod agent;
 pub mod cluster;
 pub mod doc_examples;
+pub mod faults;
 pub mod go;
 pub mod http;
-pub mod nemesis;
 pub mod rolling;
 pub mod usage;
 
@@ -78,4 +78,13 @@ impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
+}
+
+/// Returns and prints `LIVE_SEED`, or a random seed. It determines a run's choices, but not its timing.
+#[must_use]
+pub fn seed() -> u64 {
+    let configured = std::env::var("LIVE_SEED").ok().and_then(|text| text.parse().ok());
+    let seed = configured.unwrap_or_else(|| u64::from(rand::random::<u32>()));
+    println!("LIVE_SEED={seed}");
+    seed
 }

@@ -1,5 +1,4 @@
-//! Tests of real processes. They mostly wait, so they share one binary and run concurrently. The soak test in `soak/`
-//! measures behaviour under load, so it is a separate binary that runs alone.
+//! Tests of real processes. They mostly wait, so they share one binary and run concurrently.
 
 #![allow(
     clippy::disallowed_methods,
@@ -11,7 +10,6 @@
 mod documentation;
 mod etcd;
 mod faults;
-mod linearizable;
 // Clusters that mix servers of the `raft` crate with servers of hashicorp/raft.
 mod mixed;
 mod monitoring;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use live_tests::http::{get, put};
-use live_tests::nemesis::seed;
+use live_tests::seed;
 use live_tests::{Cluster, wait_for};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};

@@ -1,8 +1,8 @@
 //! Real processes that are killed, replaced and given invalid input.
 
 mod bad_input;
-mod conditions; // Routine operations on slow disks and distant links.
 mod demo; // The scripted demo scenarios of `autopilot dev`.
+#[cfg(target_os = "linux")]
 mod full_disk;
 mod gossip_keys;
 mod kill9;

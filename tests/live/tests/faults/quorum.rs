@@ -1,16 +1,14 @@
 //! Routine operations and partial failures never cost the quorum. The tests check that writes commit.
 
-use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use live_tests::agent::{binary, run};
+use live_tests::faults::syscalls::{SyscallFaults, Syscalls};
 use live_tests::{Agent, Cluster, wait_for};
 
-use crate::linearizable::namespaces::Namespaces;
-
 /// Runs `autopilot operator autopilot ...` and returns its output, as an error unless it exits with 0.
-pub(super) fn operator(agent: &Agent, arguments: &[&str]) -> Result<String, String> {
+fn operator(agent: &Agent, arguments: &[&str]) -> Result<String, String> {
     let mut command = Command::new(binary());
     let output =
         run(command.args(["operator", "autopilot"]).args(arguments).args(["--http-addr", &agent.http]));
@@ -25,46 +23,29 @@ fn wait_for_output(agent: &Agent, arguments: &[&str], expected: &str) {
     });
 }
 
-/// Compiles a C file of this directory into `dir`.
-pub(super) fn compile(dir: &Path, name: &str, flags: &[&str]) -> PathBuf {
-    let (source, output) = (format!("{}/tests/faults/{name}.c", env!("CARGO_MANIFEST_DIR")), dir.join(name));
-    assert!(Command::new("cc").arg(source).args(flags).arg("-o").arg(&output).status().unwrap().success());
-    output
-}
-
-/// Returns a function that prepares a server for [`delay_syncs`].
-pub(super) fn delayable_disk(dir: &Path) -> impl Fn(&mut Agent) {
-    let library = compile(dir, "sync_delay", &["-shared", "-fPIC", "-ldl"]);
-    move |agent| {
-        agent.env =
-            vec![("LD_PRELOAD", library.clone()), ("SYNC_DELAY_FILE", agent.data.with_extension("delay"))];
-    }
-}
-
-pub(super) fn delay_syncs(agent: &Agent, milliseconds: u32) {
-    std::fs::write(agent.data.with_extension("delay"), milliseconds.to_string()).unwrap();
-}
-
 #[test]
 #[ignore = "slow, and needs a C compiler"]
 fn safe_to_stop_discounts_hung_and_slow_disks() {
     let dir = tempfile::tempdir().unwrap();
-    let prepare = delayable_disk(dir.path());
-    let mut cluster = Cluster::start_with(3, |_, agent| prepare(agent));
+    let disks = ["n1", "n2", "n3"].map(|name| Syscalls::new(dir.path(), name).unwrap());
+    let delay_syncs = |server: usize, sync_delay_ms| {
+        disks[server].set(SyscallFaults { sync_delay_ms, ..SyscallFaults::default() }).unwrap();
+    };
+    let mut cluster = Cluster::start_with(3, |number, agent| agent.env = disks[number - 1].env());
     let leader = cluster.leader();
     let [bad, good] = [1, 2].map(|offset| (leader + offset) % 3);
     let [bad_name, good_name] = [bad, good].map(|index| cluster.agents[index].name.clone());
     let agent = &cluster.agents[leader];
 
-    delay_syncs(&cluster.agents[bad], u32::MAX);
+    delay_syncs(bad, u32::MAX);
     operator(agent, &["safe-to-stop", &good_name]).expect_err("the other follower cannot persist");
     wait_for_output(agent, &["explain", &bad_name], "[stalled]");
 
-    delay_syncs(&cluster.agents[bad], 1_500);
+    delay_syncs(bad, 1_500);
     wait_for_output(agent, &["health"], &format!("{bad_name} is slow"));
     operator(agent, &["safe-to-stop", &good_name]).expect_err("commits would wait for the slow disk");
 
-    delay_syncs(&cluster.agents[bad], 0);
+    delay_syncs(bad, 0);
     // An approval places a hold: the server counts as down until it restarts, so a second stop is refused.
     wait_for("approval", || operator(agent, &["safe-to-stop", &good_name]));
     wait_for_output(agent, &["safe-to-stop", &bad_name], "[stop-hold]");
@@ -121,12 +102,18 @@ fn standby_is_swapped_for_killed_leader() {
 }
 
 #[test]
-#[ignore = "needs network namespaces and nftables"]
-fn followers_accept_writes_when_firewall_blocks_leader() {
-    let namespaces = Namespaces::create(3).unwrap();
-    let cluster = Cluster::start_with(3, |number, agent| namespaces.assign(number, agent));
+#[cfg(target_os = "linux")]
+#[ignore = "needs network namespaces"]
+fn netns_followers_accept_writes_when_firewall_blocks_leader() {
+    use live_tests::faults::network::{Effect, Network, Port, Rule};
+    let network = Network::create(3).unwrap();
+    let cluster = Cluster::start_with(3, |number, agent| network.assign(number - 1, agent));
     let leader = cluster.leader();
-    namespaces.block_inbound(leader);
+    // The connections that the leader opens itself keep working.
+    let block = |from, port| Rule { from, to: leader, port: Some(port), effect: Effect::DropAll };
+    network.set_rules(
+        (0..3).flat_map(|from| [Port::Raft, Port::Gossip, Port::Http].map(|port| block(from, port))),
+    );
     wait_for("a write", || cluster.write((leader + 1) % 3, "after", "x"));
 }
 

@@ -107,17 +107,11 @@ fn files_matching(directory: &Path, part: &str) -> Vec<PathBuf> {
     paths
 }
 
-/// Flips one bit in place.
-pub(crate) fn flip_bit(path: &Path, offset: u64) {
-    use std::os::unix::fs::FileExt;
-    let (file, mut byte) =
-        (std::fs::File::options().read(true).write(true).open(path).expect("the file"), [0]);
-    file.read_exact_at(&mut byte, offset)
-        .and_then(|()| file.write_all_at(&[byte[0] ^ 1], offset))
-        .expect("the byte");
+fn flip_bit(path: &Path, offset: u64) {
+    live_tests::faults::files::flip_bit(path, offset).expect("a file of that length");
 }
 
 /// Damages the first frame (checksummed batch of records) of the newest log segment, which is always durable.
-pub(crate) fn damage_log(agent: &Agent) {
+fn damage_log(agent: &Agent) {
     flip_bit(&files_matching(&agent.data.join("log"), ".log").pop().expect("a segment"), 60);
 }

@@ -2,8 +2,8 @@
 //!
 //! The tests run the agent's key-value store and the example applications `counter` and `notes`.
 
+use live_tests::agent::disable_dead_server_cleanup;
 use live_tests::agent::run;
-use live_tests::nemesis::disable_dead_server_cleanup;
 use live_tests::{Agent, Cluster, wait_for};
 use serde_json::json;
 

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 use live_tests::{Cluster, wait_for};
 
 use super::{acquire, create_session, kv_entry, request};
-use crate::linearizable::namespaces::Namespaces;
 
 const TTL: Duration = Duration::from_secs(10);
 
@@ -90,10 +89,12 @@ fn only_sessions_tied_to_a_dead_server_end() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 #[ignore = "needs network namespaces"]
 fn netns_partition_ends_blocking_queries() {
-    let namespaces = Namespaces::create(3).expect("network namespaces");
-    let cluster = Cluster::start_with(3, |number, agent| namespaces.assign(number, agent));
+    use live_tests::faults::network::{Effect, Network, Rule};
+    let network = Network::create(3).expect("network namespaces");
+    let cluster = Cluster::start_with(3, |number, agent| network.assign(number - 1, agent));
     for pick in [Cluster::leader, Cluster::follower] {
         let isolated = pick(&cluster);
         let agent = &cluster.agents[isolated];
@@ -101,14 +102,12 @@ fn netns_partition_ends_blocking_queries() {
         let mut query = live_tests::http::send_get(&agent.http, &path).expect("failed to send");
         // Send the same query with a short wait. Once it returns, the first one is certain to be waiting.
         request(agent, "GET", &path[4..].replace("10m", "1s"), "");
-        for other in (0..3).filter(|other| *other != isolated) {
-            namespaces.block(isolated, other);
-            namespaces.block(other, isolated);
-        }
+        let block = |from, to| Rule { from, to, port: None, effect: Effect::DropAll };
+        network.set_rules((0..3).flat_map(|other| [block(isolated, other), block(other, isolated)]));
         let mut status = [0; 12];
         std::io::Read::read_exact(&mut query, &mut status).expect("a response");
         assert_eq!(&status, b"HTTP/1.1 500");
-        namespaces.heal();
+        network.set_rules([]);
         cluster.wait_until_stable();
     }
 }
