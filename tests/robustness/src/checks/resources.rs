@@ -1,0 +1,68 @@
+//! Disk and memory stay within the manual's bounds, and no process leaks.
+
+use std::collections::BTreeMap;
+
+use live_tests::usage::Usage;
+
+use super::growth::steady_growth;
+use crate::cluster::Cluster;
+use crate::journal::Seconds;
+use crate::plan::Program;
+
+/// Writes resume about 10 s after space is freed, and a refusal may have waited for 15 s.
+const RECLAIM: Seconds = 30.0;
+
+#[derive(Default)]
+pub(super) struct Resources {
+    /// By process id.
+    samples: BTreeMap<u32, Vec<Usage>>,
+}
+
+/// Returns the bound of docs/operations/sizing.md: an idle server, plus twice the state, the log and its trailing entries,
+/// as during a snapshot or a restore. The application also encodes its whole state for each snapshot and listing.
+fn memory_limit_mb(cluster: &Cluster) -> u64 {
+    let copies = if cluster.shape.program == Program::Agent { 2 } else { 8 };
+    60 + 2 * (67 + 34) + copies * (cluster.shape.state_mb + 2)
+}
+
+impl Resources {
+    pub(super) fn check(&mut self, cluster: &Cluster) {
+        let journal = &cluster.journal;
+        let was_filled = cluster.truth.filled.is_some_and(|at| cluster.now() < at + RECLAIM);
+        let refusal = cluster.workload.records.lock().out_of_space.take();
+        match refusal {
+            Some(_) if was_filled => journal.count("state/out-of-space"),
+            Some(text) => journal
+                .violation("resources/disk", format!("disks of the documented size refused a write: {text}")),
+            None => {}
+        }
+        for server in &cluster.servers {
+            let name = &server.name;
+            if !was_filled && server.disk.free().is_ok_and(|free| free < 1 << 20) {
+                journal.violation("resources/disk", format!("{name} filled a disk of the documented size"));
+            }
+            let Some((pid, usage)) = server.pid().and_then(|pid| Some((pid, Usage::of(pid)?))) else {
+                continue;
+            };
+            let (peak, limit) = (usage.peak * 1024 / 1_000_000, memory_limit_mb(cluster));
+            if peak > limit {
+                journal.violation(
+                    "resources/memory",
+                    format!("{name} used {peak} MB, and the manual allows {limit} MB"),
+                );
+            }
+            let samples = self.samples.entry(pid).or_default();
+            samples.push(usage);
+            let check_leak = |unit, metric: fn(&Usage) -> u64, allowed| {
+                if let Some(minimums) = steady_growth(&Vec::from_iter(samples.iter().map(metric)), allowed) {
+                    journal.violation(
+                        "resources/leak",
+                        format!("the {unit} of {name} grew steadily: {minimums:?}"),
+                    );
+                }
+            };
+            check_leak("open files", |usage| usage.files, 200);
+            check_leak("threads", |usage| usage.threads, 10);
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! Two clusters of one origin never both take writes while they can reach each other.
+
+use crate::cluster::Cluster;
+use crate::journal::Seconds;
+
+/// The time for servers to find each other. They retry their peers every 4 s.
+pub(crate) const DISCOVERY: Seconds = 20.0;
+const CODE: &str = "split-brain/both-take-writes";
+
+pub(super) fn check(cluster: &Cluster) {
+    let Cluster { truth, roles, journal, .. } = cluster;
+    let leaders = Vec::from_iter(roles.views.iter().filter(|(_, view)| view.leads).map(|(index, _)| *index));
+    for (a, b) in leaders.iter().flat_map(|a| leaders.iter().map(move |b| (*a, *b))).filter(|(a, b)| a < b) {
+        let since =
+            truth.working_since(&[a, b]).max(truth.gossip_broken[a][b]).max(truth.gossip_broken[b][a]);
+        let both_serve =
+            cluster.served(a).min(cluster.served(b)) > (since + DISCOVERY).max(cluster.now() - 5.0);
+        if both_serve
+            && !journal.has_violation(CODE)
+            && misses_write(cluster, a, b)
+            && misses_write(cluster, b, a)
+        {
+            let names = cluster.names(&[a, b]);
+            journal.violation(
+                CODE,
+                format!("{names} are connected, and each acknowledges writes that the other lacks"),
+            );
+        }
+    }
+}
+
+fn misses_write(cluster: &Cluster, writer: usize, reader: usize) -> bool {
+    let path = format!("kv/split/{}", cluster.journal.micros());
+    let status = |server, method, path: &str, body| {
+        cluster.workload.request(server, method, path, body).map(|it| it.status)
+    };
+    status(writer, "PUT", &path, "x") == Ok(200)
+        && status(reader, "GET", &format!("{path}?consistent"), "") == Ok(404)
+}

@@ -1,0 +1,177 @@
+//! The command line.
+
+use std::num::NonZero;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime};
+
+use anyhow::{Context, Result, ensure};
+use clap::{Parser, Subcommand};
+
+use crate::launcher::{Launcher, Programs};
+use crate::plan::{Generator, Plan, Selection};
+use crate::search::{Search, quote};
+
+/// Injects generated faults into clusters of real processes, and judges them by ground truth.
+///
+/// Exits with 0 if all runs pass, with 1 if one fails, and with 2 if the search cannot start.
+#[derive(Debug, Parser)]
+#[command(bin_name = "tests/robustness/run", args_override_self = true)]
+pub struct Arguments {
+    /// The number of seeds [default: one per job, or unlimited with --time]
+    #[arg(long, value_name = "N")]
+    seeds: Option<NonZero<usize>>,
+    /// The first seed [default: random]
+    #[arg(long, value_name = "SEED")]
+    start: Option<u32>,
+    /// Start no run after this time, such as 1h
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    time: Option<Duration>,
+    /// The number of steps of each run
+    #[arg(long, value_name = "N", default_value_t = 6)]
+    steps: u16,
+    /// Use only these faults, and only clusters with all of these cluster/ labels
+    #[arg(long, value_name = "LABEL,...", value_delimiter = ',')]
+    only: Vec<String>,
+    /// Leave out these faults and clusters
+    #[arg(long, value_name = "LABEL,...", value_delimiter = ',')]
+    without: Vec<String>,
+    /// Leave out the labels in tests/robustness/known-faults.txt
+    #[arg(long)]
+    without_known_faults: bool,
+    /// Run stored plans instead of seeds
+    #[arg(long, value_name = "PLAN", num_args = 1..)]
+    #[arg(conflicts_with_all = ["seeds", "start", "time", "steps", "only", "without", "without_known_faults"])]
+    replay: Vec<PathBuf>,
+    /// The number of failed runs to shrink [default: 1, or 0 with --replay]
+    #[arg(long, value_name = "N")]
+    shrink: Option<usize>,
+    /// The number of clusters at a time [default: four per core, at most 16]
+    #[arg(long, value_name = "N")]
+    jobs: Option<NonZero<usize>>,
+    /// The autopilot binary; without --application, only the agent is tested [default: this checkout's]
+    #[arg(long, value_name = "PATH")]
+    binary: Option<PathBuf>,
+    /// The autopilot binary of the previous release, for upgrades and rollbacks
+    #[arg(long, value_name = "PATH")]
+    previous: Option<PathBuf>,
+    /// A build of robustness-application [default: this checkout's]
+    #[arg(long, value_name = "PATH")]
+    application: Option<PathBuf>,
+    /// A new or empty directory for the runs [default: a new one in target/robustness]
+    #[arg(long, value_name = "DIR")]
+    output: Option<PathBuf>,
+    /// Also keep the files of runs that pass
+    #[arg(long)]
+    keep: bool,
+    /// Print the plans instead of running them
+    #[arg(long, conflicts_with = "time")]
+    dry_run: bool,
+    /// Print all labels
+    #[arg(long, exclusive = true)]
+    labels: bool,
+    #[command(subcommand)]
+    internal: Option<Internal>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Internal {
+    #[command(hide = true)]
+    Execute { dir: PathBuf, programs: PathBuf, until: Option<String> },
+}
+
+type Plans = Box<dyn Iterator<Item = (String, Plan)> + Send>;
+
+impl Arguments {
+    /// Returns whether all runs passed.
+    ///
+    /// # Errors
+    /// If the search cannot start.
+    pub fn run(self) -> Result<bool> {
+        if let Some(Internal::Execute { dir, programs, until }) = self.internal {
+            return crate::run::execute(&dir, &programs, until).map(|()| true);
+        }
+        if self.labels {
+            return print(Generator::labels().into_iter());
+        }
+        let jobs = self.jobs.map_or((4 * std::thread::available_parallelism()?.get()).min(16), NonZero::get);
+        let plans = if self.replay.is_empty() { self.generated(jobs)? } else { self.stored()? };
+        if self.dry_run {
+            return print(plans.inspect(|(name, _)| eprintln!("{name}")).map(|(_, plan)| plan.to_json()));
+        }
+        let search = std::env::current_exe()?;
+        let programs = Programs {
+            application: self
+                .application
+                .clone()
+                .unwrap_or_else(|| search.with_file_name("robustness-application")),
+            agent: self.binary.clone().unwrap_or_else(|| search.with_file_name("autopilot")),
+            previous: self.previous.clone(),
+            porcupine: Some(search.with_file_name("porcupine")).filter(|path| path.exists()),
+            search,
+        };
+        let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string().replace(':', "");
+        let target = programs.search.ancestors().nth(2).unwrap_or(Path::new("."));
+        let output = self.output.clone().unwrap_or_else(|| target.join("robustness").join(time));
+        let launcher = Launcher::new(&programs, &output)?;
+        println!("Running up to {jobs} clusters at a time, each for a few minutes, in {}", output.display());
+        let shrink = self.shrink.unwrap_or(self.replay.is_empty().into());
+        Ok(Search { launcher, jobs, shrink, keep: self.keep, replay_command: self.replay_command() }
+            .run(plans)?)
+    }
+
+    fn generated(&self, jobs: usize) -> Result<Plans> {
+        let known = include_str!("../known-faults.txt").lines().filter(|_| self.without_known_faults);
+        let known =
+            known.filter_map(|line| line.split('#').next()?.split_whitespace().next()).map(str::to_owned);
+        let without = self.without.iter().cloned().chain(known).collect();
+        // Otherwise half of the runs would test this checkout instead of that binary.
+        let program =
+            (self.binary.is_some() && self.application.is_none()).then(|| "cluster/agent".to_owned());
+        let only = self.only.iter().cloned().chain(program).collect();
+        let selection = Selection { only, without, has_previous: self.previous.is_some() };
+        let generator = Generator::new(&selection, self.steps.into())?;
+        let (start, time, started) =
+            (u64::from(self.start.unwrap_or_else(rand::random)), self.time, Instant::now());
+        let seeds =
+            (start..).take(self.seeds.map_or(if time.is_some() { usize::MAX } else { jobs }, NonZero::get));
+        let seeds =
+            seeds.take_while(move |seed| *seed == start || time.is_none_or(|time| started.elapsed() < time));
+        Ok(Box::new(seeds.map(move |seed| (format!("seed-{seed}"), generator.plan(seed)))))
+    }
+
+    fn stored(&self) -> Result<Plans> {
+        let mut plans = Vec::new();
+        for path in &self.replay {
+            plans.extend(self.read_plans(path).with_context(|| format!("cannot replay {}", path.display()))?);
+        }
+        Ok(Box::new((1..).map(|number| format!("replay-{number}")).zip(plans)))
+    }
+
+    fn read_plans(&self, path: &Path) -> Result<Vec<Plan>> {
+        let json = std::fs::read(path)?;
+        let plans: Vec<Plan> =
+            serde_json::Deserializer::from_slice(&json).into_iter().collect::<Result<_, _>>()?;
+        ensure!(!plans.is_empty(), "it is empty");
+        for plan in &plans {
+            plan.validate()?;
+            ensure!(plan.cluster.release.is_none() || self.previous.is_some(), "it needs --previous");
+        }
+        Ok(plans)
+    }
+
+    fn replay_command(&self) -> String {
+        let flags =
+            [("binary", &self.binary), ("previous", &self.previous), ("application", &self.application)];
+        let flags =
+            flags.iter().filter_map(|(flag, path)| Some(format!(" --{flag} {}", quote(path.as_ref()?))));
+        format!("tests/robustness/run{} --replay", String::from_iter(flags))
+    }
+}
+
+fn print(mut lines: impl Iterator<Item = String>) -> Result<bool> {
+    use std::io::{ErrorKind, Write};
+    match lines.try_for_each(|line| writeln!(std::io::stdout(), "{line}")) {
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error.into()),
+        _ => Ok(true),
+    }
+}

@@ -1,0 +1,11 @@
+//! The servers of a run, and the faults that currently hold for them.
+
+mod roles;
+mod server;
+mod site;
+mod supervisor;
+mod truth;
+
+pub(crate) use site::{BACKUP_INTERVAL, ZONES};
+pub(crate) use supervisor::Cluster;
+pub(crate) use truth::{Fault, Forfeit, Integrity};

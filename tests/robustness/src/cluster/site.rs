@@ -1,0 +1,148 @@
+//! What an operator installs for a cluster: programs, certificates, tokens and configuration files.
+
+use std::fmt::Write;
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use live_tests::faults::disk::Disk;
+use live_tests::faults::network::Network;
+use live_tests::faults::run_tool;
+use live_tests::http::Access;
+
+use super::server::{Server, grant, unprivileged};
+use crate::journal::Seconds;
+use crate::plan::{BackupVolume, Policy, Program, Release, Shape};
+
+pub(crate) const BACKUP_INTERVAL: Seconds = 5.0;
+pub(crate) const ZONES: usize = 3;
+/// The largest cluster, and one added server.
+pub(crate) const SERVERS_MAX: usize = 8;
+
+pub(crate) struct Site {
+    /// A tmpfs that only this run sees.
+    pub(crate) root: PathBuf,
+    pub(crate) network: Network,
+    pub(crate) backup_volume: Option<Disk>,
+    pub(super) access: Access,
+    shape: Shape,
+    /// The part of the configuration file that all servers share.
+    security: String,
+}
+
+impl Site {
+    pub(super) fn install(shape: &Shape, programs: &Path) -> io::Result<Self> {
+        let root = std::env::temp_dir().join("robustness");
+        let programs = File::open(programs)?;
+        fs::create_dir_all(&root)?;
+        run_tool(Command::new("mount").args(["-t", "tmpfs", "-o", "mode=777", "tmpfs"]).arg(&root))?;
+        // The servers' user may be unable to enter the directories above the programs.
+        fs::create_dir(root.join("bin"))?;
+        let source = format!("/proc/{}/fd/{}", std::process::id(), programs.as_raw_fd());
+        run_tool(Command::new("mount").args(["--no-canonicalize", "--bind", &source]).arg(root.join("bin")))?;
+        let mut site = Self {
+            network: Network::create(shape.servers() + 1)?,
+            backup_volume: None,
+            access: Access::default(),
+            shape: shape.clone(),
+            security: String::new(),
+            root,
+        };
+        if let Some((BackupVolume::Shared, retained)) = shape.backups {
+            let bytes = (u64::from(retained) + 5) * (shape.state_mb + 10) * 1_000_000;
+            grant(site.backup_volume.insert(Disk::mount(&site.root.join("backups"), bytes)?).path());
+        }
+        site.secure()?;
+        Ok(site)
+    }
+
+    fn secure(&mut self) -> io::Result<()> {
+        if self.shape.tokens {
+            self.security += &self.cli(&["token", "new", "operator", "--write", "", "--operate"])?;
+            self.access.token = Some(fs::read_to_string(self.root.join("operator.token"))?.trim().to_owned());
+        }
+        if self.shape.tls {
+            self.security += &format!("[gossip]\nkeys = [{:?}]\n", self.cli(&["keygen"])?.trim());
+            self.access.ca = Some(self.root.join("ca.pem"));
+        } else if self.shape.tokens {
+            self.security += &self.cli(&["token", "new", "servers", "--servers"])?;
+            grant(&self.root.join("servers.token"));
+        }
+        Ok(())
+    }
+
+    fn cli(&self, arguments: &[&str]) -> io::Result<String> {
+        run_tool(Command::new(self.root.join("bin/autopilot")).args(arguments).current_dir(&self.root))
+    }
+
+    /// Sets up a new machine at the address of `index`.
+    pub(super) fn provision(&self, index: usize, name: String, logs: &Path) -> io::Result<Server> {
+        if self.shape.tls {
+            self.cli(&["tls", "init", &format!("{name}={}", Network::address(index))])?;
+            for file in ["ca.pem", &format!("{name}.pem"), &format!("{name}-key.pem")] {
+                grant(&self.root.join(file));
+            }
+        }
+        // The size in docs/operations/disks.md. The small keys add up to 2 MB.
+        Server::create(&self.root, logs, name, (self.shape.state_mb + 2) * 4_250_000 + 600_000_000)
+    }
+
+    /// Returns the file to which the backup command adds the path of each backup that it delivers.
+    pub(crate) fn receipts(&self) -> PathBuf {
+        self.root.join("delivered")
+    }
+
+    /// Returns a server's configuration file. `upload` precedes the delivery of a backup.
+    pub(super) fn configuration(&self, server: &Server, upload: &str) -> String {
+        let mut text = self.security.clone();
+        if let Some((_, retained)) = self.shape.backups {
+            let dir = self.backup_volume.as_ref().unwrap_or(&server.disk).path().join("backups");
+            let command = format!("{upload} && echo \"$1\" >> '{}'", self.receipts().display());
+            let _ = writeln!(text, "[backup]\ninterval = \"{BACKUP_INTERVAL}s\"\nretain = {retained}");
+            let _ = writeln!(text, "dir = {dir:?}\ncommand = {command:?}");
+        }
+        text
+    }
+
+    pub(super) fn server_command(&self, index: usize, server: &Server) -> Command {
+        let (shape, name) = (&self.shape, &server.name);
+        let mut command = unprivileged(&self.network.namespace(index));
+        match (shape.program, server.release) {
+            (Program::Agent, Release::Current) => command.args(["bin/autopilot", "agent"]),
+            (Program::Agent, Release::Previous) => command.args(["bin/previous", "agent"]),
+            (Program::Typed, _) => command.arg("bin/application"),
+            (Program::Durable, _) => command.arg("bin/application").env("DURABLE", "1"),
+        };
+        command.current_dir(&self.root).arg("--config").arg(server.control.join("agent.toml"));
+        command.args(["--node-name", name, "--bind", &Network::address(index).to_string()]);
+        command.arg("--data-dir").arg(server.data());
+        command.args((0..shape.servers()).map(|peer| format!("--join={}", Network::address(peer))));
+        command.args(server.bootstraps.then(|| format!("--bootstrap-expect={}", shape.voters)));
+        command.args(shape.zones.then(|| format!("--zone=zone-{}", index % ZONES + 1)));
+        command.args(
+            (shape.policy == Policy::ReadReplicas && index >= shape.voters).then_some("--read-replica"),
+        );
+        if shape.tls {
+            command.args(["--node-id", name, "--tls-ca=ca.pem"]);
+            command.args([format!("--tls-cert={name}.pem"), format!("--tls-key={name}-key.pem")]);
+        }
+        command.args(shape.flags.get(name).into_iter().flatten());
+        command
+    }
+
+    /// Returns a shell in which `autopilot` talks to this server.
+    pub(crate) fn shell(&self, server: usize, script: &str) -> Command {
+        let mut command = Command::new("sh");
+        command.args(["-c", script]).current_dir(&self.root);
+        command.env(
+            "PATH",
+            format!("{}/bin:{}", self.root.display(), std::env::var("PATH").unwrap_or_default()),
+        );
+        command.env("AUTOPILOT_HTTP_ADDR", Network::address(server).to_string());
+        command.envs(self.access.ca.iter().map(|ca| ("AUTOPILOT_CACERT", ca)));
+        command.envs(self.access.token.iter().map(|token| ("AUTOPILOT_HTTP_TOKEN", token)));
+        command
+    }
+}

@@ -1,0 +1,325 @@
+//! Draws a plan from a seed.
+//!
+//! As in swarm testing, each plan uses only a few classes of faults, so that those meet each other often.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Result, ensure};
+use live_tests::faults::network::{Effect, Port};
+use rand::rngs::Xoshiro256PlusPlus as Random;
+use rand::seq::{IndexedRandom, IteratorRandom};
+use rand::{RngExt, SeedableRng};
+
+use super::Plan;
+use super::shape::{Age, BackupVolume, Policy, Program, Release, Shape};
+use super::step::{
+    Action, ApplyFault, BackupFault, Command, Damage, DiskFault, Links, Load, MachineChange, Manner, Moment,
+    ProcessFault, Step, Target, Unit,
+};
+use crate::label::{matches, prefix};
+
+/// Longer than any time that the manual promises for a recovery.
+const LASTING_S: u32 = 75;
+/// Most go to the leader or to a majority, because a cluster hardly notices a fault of one follower.
+const TARGETS: [(Target, u32); 10] = {
+    use Target::{All, Follower, Followers, Leader, Majority, Minority, Nonvoter, Other, Same, Zone};
+    [
+        (Leader, 6),
+        (Follower, 4),
+        (Followers, 4),
+        (Majority, 2),
+        (All, 2),
+        (Minority, 1),
+        (Nonvoter, 1),
+        (Zone, 1),
+        (Same, 1),
+        (Other, 1),
+    ]
+};
+
+/// Restricts the plans by prefixes of labels.
+#[derive(Clone, Debug, Default)]
+pub struct Selection {
+    /// Every cluster has all of the `cluster/` labels, and every step one of the others, if there are any.
+    pub only: Vec<String>,
+    /// No cluster or step has one of these.
+    pub without: Vec<String>,
+    /// Whether a previous release is available.
+    pub has_previous: bool,
+}
+
+/// The source of plans.
+#[derive(Debug)]
+pub struct Generator {
+    selection: Selection,
+    actions: Vec<Action>,
+    steps: usize,
+}
+
+impl Generator {
+    /// Creates a generator of plans with this many steps.
+    ///
+    /// # Errors
+    /// If a prefix matches no label, or no plan could have it.
+    pub fn new(selection: &Selection, steps: usize) -> Result<Self> {
+        let known = Self::labels();
+        for prefix in selection.only.iter().chain(&selection.without) {
+            ensure!(
+                known.iter().any(|label| matches(label, prefix)),
+                "unknown label {prefix:?}; see --labels"
+            );
+        }
+        let only: Vec<_> = selection.only.iter().filter(|prefix| !matches(prefix, "cluster")).collect();
+        let mut actions = all_actions();
+        actions.retain(|action| {
+            let has = |prefix: &String| matches(&action.label(), prefix);
+            (only.is_empty() || only.iter().copied().any(has)) && !selection.without.iter().any(has)
+        });
+        let generator = Self { selection: selection.clone(), actions, steps };
+        ensure!(
+            generator.actions.iter().any(is_fault),
+            "the selection leaves no fault; tolerance is only tested after one"
+        );
+        let shapes: Vec<Shape> = generator.shapes(&mut Random::seed_from_u64(0)).take(200).collect();
+        let hint = if selection.has_previous { "" } else { "; other releases need --previous" };
+        ensure!(
+            !shapes.is_empty(),
+            "no cluster has all the selected labels and allows a selected fault{hint}"
+        );
+        for prefix in only {
+            let actions = Vec::from_iter(generator.actions.iter().filter(|it| matches(&it.label(), prefix)));
+            ensure!(!actions.is_empty(), "{prefix} is both selected and left out");
+            let applies = actions.iter().any(|action| shapes.iter().any(|shape| action.applies_to(shape)));
+            ensure!(applies, "{prefix} applies to none of the selected clusters{hint}");
+        }
+        Ok(generator)
+    }
+
+    /// Returns the labels of all clusters and actions.
+    #[must_use]
+    pub fn labels() -> BTreeSet<String> {
+        let mut random = Random::seed_from_u64(0);
+        let shapes = (0..2000).map(|_| shape(&mut random, true)).filter(|shape| shape.validate().is_ok());
+        shapes.flat_map(|shape| shape.labels()).chain(all_actions().into_iter().map(Action::label)).collect()
+    }
+
+    /// Returns the plan of a seed.
+    #[must_use]
+    pub fn plan(&self, seed: u64) -> Plan {
+        let random = &mut Random::seed_from_u64(seed);
+        // The constructor has seen such a cluster.
+        let cluster = loop {
+            if let Some(shape) = self.shapes(random).next() {
+                break shape;
+            }
+        };
+        let mut actions = self.actions.clone();
+        actions.retain(|action| action.applies_to(&cluster));
+        let (mut classes, mut unused) = (Vec::new(), actions.clone());
+        unused.retain(is_fault);
+        let count = weighted(&[(1, 1), (2, 2), (3, 2)], random);
+        while classes.len() < count && !unused.is_empty() {
+            let class = any_group(&unused, 1, random);
+            unused.retain(|action| !class.contains(action));
+            classes.push(class);
+        }
+        let mut steps: Vec<Step> = Vec::new();
+        while steps.len() < self.steps {
+            let kind = any_group(classes.choose(random).expect("a class"), 2, random);
+            let mut next = step(pick(&kind, random), weighted(&TARGETS, random), random);
+            let follow_up = follow_up(&mut next, &actions, random);
+            steps.extend([next].into_iter().chain(follow_up));
+        }
+        steps.truncate(self.steps);
+        Plan { cluster, steps }
+    }
+
+    fn shapes(&self, random: &mut Random) -> impl Iterator<Item = Shape> {
+        (0..50_000).map(|_| shape(random, self.selection.has_previous)).filter(|shape| self.accepts(shape))
+    }
+
+    fn accepts(&self, shape: &Shape) -> bool {
+        let labels = shape.labels();
+        let has = |prefix: &String| labels.iter().any(|label| matches(label, prefix));
+        shape.validate().is_ok()
+            // Larger states would starve the other runs.
+            && (shape.state_mb < 100 || (shape.servers() == 3 && shape.program == Program::Agent && shape.backups.is_none()))
+            && (shape.sync_ms + shape.round_trip_ms == 0 || (shape.state_mb == 0 && shape.age != Age::Compacted))
+            && self.selection.only.iter().filter(|prefix| matches(prefix, "cluster")).all(has)
+            && !self.selection.without.iter().any(has)
+            && self.actions.iter().any(|action| action.applies_to(shape) && is_fault(action))
+    }
+}
+
+const fn is_fault(action: &Action) -> bool {
+    !matches!(action, Action::Tolerance(_))
+}
+
+fn pick<T: Copy>(values: &[T], random: &mut Random) -> T {
+    *values.choose(random).expect("a list with a value")
+}
+
+fn weighted<T: Copy>(values: &[(T, u32)], random: &mut Random) -> T {
+    values.choose_weighted(random, |(_, weight)| *weight).expect("a positive weight").0
+}
+
+/// Classes with more kinds of faults are drawn more often.
+fn weight(label: &str) -> u32 {
+    match prefix(label, 1) {
+        "client" => 1,
+        "network" | "file" | "operator" => 3,
+        _ => 2,
+    }
+}
+
+/// Groups actions by the first `parts` parts of their labels, and draws one group.
+fn any_group(actions: &[Action], parts: usize, random: &mut Random) -> Vec<Action> {
+    let mut groups: BTreeMap<String, Vec<Action>> = BTreeMap::new();
+    for action in actions {
+        groups.entry(prefix(&action.label(), parts).to_owned()).or_default().push(*action);
+    }
+    let groups: Vec<_> = groups.iter().map(|(label, group)| (group, weight(label))).collect();
+    weighted(&groups, random).clone()
+}
+
+fn shape(random: &mut Random, has_previous: bool) -> Shape {
+    use Policy::{AllVote, ReadReplicas, RedundancyZones, Spread, TargetVoters};
+    let program = weighted(&[(Program::Agent, 2), (Program::Typed, 1), (Program::Durable, 1)], random);
+    let is_agent = program == Program::Agent;
+    let nonvoters = weighted(&[(0, 5), (1, 5), (2, 1), (3, 1)], random);
+    let policy = weighted(&[(TargetVoters, 3), (Spread, 1), (RedundancyZones, 2), (ReadReplicas, 1)], random);
+    let backups = (pick(&[BackupVolume::Shared, BackupVolume::DataDisk], random), pick(&[3, 30], random));
+    let release = pick(&[Release::Current, Release::Previous], random);
+    Shape {
+        program,
+        voters: weighted(&[(3, 12), (4, 1), (5, 4), (7, 1)], random),
+        nonvoters,
+        policy: if nonvoters == 0 { AllVote } else { policy },
+        zones: random.random(),
+        tls: random.random_ratio(1, 3),
+        tokens: random.random_ratio(1, 3),
+        backups: random.random_ratio(1, 3).then_some(backups),
+        locks: random.random() && is_agent,
+        state_mb: weighted(&[(0, 15), (8, 2), (40, 1), (200, 2)], random),
+        age: pick(&[Age::Fresh, Age::Snapshotted, Age::Restored, Age::Compacted], random),
+        release: (random.random_ratio(1, 3) && is_agent && has_previous).then_some(release),
+        sync_ms: weighted(&[(0, 14), (150, 1), (600, 1)], random),
+        round_trip_ms: weighted(&[(0, 14), (80, 1), (250, 1)], random),
+        flags: BTreeMap::new(),
+    }
+}
+
+fn step(action: Action, on: Target, random: &mut Random) -> Step {
+    let for_s = if random.random_ratio(1, 4) { LASTING_S } else { random.random_range(1..=12) };
+    Step {
+        after_s: weighted(&[(0, 4), (1, 6), (4, 7), (15, 3), (40, 1)], random),
+        action,
+        on,
+        for_s: if action.lasts() { for_s } else { 0 },
+        choice: random.random(),
+    }
+}
+
+/// Draws a step that matters only while a fault holds, and that chance alone would rarely put there: a recovery, a test
+/// of the tolerance, or the death of another voter. Prolongs the fault for it.
+fn follow_up(fault: &mut Step, actions: &[Action], random: &mut Random) -> Option<Step> {
+    if !fault.action.lasts()
+        || matches!(fault.action, Action::Backup(_) | Action::Client(_) | Action::File(..))
+    {
+        return None;
+    }
+    let may_lose_quorum = matches!(fault.on, Target::Followers | Target::Majority);
+    let mut kinds = match (may_lose_quorum, fault.action.keeps_down()) {
+        (true, true) => vec![("operator/recover", 20)],
+        (true, false) => vec![("operator/recover", 20), ("tolerance", 10), ("tolerance", 10)],
+        (false, _) => vec![("process/kill", LASTING_S), ("tolerance", 10), ("tolerance", 10)],
+    };
+    let of_kind = |kind| actions.iter().filter(move |action| matches(&action.label(), kind));
+    kinds.retain(|(kind, _)| of_kind(*kind).next().is_some());
+    let (kind, needed_s) = *kinds.choose(random).filter(|_| random.random_ratio(3, 5))?;
+    let action = *of_kind(kind).choose(random)?;
+    fault.for_s = fault.for_s.max(needed_s);
+    let for_s = if action.lasts() { needed_s - 5 } else { 0 };
+    Some(Step { after_s: 5, action, on: Target::Other, for_s, choice: random.random() })
+}
+
+/// Lists the products of the faults and their parameters. A repeated parameter is drawn more often.
+#[rustfmt::skip]
+fn all_actions() -> Vec<Action> {
+    use {Command::*, Damage::*, Links::*, MachineChange::*, Manner::*};
+    let mut all = Vec::new();
+    for effect in [Effect::DropAll, Effect::DropLarge, Effect::Delay(100), Effect::Delay(700), Effect::Lose(5), Effect::Lose(30)] {
+        for port in [None, None, None, Some(Port::Raft), Some(Port::Gossip), Some(Port::Http)] {
+            all.extend([Inbound, Outbound, Both, ToPeer, FromPeer, WithPeer].map(|links| Action::Network(effect, port, links)));
+        }
+    }
+    for damage in [Flip, Truncate, ZeroEnd, Delete, OlderCopy, OtherOwner] {
+        all.extend([Moment::Running, Moment::Stopped].map(|moment| Action::File(damage, moment)));
+    }
+    for command in [
+        TransferLeader, RemovePeer, Readmit, Leave, ForceLeave, Join, Cordon, Drain, Uncordon, Pause, Resume, Maintenance,
+        SafeToStop, RollingRestart, SetConfig, ApplyPlan, Reload, Verify, Save, Restore, Recover,
+    ] {
+        let manners = [Once, Once, Mistaken, Interrupted, Repeated, TwoAtOnce, AcrossCrash];
+        all.extend(manners.map(|manner| Action::Operator(command, manner)));
+    }
+    {
+        use ProcessFault::*;
+        all.extend([Kill, Stop, Pause, LittleCpu, FewFiles, Clock(-600), Clock(30), Clock(36_000)].map(Action::Process));
+    }
+    {
+        use DiskFault::*;
+        all.extend([Slow(150), Slow(500), Slow(1200), Hung, Full(0), Full(10), Full(80), IoErrors, PowerCut].map(Action::Disk));
+    }
+    all.extend([ApplyFault::Hang, ApplyFault::Slow, ApplyFault::Diverge, ApplyFault::Reorder].map(Action::Apply));
+    all.extend([BackupFault::CommandFails, BackupFault::CommandHangs, BackupFault::VolumeFull].map(Action::Backup));
+    all.extend([Replace, Add, Upgrade, Rollback].map(Action::Machine));
+    all.extend([Load::Overwrite, Load::Connections].map(Action::Client));
+    all.extend([1, 8192, 8193].map(|length| Action::Client(Load::MissingKey(length))));
+    all.extend([Unit::Servers, Unit::Servers, Unit::Zones].map(Action::Tolerance));
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn generator(only: &[&str], without: &[&str]) -> Result<Generator> {
+        let owned = |labels: &[&str]| labels.iter().map(|label| (*label).to_owned()).collect();
+        Generator::new(&Selection { only: owned(only), without: owned(without), has_previous: true }, 6)
+    }
+
+    #[test]
+    fn plans_are_repeatable_and_survive_encoding() {
+        let generator = generator(&[], &[]).unwrap();
+        for seed in 0..20 {
+            let plan = generator.plan(seed);
+            plan.validate().unwrap();
+            assert_eq!(serde_json::from_str::<Plan>(&plan.to_json()).unwrap(), generator.plan(seed));
+            assert_ne!(plan, generator.plan(seed + 1));
+        }
+    }
+
+    #[test]
+    fn selection_restricts_clusters_and_steps() {
+        let generator = generator(&["disk", "cluster/tls"], &["disk/hung", "cluster/agent"]).unwrap();
+        let mut kinds = BTreeSet::new();
+        for plan in (0..20).map(|seed| generator.plan(seed)) {
+            assert!(plan.cluster.tls && plan.cluster.program != Program::Agent);
+            kinds.extend(plan.steps.iter().map(|step| step.action.label()));
+        }
+        assert_eq!(Vec::from_iter(kinds), ["disk/full", "disk/io-errors", "disk/power-cut", "disk/slow"]);
+    }
+
+    #[test]
+    fn label_without_effect_is_refused() {
+        for (only, without, error) in [
+            (&["disk"][..], &["disk/hun"][..], "unknown label"),
+            (&["tolerance"], &[], "leaves no fault"),
+            (&["file", "disk"], &["file"], "file is both"),
+            (&["apply", "disk", "cluster/agent"], &[], "apply applies to none"),
+        ] {
+            assert!(generator(only, without).unwrap_err().to_string().contains(error), "{error}");
+        }
+    }
+}
