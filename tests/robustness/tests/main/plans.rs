@@ -1,0 +1,104 @@
+//! Handwritten plans.
+
+use std::path::Path;
+
+use robustness::launcher::{Launcher, Programs};
+use robustness::plan::Plan;
+use robustness::report::Report;
+use serde_json::{Value, json};
+
+/// Runs a plan, and asserts that it has the expected violation, or none.
+fn run(name: &str, cluster: &Value, steps: &[Value], expected: Option<&str>) -> Report {
+    let plan: Plan = serde_json::from_value(json!({"cluster": cluster, "steps": steps})).unwrap();
+    plan.validate().unwrap();
+    let programs = Programs {
+        search: env!("CARGO_BIN_EXE_robustness").into(),
+        application: env!("CARGO_BIN_EXE_robustness-application").into(),
+        agent: live_tests::agent::binary().into(),
+        previous: None,
+        porcupine: Some(crate::porcupine::PROGRAM.clone()),
+    };
+    let output = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("robustness-{name}"));
+    let _ = std::fs::remove_dir_all(&output);
+    let launcher = Launcher::new(&programs, &output).unwrap();
+    let report = launcher.run(name, &plan, expected);
+    println!("{}The logs are in {}", launcher.timeline(name), output.display());
+    let is_as_expected =
+        expected.map_or(report.violations.is_empty(), |code| report.violation(code).is_some());
+    assert!(is_as_expected, "expected {expected:?}, found {:?}", report.violations);
+    report
+}
+
+fn partition(links: &str) -> Value {
+    json!({"network": ["drop-all", null, links]})
+}
+
+#[test]
+#[ignore = "slow, and needs Go and what the search needs"]
+fn every_read_mode_and_the_lock_are_linearizable_across_failovers() {
+    let faults = [json!({"process": "kill"}), json!({"process": "pause"}), json!({"disk": "power-cut"})];
+    let faults = faults.into_iter().chain(["both", "inbound", "outbound"].map(partition));
+    let steps = Vec::from_iter(faults.map(|action| json!({"after_s": 6, "action": action, "for_s": 3})));
+    let report = run("failovers", &json!({"voters": 3, "locks": true}), &steps, None);
+    for label in [
+        "reads/lease",
+        "reads/read-index",
+        "reads/log",
+        "locks/acquire-true",
+        "locks/acquire-false",
+        "checked/porcupine-locks",
+    ] {
+        assert!(report.count(label) > 0, "{label} is missing from {:?}", report.counts);
+    }
+}
+
+/// A lease derives from the election timeout, so that of n1 outlasts the election of its successor.
+#[test]
+#[ignore = "slow, and needs Go and what the search needs"]
+fn overlong_lease_is_detected() {
+    let cluster = json!({"voters": 3, "flags": {"n1": ["--raft-election-timeout=5s"]}});
+    let attempt = [
+        json!({"action": {"operator": ["transfer-leader", "repeated"]}, "on": {"server": 1}}),
+        json!({"after_s": 2, "action": partition("both"), "on": {"server": 1}, "for_s": 3}),
+        // This step keeps the clients busy after the election.
+        json!({"after_s": 2, "action": "settle"}),
+    ];
+    let steps = Vec::from_iter(attempt.into_iter().cycle().take(18));
+    let report = run("lease", &cluster, &steps, Some("history/not-linearizable"));
+    assert!(report.violation("history/porcupine-keys").is_some(), "{:?}", report.violations);
+}
+
+/// A generated plan accepts any refusal. Here the routine operations must also succeed.
+fn run_routine(sync_ms: u32, round_trip_ms: u32) {
+    let cluster = json!({
+        "voters": 3, "nonvoters": 1, "policy": "target-voters", "sync_ms": sync_ms, "round_trip_ms": round_trip_ms,
+    });
+    let command = |name| json!({"operator": [name, "once"]});
+    let steps = [
+        json!({"action": {"process": "kill"}, "for_s": 10}),
+        json!({"action": "settle"}),
+        json!({"action": command("drain")}),
+        json!({"action": "settle", "on": "same"}),
+        json!({"action": command("uncordon"), "on": "same"}),
+        json!({"action": "settle"}),
+        json!({"action": command("rolling-restart")}),
+        json!({"action": "settle"}),
+        json!({"action": {"machine": "replace"}, "on": "follower", "for_s": 10}),
+    ];
+    let report = run(&format!("routine-{sync_ms}-{round_trip_ms}"), &cluster, &steps, None);
+    assert_eq!((report.count("succeeded"), report.count("failed")), (3, 0), "{:?}", report.counts);
+}
+
+#[test]
+#[ignore = "slow, and needs Go and what the search needs"]
+fn operations_succeed_on_slowest_disks_and_links() {
+    run_routine(600, 250);
+}
+
+#[test]
+#[ignore = "takes 20 minutes, and needs Go and what the search needs"]
+fn operations_succeed_at_all_other_latencies() {
+    let all = [0, 150, 600].into_iter().flat_map(|sync| [0, 80, 250].map(|round_trip| (sync, round_trip)));
+    all.filter(|latencies| *latencies != (600, 250))
+        .for_each(|(sync, round_trip)| run_routine(sync, round_trip));
+}
