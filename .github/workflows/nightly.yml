@@ -23,5 +23,5 @@ jobs:
           go-version: stable
       # .ci/nightly installs the tools that Debian lacks from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
-      # As root, because the tests of slow links create network namespaces.
+      # As root, because the robustness search creates namespaces and mounts.
       - run: sudo --preserve-env env "PATH=$PATH" .ci/nightly
