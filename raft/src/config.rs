@@ -101,14 +101,15 @@ pub struct Config {
     /// passive follower that can be added again.
     pub shutdown_on_remove: bool,
     /// A leader steps down if a disk write takes longer than this, so that a server with a working disk can
-    /// take over. Default 5 s.
+    /// take over. It also steps down if it commits nothing for twice as long, while a quorum of the other voters responds
+    /// and has nothing to write. Default 5 s.
     pub disk_stall_limit: Duration,
     /// If the leader has not applied entries committed this long ago, it transfers leadership, at most once
     /// per term, to a voter that has; without such a voter it remains the leader. Default 30 s; values below
     /// the election timeout are raised to it; `None` disables the limit. Lower values restore service sooner
     /// when an application hangs, but also move leadership for commands that are slow on only one server. A
     /// state machine that is slower on the leader needs a higher limit or `None`, or leadership moves each
-    /// time.
+    /// time. For a new leader that has not applied its first entry, `disk_stall_limit` applies if it is shorter.
     ///
     /// On every server, commands queued behind one that exceeds this limit fail with an unknown outcome.
     /// Otherwise a state machine that waits for its own server would deadlock.

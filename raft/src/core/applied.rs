@@ -60,17 +60,19 @@ impl RaftCore {
         }
     }
 
-    /// The flags that this server advertises: the protocol extensions that it supports, and `APPLIED` if it has applied
-    /// every committed entry.
+    /// The flags that this server advertises: the protocol extensions that it supports, `APPLIED` and `SYNCED`.
     pub(super) fn features(&self) -> Features {
         let applied = if self.applied >= self.commit { Features::APPLIED.0 } else { 0 };
-        Features(Features::OURS.0 | applied)
+        let is_synced = self.writes.oldest().is_none() && self.writes.durable() >= self.log.last().index;
+        Features(Features::OURS.0 | applied | if is_synced { Features::SYNCED.0 } else { 0 })
     }
 
-    /// How long the state machine has been behind its target index, if that exceeds the limit.
-    fn apply_stalled(&self) -> Option<Duration> {
+    /// How long the state machine has been behind its target index, if that exceeds the limit. A leader that has not
+    /// applied `first_index`, its own first entry, has served nobody yet, so it gives way sooner.
+    fn apply_stalled(&self, first_index: LogIndex) -> Option<Duration> {
         let elapsed = self.now.since(self.apply_target.since);
         let limit = self.config.apply_stall_limit?.max(self.config.election_timeout);
+        let limit = if self.applied < first_index { limit.min(self.config.disk_stall_limit) } else { limit };
         (self.applied < self.apply_target.through && elapsed > limit).then_some(elapsed)
     }
 
@@ -85,7 +87,7 @@ impl RaftCore {
         {
             return;
         }
-        let Some(stalled) = self.apply_stalled() else { return };
+        let Some(stalled) = self.apply_stalled(leader.first_index) else { return };
         let Some(to) = self.most_up_to_date_applied_voter() else { return };
         if let Some(leader) = self.leader_mut() {
             leader.transferred_for_apply_stall = true;

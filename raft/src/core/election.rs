@@ -217,6 +217,7 @@ impl RaftCore {
             reads: std::collections::VecDeque::new(),
             read_round: None,
             transferred_for_apply_stall: false,
+            commit_stall: None,
         }));
         self.leader_contact = None;
         self.set_leader(Some(self.me.clone()));
@@ -262,6 +263,8 @@ impl RaftCore {
             "another server has a higher term"
         } else if self.disk_stalled() {
             "a write to its log has not finished within disk_stall_limit"
+        } else if self.commit_stalled() {
+            "the other voters receive its heartbeats but not its entries; check the MTU of its link"
         } else if !self.configuration().is_voter(&self.me.id) {
             "it is no longer a voter"
         } else {

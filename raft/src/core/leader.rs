@@ -225,6 +225,7 @@ impl RaftCore {
             }
         }
         self.check_quorum();
+        self.step_down_if_commit_stalls();
         self.transfer_if_apply_stalls();
         self.send_heartbeats();
         self.announce_commit();

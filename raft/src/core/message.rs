@@ -188,6 +188,8 @@ impl Features {
     pub const APPLIED: Self = Self(16);
     /// Supports assigning a [`raft_types::ClusterId`] to a running cluster.
     pub const CLUSTER: Self = Self(32);
+    /// Set in responses while the server has no unfinished write, so that a lack of progress is not due to its disk.
+    pub const SYNCED: Self = Self(64);
     /// All features that this version supports.
     pub const OURS: Self =
         Self(Self::JOINT.0 | Self::READ_INDEX.0 | Self::SNAPSHOT_OFFSET.0 | Self::CLUSTER.0);

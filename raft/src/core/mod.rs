@@ -38,6 +38,7 @@ mod applied;
 mod catch_up;
 // Cluster ids, which keep the servers of different clusters apart.
 mod cluster;
+mod commit_stall;
 mod compaction;
 mod election;
 // The block storage behind `log`.

@@ -68,6 +68,8 @@ pub(super) struct Leader {
     pub(super) read_round: Option<Sequence>,
     /// Whether a leadership transfer was already attempted because the state machine stalled.
     pub(super) transferred_for_apply_stall: bool,
+    /// The commit index that does not advance although the other voters could commit, and since when.
+    pub(super) commit_stall: Option<(LogIndex, Time)>,
 }
 
 #[derive(Debug)]

@@ -88,3 +88,12 @@ fn l12_stall_is_measured_from_commit_time() {
         assert_eq!(cluster.leader() != "a", transfers, "{lag} s behind");
     }
 }
+
+#[test]
+fn l12_new_leader_that_is_already_stalled_transfers_at_once() {
+    let mut cluster = with_stalled_apply(&["b"]);
+    cluster.advance(6_000);
+    cluster.request("a", |request| Input::Transfer { request, to: Some("b".into()) });
+    cluster.advance(500);
+    assert_ne!(cluster.leader(), "b");
+}

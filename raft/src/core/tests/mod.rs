@@ -15,6 +15,7 @@ mod apply_stall;
 // Clocks that go backwards.
 mod clock_rewind;
 mod cluster_id;
+mod commit_stall;
 mod compaction;
 mod election;
 // The random numbers that identify a server's disk, and servers whose disk was wiped.
@@ -46,6 +47,8 @@ struct Cluster {
     held_requests: Vec<Sequence>,
     /// Servers that are partitioned from all others.
     isolated: Vec<ServerId>,
+    /// Servers whose requests are lost if they carry entries.
+    small_mtu: Vec<ServerId>,
     writes: Vec<(ServerId, WriteId)>,
     queue: VecDeque<(ServerId, Input)>,
     /// The sender, sequence number and receiver of each request that awaits a response.
@@ -80,6 +83,7 @@ impl Cluster {
             hold_timeout_now: false,
             held_requests: Vec::new(),
             isolated: Vec::new(),
+            small_mtu: Vec::new(),
             writes: Vec::new(),
             queue: VecDeque::new(),
             replies: BTreeMap::new(),
@@ -141,7 +145,11 @@ impl Cluster {
             // `regard` is the identity that the sender expects the receiver to have.
             Effect::Send { to, sequence, request, regard: expected_peer } => {
                 let partitioned = self.isolated.contains(id) || self.isolated.contains(&to.id);
-                if partitioned || !self.cores.contains_key(&to.id) {
+                let has_entries = matches!(&request, Request::Append { entries, .. } if !entries.is_empty());
+                if partitioned
+                    || (has_entries && self.small_mtu.contains(id))
+                    || !self.cores.contains_key(&to.id)
+                {
                     self.queue.push_back((id.clone(), Input::SendFailed { to: to.id, sequence }));
                     return;
                 }

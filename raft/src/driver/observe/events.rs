@@ -29,6 +29,7 @@ impl Actor {
             Event::Role { role, term } => {
                 if let Some(reason) = self.core.take_step_down_reason() {
                     warn!(%term, "the leader stepped down: {reason}");
+                    self.observers.stepped_down(*term, reason);
                 }
                 info!(%role, %term, "role changed");
                 let name = match role {

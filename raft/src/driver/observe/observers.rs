@@ -77,6 +77,13 @@ pub enum Observation {
         /// Whether it is a pre-vote.
         pre_vote: bool,
     },
+    /// This server gave up leadership by itself, without having seen a higher term.
+    SteppedDown {
+        /// The term in which it led.
+        term: Term,
+        /// Why, for a log.
+        reason: &'static str,
+    },
     /// A local snapshot is durable.
     SnapshotTaken {
         /// The last entry in it.
@@ -199,6 +206,8 @@ pub(in crate::driver) struct Observers {
     members: Vec<Server>,
     /// The followers that do not respond to this leader, each with its latest error.
     unresponsive: BTreeMap<ServerId, String>,
+    /// The last term in which this server led.
+    led: Option<Term>,
 }
 
 impl Observers {
@@ -206,7 +215,12 @@ impl Observers {
         let sender = broadcast::channel(BACKLOG).0;
         let source = ObservationSource(sender.downgrade());
         (
-            Self { sender, members: members.all_servers().cloned().collect(), unresponsive: BTreeMap::new() },
+            Self {
+                sender,
+                members: members.all_servers().cloned().collect(),
+                unresponsive: BTreeMap::new(),
+                led: None,
+            },
             source,
         )
     }
@@ -218,7 +232,15 @@ impl Observers {
 
     pub(in crate::driver) fn role_changed(&mut self, role: Role, term: Term) {
         self.unresponsive.clear();
+        self.led = (role == Role::Leader).then_some(term).or(self.led);
         self.notify(Observation::Role { role, term });
+    }
+
+    /// `term` is the current one. If that is higher, another server caused the step-down.
+    pub(in crate::driver) fn stepped_down(&self, term: Term, reason: &'static str) {
+        if self.led == Some(term) {
+            self.notify(Observation::SteppedDown { term, reason });
+        }
     }
 
     pub(in crate::driver) fn configuration_changed(

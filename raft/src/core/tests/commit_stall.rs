@@ -1,0 +1,39 @@
+//! A leader whose heartbeats arrive, but which cannot commit.
+
+use super::*;
+
+/// A cluster whose leader `a` has appended an entry after `fault` began.
+fn after_proposal(fault: impl FnOnce(&mut Cluster)) -> Cluster {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &[]);
+    cluster.advance(200);
+    fault(&mut cluster);
+    cluster.propose("a");
+    cluster
+}
+
+#[test]
+fn leader_whose_entries_do_not_arrive_gives_way() {
+    let mut cluster = after_proposal(|cluster| cluster.small_mtu.push("a".into()));
+    cluster.advance(9_000);
+    assert_eq!(cluster.leader(), "a");
+    cluster.advance(4_000);
+    let leader = cluster.leader();
+    assert_ne!(leader, "a", "the longest log must not win the election back");
+    cluster.propose(&leader);
+    assert_eq!(cluster.core(&leader).commit_index(), cluster.core(&leader).last().index);
+}
+
+#[test]
+fn leader_stays_if_the_others_could_not_commit_either() {
+    let faults: [fn(&mut Cluster); 3] = [
+        |cluster| cluster.disk_stalled.extend(["b".into(), "c".into()]),
+        |cluster| (cluster.small_mtu, cluster.isolated) = (vec!["a".into()], vec!["c".into()]),
+        |cluster| (cluster.disk_stalled, cluster.isolated) = (vec!["b".into()], vec!["c".into()]),
+    ];
+    for (number, fault) in faults.into_iter().enumerate() {
+        let mut cluster = after_proposal(fault);
+        let term = cluster.core("a").term();
+        cluster.advance(60_000);
+        assert_eq!((cluster.leader().as_str(), cluster.core("a").term()), ("a", term), "fault {number}");
+    }
+}
